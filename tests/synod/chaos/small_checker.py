@@ -284,7 +284,7 @@ class Judge:
             trial = None
             if not client and (expired := re.fullmatch(r"lease (\d+) expired", label)):
                 offer = {"mutations": [{"lease_revoke": int(expired[1])}]}
-            elif not client and label == "above the forgotten clients":
+            elif not client and label in ("above the forgotten clients", "etcd"):
                 offer = {"mutations": []}
             elif not client and label == "bound the history" and revision == 1:
                 offer = {"mutations": [{"put": "synod/retention", "value": "{}"}]}
