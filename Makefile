@@ -162,13 +162,11 @@ reference: $(STAMP) ## Write the generated pages of docs/reference again, from t
 	@$(BIN)/python scripts/reference
 
 # MkDocs has an environment of its own, so that `make up` and the tests do not install it.
-$(VENV)/docs/bin/mkdocs: requirements-docs.lock | $(RUNTIME)
-	@$(BIN)/python -m venv --clear --without-pip $(VENV)/docs
-	@$(BIN)/python -m pip --python $(VENV)/docs/bin/python install --quiet --disable-pip-version-check \
-	  --require-hashes -r $< || { rm -f $@; exit 1; }
+build/docs-venv/bin/mkdocs: requirements-docs.lock
+	@sh scripts/setup build/docs-venv docs || { rm -f $@; exit 1; }
 
 .PHONY: docs
-docs: $(VENV)/docs/bin/mkdocs ## Build the manual as a site with search, in build/site; fails on a broken link
+docs: build/docs-venv/bin/mkdocs ## Build the manual as a site with search, in build/site; fails on a broken link
 	@NO_MKDOCS_2_WARNING=1 $< build
 	@echo "To read it at http://127.0.0.1:8000: python3 -m http.server --bind 127.0.0.1 --directory build/site"
 

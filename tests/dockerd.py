@@ -68,7 +68,8 @@ class Dockerd:
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
-                env={**os.environ, "PATH": os.environ.get("PATH", "") + ":/usr/sbin:/sbin"},
+                # Each container starts several Go programs, which would collect garbage while they load.
+                env={**os.environ, "PATH": os.environ.get("PATH", "") + ":/usr/sbin:/sbin", "GOGC": "400"},
             )
         trio.run(self._until_ready)
 
