@@ -213,16 +213,16 @@ def with_journal(target: Target, use: Callable[[Journal], Awaitable[T]], *, fore
 
     journal: Journal | None = None
 
-    async def expire() -> None:
+    async def expire(scope: trio.CancelScope) -> None:
         await wait_idle(target.timeout_s + GRACE_S, lambda: journal.counters.transfer_s if journal else 0)
-        raise unavailable(f"{', '.join(target.endpoints)}: timed out after {target.timeout_s:g} s")
+        scope.cancel()  # an error from here could meet a call's own, and make a group
 
     async def main() -> T:
         nonlocal journal
         config = ClientConfig(timeout_s=target.timeout_s, waits_for_transfers=True)
         async with trio.open_nursery() as nursery:
             if not forever:
-                nursery.start_soon(expire)
+                nursery.start_soon(expire, nursery.cancel_scope)
             async with connect(
                 target.endpoints,
                 cluster=target.cluster,
@@ -232,7 +232,8 @@ def with_journal(target: Target, use: Callable[[Journal], Awaitable[T]], *, fore
             ) as journal:
                 result = await use(journal)
             nursery.cancel_scope.cancel()
-        return result
+            return result
+        raise unavailable(f"{', '.join(target.endpoints)}: timed out after {target.timeout_s:g} s")
 
     try:
         return trio.run(main)

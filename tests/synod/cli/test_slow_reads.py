@@ -10,6 +10,7 @@ import trio
 
 from journal.client import SnapshotPage
 from journal.client.router import Counters
+from journal.errors import Unavailable
 from synod.cli.common import Target, load_state, loading, with_journal
 from synod.cli.failures import CommandFailed
 from synod.cli.in_process import _Local
@@ -71,3 +72,13 @@ def test_a_transfer_extends_the_deadline_by_its_own_time(journal, during):
     assert with_journal(TARGET, partial(read_then_wait, 10)) == "done"
     with pytest.raises(CommandFailed, match="timed out"):
         with_journal(TARGET, partial(read_then_wait, 20))
+
+
+def test_a_call_that_fails_at_the_deadline_gives_one_error(journal):
+    async def fail_late(_client):
+        with trio.CancelScope(shield=True):
+            await trio.sleep(60)
+        raise Unavailable("no node answered")
+
+    with pytest.raises(Unavailable):
+        with_journal(TARGET, fail_late)
