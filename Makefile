@@ -98,6 +98,11 @@ conformance: needs-root ## Run third-party clients against Synod, as root; write
 sim: $(STAMP) ## Simulate whole clusters on virtual time: RUNS=200, or one SEED=
 	@$(BIN)/python -m tests.sim $(if $(SEED),--seed $(SEED),--runs $(RUNS)) $(ARGS)
 
+.PHONY: sim-cluster
+sim-cluster: RUNS = 20
+sim-cluster: $(STAMP) ## Simulate agents and schedulers too, and judge by what ran: RUNS=20, or one SEED=
+	@$(BIN)/python -m tests.sim_cluster $(if $(SEED),--seed $(SEED),--runs $(RUNS)) $(ARGS)
+
 mutants: $(STAMP) ## Plant protocol bugs in the simulated clusters, and show the run that catches each
 	@$(BIN)/python -m tests.sim.mutants $(ARGS)
 

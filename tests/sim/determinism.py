@@ -169,16 +169,16 @@ class RunsForEver(Exception):
 
 
 @contextmanager
-def _watchdog() -> Iterator[None]:
+def _watchdog(cpu_s_max: int) -> Iterator[None]:
     """Raise ``RunsForEver`` wherever the program is, after so much CPU time. It is no part of the run: one
     that ends before is not touched by it."""
 
     def bark(_signal: int, frame: FrameType | None) -> None:
         where = "".join(traceback.format_stack(frame, 6))
-        raise RunsForEver(f"{CPU_S_MAX} s of CPU in one run, at last in\n{where}")
+        raise RunsForEver(f"{cpu_s_max} s of CPU in one run, at last in\n{where}")
 
     was = signal.signal(signal.SIGVTALRM, bark)
-    signal.setitimer(signal.ITIMER_VIRTUAL, CPU_S_MAX)
+    signal.setitimer(signal.ITIMER_VIRTUAL, cpu_s_max)
     try:
         yield
     finally:
@@ -190,7 +190,7 @@ def seed_scheduler(seed: int | str) -> None:
     trio_run._r.seed(seed)
 
 
-def run(seed: int, main: Callable[[], Awaitable[T]]) -> T:
+def run(seed: int, main: Callable[[], Awaitable[T]], cpu_s_max: int = CPU_S_MAX) -> T:
     """Run ``main`` on virtual time that jumps whenever nobody can go on. Same seed, same run."""
     was = trio_run._ALLOW_DETERMINISTIC_SCHEDULING
     trio_run._ALLOW_DETERMINISTIC_SCHEDULING = True  # type: ignore[misc]
@@ -200,7 +200,7 @@ def run(seed: int, main: Callable[[], Awaitable[T]]) -> T:
     collects = gc.isenabled()
     gc.disable()
     try:
-        with _watchdog(), cancelled_in_order():
+        with _watchdog(cpu_s_max), cancelled_in_order():
             return trio.run(main, clock=_clock())
     finally:
         trio_run._ALLOW_DETERMINISTIC_SCHEDULING = was  # type: ignore[misc]

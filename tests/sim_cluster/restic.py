@@ -1,0 +1,38 @@
+"""A model of restic, for ``agent.backups.restic.Restic``."""
+
+import trio
+
+from cluster.records.backups import Snapshot
+
+SEND_S = 20
+
+
+class Repository:
+    def __init__(self, rng):
+        self._rng, self._snapshots = rng, {}
+        self.saved = 0
+
+    def open(self, cluster, plan, variables, cache):
+        self._series = plan.series
+        return self
+
+    async def save(self, export, copy, origin):
+        async def send(_piece):
+            await trio.sleep(SEND_S)
+
+        await export(send)
+        name = f"{self._rng.getrandbits(256):064x}"
+        self._snapshots[Snapshot(id=name, created_at=trio.current_time(), series=self._series, copy=copy)] = (
+            origin
+        )
+        self.saved += 1
+        return name
+
+    async def snapshots(self):
+        await trio.sleep(1)
+        return dict(self._snapshots)
+
+    async def forget(self, snapshots):
+        await trio.sleep(1)
+        for snapshot in snapshots:
+            del self._snapshots[snapshot]

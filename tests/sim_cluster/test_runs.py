@@ -1,0 +1,38 @@
+"""The simulator repeats a run exactly, and its checkers catch what is planted."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.sim_cluster.planted import BUGS
+
+ROOT = Path(__file__).parents[2]
+
+
+def simulated(options):
+    command = [sys.executable, "-m", "tests.sim_cluster", "--jobs=1", *options.split()]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
+    assert " runs, " in done.stdout, done.stderr
+    return done.stdout
+
+
+@pytest.mark.slow
+def test_a_cluster_keeps_its_promises_through_faults():
+    story = simulated("--seed 2 --faults dead_scheduler late_offers cut_link dead_agent")
+    assert " 0 failed" in story and "FAULT" in story and " backups" in story, story
+
+
+@pytest.mark.long
+def test_a_seed_repeats_its_run():
+    first, second = (simulated("--seed 2 --trace").splitlines()[:-1] for _ in range(2))
+    assert first == second
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", BUGS)
+def test_a_planted_bug_is_caught(name):
+    _, rule, options = BUGS[name]
+    assert f"VIOLATED {rule}" in simulated(f"{options} --plant {name}")
+    assert " 0 failed" in simulated(options)
