@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import threading
+import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -16,6 +17,8 @@ NAME: Final = "BALLAST"
 """No name of LevelDB's own: it leaves the file alone."""
 PIECE_BYTES: Final = 1024 * 1024
 """Allocated in one call. On a file system without fallocate, libc visits every block, which takes seconds."""
+PROBE_BYTES: Final = 128 * 1024
+PROBE_S: Final = 0.5
 
 
 class Ballast:
@@ -73,7 +76,34 @@ class Ballast:
                 os.close(file)
 
     def give_half(self) -> bool:
-        """Give back half of what is left, or the last of it. False: nothing was left."""
+        """Release half of what is left, or the last of it. Returns as ``release`` does."""
         had = self.size
-        self.resize(had // 2 if had > 1024 * 1024 else 0)
+        return self.release(had // 2 if had > PIECE_BYTES else had)
+
+    def release(self, count: int) -> bool:
+        """Release ``count`` bytes for the node's own use. Blocks for ``PROBE_S``.
+
+        False: nothing is left, or another program is still filling the disk and would take them.
+        """
+        had = self.size
+        if not had or self._is_disk_filling():
+            return False
+        self.shrink(max(0, had - count))
         return self.size < had
+
+    def _is_disk_filling(self) -> bool:
+        """Whether most of the free space goes within ``PROBE_S``.
+
+        On a full disk a writer shows only when it is given something, so a little is released first.
+        """
+        try:
+            had, before = self.size, os.statvfs(self._path)
+            available = before.f_bavail * before.f_frsize
+            self.shrink(max(0, had - max(0, PROBE_BYTES - available)))
+            released = had - self.size
+            time.sleep(PROBE_S)
+            # f_bavail stays at 0 while root's reserve is in use; f_bfree moves.
+            taken = released + (before.f_bfree - os.statvfs(self._path).f_bfree) * before.f_frsize
+        except OSError:
+            return False
+        return 2 * taken > available + released

@@ -384,12 +384,14 @@ class LevelDBStorage(_Reads):
                 return False
             # Further down a step rewrites live records, also of the neighbours of an empty range.
             needed = min(needed + sizing.step_bytes(self.capacity_bytes()), self.size_bytes() + sizing.MIB)
-            if free < needed:
-                self._ballast.shrink(max(0, had - (needed - free)))
+            if free < needed and had and not self._ballast.release(needed - free):
+                return False
         self._db.compact_range(start=start, stop=stop)
         return True
 
     def close(self) -> None:
+        if self._is_full and not self._db.closed:
+            self._ballast.give_half()  # else the folder may open again, only for the same write to fail
         self._db.close()
         if self._mark is not None:
             self._mark.close()

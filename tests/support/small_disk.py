@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import shutil
 import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
+
+import pytest
 
 from journal.errors import SpaceFull
 from journal.sync import SyncJournal
@@ -44,6 +47,14 @@ def small_ext4(folder: Path, mib: int, inodes: int, root_percent: int = 0) -> It
     finally:
         subprocess.run(["umount", "-l", str(folder)], check=True)
         image.unlink()
+
+
+def use_up(folder: Path) -> None:
+    """Be another program that writes until the disk has no byte left."""
+    with (folder / "rubbish").open("ab", buffering=0) as rubbish, pytest.raises(OSError) as full:
+        while True:
+            rubbish.write(VALUE)
+    assert full.value.errno == errno.ENOSPC
 
 
 def is_taken(journal: SyncJournal, key: bytes, value: bytes = b"1") -> bool:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 import os
 import socket
 import subprocess
@@ -28,7 +27,7 @@ from journal.storage.leveldb import LevelDBStorage
 from journal.storage.records import ACCEPTED, CURRENT, family_end
 from journal.sync import SyncJournal, connect
 from tests.harness.sets import in_ci
-from tests.support.small_disk import VALUE, churn, free_mib, is_filled, is_taken, small_disk
+from tests.support.small_disk import VALUE, churn, free_mib, is_filled, is_taken, small_disk, use_up
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.system
@@ -176,14 +175,6 @@ def test_a_full_disk_of_a_needed_node_refuses_offers_until_there_is_space(tmp: P
             )
             until(lambda: is_taken(journal, b"again"), "offers are taken again")
             assert all(process.poll() is None for process in nodes.processes.values())
-
-
-def use_up(folder: Path) -> None:
-    """Be another program that writes until the disk has no byte left."""
-    with (folder / "rubbish").open("ab", buffering=0) as rubbish, pytest.raises(OSError) as full:
-        while True:
-            rubbish.write(VALUE)
-    assert full.value.errno == errno.ENOSPC
 
 
 @pytest.mark.long

@@ -1,0 +1,70 @@
+"""The ballast on a real small disk, beside a program that takes every free byte."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from unittest.mock import Mock
+
+import pytest
+
+from journal.errors import DiskFull
+from journal.storage import ballast
+from journal.storage.leveldb import LevelDBStorage
+from journal.storage.sizing import MIB
+from tests.support.small_disk import VALUE, small_disk, use_up
+
+pytestmark = pytest.mark.system
+
+
+@pytest.fixture
+def disk(tmp_path):
+    with small_disk(tmp_path / "disk", 64):
+        yield tmp_path / "disk"
+
+
+@pytest.fixture
+def neighbour(disk, monkeypatch):
+    """The other program, which runs while the ballast waits. It stops when its ``side_effect`` is cleared."""
+    sleep = Mock(side_effect=lambda _seconds: use_up(disk))
+    monkeypatch.setattr(ballast, "time", Mock(sleep=sleep))
+    return sleep
+
+
+@pytest.fixture
+def storage(disk, neighbour):
+    with closing(LevelDBStorage(disk / "node")) as storage:
+        storage.write_now([(b"a", VALUE)], sync=True)
+        ballast.Ballast(disk / "node").resize(4 * MIB)
+        use_up(disk)
+        yield storage
+
+
+def test_a_merge_gets_the_ballast_only_after_the_neighbour_has_stopped(disk, storage, neighbour):
+    assert not storage.reclaim(b"a", b"b", is_empty=False)
+    assert ballast.Ballast(disk / "node").size == 4 * MIB - ballast.PROBE_BYTES
+    neighbour.side_effect = None
+    assert storage.reclaim(b"a", b"b", is_empty=False)
+
+
+def test_opening_gets_the_ballast_only_after_the_neighbour_has_stopped(disk, storage, neighbour):
+    storage.close()
+    with pytest.raises(DiskFull):
+        LevelDBStorage(disk / "node")
+    assert ballast.Ballast(disk / "node").size >= 4 * MIB - ballast.PROBE_BYTES
+    neighbour.side_effect = None
+    with closing(LevelDBStorage(disk / "node")) as reopened:
+        assert reopened.get(b"a") == VALUE
+
+
+def test_a_write_that_found_no_space_succeeds_after_reopening(disk, storage, neighbour):
+    neighbour.side_effect = None
+    storage.reclaim(b"a", b"b", is_empty=False)  # with an empty log, opening needs almost no space
+    (disk / "gap").write_bytes(VALUE)
+    use_up(disk)
+    with pytest.raises(DiskFull):
+        storage.write_now([(b"b", 2 * VALUE)], sync=True)
+    storage.close()
+    (disk / "gap").unlink()
+    with closing(LevelDBStorage(disk / "node")) as reopened:
+        reopened.write_now([(b"b", 2 * VALUE)], sync=True)
+        assert reopened.get(b"b") == 2 * VALUE
