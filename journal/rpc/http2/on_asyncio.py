@@ -58,7 +58,7 @@ class Dialed(asyncio.Protocol):
         dialed = cls()
         host, port = host_of(endpoint), int(endpoint.rpartition(":")[2])
         transport, _ = await loop.create_connection(lambda: Sealed(tunnel, dialed, settle), host, port)
-        address = transport.get_extra_info("peername", ("",))[0]
+        address = (transport.get_extra_info("peername") or ("",))[0]  # None after a reset
         try:
             await shaken
         except OSError:

@@ -269,6 +269,10 @@ class Link:
             return End(str(error), True)
         except (OSError, Unavailable) as error:
             return End(str(error))
+        except Exception as error:  # if this task ended, the peer would never be dialled again
+            if repr(error) != self._why:
+                self._log.exception("peer.failed")
+            return End(repr(error))
 
     @staticmethod
     def _closing() -> bool:

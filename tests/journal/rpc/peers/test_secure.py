@@ -6,8 +6,12 @@ That the transport's laws hold by TLS as well is in ``test_transport``.
 from __future__ import annotations
 
 import asyncio
+import errno
 import gc
+import socket
 from contextlib import asynccontextmanager
+from itertools import chain, repeat
+from unittest.mock import DEFAULT, Mock
 
 import grpc
 import pytest
@@ -98,6 +102,27 @@ def test_peers_speak_plain_with_who_knows_no_tls_until_that_is_not_allowed(tmp_p
             await eventually(lambda: not (two.server.plain_callers or three.server.plain_callers))
 
     run()
+
+
+@guest
+async def test_a_dial_survives_a_socket_that_has_no_peer_name_as_after_a_reset(
+    tmp_path, authority, monkeypatch
+):
+    monkeypatch.setattr(socket.socket, "getpeername", Mock(side_effect=OSError(errno.ENOTCONN, "reset")))
+    async with nodes(None, Access(made(tmp_path, authority, "node", "2"), Tls.REQUIRE)) as (one, two):
+        two.transport.set_peers({NodeId(1): one.endpoint})
+        await eventually(lambda: two.log.named("peer.refused") or two.log.named("peer.failed"))
+        assert not two.log.named("peer.failed")
+
+
+@guest
+async def test_a_peer_is_dialled_again_after_an_unexpected_error(monkeypatch):
+    outcomes = chain([TypeError("a bug")] * 2, repeat(DEFAULT))
+    monkeypatch.setattr(link, "call_peer", Mock(wraps=link.call_peer, side_effect=outcomes))
+    async with nodes(None, None) as (one, two):
+        one.transport.set_peers({NodeId(2): two.endpoint})
+        await eventually(lambda: ways(one))
+        assert len(one.log.named("peer.failed")) == 1
 
 
 def test_nobody_passes_for_a_node(tmp_path, authority):
