@@ -174,8 +174,10 @@ def dockerd(
     finally:
         if not bridge:
             engine.remove_bridge()
-        # With live-restore an engine leaves its data mounted on itself.
-        subprocess.run(["umount", str(folder / "data")], capture_output=True, check=False)
+        # An engine leaves the host's network namespace mounted, and with live-restore also its data.
+        subprocess.run(
+            ["umount", folder / "data", folder / "exec/netns/default"], capture_output=True, check=False
+        )
         shutil.rmtree(folder, ignore_errors=True)
 
 

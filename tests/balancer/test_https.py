@@ -197,6 +197,7 @@ def test_a_label_makes_changes_and_removes_a_projects_route(site, tmp_path):
     assert site.world.ecs.describe_services(services=["blog-app"])["services"][0]["loadBalancers"] == []
 
 
+@pytest.mark.long
 def test_a_label_moves_to_another_service_without_losing_a_request(site, tmp_path):
     def apply(labelled, **of_old):
         services = {name: {"image": "-", "command": commands[name], "ports": ["80"]} for name in commands}

@@ -8,16 +8,18 @@ from pathlib import Path
 import pytest
 
 from scripts.bench import compare
+from tests.harness.sets import in_ci
 
 ROOT = Path(__file__).resolve().parents[2]
 
 
 @pytest.mark.slow
-def test_a_tree_beside_itself(capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("cases", in_ci(1, [["lone"], ["lone", "bulk"]]))
+def test_a_tree_beside_itself(capfd, monkeypatch, cases):
     monkeypatch.setattr(compare, "SECONDS", {"lone": 0.05, "bulk": 0.2})  # a turn without answers is repeated
-    assert compare.main([str(ROOT), "lone", "bulk", "--turns", "2", "--json"]) == 0
+    assert compare.main([str(ROOT), *cases, "--turns", "2", "--json"]) == 0
     found = json.loads(capfd.readouterr().out)
-    assert {case: len(each["now"]) for case, each in found.items()} == {"lone": 2, "bulk": 2}
+    assert {case: len(each["now"]) for case, each in found.items()} == dict.fromkeys(cases, 2)
     assert all(rate > 0 for each in found.values() for rate in each["before"] + each["now"])
 
 

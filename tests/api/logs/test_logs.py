@@ -156,6 +156,7 @@ def wait_for(ecs: Ecs, task: str, status: str) -> None:
     until(lambda: ecs.describe_tasks(tasks=[task])["tasks"][0]["lastStatus"] == status)
 
 
+@pytest.mark.long
 def test_more_than_a_tasks_own_files_hold_is_kept(ecs: Ecs, logs: Any) -> None:
     task, stream = logged(ecs, "keep", "seq -f '%01000g' 25000")
     wait_for(ecs, task, "STOPPED")

@@ -278,7 +278,8 @@ def test_a_node_without_any_space_waits_for_some_and_the_others_go_on(tmp: Path)
         assert nodes.processes[2].poll() is None and "Traceback" not in nodes.log(2)
 
 
-@pytest.mark.parametrize("data_mib", in_ci(1, [20, 60]))
+@pytest.mark.long
+@pytest.mark.parametrize("data_mib", [20, 60])
 def test_a_snapshot_fits_a_small_disk_and_leaves_no_garbage(tmp: Path, data_mib: int) -> None:
     """The larger data fits twice, but not three times."""
     with (

@@ -30,8 +30,12 @@ SHORT_EPISODES = "import synod.chaos.live as live, synod.cli; live.EPISODE_ROUND
 
 
 @pytest.mark.timeout(240)
-@pytest.mark.parametrize("program", in_ci(1, [["-c", SHORT_EPISODES], ["-m", "synod"]]))
-def test_up_chaos_shows_a_verdict_of_each_episode_and_ends_with_ctrl_c(tmp_path: Path, program) -> None:
+@pytest.mark.parametrize(
+    ("program", "episodes"), in_ci(1, [(["-c", SHORT_EPISODES], 1), (["-m", "synod"], 2)])
+)
+def test_up_chaos_shows_a_verdict_of_each_episode_and_ends_with_ctrl_c(
+    tmp_path: Path, program, episodes
+) -> None:
     command = [sys.executable, *program, "up", "--chaos", "--seed", "1", "--agents", "0"]
     command += ["--dir", str(tmp_path / "c"), "--base-port", str(free_ports(4)[0])]
     up = subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
@@ -42,7 +46,7 @@ def test_up_chaos_shows_a_verdict_of_each_episode_and_ends_with_ctrl_c(tmp_path:
     try:
         for line in up.stdout:
             lines.append(line)
-            if line.startswith("episode 2:"):
+            if line.startswith(f"episode {episodes}:"):
                 up.send_signal(signal.SIGINT)
         code = up.wait(BOUND_S)
     finally:
@@ -52,7 +56,7 @@ def test_up_chaos_shows_a_verdict_of_each_episode_and_ends_with_ctrl_c(tmp_path:
     output = "".join(lines)
     assert code == 0, output
     verdicts = [line for line in lines if line.startswith("episode ")]
-    assert len(verdicts) >= 2, output
+    assert len(verdicts) >= episodes, output
     assert all("all holds" in line for line in verdicts), output
     assert "Traceback" not in output
     assert not LocalCluster.load(tmp_path / "c").running()

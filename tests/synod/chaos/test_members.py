@@ -73,6 +73,7 @@ def test_growing_to_five_and_shrinking_to_three_under_load_the_leader_included(
 
 
 @pytest.mark.timeout(240)
+@pytest.mark.long
 def test_a_node_that_lost_its_folder_is_refused_and_replaced(chaos: Callable[[int], Chaos]) -> None:
     c = chaos(3)
     c.start_client("ann", clients=1)

@@ -129,6 +129,7 @@ def test_a_tenant_gets_a_url_that_answers_at_once_and_survives_a_bad_update(tena
     assert not [route for route in tenant("lb", "list", "--json").json["routes"] if route["port"] == port]
 
 
+@pytest.mark.long
 def test_routes_follow_a_changed_port_and_its_rollback_and_go_with_their_service(operator):
     port, other = map(str, free_ports(2))
 

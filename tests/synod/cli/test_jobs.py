@@ -420,6 +420,7 @@ TEE = "(sleep 0.3; echo last line) & echo first line"
 DAEMON = "trap '' TERM; sleep 600 & exit 0"
 
 
+@pytest.mark.long
 def test_programs_under_a_shell_get_to_finish_in_both_runtimes(job, both_runtimes):
 
     def in_both(name, command, **keys):
