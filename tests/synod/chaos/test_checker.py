@@ -30,6 +30,7 @@ from synod.history.format import Change, History, OfferAsked, _asked
 from synod.history.model import Effects, Failure, Model, effects_of, encode, failed_conditions
 from tests.harness.sets import in_ci
 from tests.support.examples import examples
+from tests.synod.chaos.small_checker import Judge
 
 MS = 1_000_000
 
@@ -789,7 +790,9 @@ def test_empty_history_object_has_nothing_to_judge_by() -> None:
 def test_a_node_may_make_an_empty_revision_for_clients_of_etcd(tmp_path, changes):
     events = [event for event in record(1, steps=0) if event.get("client") in (None, "tail1")]
     messages(events, "tail1")[-1].update(first=1, last=1, commits=[[1, "", 0, ETCD_LABEL, changes, 0]])
+    events[0]["foreign_any"] = False
     assert bool(judged(events, tmp_path).violations) == bool(changes)
+    assert bool(Judge([tmp_path / "one.jsonl"]).wrong) == bool(changes)
 
 
 @pytest.mark.parametrize(
