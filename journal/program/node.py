@@ -70,6 +70,7 @@ from journal.security.audit import PLACE, Audit
 from journal.security.credentials import CredentialsUnusable, Tls
 from journal.snapshots.origin import read_origin
 from journal.storage import Storage
+from journal.storage.ballast import Ballast
 from journal.storage.identity import Identity, identity_write, is_blank, open_folder, read_identity
 from journal.storage.leveldb import LevelDBStorage
 from journal.storage.records import TRANSFER
@@ -90,6 +91,7 @@ DISOWNED_LOOK_S = 0.5
 WAITING_LOOK_S = 5.0
 MANIFEST_LOOK_S = 10.0
 NO_SPACE_RETRY_S = 0.5
+NO_SPACE_BACKOFF = 1.25
 NO_SPACE_LOG_S = 60.0
 
 THREAD_SWITCH_S = 0.0005
@@ -151,8 +153,9 @@ async def run_node(options: NodeOptions) -> int:
 
 async def _run_and_wait_for_space(options: NodeOptions, log: FilteringBoundLogger) -> None:
     """Run a node; where a write finds the disk full, start it again as soon as its folder can be opened."""
-    said_at = -inf
+    said_at, waited_s = -inf, 0.0
     while True:
+        started_at = trio.current_time()
         try:
             await _run_and_rejoin(options, log)
             return
@@ -162,10 +165,18 @@ async def _run_and_wait_for_space(options: NodeOptions, log: FilteringBoundLogge
             if trio.current_time() >= said_at + NO_SPACE_LOG_S:
                 said_at = trio.current_time()
                 log.error("disk.no_space", reason=str(full), action="the node restarts by itself")
+        if trio.current_time() - started_at > NO_SPACE_LOG_S:
+            waited_s = 0.0
+        # An attempt on a disk without a free byte costs some ballast, so those become ever rarer.
+        due_s = waited_s * NO_SPACE_BACKOFF
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
-            with trio.move_on_after(NO_SPACE_RETRY_S):
-                await anext(signals)
-                return
+            while True:
+                with trio.move_on_after(NO_SPACE_RETRY_S):
+                    await anext(signals)
+                    return
+                waited_s += NO_SPACE_RETRY_S
+                if waited_s >= due_s or Ballast(options.dir).is_probe_free():
+                    break
 
 
 async def _run_and_rejoin(options: NodeOptions, log: FilteringBoundLogger) -> None:

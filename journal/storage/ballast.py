@@ -7,6 +7,7 @@ taken by any other program on the same file system; this one cannot. It holds no
 from __future__ import annotations
 
 import os
+import shutil
 import threading
 import time
 from contextlib import suppress
@@ -92,18 +93,28 @@ class Ballast:
         return self.size < had
 
     def _is_disk_filling(self) -> bool:
-        """Whether most of the free space goes within ``PROBE_S``.
+        """Whether other programs take most of the free space within ``PROBE_S``.
 
         On a full disk a writer shows only when it is given something, so a little is released first.
         """
         try:
-            had, before = self.size, os.statvfs(self._path)
-            available = before.f_bavail * before.f_frsize
-            self.shrink(max(0, had - max(0, PROBE_BYTES - available)))
-            released = had - self.size
+            before, free = self._own_and_free_bytes(), shutil.disk_usage(self._path).free
+            self.shrink(max(0, self.size - max(0, PROBE_BYTES - free)))
             time.sleep(PROBE_S)
-            # f_bavail stays at 0 while root's reserve is in use; f_bfree moves.
-            taken = released + (before.f_bfree - os.statvfs(self._path).f_bfree) * before.f_frsize
+            return 2 * (before - self._own_and_free_bytes()) > max(free, PROBE_BYTES)
         except OSError:
             return False
-        return 2 * taken > available + released
+
+    def _own_and_free_bytes(self) -> int:
+        """Return the part of the disk that other programs do not use, root's reserve included."""
+        usage, blocks = shutil.disk_usage(self._path), 0
+        for file in self._path.parent.iterdir():
+            with suppress(FileNotFoundError):
+                blocks += file.stat().st_blocks
+        return usage.total - usage.used + blocks * 512
+
+    def is_probe_free(self) -> bool:
+        """Whether so much is free that ``release`` need not spend ballast to see if the disk is filling."""
+        with suppress(OSError):
+            return not self.size or shutil.disk_usage(self._path).free >= PROBE_BYTES
+        return True

@@ -383,9 +383,12 @@ class LevelDBStorage(_Reads):
             if free + had < needed:
                 return False
             # Further down a step rewrites live records, also of the neighbours of an empty range.
-            needed = min(needed + sizing.step_bytes(self.capacity_bytes()), self.size_bytes() + sizing.MIB)
-            if free < needed and had and not self._ballast.release(needed - free):
-                return False
+            wanted = min(needed + sizing.step_bytes(self.capacity_bytes()), self.size_bytes() + sizing.MIB)
+            if free < wanted and had:
+                if not self._ballast.release(wanted - free):
+                    return False
+                if (self.free_bytes() or 0) < needed - sizing.MIB:
+                    return False  # it was used while the ballast waited
         self._db.compact_range(start=start, stop=stop)
         return True
 

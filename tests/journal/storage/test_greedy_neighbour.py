@@ -6,8 +6,10 @@ from contextlib import closing
 from unittest.mock import Mock
 
 import pytest
+import trio
 
 from journal.errors import DiskFull
+from journal.program import node
 from journal.storage import ballast
 from journal.storage.leveldb import LevelDBStorage
 from journal.storage.sizing import MIB
@@ -68,3 +70,24 @@ def test_a_write_that_found_no_space_succeeds_after_reopening(disk, storage, nei
     with closing(LevelDBStorage(disk / "node")) as reopened:
         reopened.write_now([(b"b", 2 * VALUE)], sync=True)
         assert reopened.get(b"b") == 2 * VALUE
+
+
+def test_the_nodes_own_writes_are_not_taken_for_the_neighbours(disk, storage, neighbour):
+    neighbour.side_effect = lambda _seconds: storage.write_now([(b"b", VALUE[:100_000])], sync=True)
+    assert storage.reclaim(b"a", b"b", is_empty=False)
+
+
+async def test_an_hour_beside_the_neighbour_leaves_ballast(disk, neighbour, monkeypatch, autojump_clock):
+    async def open_folder(*_):
+        LevelDBStorage(disk / "node").close()
+
+    await open_folder()
+    ballast.Ballast(disk / "node").resize(8 * MIB)
+    use_up(disk)
+    monkeypatch.setattr(node, "_run_and_rejoin", open_folder)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(node._run_and_wait_for_space, Mock(dir=disk / "node"), Mock())
+        await trio.sleep(3600)
+        assert nursery.child_tasks and ballast.Ballast(disk / "node").size > 3 * MIB
+        (disk / "rubbish").unlink()
+    assert trio.current_time() <= 3600 + node.NO_SPACE_RETRY_S
