@@ -206,6 +206,7 @@ class _Builder:
             provide_volumes=lambda local, names: context().feature(Volumes).provide_for_image(local, names),
             show_wait=lambda task, why: context().agent.show_wait(task, why),
             cluster_login=lambda local, image: context().agent.giver.cluster_login(local, image),
+            on_failed_inspection=lambda task: context().agent.doubt(task),
         )
 
     def registration(

@@ -37,6 +37,7 @@ from agent.features.store import Store
 from agent.features.upkeep import Upkeep
 from agent.features.usage import Usage
 from agent.features.volumes import Volumes
+from agent.features.writable import Writable
 from agent.host.folder import AgentFolder, FolderError
 from agent.options import AgentOptions, RuntimeKind
 from agent.serve.listener import Port, Route
@@ -57,6 +58,7 @@ DEREGISTERED_EXIT = "SYNOD_DEREGISTERED_EXIT"
 FEATURES: tuple[type[Feature], ...] = (
     SecurityGroups,
     Upkeep,
+    Writable,
     Reserve,
     Executors,
     TaskCredentials,

@@ -169,7 +169,7 @@ def _log_failure(hook: str, task: str, error: BaseException) -> None:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Link:
-    """What a runtime asks of its agent. No field has a default, so none can be forgotten."""
+    """What a runtime asks of its agent. Only the last field has a default, for earlier callers."""
 
     hooks: HookRunner
     awsvpc_environment: Mapping[str, str]
@@ -192,6 +192,8 @@ class Link:
     """Hears why a task's start takes long; "" when that is over."""
     cluster_login: Callable[[LocalTask, str], Awaitable[dict[str, str] | None]] | None
     """Returns the cluster's credentials for an image's registry."""
+    on_failed_inspection: Callable[[str], None] | None = None
+    """Hears the task."""
 
 
 STANDALONE = Link(

@@ -364,6 +364,10 @@ class Balancing:
 
     async def _tell(self, offers: list[Offer]) -> bool:
         """Offer the news, and this process's own record; return whether the journal answered in time."""
+        empty = {
+            group for group, slots in self.running.slots.items() if not any(slot.is_up for slot in slots)
+        }
+        self._shifts.pass_time(trio.current_time(), empty if self.running.structure else self._wanted.groups)
         about = BalancerProcess(
             host=socket.gethostname(),
             address="" if self.bind in ("::", "0.0.0.0") else self.bind,

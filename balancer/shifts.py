@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 
 from balancer.counts import Counts
 from cluster.network.shifts import Split
@@ -15,6 +15,23 @@ class Shifts:
         """Those of the configuration that HAProxy runs."""
         self._began: dict[tuple[str, str], Counts] = {}
         """By deployment and group, the totals from which it counts."""
+        self._counted_s: dict[tuple[str, int], float] = {}
+        """By deployment and share."""
+        self._timed_at = 0.0
+        self._without_targets: Container[str] = ()
+        self._totals: Mapping[str, Counts] = {}
+
+    def pass_time(self, now: float, without_targets: Container[str]) -> None:
+        """Count the time in which errors could have shown. ``now``: monotonic seconds."""
+        elapsed_s, self._timed_at, before = now - self._timed_at, now, self._counted_s
+        self._without_targets = without_targets
+        tried = {split.deployment for split in self.served if split.alternate not in without_targets}
+        self._counted_s = {
+            (deployment, share): before[deployment, share] + elapsed_s * (deployment in tried)
+            if (deployment, share) in before
+            else 0.0
+            for deployment, share in ((split.deployment, split.share) for split in self.served)
+        }
 
     def report(self, totals: Mapping[str, Counts]) -> dict[str, Shift]:
         """Return them by deployment. ``totals``: by group."""
@@ -25,6 +42,9 @@ class Shifts:
                 if key not in began:
                     # What only testers have sent it does not count.
                     began[key] = total if is_new and not split.share else self._began.get(key, total)
+                    if not is_new and group in self._without_targets and key in self._began:
+                        # Beside the 503s of an old release whose machines are down, any canary looks good.
+                        began[key] = began[key].plus(total.since(self._totals.get(group, Counts())))
                     before = counted.get((split.deployment, is_new), Counts())
                     counted[split.deployment, is_new] = before.plus(total.since(began[key]))
             old, new = (counted.get((split.deployment, is_new), Counts()) for is_new in (False, True))
@@ -35,8 +55,9 @@ class Shifts:
                 new_errors=_errors(new),
                 old_requests=max(old.requests, _errors(old)),
                 old_errors=_errors(old),
+                counted_minutes=int(self._counted_s.get((split.deployment, split.share), 0) // 60),
             )
-        self._began = began
+        self._began, self._totals = began, dict(totals)
         return reports
 
 

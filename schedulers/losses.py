@@ -9,6 +9,9 @@ time runs until one is back. Likewise while many are coming back, or most of a l
 outage or an overload is passing, the others will probably follow, and replacing their tasks would add to the
 load. So the grace of those that are still in it begins again, once every agent has had its turn to retry
 (``journal.fleet``). That goes on for a limited time. A lost zone is not waited for.
+
+An instance whose agent is connected, but cannot see some tasks, is away for those tasks only. So ask about an
+instance only for a task that it does not watch (``TaskView.is_watched_by``).
 """
 
 from __future__ import annotations
@@ -18,10 +21,14 @@ from math import inf
 from typing import NamedTuple
 
 from cluster.records import InstanceStatus
+from cluster.records.instances import GRACE_S_DEFAULT as GRACE_S_DEFAULT
 from cluster.state import ClusterState
 from journal.fleet import TERM_S_DEFAULT, Fleet, longest_backoff_s
 
-GRACE_S_DEFAULT = 60.0
+UNSEEN_S_MAX = 120.0
+"""Unseen tasks get two graces more, or at most so long: containers often outlast an engine that hangs."""
+UNSEEN_PUT_OFF_S_MAX = 360.0
+"""However often an engine comes back without showing them, their grace begins after so long."""
 UNREACHABLE_S_MAX = 3_600.0
 """A task that finds no replacement for this long after its grace is given up: it ties up quota."""
 RETURNS_MIN, RETURNS_SHARE, RETURNS_WITHIN_S = 5, 0.05, 60.0
@@ -62,8 +69,17 @@ class Absences(NamedTuple):
         return self.grace_s if own_s is None else max(own_s, self.least_s)
 
 
+class _Unseen(NamedTuple):
+    """The unseen tasks of one instance. They share a grace."""
+
+    newest_report: int = 0
+    has_trouble: bool = False
+    grace_from: float = -inf
+    grace_from_max: float = -inf
+
+
 class Losses:
-    """Remembers since when each instance is away. ``now``: monotonic seconds."""
+    """Remembers since when each instance is away. ``now``: ``Context.grace_clock``."""
 
     def __init__(self, grace_s: float = GRACE_S_DEFAULT) -> None:
         self.grace_s = grace_s
@@ -75,6 +91,7 @@ class Losses:
         self._back_at: dict[tuple[str, str], float] = {}
         self._absent: dict[tuple[str, str], float] = {}
         """Since when, in all clusters."""
+        self._unseen: dict[tuple[str, str], _Unseen] = {}
         self._looked_at = -inf
 
     def look(self, state: ClusterState, clusters: Iterable[str], now: float) -> None:
@@ -82,6 +99,7 @@ class Losses:
         everywhere, away = state.cluster_names(), dict[tuple[str, str], float]()
         timed = [cluster for cluster in clusters if _connected(state, cluster)]
         self._note_changes(state, timed, now)
+        self._unseen = {where: known for where, known in self._unseen.items() if state.unseen_tasks(*where)}
         size = _size(state)
         self.least_s = min(self.grace_s, Fleet(size).term_s(TERM_S_DEFAULT)) if size >= LARGE_MIN else 0.0
         retried_at, longest_s = now + longest_backoff_s(size), max(PUT_OFF_S, recovery_s(state))
@@ -136,8 +154,10 @@ class Losses:
         self, now: float, grace_s: float | None = None, among: Iterable[tuple[str, str]] | None = None
     ) -> float:
         """Return when the next instance is lost (inf: none is away). ``grace_s``: if not the scheduler's."""
-        since, grace_s = self._away, self._grace(grace_s)
-        due = (since.get(where, inf) + grace_s for where in (since if among is None else among))
+        places = {*self._away, *self._unseen} if among is None else {*among}
+        begins = [self._away[where] for where in places if where in self._away]
+        begins += (self._unseen[where].grace_from for where in places if where in self._unseen)
+        due = (since + self._grace(grace_s) for since in begins)
         return min((at for at in due if at > now), default=inf)
 
     def away_s(self, state: ClusterState, cluster: str, instance: str, now: float) -> float | None:
@@ -145,21 +165,35 @@ class Losses:
 
         It is negative while its grace is put off.
         """
-        since = self._since(state, cluster, instance)
+        since = self._since(state, cluster, instance, now)
         return None if since is None else now - since
 
     def lost(
         self, state: ClusterState, cluster: str, instance: str, now: float, grace_s: float | None = None
     ) -> bool:
         """Say whether the tasks of an instance are to be replaced."""
-        since = self._since(state, cluster, instance)
+        since = self._since(state, cluster, instance, now)
         return since is not None and now >= since + self._grace(grace_s)
 
-    def _since(self, state: ClusterState, cluster: str, instance: str) -> float | None:
+    def _since(self, state: ClusterState, cluster: str, instance: str, now: float) -> float | None:
         view = state.instance(cluster, instance)
         if view is None or view.status is InstanceStatus.INACTIVE:
             return -inf
-        return None if view.connected else self._away.get((cluster, instance))
+        where = cluster, instance
+        if view.alive is None:
+            return self._away.get(where)
+        reports = [task.observed.revision for task in state.unseen_tasks(*where) if task.observed]
+        if not reports:
+            return None
+        known, has_trouble = self._unseen.get(where, _Unseen()), bool(view.alive.record.trouble)
+        # An engine that is back takes tasks before its old ones are reported: their grace begins again.
+        if max(reports) > known.newest_report or (known.has_trouble and not has_trouble):
+            is_over = now > known.grace_from + self.grace_s or min(reports) > known.newest_report
+            latest = now + UNSEEN_PUT_OFF_S_MAX if is_over else known.grace_from_max
+            grace_from = min(now + 2 * self.grace_s, now + UNSEEN_S_MAX, latest)
+            known = _Unseen(max(reports), has_trouble, grace_from, latest)
+        self._unseen[where] = known._replace(has_trouble=has_trouble)
+        return known.grace_from
 
     def _grace(self, own_s: float | None) -> float:
         return Absences(grace_s=self.grace_s, least_s=self.least_s).grace_for(own_s)

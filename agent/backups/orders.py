@@ -8,7 +8,7 @@ from functools import partial
 import trio
 
 from agent.backups.restic import Restic, variables_of
-from agent.backups.work import Order, Site, Work
+from agent.backups.work import Order, Site, Work, through_outages
 from agent.repeat import repeat
 from agent.sessions.command import CannotRun
 from agent.volumes.store import VolumeError
@@ -80,10 +80,10 @@ class Orders:
         log = self._keeper.log.bind(volume=run.plan.volume, action=str(run.action))
         with scope:
             try:
-                await order.begin()
+                await through_outages(order.begin)
                 if order.report.step is Step.DONE:
                     return None
-                await Work(self.site, order, await self._restic(key, run)).do()
+                await Work(self.site, order, await through_outages(partial(self._restic, key, run))).do()
             except Exception as raised:  # whatever a repository or a task's command does, the agent goes on
                 cause = leaves(raised)[0] if isinstance(raised, ExceptionGroup) else raised
                 error = str(cause).removeprefix(FAILED)[:800] or type(cause).__name__

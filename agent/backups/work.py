@@ -26,7 +26,7 @@ from agent.sessions.frames import Kind
 from agent.volumes import archive
 from agent.volumes.archive import piped
 from agent.volumes.engine import ID
-from agent.volumes.keeper import VolumeKeeper
+from agent.volumes.keeper import RETRY_S, VolumeKeeper
 from agent.volumes.mounts import ID_CHARACTERS, mount_points
 from agent.volumes.store import Export, Found, Receive, Send, VolumeError
 from cluster import keys
@@ -37,7 +37,8 @@ from cluster.records.pins import pinned_volumes
 from cluster.storage.backups import expired, to_restore
 from cluster.storage.volumes import SHOWN
 from cluster.update import Table
-from journal.client import Journal
+from journal.client import Journal, OfferUnknown
+from journal.errors import Overloaded, Unavailable
 from journal.lazy import dataclass
 
 T = TypeVar("T")
@@ -311,7 +312,7 @@ class Work:
             if "volume is in use" in str(error) and not was_partial:  # by a stopped container of another's
                 await self._adopt()
             raise
-        await keeper.report()
+        await through_outages(keeper.report)
         await keeper.store.create(name, DockerVolume(labels=origin.labels), origin.runtime)
         await keeper.store.fill(name, receive)
         while await receive():  # the stream ends only when restic has succeeded
@@ -319,7 +320,7 @@ class Work:
         await keeper.require_idle(name)  # a container from outside may have started meanwhile
         filled = await keeper.find(name)
         self._order.note(copy=filled.id if filled else "")
-        await self._order.tell(Step.FILLED)
+        await through_outages(partial(self._order.tell, Step.FILLED))
         await self._accept()
 
     async def _accept(self) -> None:
@@ -339,8 +340,11 @@ class Work:
 
         await keeper.unmark(self._name)
         inventories = Table(VolumeInventory, partial(keys.inventory, keeper.cluster), b"")
-        await inventories.update(keeper.journal, keeper.instance, unlisted, label=f"restored {self._name}")
-        await keeper.report()
+        label = f"restored {self._name}"
+        await through_outages(
+            partial(inventories.update, keeper.journal, keeper.instance, unlisted, label=label)
+        )
+        await through_outages(keeper.report)
 
     # -- what both use ----------------------------------------------------------------
 
@@ -423,6 +427,14 @@ def _may_have_any(directory: str, names: Set[str]) -> bool:
     if not os.access(directory, os.X_OK):
         return True
     return any(os.path.lexists(Path(directory, name)) for name in names)
+
+
+async def through_outages(call: Callable[[], Awaitable[T]]) -> T:
+    """Repeat a call until the journal answers. A restore that gave up could leave its volume with no data."""
+    while True:
+        with suppress(Unavailable, Overloaded, OfferUnknown):
+            return await call()
+        await trio.sleep(RETRY_S)
 
 
 async def _discard(_piece: bytes) -> None:

@@ -6,6 +6,7 @@ Tasks in one nursery, and one short task per offer, start or stop under way:
 * ``InstanceReplica`` (``agent.control.replica``) tails what is desired of this instance;
 * ``Machine`` (``agent.control.machine``) knows and changes what runs here, through the runtime;
 * ``Hooks`` (``agent.control.hooks``) runs containers' drain steps and idle probes;
+* ``Inspector`` (``agent.control.inspector``) finds out whether the runtime's silence can be trusted;
 * ``Reporter`` (``agent.control.reports``) tells the journal what became of tasks;
 * ``Deleter`` (``agent.control.deletions``) deletes their records in the end;
 * ``_act`` asks ``reconcile`` what to do after every change, and does it, with ``agent.task_hooks``.
@@ -27,6 +28,7 @@ from structlog.typing import FilteringBoundLogger
 
 from agent.control.deletions import Deleter
 from agent.control.hooks import Hooks
+from agent.control.inspector import Inspector
 from agent.control.machine import MACHINE_RETRY_S, Machine
 from agent.control.presence import Deregistered, Presence
 from agent.control.replica import InstanceReplica
@@ -46,6 +48,7 @@ from agent.decide.reconcile import (
     FetchSecrets,
     ForgetFolder,
     ForgetRecords,
+    Inspect,
     Kill,
     Report,
     Start,
@@ -191,7 +194,7 @@ class Agent:
         )
         self._surplus: set[str] = set()
         self._counted_at = float("-inf")
-        self._deregistered = False
+        self._deregistered = self._is_unwritable = False
         self._empty = trio.Event()
         # What is under way: an offer or read is not made twice at once.
         self._busy: set[tuple[str, str]] = set()
@@ -212,6 +215,8 @@ class Agent:
             log=log,
         )
         self.machine.expect(self._local)
+        self._inspector = Inspector(self.machine, self._local)
+        self.presence.on_engine_away = self._look_at_all
         ends = read_ends(folder.path, {local.boot for local in self._local.values()} - {"", boot})
         self.boots = Boots(current=boot, ends=ends, containers=self.machine.containers)
         self._shutdown: Shutdown | None = None
@@ -316,7 +321,7 @@ class Agent:
         if desired is None:
             return
         relays.open_new(self._unsettled, desired, self._local, self.revision, now)
-        if self._deregistered or self._shutdown is not None:
+        if self._deregistered or self._is_unwritable or self._shutdown is not None:
             moved = relays.close_all()
         else:
             moved = relays.advance(self._unsettled, desired, self._local, self.machine.containers, now)
@@ -351,6 +356,9 @@ class Agent:
             containers=self._stamps.corrected(self.machine.containers, self.machine_wall(), self.wall()),
             signalled=self.machine.signalled,
             unseen=self.machine.unseen,
+            inspections=self._inspector.results,
+            is_engine_away=self.presence.is_engine_away,
+            is_unwritable=self._is_unwritable,
             drained=self._container_hooks.drained,
             idle=self._container_hooks.idle,
             refused={**self._waits, **self.machine.refused},
@@ -391,6 +399,8 @@ class Agent:
                 local = self._local.get(action.task)
                 if local is not None:
                     status = self._hooks.on_stop(local, action.status)
+                    if status is None and action.before and action.before.record.unseen_since is not None:
+                        status = replace(action.before.record, unseen_since=None)  # or it would be given up
                     actions += [replace(action, status=status)] if status else []
                     continue
             actions.append(action)
@@ -469,6 +479,8 @@ class Agent:
                     given = self._given.get(local.id, NOTHING_GIVEN)
                     local = replace(local, given=given, reserved=self.traffic.ports)
                     self.machine.start(self._hooks.before_start(local), container, attempt)
+                case Inspect(local, confirm_in_s):
+                    self._inspector.begin(local, confirm_in_s)
                 case FetchDefinition(name, revision):
                     self._under_way("fetch", name, lambda: self._fetch(name, revision))
                 case FetchSecrets(local):
@@ -508,6 +520,19 @@ class Agent:
             self.look_at(task)
         else:
             self._waits.pop(task, None)
+
+    def set_unwritable(self, why: str) -> None:
+        """Take no tasks, and let schedulers replace those that have not begun; "": the disk works again."""
+        self.presence.set_trouble(why, source="directory")
+        if bool(why) != self._is_unwritable:
+            self._is_unwritable = bool(why)
+            self._look_at_all()
+
+    def doubt(self, task: str) -> None:
+        """Inspect a task until that succeeds: an engine can hang for one container, and answer pings."""
+        if task in self._local and task not in (failing_since := self._inspector.results.failing_since):
+            failing_since[task] = trio.current_time()
+            self.look_at(task)
 
     def evict(self, task: str, reason: str) -> None:
         """Kill a task for the disk space that it takes. ``reason``: see ``cluster.records.disk``."""
@@ -584,6 +609,7 @@ class Agent:
         self._evicted.pop(task, None)
         self._unwritten_stops.discard(task)
         self.machine.forget(local)
+        self._inspector.results.forget(task)
         self._confirmed_at.pop(task, None)
         self._records.gone.discard(task)
         self._empty_trash()

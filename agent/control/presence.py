@@ -104,17 +104,24 @@ class Presence:
         self._alive = Alive(incarnation=self.incarnation)
         self._troubles: dict[str, tuple[str, bool]] = {}
         """By source: the reason, and whether processes can still start."""
+        self.on_engine_away: Callable[[], None] = lambda: None
         self._warnings: dict[str, str] = {}
         self._trouble_changed, self._writing_alive = trio.Event(), trio.Lock()
         self._fillers: tuple[str, ...] | None = None
         """To add to ``ContainerInstance.filled_by``. None: the disks have room, so that is to be empty."""
         self._registration_changed, self._registration_told = trio.Event(), trio.Event()
 
+    @property
+    def is_engine_away(self) -> bool:
+        return "engine" in self._troubles
+
     def set_trouble(self, why: str, *, source: str = "engine", takes_processes: bool = False) -> None:
         """Have no task placed here, or only processes, for this reason; "": ``source`` has none any more.
 
         Each source, such as the disk or the network, sets and clears only its own reason.
         """
+        if why and source == "engine" and not self.is_engine_away:
+            self.on_engine_away()
         if why:
             self._troubles[source] = why, takes_processes
         else:
@@ -124,6 +131,7 @@ class Presence:
             self._alive,
             trouble="; ".join(reason for reason, _ in troubles),
             takes_processes=bool(troubles) and all(takes for _, takes in troubles),
+            takes_pinned=self._troubles.keys() == {"disk"} or None,
         )
         if alive != self._alive:
             self._alive = alive

@@ -33,6 +33,9 @@ The rules, in the order in which they are applied:
 16. A task that is evicted for its disk space is killed at once, even if it drains or is stopping already.
 17. A task without a claim of its own is written down only in its turn, and otherwise handed back
     (``agent.decide.relays``). While it may run, the task whose claim it uses is not reported.
+18. A task of an earlier boot that never began waits until the journal says that it is still wanted.
+19. A task is confirmed, or reported as unseen, by inspecting it (``agent.decide.inspections``).
+20. While the agent's directory cannot be written, a task that has yet to start is reported as unseen too.
 """
 
 from __future__ import annotations
@@ -43,6 +46,7 @@ from typing import get_args
 
 from agent.decide.admission import Host, Room, is_untouched
 from agent.decide.idleness import task_idle
+from agent.decide.inspections import Inspections, confirmation_in_s
 from agent.decide.lifecycle import End, Wait, essential_end, may_start, may_stop, restarts, states_of
 from agent.decide.machine_end import Boots, as_lost
 from agent.decide.model import LEFT, ContainerState, Given, LocalTask, Phase, Signalled
@@ -89,6 +93,9 @@ class View:
     signalled: Mapping[tuple[str, str], Signalled] = field(default_factory=dict)
     unseen: Collection[tuple[str, str]] = ()
     """Containers from before the agent's start that were not looked at yet. They count as STARTING."""
+    inspections: Inspections = field(default_factory=Inspections)
+    is_engine_away: bool = False
+    is_unwritable: bool = False
     drained: Set[tuple[str, str]] = frozenset()
     """Containers whose drain step is over."""
     idle: Mapping[tuple[str, str], bool] = field(default_factory=dict)
@@ -198,6 +205,14 @@ class Confirm:
 
 
 @dataclass(frozen=True, slots=True)
+class Inspect:
+    """Ask the runtime about a task's containers: now, or after a while and in order to confirm the task."""
+
+    local: LocalTask
+    confirm_in_s: float | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class Start:
     """Start a container. Each attempt starts once at most, however often this is asked for."""
 
@@ -235,10 +250,12 @@ Action = (
     | FetchDefinition
     | FetchSecrets
     | Confirm
+    | Inspect
     | Start
     | ForgetRecords
     | ForgetFolder
 )
+_NOT_BEGUN = TaskStatus(last_status=LastStatus.PENDING)
 _ORDER = get_args(Action)
 """Actions are done in the order in which they are listed above."""
 
@@ -373,7 +390,7 @@ def _reconcile_new(view: View, plan: _Plan, task_id: str, desired: At[Task]) -> 
         return
     definition = view.definitions.get(task.task_definition)
     status: TaskStatus
-    if before is not None:
+    if before is not None and replace(before.record, unseen_since=None) != _NOT_BEGUN:
         status = never_there(
             StopCode.ESSENTIAL_CONTAINER_EXITED,
             "ContainerVanishedError: the agent has no trace of it any more",
@@ -384,6 +401,10 @@ def _reconcile_new(view: View, plan: _Plan, task_id: str, desired: At[Task]) -> 
     elif task.claim_of and task_id not in view.in_turn:
         plan.actions.append(ForgetRecords(task_id, desired, None))
         return
+    elif view.is_unwritable:
+        if task_id in view.in_turn or (before and before.record.unseen_since is not None):
+            return
+        status = replace(_NOT_BEGUN, unseen_since=view.wall)
     elif task.task_definition not in view.definitions:
         plan.actions.append(FetchDefinition(task.task_definition, desired.revision))
         return
@@ -407,6 +428,7 @@ def _reconcile_new(view: View, plan: _Plan, task_id: str, desired: At[Task]) -> 
 def _reconcile_local(view: View, plan: _Plan, host: Host, here: _Here) -> None:
     """A task that was written down here."""
     local, desired = here.local, here.desired
+    is_unseen = _follow_engine(view, plan, here)
     if view.desired is None and local.id in view.unwritten_stops and not here.stopping:
         return
     if _follow_machine(view, plan, here):
@@ -439,6 +461,8 @@ def _reconcile_local(view: View, plan: _Plan, host: Host, here: _Here) -> None:
         return
     elif here.is_untouched and local.task.claim_of and desired is None:
         pass  # it may have been handed back after a write that failed, but that the redo log has kept
+    elif _awaits_journal(view, here):
+        pass  # the machine may have been off for days
     elif here.is_untouched and (lacks := host.lacks(local)):
         waits_for = {container.name: lacks for container in local.containers}
         plan.wake(view.now + PORT_LOOK_S)
@@ -459,9 +483,35 @@ def _reconcile_local(view: View, plan: _Plan, host: Host, here: _Here) -> None:
         elif here.is_gone and not here.left and _is_due(view, local.id, stopped_last(here.states) or 0.0):
             plan.actions.append(ForgetFolder(local.id))
     elif not here.was_stopped:
-        _report(view, plan, here, desired, waits_for)
+        if not is_unseen:
+            _report(view, plan, here, desired, waits_for)
     elif here.before is not None and not here.left:
         _forget(view, plan, local.id, desired, here.before)
+
+
+def _follow_engine(view: View, plan: _Plan, here: _Here) -> bool:
+    """Inspect a task whose engine is in doubt. Say whether it is unseen: then nothing else is reported."""
+    local, inspections = here.local, view.inspections
+    if here.stopping and not here.left:
+        return False
+    host = view.local.get(local.executor, local)
+    if (view.is_engine_away and not host.is_process) or local.id in inspections.failing_since:
+        plan.actions.append(Inspect(local))
+    before = here.before.record if here.before else _NOT_BEGUN
+    cannot_start = (
+        view.is_unwritable
+        and before.last_status is LastStatus.PENDING
+        and any(state.phase in (Phase.CREATED, Phase.STARTING) for state in here.states.values())
+    )
+    is_unseen = cannot_start or local.id in inspections.unseen
+    if before.unseen_since is not None:  # a restarted agent knows no better until it has looked
+        return is_unseen or any((host.id, c.name) in view.unseen for c in host.containers)
+    may_report = not (here.was_stopped or local.id in view.unreadable_reports or local.id in view.in_turn)
+    if is_unseen and here.desired and may_report:
+        status = replace(before, unseen_since=view.wall, repeats=None)
+        plan.actions.append(Report(local.id, here.desired, status, here.before))
+        return True
+    return False
 
 
 def _follow_machine(view: View, plan: _Plan, here: _Here) -> bool:
@@ -481,6 +531,8 @@ def _follow_machine(view: View, plan: _Plan, here: _Here) -> bool:
         else:
             # A container that runs has an engine on another machine, or was started by hand.
             goes_on = here.is_untouched or here.left
+        if goes_on and _awaits_journal(view, here):
+            return False  # it stays in its old boot, and so does not start
         if goes_on:
             plan.actions.append(WriteDown(replace(local, boot=boots.current)))
             return True
@@ -496,6 +548,10 @@ def _follow_machine(view: View, plan: _Plan, here: _Here) -> bool:
     if boots.current and not local.boot and (is_running or here.is_untouched):  # from before an upgrade
         plan.actions.append(WriteDown(replace(local, boot=boots.current)))
     return False
+
+
+def _awaits_journal(view: View, here: _Here) -> bool:
+    return here.desired is None and here.is_untouched and view.boots.is_past(here.local)
 
 
 def _was_looked_at(view: View, here: _Here) -> bool:
@@ -538,12 +594,21 @@ def _report(view: View, plan: _Plan, here: _Here, desired: At[Task], waits_for: 
         status = noting_role(status, here.local, view.given.get(here.local.id), before)
     if (idle := task_idle(here.local, here.states, view.idle, before.idle if before else None)) is not None:
         status = replace(status, idle=idle)
+    status = view.inspections.with_confirmation(status, here.local, before)
+    if status.is_confirmed is False and not here.stopping:
+        plan.actions.append(Inspect(here.local, confirmation_in_s(here.local, status, view.wall)))
     if unreadable_at := view.unreadable_reports.get(here.local.id):
         if here.left:
             plan.actions.append(Report(here.local.id, desired, status, None, unreadable_at))
     elif is_news(before, status, stopping=here.stopping) or (before is None and here.uses_claim_of):
         # The second is news even while it is PENDING: it has outlasted its relay, and needs the claim.
         plan.actions.append(Report(here.local.id, desired, status, here.before))
+    elif before and before.unseen_since is not None:
+        plan.actions.append(Report(here.local.id, desired, replace(before, unseen_since=None), here.before))
+    elif here.before and status.is_confirmed and not (here.before.record.is_confirmed or here.stopping):
+        plan.actions.append(
+            Report(here.local.id, desired, replace(status, repeats=here.before.revision), here.before)
+        )
     elif is_steady:
         plan.steady.append(here.local.id)
 

@@ -6,6 +6,7 @@ stream all that run are looked at.
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
@@ -21,6 +22,8 @@ from journal.lazy import dataclass
 
 RETRY_S = 1.0
 PING_S = 10.0
+PINGS_PER_VERSION = 3
+"""Without containerd an engine answers pings, and inspections from memory, but not with its version."""
 _EVENTS = ("start", "die", "destroy", "health_status")
 
 
@@ -36,6 +39,7 @@ class Events:
     log: FilteringBoundLogger
 
     def __post_init__(self) -> None:
+        self.is_hung = False
         self._watched: dict[tuple[str, str], trio.Event] = {}
         self._started, self._starts = trio.open_memory_channel[tuple[str, str] | None](float("inf"))
         """Containers that were started; None: starts may have been missed."""
@@ -62,19 +66,20 @@ class Events:
 
     async def ping(self) -> None:
         """An engine that hangs keeps the stream open, so it looks like one with nothing to tell."""
-        is_hung = False
-        while True:
+        for count in itertools.count(1):
             await trio.sleep(PING_S)
             try:
-                await self.api.ping()
+                await (
+                    self.api.version() if self.is_hung or not count % PINGS_PER_VERSION else self.api.ping()
+                )
             except DockerTimeout:
-                is_hung = True
+                self.is_hung = True
                 self.on_trouble("Docker does not answer")
             except DockerError:
                 pass  # ``listen`` tells of that
             else:
-                if is_hung:
-                    is_hung = False
+                if self.is_hung:
+                    self.is_hung = False
                     self.on_trouble("")
 
     def next_of(self, where: tuple[str, str]) -> trio.Event:
@@ -104,6 +109,7 @@ class Events:
     def _hear(self, info: Mapping[str, Any], event: Mapping[str, Any]) -> None:
         """Wake who waits for a container; ``{}``: the stream has just begun, so wake everybody."""
         if not event:
+            self.is_hung = False
             self.restarts.on_connected(info)
             self.on_trouble("")
             self._started.send_nowait(None)

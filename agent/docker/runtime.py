@@ -90,6 +90,7 @@ class DockerRuntime(Linked):
         self._network = network
         super().__init__(link)
         self.is_over, self.on_trouble = link.is_over, link.on_trouble
+        self._on_failed_inspection = link.on_failed_inspection
         self.images = Images(api, self._folder, wall=wall, log=log)
         self.bridges = bridges or Bridges(api, "", instance)
         self.sandboxes = Sandboxes(api, cgroups)
@@ -153,6 +154,16 @@ class DockerRuntime(Linked):
             await self._events.listen()
 
     async def inspect(self, task: str, container: str) -> ContainerState:
+        try:
+            if self._events.is_hung:
+                raise OSError("Docker does not answer")
+            return await self._inspect(task, container)
+        except OSError:
+            if self._on_failed_inspection:
+                self._on_failed_inspection(task)
+            raise
+
+    async def _inspect(self, task: str, container: str) -> ContainerState:
         note = self._notes.read(task, container)
         if "refused" in note:
             return ContainerState(

@@ -140,6 +140,9 @@ class Preparations(Feature):
         local = LocalTask(
             id=PREPARATION + service, task=task, revision=Revision(0), definition=definition, runtime=runtime
         )
+        while why := await self._why_unwritable():  # no fault of the release
+            show(why)
+            await trio.sleep(RETRY_S)
         return await self._fetch(local, request, held, show)
 
     async def prepare_successor(self, local: LocalTask, held: AsyncExitStack) -> str:
@@ -153,7 +156,10 @@ class Preparations(Feature):
             await self._fetch(replace(local, task=task), Preparation(task=task), held, lambda _progress: None)
         except (Failed, Unfit, DockerError) as error:
             return str(error)
-        return ""
+        return await self._why_unwritable()
+
+    async def _why_unwritable(self) -> str:
+        return await trio.to_thread.run_sync(self.context.folder.why_unwritable, abandon_on_cancel=True)
 
     async def _fetch(
         self, local: LocalTask, request: Preparation, held: AsyncExitStack, show: Callable[[str], None]

@@ -23,6 +23,7 @@ container instance: nothing here is ever guessed.
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import json
 import os
@@ -177,6 +178,23 @@ class AgentFolder:
                 self._redo.close()
             os.close(self._lock)
             self._lock = -1
+
+    def why_unwritable(self) -> str:
+        """Rewrite a byte of the lock file, durably; return why that fails, or "". Blocks.
+
+        A disk that is only full has its own rules (``agent.decide.disk``).
+        """
+        try:
+            file = os.open(self.path / "lock", os.O_RDWR)
+            try:
+                os.pwrite(file, os.pread(file, 1, 0), 0)
+                os.fdatasync(file)
+            finally:
+                os.close(file)
+        except OSError as error:
+            if error.errno not in (errno.ENOSPC, errno.EDQUOT, errno.ENOENT, errno.EMFILE, errno.ENFILE):
+                return f"agent directory {self.path} cannot be written: {error.strerror}"
+        return ""
 
     def checkpoint(self) -> Callable[[], None]:
         """Begin to empty the redo log; return the rest of that, which blocks. Both raise ``OSError``."""

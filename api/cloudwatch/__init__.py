@@ -5,7 +5,8 @@
 * ``sources``: this process's reader, and its samples of the queues.
 * ``alarms`` and ``alarm_history``: the calls on alarms, with ``alarm_forms`` and ``alarm_rights``.
 * ``alarm_rules`` decides an alarm's state; ``alarm_controller`` reads its metrics and writes the changes.
-* ``composite_controller`` writes those of composite alarms, and ``backup_alarms`` raises built-in ones.
+* ``composite_controller`` writes those of composite alarms.
+* ``backup_alarms`` and ``health_alarms`` raise built-in alarms.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from api.cloudwatch import alarm_history, alarm_rights, alarms, putting, reading
 from api.cloudwatch.alarm_controller import AlarmController
 from api.cloudwatch.backup_alarms import BackupAlarms
 from api.cloudwatch.composite_controller import CompositeController
+from api.cloudwatch.health_alarms import HealthAlarms
 from api.cloudwatch.sources import reader_of, sampler_of
 from api.core.calls import Api, Background, Service
 
@@ -27,7 +29,9 @@ HANDLERS = handlers_in(alarm_history, alarms, putting, reading)
 
 def _background(api: Api) -> Background:
     controllers = [store.ExpiredBuckets(), store.ExpiredMetrics(), AlarmController(partial(reader_of, api))]
-    return Background([*controllers, CompositeController(), BackupAlarms()], [sampler_of(api).run])
+    return Background(
+        [*controllers, CompositeController(), BackupAlarms(), HealthAlarms()], [sampler_of(api).run]
+    )
 
 
 SERVICE = Service(

@@ -40,5 +40,5 @@ class BackupAlarms(Controller):
                 for offer in built_in.report(state, subject, problem, context.now):
                     parts[subject] = offer
                 wake_at = min(wake_at, again_at)
-        forgotten = built_in.forget_others(state, PREFIX, subjects)
+        forgotten = built_in.forget_others(state, PREFIX, subjects, context.now)
         return Result(forgotten, wake_at if wake_at < inf else None, parts, PAUSE_S)

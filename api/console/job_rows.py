@@ -65,7 +65,8 @@ def _is_unreachable(state: ClusterState, cluster: str, attempt: Attempt) -> bool
     if attempt.outcome is not None or not attempt.instance:
         return False
     instance = state.instance(cluster, attempt.instance)
-    return instance is None or not instance.connected
+    task = state.task(cluster, attempt.task)
+    return instance is None or not instance.connected or (task is not None and task.is_unseen)
 
 
 def _step_row(view: JobView, step: Step, tally: Tally, waits: str) -> Json:

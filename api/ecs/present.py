@@ -57,6 +57,8 @@ def instance_version(view: InstanceView) -> int:
 def task_version(view: TaskView, on: InstanceView | None) -> int:
     """Until a task has stopped, it also changes with the connectivity of its instance."""
     connection = (on.alive, on.away) if on and not view.stopped else ()
+    if view.status and view.status.repeats and not view.stopped:
+        return max(version(view.desired, *connection), view.status.repeats)
     return version(view.desired, view.observed, *connection)
 
 
@@ -229,7 +231,7 @@ def task(call: Call, view: TaskView, *, with_tags: bool = False) -> dict[str, An
         "availabilityZone": (on.attributes.get(ZONE) or None) if on else None,
         "capacityProviderName": wanted.capacity_provider_name or None,
         "clusterArn": call.arns.cluster(view.cluster),
-        "connectivity": None if on is None else "CONNECTED" if on.connected else "DISCONNECTED",
+        "connectivity": None if on is None else "CONNECTED" if view.is_watched_by(on) else "DISCONNECTED",
         "containerInstanceArn": call.arns.instance(view.cluster, view.instance) if is_placed else None,
         "containers": _containers(call, view),
         "cpu": str(wanted.cpu),

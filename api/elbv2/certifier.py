@@ -85,7 +85,10 @@ class Certifier(Calling):
     def reconcile(self, context: Context, key: Key) -> Result:
         state, now = context.state, context.now
         wanted, settings = https.wanted_hosts(state), https.settings_of(state)
-        offers, seen = built_in.forget_others(state, ALARMS, (ALARMS + host for host in wanted)), {}
+        offers, seen = (
+            built_in.forget_others(state, ALARMS, (ALARMS + host for host in wanted), context.now),
+            {},
+        )
         wakes: list[float] = []
         for host in sorted(wanted):
             if at := https.certificate_of(state, host):

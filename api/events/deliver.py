@@ -13,7 +13,7 @@ from api.core.calls import Api
 from api.ecs.arns import EcsArns
 from api.ecs.as_target import run_of
 from api.ecs.calls import Call
-from api.events import documents, inputs, receivers, retries, webhooks
+from api.events import chat, documents, inputs, receivers, retries, webhooks
 from api.events.arns import Sink, rule_arn, sink_of
 from api.events.retries import Undelivered
 from api.events.targets import dead_letter_arn
@@ -24,13 +24,11 @@ from cluster import keys, offers
 from cluster.iam.resource_policies import from_service
 from cluster.messages.offers import is_full
 from cluster.messages.records import INLINE_BYTES_MAX, QUEUES, Attribute, Message, Queue, queue_key
-from cluster.network.targets import address_of
 from cluster.records.events import Delivery, Rule, TargetPayer
 from cluster.records.jobs import Job
 from cluster.state import At, ClusterState
 from cluster.update import SetAside, Table
 from journal.client import OfferRejected
-from journal.endpoints import host_port
 from journal.errors import VaultClosed
 from journal.lazy import dataclass
 from journal.offers import Offer
@@ -200,6 +198,8 @@ class Courier:
         receiver = await receivers.find(self.api, name)
         key, message_id = receiver.endpoint.signing_key, _id(at.record)
         event, payload = self._read(at.record)
+        if payload and self.rule.name.startswith(chat.RULE_PREFIX):
+            payload = chat.escaped(payload)
         if not key:  # an API destination gets the event as EventBridge sends it
             payload = payload or at.record.event
         body = (payload or webhooks.cloud_event(event)).encode()
@@ -211,13 +211,10 @@ class Courier:
         if payload and inputs.is_text(payload):
             headers["content-type"] = "text/plain; charset=utf-8"
         await self.api.local(receivers.Pace).wait(name, receiver.interval_s)
-        await webhooks.post(receiver.endpoint, headers, body, receiver.networks, self._own_addresses())
+        await webhooks.post(
+            receiver.endpoint, headers, body, receiver.networks, receivers.own_addresses(self.api)
+        )
         await self.api.journal.offer(retries.done([at]))
-
-    def _own_addresses(self) -> set[str]:
-        state = self.api.live.state
-        instances = {address_of(view) for name in state.cluster_names() for view in state.instances(name)}
-        return instances | {host_port(endpoint)[0] for endpoint in self.api.journal.endpoints}
 
 
 def _id(delivery: Delivery) -> str:

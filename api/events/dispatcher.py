@@ -11,13 +11,14 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Iterable
+from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
 
 from api.core.calls import Api, Background
 from api.ecs.arns import EcsArns
-from api.events import routing
+from api.events import pings, routing
 from api.events.outbox import BUG_RETRY_S, Outbox
 from api.events.timers import RuleTimers, dead_letters
 from api.stream.event import Event
@@ -162,4 +163,4 @@ class Dispatcher:
 def background(api: Api) -> Background:
     dispatcher = Dispatcher(api)
     timers = RuleTimers(api.arns(EcsArns), dispatcher.attempts)
-    return Background([timers], [dispatcher.run], dispatcher.metrics)
+    return Background([timers], [dispatcher.run, partial(pings.run, api)], dispatcher.metrics)

@@ -13,8 +13,10 @@ from api.events import addresses
 from api.events.retries import Undelivered
 from api.events.sealed import CONNECTION, DESTINATION
 from api.events.store import WEBHOOK_TABLE
+from cluster.network.targets import address_of
 from cluster.records.events import Connection, Endpoint, Webhook, webhook_key
 from cluster.update import SetAside
+from journal.endpoints import host_port
 from journal.errors import InvalidRequest, VaultClosed
 
 
@@ -39,6 +41,13 @@ class Pace:
         turn_at = self._free_at.get(name, now)
         self._free_at[name] = turn_at + interval_s
         await trio.sleep_until(turn_at)
+
+
+def own_addresses(api: Api) -> set[str]:
+    """Return those of the cluster's machines."""
+    state = api.live.state
+    instances = {address_of(view) for name in state.cluster_names() for view in state.instances(name)}
+    return instances | {host_port(endpoint)[0] for endpoint in api.journal.endpoints}
 
 
 async def find(api: Api, name: str) -> Receiver:

@@ -24,14 +24,15 @@ KINDS = (Kind.COMPOSITE_ALARM, Kind.ALARM_STATE)
 NAME_CHARACTERS_MAX = 255
 REASON_CHARACTERS_MAX = 1_000
 RESOLVED = "The problem is resolved."
+GONE = "Its subject was deleted."
 
 
-def report(state: ClusterState, subject: str, problem: str, now: float) -> list[Offer]:
+def report(state: ClusterState, subject: str, problem: str, now: float, end: str = RESOLVED) -> list[Offer]:
     """Return the next offer, if any, that raises the alarm ``synod:SUBJECT``; without a problem, clears it.
 
     Each change of ``problem`` is a commit, so it must not hold the present time. It is shown by itself.
     """
-    name, problem = _name_of(subject), problem[:REASON_CHARACTERS_MAX]
+    name, problem = name_of(subject), problem[:REASON_CHARACTERS_MAX]
     view = alarms.find_any(state, name)
     if view is None:  # a new alarm has no event, so it is raised by the offer after this one
         return [alarms.put(None, CompositeAlarm(name=name, rule="FALSE", updated_at=now))] if problem else []
@@ -42,15 +43,29 @@ def report(state: ClusterState, subject: str, problem: str, now: float) -> list[
     if alarm == view.alarm and view.state.value is value:
         return []
     since = view.state.since if view.state.value is value else now
-    new = AlarmState(value=value, reason=problem or RESOLVED, since=since)
+    new = AlarmState(value=value, reason=problem or end, since=since)
     return [together(alarms.set_state(view, new, now), alarms.retag(view, alarm))]
 
 
-def forget_others(state: ClusterState, prefix: str, subjects: Iterable[str]) -> list[Offer]:
-    """Return the offers that delete the alarms whose subject has this prefix, and is not among these."""
-    kept = set(map(_name_of, subjects))
+def raised(state: ClusterState) -> list[str]:
+    """Return the names of those that are raised."""
+    return [view.alarm.name for view in alarms.composites(state) if view.alarm.raised_for]
+
+
+def forget_others(state: ClusterState, prefix: str, subjects: Iterable[str], now: float) -> list[Offer]:
+    """Return the offers that delete the alarms whose subject has this prefix, and is not among these.
+
+    One that is raised is cleared first: a deletion has no event, so nobody would hear of its end.
+    """
+    kept = set(map(name_of, subjects))
     views = (view for view in alarms.composites(state) if view.alarm.name.startswith(BUILT_IN + prefix))
-    return [_deletion(view) for view in views if view.alarm.name not in kept]
+    return [
+        report(state, view.alarm.name.removeprefix(BUILT_IN), "", now, GONE)[0]
+        if view.alarm.raised_for
+        else _deletion(view)
+        for view in views
+        if view.alarm.name not in kept
+    ]
 
 
 def _deletion(view: AnyView) -> Offer:
@@ -58,6 +73,6 @@ def _deletion(view: AnyView) -> Offer:
     return Offer(alarms.delete(name), expect=alarms.unchanged(view), label=label_of(f"delete alarm {name}"))
 
 
-def _name_of(subject: str) -> str:
+def name_of(subject: str) -> str:
     name = BUILT_IN + subject
     return name if len(name) <= NAME_CHARACTERS_MAX else f"{name[:190]}-{digest(name)}"

@@ -7,6 +7,7 @@ are conditional, so any number of copies may run.
 
 * ``work`` PURE: the work queue of one controller: timers, backoff, and yielding to other copies.
 * ``runtime`` runs controllers on one feed. ``program`` makes a process of them; ``metrics``.
+* ``outages`` PURE: the time in which nobody could report.
 * ``runner``: the I/O of a controller, key by key, with limits and backoff.
 * ``scan``: a base class for deleting expired records that nobody follows.
 
@@ -21,6 +22,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence, S
 from dataclasses import field
 from typing import Any, Final
 
+from cluster.controller.outages import RETURNED_S, Outages
 from cluster.keys import Kind, Parsed
 from cluster.state import ClusterState
 from journal.lazy import dataclass
@@ -55,6 +57,22 @@ class Context:
     """Grows by one with each attempt at this key that had a rejection, and shrinks with each other one."""
     history: str = ""
     """``Journal.history``, by which a restored backup is told from the journal that it was taken of."""
+    outages: Outages = field(default_factory=Outages)
+
+    @property
+    def grace_clock(self) -> float:
+        """``monotonic`` without the journal's outages: for how long somebody could have reported."""
+        return self.outages.clock(self.monotonic)
+
+    def deadline(self, since: float, wait_s: float) -> float:
+        """Return when a wait for reports ends, in seconds since the epoch. Outages do not count."""
+        return since + wait_s + self.outages.delay_s(since - self.now + self.monotonic, wait_s)
+
+    def patient_deadline(self, since: float, wait_s: float) -> float:
+        """Like ``deadline``, but a wait from before this process's start also lasts until agents are back."""
+        started_at = self.outages.known_from - self.monotonic + self.now
+        back_at = self.deadline(started_at, min(wait_s, RETURNED_S)) if since < started_at else since
+        return max(self.deadline(since, wait_s), back_at)
 
     def value(self, key: bytes) -> bytes | None:
         """Return what one of ``records`` holds; None: it does not exist."""

@@ -11,6 +11,7 @@ from abc import abstractmethod
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
+from math import inf
 from time import thread_time
 from typing import NamedTuple
 
@@ -20,6 +21,7 @@ from structlog.typing import FilteringBoundLogger
 from cluster import keys
 from cluster.access.upgrades import with_advice
 from cluster.controller import ALL, Context, Controller, Key, Result
+from cluster.controller.outages import Outages
 from cluster.controller.runner import Runner
 from cluster.controller.work import Failure, WorkQueue
 from cluster.feed import SharedFeed
@@ -38,6 +40,8 @@ TICK_S = 10.0
 CLOCK_STEP_S = 1.0
 """A larger step of the wall clock makes every timer wrong."""
 WAKE_MIN_S = 0.001
+WAKE_IN_OUTAGE_MIN_S = 0.25
+"""A grace that an outage has paused just before its end must not wake its key all the time."""
 LONG_ROUND_S, REST_PER_ROUND, REST_S_MAX = 0.05, 3, 5.0
 LABELS_LOGGED = 8
 SHELL_AGAIN_S = 5.0
@@ -107,14 +111,30 @@ class Runtime:
     ) -> None:
         self.access = access
         self.journal, self.feed, self.rng, self.wall, self.log = journal, feed, rng, wall, log
+        # An idle tail hears from a majority at each of its checks. That of a quiet client makes none.
+        config = journal.config
+        silence_s = (
+            inf if config.is_quiet else 2 * (config.tail_idle_check_s + config.tail_progress_interval_s)
+        )
+        self._outages, self._revision = Outages(trio.current_time(), silence_s), feed.revision
         self.workers = [Worker(self, controller) for controller in controllers]
         self._hears_state = any(worker.controller.kinds for worker in self.workers)
         if missing := set(prefixes_of(it.controller for it in self.workers)) - set(feed.also):
             raise ValueError(f"the feed does not follow {sorted(missing)}")
 
     def context(self) -> Context:
-        feed, history = self.feed, self.journal.history
-        return Context(feed.state, self.wall(), self.rng, trio.current_time(), feed.records, history=history)
+        feed, journal, now = self.feed, self.journal, trio.current_time()
+        self._outages.observe(now, now if feed.revision != self._revision else journal.counters.answered_at)
+        self._revision = feed.revision
+        return Context(
+            feed.state,
+            self.wall(),
+            self.rng,
+            now,
+            feed.records,
+            history=journal.history,
+            outages=self._outages,
+        )
 
     def errors(self) -> list[str]:
         """Return a line for each failing key, and for each record that is set aside."""
@@ -287,7 +307,8 @@ class Worker:
             if result.pause_s:
                 queue.pause(key, now + result.pause_s)
             if result.wake_at is not None:
-                queue.add_at(key, context.monotonic + max(WAKE_MIN_S, result.wake_at - context.now))
+                least_s = WAKE_IN_OUTAGE_MIN_S if context.outages.is_paused(now) else WAKE_MIN_S
+                queue.add_at(key, context.monotonic + max(least_s, result.wake_at - context.now))
         except Exception as error:
             self._settle(key, {"": self._failure(key, error)}, now, won=False)
             return None

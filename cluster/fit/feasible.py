@@ -39,7 +39,8 @@ from cluster.records.instances import workload_name
 from cluster.records.memberships import Membership
 from cluster.records.pins import Pinned
 from cluster.records.pools import MACHINE_ATTRIBUTE, POOL_ATTRIBUTE
-from cluster.records.shares import UNLIMITED, charge_of
+from cluster.records.shares import SERVICE, UNLIMITED, Quota, charge_of
+from cluster.records.tasks import SERVICE_GROUP
 from cluster.state import At, ClusterState, InstanceView
 from cluster.state.indexes import PAGE_MAX
 from cluster.state.planned import less
@@ -154,7 +155,20 @@ def allowance(state: ClusterState, cluster: str, need: Need) -> int:
     quota = state.quota(cluster, need.team)
     if quota is None or need.team not in state.shares(cluster):
         return 0
-    return min(ROOM_MAX, quota.record.allows(charge_of(need.claim)))
+    left = quota.record
+    holds = {
+        task: hold for (_, task), hold in state.successor_holds(cluster).items() if hold.team == need.team
+    }
+    if all(SERVICE_GROUP + hold.claimant.removeprefix(SERVICE) != need.group for hold in holds.values()):
+        for task, hold in holds.items():  # successors keep their part of the maximum
+            view = state.task(cluster, task)
+            charged = charge_of(view.task.claim) if view and view.task.is_charged and not view.stopped else {}
+            less = {
+                name: left.extra.get(name, 0) - max(0, value - charged.get(name, 0))
+                for name, value in charge_of(hold.each).items()
+            }
+            left = Quota(extra={**left.extra, **less})
+    return min(ROOM_MAX, left.allows(charge_of(need.claim)))
 
 
 def over_quota(state: ClusterState, cluster: str, need: Need, taken: int = 0) -> str:
@@ -335,6 +349,11 @@ class Judge:
             return "is low on disk space, because a task of this service filled it"
         if view.alive is None or not (alive := view.alive.record).trouble:
             return ""
+        if alive.takes_pinned and self.need.volumes and self.need.group.startswith(SERVICE_GROUP):
+            # It can run nowhere else, and the disk may have filled while a backup had it stopped.
+            locations = self.whereabouts(view.cluster).locations
+            if all(location.recorded and location.instance == view.id for location in locations):
+                return ""
         if not alive.takes_processes:
             return f"cannot start tasks: {alive.trouble}"
         if runtimes_of(view.attributes) not in self.need.processes_under:

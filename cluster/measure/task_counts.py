@@ -11,6 +11,7 @@ from cluster.measure.history import INTERVAL_S
 from cluster.measure.model import Point, Series, by_minutes, in_periods
 from cluster.measure.namespaces import INSIGHTS, TASK_COUNTS_KEEP_S
 from cluster.records import LastStatus, ServiceStatus
+from cluster.records.instances import GRACE_S_DEFAULT
 from cluster.records.metrics import Metric
 
 if TYPE_CHECKING:
@@ -32,8 +33,9 @@ class TaskCounts:
         view = state.service(cluster, name)
         if view is None or metric not in _metrics(cluster, name):
             return Series()
+        grace_s = view.service.lost_after_s or GRACE_S_DEFAULT
         spans = [
-            _span(metric.name, task, ended_at(state, task))
+            _span(metric.name, task, min(ended_at(state, task), _silent_since(state, task) + grace_s))
             for task in state.tasks(cluster, group=view.service.group)
         ]
         began, ended = sorted(min(span) for span in spans), sorted(until for _, until in spans)
@@ -59,6 +61,13 @@ def ended_at(state: ClusterState, view: TaskView) -> float:
         return inf
     machine = state.instance(view.cluster, view.instance)
     return inf if machine and machine.connected else view.task.stopping_at
+
+
+def _silent_since(state: ClusterState, view: TaskView) -> float:
+    """Return since when nobody knows whether a task runs; infinity if its agent does."""
+    machine = state.instance(view.cluster, view.instance)
+    times = machine.away_since if machine else None, view.status.unseen_since if view.status else None
+    return min((time for time in times if time is not None), default=inf)
 
 
 def _span(name: str, view: TaskView, end: float) -> tuple[float, float]:

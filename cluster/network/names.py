@@ -84,9 +84,9 @@ def members_of(state: ClusterState, task: TaskView | None) -> dict[str, Endpoint
     if at is None or host.attributes.get(REACH) != ROUTED or host.status is InstanceStatus.INACTIVE:
         return {}
     is_leaving = task.phase is Phase.STOPPING
-    is_last_resort = is_leaving or not host.connected or awaits_traffic(state, task)
+    is_last_resort = is_leaving or not task.is_watched_by(host) or awaits_traffic(state, task)
     health = HealthStatus.UNKNOWN if is_last_resort else HealthStatus.HEALTHY
-    if is_leaving and not host.connected:
+    if is_leaving and not task.is_watched_by(host):
         health = HealthStatus.UNHEALTHY
     addresses = {each.name: each.address for each in task.status.containers} if task.status else {}
     found = {
@@ -137,6 +137,10 @@ def _health(state: ClusterState, service: Service, task: TaskView, host: Instanc
     has_passed = TargetState.HEALTHY in seen
     if checked not in (None, HealthStatus.HEALTHY) or (TargetState.UNHEALTHY in seen and not has_passed):
         return HealthStatus.UNHEALTHY
-    if not host.connected or (service.load_balancers and not has_passed) or awaits_traffic(state, task):
+    if (
+        not task.is_watched_by(host)
+        or (service.load_balancers and not has_passed)
+        or awaits_traffic(state, task)
+    ):
         return HealthStatus.UNKNOWN
     return HealthStatus.HEALTHY

@@ -136,9 +136,14 @@ def abandoning(view: TaskView, code: StopCode, reason: str, now: float) -> Offer
     assert view.desired is not None
     where, seen = (view.cluster, view.instance, view.id), view.observed.revision if view.observed else 0
     status = None if view.stopped else Revision(seen)
-    return abandon(
+    offer = abandon(
         *where, view.task, view.desired.revision, code=code, reason=reason, now=now, status_revision=status
     )
+    if view.is_unseen:  # its agent may be connected, and replaces the status as soon as it sees the task
+        return offer._replace(
+            expect=((keys.task(*where), view.desired.revision), (keys.status(*where), seen))
+        )
+    return offer
 
 
 def change_task(cluster: str, instance: str, task_id: str, old: Task, new: Task, revision: Revision) -> Offer:

@@ -242,6 +242,7 @@ class Webhook(Record):
     sealed: bool
     networks: tuple[str, ...] = ()
     """Private networks in which its host may be."""
+    is_pinged: bool | None = None
     created_at: float = 0.0
 
 

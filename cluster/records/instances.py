@@ -18,6 +18,10 @@ HOST_ATTRIBUTE, ADDRESS_ATTRIBUTE = "synod.host", "synod.address"
 """For placement constraints: an instance's ``host`` and ``address``."""
 MACHINE_NAME_ATTRIBUTE = "machine"
 """The name of an instance's machine, as `synod machine list` shows it."""
+GRACE_S_DEFAULT = 60.0
+"""How long an agent may be away before its tasks are lost."""
+LOW_DISK = "the disk of"
+"""Begins an agent's warning about free space."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -217,9 +221,11 @@ class Alive(Record):
     """Drawn anew by each agent process: a second one for the same instance is noticed."""
     connected_at: float = 0.0
     trouble: str = ""
-    """Why it cannot start tasks at present, so that none is placed there. Those that run are not lost."""
+    """Why it cannot start tasks at present, so that none is placed there."""
     takes_processes: bool = False
     """The trouble is Docker's, and it can still start processes."""
+    takes_pinned: bool | None = None
+    """Its only trouble is a nearly full disk, so it still takes services whose pinned volumes are there."""
     warning: str = ""
     """What its operator should repair, though tasks are still placed there."""
     refused_services: tuple[str, ...] = ()

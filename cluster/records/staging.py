@@ -63,6 +63,8 @@ class Position(Record):
     step: int = 0
     """Of ``cluster.state.stages.steps_of``."""
     since: float = 0.0
+    silent_since: float | None = None
+    """Since when the step's time is paused, because nobody can report on the new tasks."""
     is_cleaning_up: bool = False
     """Its tasks are the service's now."""
     is_continued: bool = False
@@ -82,6 +84,8 @@ class Shift(Record):
     old_requests: int = 0
     old_errors: int = 0
     """Errors are responses with a status of 500 or more."""
+    counted_minutes: int | None = None
+    """At this share, while the new release had a target. None: the balancer is of an earlier release."""
 
     def problem(self) -> str | None:
         is_valid = 0 <= self.new_errors <= self.new_requests and 0 <= self.old_errors <= self.old_requests

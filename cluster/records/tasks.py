@@ -155,6 +155,8 @@ class Task(Record):
     """Its instance was given up: it counts against its team no more, though it may still be running."""
     job: JobTask | None = None
     framework: FrameworkTask | None = None
+    confirm_after_s: float | None = None
+    """When it has run for so long, its agent is to inspect it, and report ``is_confirmed``."""
     protected_until: float | None = None
     """Services do not stop it before then."""
     stopping_at: float | None = None
@@ -294,6 +296,12 @@ class TaskStatus(Record):
     health_status: HealthStatus | None = None
     idle: bool | None = None
     """What its idle probes say (``container_hooks``). None: it has none, or does not run."""
+    is_confirmed: bool | None = None
+    """Whether it was seen running after ``confirm_after_s``. None: not asked, or its agent is too old."""
+    repeats: int | None = None
+    """The revision of the report that this one only confirms. The task keeps that version."""
+    unseen_since: float | None = None
+    """Its agent cannot inspect it, so all else here may be out of date."""
     stop_code: StopCode | None = None
     stopped_reason: str | None = None
     pull_started_at: float | None = None

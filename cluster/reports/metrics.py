@@ -6,12 +6,15 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING
 
+from cluster.autoscaling import built_in
 from cluster.batch.jobs import all_jobs
 from cluster.batch.sharing import standings
 from cluster.records import InstanceStatus, RolloutState, ServiceStatus
 from cluster.records.common import RESOURCE_FIELD
 from cluster.records.shares import TASKS, Amounts
 from cluster.state import ClusterState, InstanceView, ServiceView
+from cluster.status.health import State, service_health
+from cluster.status.problems import IMPAIRED
 from journal.program.families import gauge, gauge_by, gauge_table
 
 if TYPE_CHECKING:
@@ -33,7 +36,7 @@ def metrics_of(state: ClusterState) -> Iterator[Metric]:
         tasks[cluster, "running"] = counts.running
         tasks[cluster, "stopping"] = counts.stopping
         instances.update((cluster, how) for view in state.instances(cluster) if (how := _instance(view)))
-        services.update((cluster, how) for view in state.services(cluster) if (how := _service(view)))
+        services.update((cluster, how) for view in state.services(cluster) if (how := _service(state, view)))
     yield gauge_table("synod_tasks", "Tasks that have not stopped, by state.", BY_STATE, tasks)
     yield gauge_table(
         "synod_instances",
@@ -43,10 +46,12 @@ def metrics_of(state: ClusterState) -> Iterator[Metric]:
     )
     yield gauge_table(
         "synod_services",
-        "Services: steady, changing, or failed (their newest deployment has).",
+        "Services: steady, changing, degraded (unhealthy or lost tasks), or failed (their last deployment).",
         BY_STATE,
         services,
     )
+    raised: dict[str, float] = dict.fromkeys(built_in.raised(state), 1)
+    yield gauge_by("synod_built_in_alarm", "1 for each built-in alarm that is raised.", "alarm", raised)
     yield gauge("synod_invalid_records", "Records that are set aside as invalid.", len(state.invalid))
     yield gauge_by(
         "synod_queued_runs",
@@ -107,11 +112,14 @@ def _instance(view: InstanceView) -> str:
     return "draining" if view.status is InstanceStatus.DRAINING else "active"
 
 
-def _service(view: ServiceView) -> str:
+def _service(state: ClusterState, view: ServiceView) -> str:
     service = view.service
     if service.status is ServiceStatus.INACTIVE:
         return ""
     newest = view.rollout.deployment(service.primary.id) if service.primary else None
     if newest is not None and newest.rollout_state is RolloutState.FAILED:
         return "failed"
-    return "steady" if view.rollout.steady else "changing"
+    health = service_health(state, view, service.desired_count).state
+    if health in IMPAIRED:
+        return "degraded"
+    return "steady" if view.rollout.steady and health in (State.STEADY, State.FINISHED) else "changing"

@@ -28,7 +28,8 @@ def cohort_of(view: TaskView, instance: InstanceView | None, seen: Mapping[str, 
     if phase is not Phase.RUNNING and phase is not Phase.PENDING:
         return ()
     health = status.health_status if status else None
-    cohort: Label = (task.group, task.started_by, phase, health or "", "away" if is_away(instance) else "")
+    contact = "away" if is_away(instance) else "unseen" if view.is_unseen else ""
+    cohort: Label = (task.group, task.started_by, phase, health or "", contact)
     for balancer in sorted(seen):
         for target in seen[balancer].record.targets:
             cohort += (balancer, target.group, target.state, target.description)

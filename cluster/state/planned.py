@@ -41,6 +41,13 @@ class PlannedState(ClusterState):
             self._groups[instance] = _more(self.groups_on(self._cluster, instance), group, tasks)
             self._wanted[instance] = _more(self.wanted_on(self._cluster, instance), group, tasks)
 
+    def free_ports(self, instance: str, claim: Claim) -> None:
+        if (view := self.instance(self._cluster, instance)) and view.capacity:
+            left = view.capacity.record
+            tcp, udp = set(left.ports) - set(claim.ports), set(left.ports_udp) - set(claim.ports_udp)
+            left = replace(left, ports=tuple(tcp), ports_udp=tuple(udp))
+            self._instances[instance] = replace(view, capacity=At(left, view.capacity.revision))
+
     def charge(self, team: str, claim: Claim, tasks: int = 1) -> None:
         if at := self.quota(self._cluster, team):
             left = at.record.extra
@@ -70,7 +77,9 @@ class PlannedState(ClusterState):
         return self._quotas.get(team) or super().quota(cluster, team)
 
     def groups_on(self, cluster: str, instance: str) -> Mapping[str, int]:
-        return self._groups.get(instance) or super().groups_on(cluster, instance)
+        if instance not in self._groups:
+            return super().groups_on(cluster, instance)
+        return {group: count for group, count in self._groups[instance].items() if count > 0}
 
     def wanted_on(self, cluster: str, instance: str) -> Mapping[str, int]:
         return self._wanted.get(instance) or super().wanted_on(cluster, instance)

@@ -703,6 +703,11 @@ class ClusterState:
         """Return the tasks of an instance that have not stopped, in no particular order."""
         return list(self._of(cluster).live.get(instance, {}).values())
 
+    def unseen_tasks(self, cluster: str, instance: str) -> list[TaskView]:
+        """Return the tasks that the agent of an instance cannot inspect."""
+        tables = self._of(cluster)
+        return [tables.tasks[member] for member in tables.task_index.members(("unseen", instance))]
+
     def stopping_tasks(self, cluster: str) -> list[TaskView]:
         return list(self._of(cluster).stopping.values())
 
@@ -712,6 +717,10 @@ class ClusterState:
 
     def holds_on(self, cluster: str, instance: str) -> Mapping[str, At[Hold]]:
         return self._but_tasks(cluster).held.get(instance, {})
+
+    def successor_holds(self, cluster: str) -> Mapping[tuple[str, str], Hold]:
+        """Return the holds for the successors of services' stopped tasks, by (instance, name)."""
+        return self._but_tasks(cluster).successor_holds
 
     def resource_offers(self, cluster: str) -> Mapping[str, Mapping[tuple[str, str], At[Hold]]]:
         """Return the holds that are offered to frameworks, by framework and (instance, name)."""

@@ -94,6 +94,7 @@ class ClusterTables:
     """By instance and name."""
     offered: dict[str, dict[tuple[str, str], At[Hold]]] = field(default_factory=dict)
     """The resource offers among them, by framework and (instance, name)."""
+    successor_holds: dict[tuple[str, str], Hold] = field(default_factory=dict)
     of_framework: dict[str, dict[tuple[str, str], TaskView]] = field(default_factory=dict)
     """By framework and (task, instance), those that have not stopped and were not abandoned."""
     volume_index: Index[tuple[str, str]] = field(default_factory=Index)
@@ -174,6 +175,10 @@ class ClusterTables:
     def put_hold(self, parsed: Parsed, record: At[Hold] | None) -> None:
         old = self.held.get(parsed.instance, {}).get(parsed.name)
         put_within(self.held, parsed.instance, parsed.name, record)
+        if record and record.record.is_for_successor:
+            self.successor_holds[parsed.instance, parsed.name] = record.record
+        else:
+            self.successor_holds.pop((parsed.instance, parsed.name), None)
         for at, value in ((old, None), (record, record)):
             if at and (framework := at.record.offered_to):
                 put_within(self.offered, framework, (parsed.instance, parsed.name), value)
@@ -474,6 +479,7 @@ def _task_labels(view: TaskView | None) -> list[Label]:
         ("desired", view.desired_status),
         ("last", view.last_status),
         ("launchType", task.launch_type),
+        *([("unseen", view.instance)] if view.is_unseen else ()),
     ]
 
 

@@ -153,6 +153,17 @@ class TaskView:
         return self.task.desired_status is DesiredStatus.STOPPED or self.stopping_at is not None
 
     @property
+    def is_unseen(self) -> bool:
+        """Say whether its agent has reported that it cannot inspect it, as without its Docker engine."""
+        return (
+            self.observed is not None and self.observed.record.unseen_since is not None and not self.stopped
+        )
+
+    def is_watched_by(self, instance: InstanceView | None) -> bool:
+        """Say whether its status is current: the agent of its instance is connected, and can see it."""
+        return instance is not None and instance.connected and not self.is_unseen
+
+    @property
     def is_lost_with_machine(self) -> bool:
         """Say whether it stops, or has stopped, because its machine was shut down or restarted."""
         status = self.status

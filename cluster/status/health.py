@@ -104,6 +104,8 @@ def task_health(view: TaskView, instance: InstanceView | None) -> Health:
         return _ended(view)
     if instance is not None and not instance.connected:
         return Health(State.AWAY, AGENT_AWAY, instance.away_since)
+    if view.is_unseen:
+        return Health(State.AWAY, "its agent cannot see it")
     if phase is Phase.STOPPING:
         return Health(State.STOPPING, view.task.stopped_reason or (status and status.stopped_reason) or "")
     if status is None or phase is Phase.PENDING:
@@ -125,10 +127,10 @@ def _ended(view: TaskView) -> Health:
     assert status is not None
     reason = status.stopped_reason or view.task.stopped_reason or ""
     has_crashed = view.stopping_at is None and status.exit_code != 0
-    return Health(State.FAILED if has_crashed or _was_unhealthy(view) else State.STOPPED, reason)
+    return Health(State.FAILED if has_crashed or was_unhealthy(view) else State.STOPPED, reason)
 
 
-def _was_unhealthy(view: TaskView) -> bool:
+def was_unhealthy(view: TaskView) -> bool:
     """Whether the scheduler stopped a task for its health checks."""
     return (view.task.stopped_reason or "").removeprefix("Task ").startswith(FAILED_HEALTH_CHECKS)
 
@@ -225,7 +227,7 @@ def _failure(
     if last is not None and last.status is not None:
         exit_code = last.status.exit_code if last.stopping_at is None else None
         reason += f": {_ended(last).reason}{'' if exit_code is None else f' (exit code {exit_code})'}"
-        if _was_unhealthy(last):
+        if was_unhealthy(last):
             return None if is_whole else Health(State.UNHEALTHY, reason)
     elif rollout.last_failure.startswith(NOT_PREPARED):
         reason = rollout.last_failure

@@ -346,7 +346,7 @@ class Whereabouts:
         return earlier if earlier and not earlier.stopped else None
 
     def _still_writes(self, view: TaskView, name: str) -> bool:
-        return view.task.desired_status is DesiredStatus.STOPPED and any(
+        return (view.task.desired_status is DesiredStatus.STOPPED or view.is_unseen) and any(
             one.name == name and one.writes for one in volumes_of_task(self._state, view)
         )
 

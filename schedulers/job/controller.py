@@ -118,7 +118,7 @@ class JobController(Controller):
                 backlog.serve(view.job.team, view.job.owner)
 
     def reconcile(self, context: Context, key: Key) -> Result:
-        state, monotonic, (cluster,) = context.state, context.monotonic, key
+        state, monotonic, (cluster,) = context.state, context.grace_clock, key
         if cluster not in self._of:
             appetites = Appetites(state, cluster, context.now, context.rng)
             self._of[cluster] = _Memory(Backlog(state, cluster, appetites), appetites, Losses(self._grace_s))

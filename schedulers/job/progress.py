@@ -222,7 +222,7 @@ class Progress:
         elif timeout_s is not None and started_at is not None:
             if self._now < started_at + timeout_s:
                 self._into.wake(started_at + timeout_s)
-            elif self._is_connected(task.instance):  # otherwise it may have ended in time, unreported
+            elif self._is_watched(attempt):  # otherwise it may have ended in time, unreported
                 self._stop(task, Outcome.TIMED_OUT, f" after {timeout_s:g} s")
 
     def _stop(self, task: TaskView, outcome: Outcome, more: str) -> None:
@@ -355,7 +355,7 @@ class Progress:
 
     def _is_overdue(self, step: StepDraft, attempt: Attempt, task: TaskView) -> bool:
         """Say whether to give an attempt up though nothing takes its place."""
-        away_s = self._absences.away_s(attempt.instance)
+        away_s = self._away_s(attempt)
         if away_s is None or away_s == inf:
             return away_s is not None
         if task.is_to_stop:  # there is no work to save
@@ -373,15 +373,17 @@ class Progress:
     def _note_reach(self, step: StepDraft, attempt: Attempt) -> None:
         """Keep ``unreachable_at`` true. It is a record so that pools and people see what waits for room."""
         if attempt.unreachable_at is None:
-            away_s = self._absences.away_s(attempt.instance)
+            away_s = self._away_s(attempt)
             if away_s is not None and self._is_due(self._grace_s(step) - away_s):
                 self._into.add(self.opening(replace(attempt, unreachable_at=self._now)))
                 self.did["unreachable"] += 1
-            if step.step.gang and not self._is_connected(attempt.instance):
+            if step.step.gang and not self._is_watched(attempt):
                 step.in_grace.append(attempt)
-        elif self._is_connected(attempt.instance):
+        elif self._is_watched(attempt):
             self._into.add(self.opening(replace(attempt, unreachable_at=None)))
             self.did["back"] += 1
+        elif self._has_new_grace(step, attempt):
+            pass
         elif outcomes.may_be_lost(attempt) and not self._called_off(step)[0] >> attempt.index & 1:
             step.unreachable.append(attempt)
 
@@ -402,9 +404,20 @@ class Progress:
     def _grace_s(self, step: StepDraft) -> float:
         return self._absences.grace_for(step.step.grace_s)
 
-    def _is_connected(self, instance: str) -> bool:
-        view = self._state.instance(self._view.cluster, instance)
-        return view is not None and view.connected
+    def _away_s(self, attempt: Attempt) -> float | None:
+        away_s = self._absences.away_s(attempt.instance)
+        return away_s if away_s in (None, inf) or not self._is_watched(attempt) else None
+
+    def _has_new_grace(self, step: StepDraft, attempt: Attempt) -> bool:
+        """An unseen task gets one when its engine is back."""
+        task, away_s = self._task(attempt), self._away_s(attempt)
+        return bool(
+            task and task.is_unseen and away_s is not None and not self._is_due(self._grace_s(step) - away_s)
+        )
+
+    def _is_watched(self, attempt: Attempt) -> bool:
+        task = self._task(attempt)
+        return task is not None and task.is_watched_by(self._state.instance(task.cluster, task.instance))
 
     def _is_due(self, left_s: float) -> bool:
         """Say whether no time is left; otherwise wake up then."""

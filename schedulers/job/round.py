@@ -167,7 +167,7 @@ class Round:
                 is_in_the_way = any(held.instance in reserved and not held.hold.preempts for held in group)
                 if group[0] in for_successors:
                     self._ledger.given.update([request] if request else [])
-                    self._wake(group[0].hold.held_until)
+                    self._wake(self._successor_due_at(group[0]))
                 elif is_in_the_way or not all(map(self._is_valid, group)):
                     self._holds.drop(group)
                 elif not is_expired and self._may_ask_later(claimant):
@@ -183,7 +183,12 @@ class Round:
 
     def _awaits_successor(self, held: Held) -> bool:
         state, cluster = self._context.state, self._backlog.cluster
-        return self._now < held.hold.held_until and awaits_successor(state, cluster, held.instance, held.hold)
+        return self._now < self._successor_due_at(held) and awaits_successor(
+            state, cluster, held.instance, held.hold
+        )
+
+    def _successor_due_at(self, held: Held) -> float:
+        return self._context.patient_deadline(held.hold.taken_at, held.hold.held_until - held.hold.taken_at)
 
     def _may_ask_later(self, claimant: str) -> bool:
         """Say whether its requests are not known, or not made yet."""

@@ -41,6 +41,8 @@ class FrameworkController(Controller):
             link = view.task.framework if view else None
             if view is None or link is None:
                 return []
+            if view.is_unseen:
+                return [(cluster,), (cluster, link.id, LIFE)]
             if _is_removed(state, cluster, link.id):
                 return [(cluster, link.id, LIFE)]
             return [(cluster, link.id, HEALTH)] if upkeep.is_unhealthy(state, view) else []
@@ -65,7 +67,7 @@ class FrameworkController(Controller):
         return _DECIDE[what](context.state, cluster, framework, context.now)
 
     def _give_up(self, context: Context, cluster: str) -> Result:
-        state, monotonic = context.state, context.monotonic
+        state, monotonic = context.state, context.grace_clock
         if not state.records(Kind.FRAMEWORK, cluster) and not state.framework_tasks(cluster):
             self._losses.pop(cluster, None)
             return Result()

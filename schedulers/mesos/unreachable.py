@@ -16,7 +16,7 @@ from cluster.fit.demands import demands_of
 from cluster.fit.feasible import Judge, Need
 from cluster.kinds import Kind
 from cluster.offers.resource_offers import LIFETIME_S
-from cluster.records import Claim, Task
+from cluster.records import Claim, InstanceStatus, Task
 from cluster.records.shares import charge_of
 from cluster.state import ClusterState, InstanceView, TaskView
 from cluster.state.planned import PlannedState
@@ -28,7 +28,9 @@ LOOK_AGAIN_S = 2.0
 
 
 def tasks_on(state: ClusterState, cluster: str, instance: str) -> list[TaskView]:
-    tasks = state.live_tasks(cluster, instance)
+    view = state.instance(cluster, instance)
+    is_there = view is not None and view.connected and view.status is not InstanceStatus.INACTIVE
+    tasks = state.unseen_tasks(cluster, instance) if is_there else state.live_tasks(cluster, instance)
     return [view for view in tasks if view.task.framework and not state.is_set_aside(cluster, view.id)]
 
 

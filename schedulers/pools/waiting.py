@@ -18,6 +18,7 @@ from schedulers.job.runs import RunDraft
 from schedulers.job.services import ServiceDraft
 from schedulers.losses import Absences
 from schedulers.service import rolling
+from schedulers.service.successors import room_for_release
 from schedulers.service.view import goal_of, tasks_of, with_room_to_scale
 
 
@@ -82,6 +83,10 @@ def _of_service(state: ClusterState, view: ServiceView, now: float) -> Source:
     if is_deploying:
         starts_first = rolling.least_of(tasks.members, goal) >= goal.desired
         count = max(goal.desired - sum(not it.leaving for it in active), starts.count * starts_first)
+        if count <= 0 < starts.count + starts.short and (
+            definition := state.definition(service.task_definition)
+        ):
+            count = room_for_release(state, cluster, service, definition.record)
     draft = ServiceDraft(state, view, now, now, missing=count)
     placed = placed_of(tasks.views[it.id].task for it in active if rolling.keeps(it, goal))
     draft.requests = [replace(request, placed=placed) for request in draft.requests]

@@ -16,11 +16,9 @@ from cluster import keys, offers
 from cluster.controller import Context, Controller, Key, Result
 from cluster.keys import Kind, Parsed
 from cluster.offers.common import delete_if, put_if
-from cluster.offers.shares import take_hold
 from cluster.offers.tasks import stopping
 from cluster.records import InstanceStatus, RolloutState, StopCode, VolumeHome
 from cluster.records.backups import Action, BackupPlan, BackupReport, Step
-from cluster.records.shares import SERVICE, Hold
 from cluster.state import ClusterState, TaskView
 from cluster.storage import backups
 from cluster.storage.backups import BackupRefused, History, RunView
@@ -32,6 +30,7 @@ from schedulers.schedule.expression import times
 from schedulers.schedule.fields import ExpressionInvalid
 from schedulers.schedule.zones import zone_of
 from schedulers.service.placing import blocked_by_volumes
+from schedulers.service.successors import holding_room, why_no_successor
 
 KINDS = (Kind.BACKUP_PLAN, Kind.BACKUP_RUN, Kind.BACKUP_REPORT)
 LOOK_AGAIN_S = 5.0
@@ -79,7 +78,7 @@ class BackupController(Controller):
         for view in views:
             if view.run.ended_at is None:
                 wakes.append(now + LOOK_AGAIN_S)
-                if offer := _advance(state, view, now):
+                if offer := _advance(context, view):
                     parts[view.id] = offer
             elif view.id not in kept and now < view.run.ended_at + ENDED_KEPT_S:
                 wakes.append(view.run.ended_at + ENDED_KEPT_S)
@@ -155,14 +154,14 @@ def trouble(
 # -- a run in progress ------------------------------------------------------------------
 
 
-def _advance(state: ClusterState, view: RunView, now: float) -> Offer | None:
-    run, report = view.run, view.report
+def _advance(context: Context, view: RunView) -> Offer | None:
+    state, now, run, report = context.state, context.now, view.run, view.report
     try:
         if report and report.step is Step.DONE:
             if report.error or not report.copy or run.action is not Action.RESTORE:
                 return _end(view, now, report.error)
             return offers.together(_end(view, now), *_rehoming(state, view, report, now))
-        _require_agent(state, view, now)
+        _require_agent(context, view)
         if report and report.step is Step.HOLDING and view.is_busy and not run.is_cleared:
             return _clearing(state, view, now)
     except BackupRefused as refused:
@@ -175,13 +174,20 @@ def _end(view: RunView, now: float, error: str = "") -> Offer:
     return put_if(view.key, view.revision, replace(view.run, ended_at=now, error=error), label)
 
 
-def _require_agent(state: ClusterState, view: RunView, now: float) -> None:
+def _require_agent(context: Context, view: RunView) -> None:
+    state, now = context.state, context.now
     instance, agent = state.instance(view.cluster, view.instance), f"the agent of {view.instance[:SHOWN]}"
     if instance is None or instance.status is InstanceStatus.INACTIVE:
         raise BackupRefused(f"instance {view.instance[:SHOWN]} was removed")
-    if not instance.connected and instance.away and now > instance.away.record.since + ANSWER_S:
+    is_replacing = view.report and view.report.step in (Step.FILLING, Step.FILLED)  # the old data is gone
+    away_s = max(ANSWER_S, view.run.plan.time_limit_s) if is_replacing else ANSWER_S
+    if (
+        not instance.connected
+        and instance.away
+        and now > context.deadline(instance.away.record.since, away_s)
+    ):
         raise BackupRefused(f"{agent} is not connected")
-    if view.report is None and now > view.run.created_at + ANSWER_S:
+    if view.report is None and now > context.deadline(view.run.created_at, ANSWER_S):
         raise BackupRefused(f"{agent} did not begin: it, or a node, may be of an earlier release")
 
 
@@ -196,7 +202,8 @@ def _clearing(state: ClusterState, view: RunView, now: float) -> Offer:
     reason = f"Volume {name} is being {'backed up' if run.action is Action.BACKUP else 'restored'}"
     report_key = Kind.BACKUP_REPORT.key(view.cluster, view.instance, view.id)
     offer = put_if(view.key, view.revision, cleared, reason)._replace(reads=(report_key,), at=state.revision)
-    holds = (_holding_room(state, task, run.plan, now) for task in tasks if not task.is_to_stop)
+    held_s = run.plan.time_limit_s + HELD_FOR_S  # no successor is placed while a restore writes the volume
+    holds = (holding_room(state, task, task.task.claim, now, held_s) for task in tasks if not task.is_to_stop)
     return offers.together(offer, *_stops(tasks, reason, now), *holds)
 
 
@@ -214,27 +221,10 @@ def _require_placeable(state: ClusterState, task: TaskView) -> None:
         why = "its deployment has failed"
     else:
         as_run = as_service_runs(state, task.cluster, view.service, definition.record)
-        why = blocked_by_volumes(state, task.cluster, view.service, as_run)
+        asked = state, task.cluster, view.service, as_run
+        why = blocked_by_volumes(*asked) or why_no_successor(*asked, [task], [task.instance])
     if why:
         raise BackupRefused(f"service {view.name} would not start again: {why}")
-
-
-def _holding_room(state: ClusterState, view: TaskView, plan: BackupPlan, now: float) -> Offer:
-    """Keep a task's room for its successor, which cannot be placed while a restore writes the volume."""
-    claim = view.task.claim
-    hold = Hold(
-        claimant=SERVICE + view.task.service,
-        team=view.task.team,
-        priority=keys.PRIORITY_MAX,
-        cpu=claim.cpu,
-        memory=claim.memory,
-        resources=claim.resources,
-        preempts=True,
-        is_for_successor=True,
-        taken_at=now,
-        held_until=now + plan.time_limit_s + HELD_FOR_S,
-    )
-    return take_hold(view.cluster, view.instance, view.id, hold, at=state.revision)
 
 
 def _rehoming(state: ClusterState, view: RunView, report: BackupReport, now: float) -> list[Offer]:

@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 
 from cluster.records import DeploymentCircuitBreaker, ThresholdType
+
+Deadline = Callable[[float, float], float]
+"""``Context.deadline``."""
 
 BREAKER_FAILURES_MIN = 3
 BREAKER_FAILURES_MAX = 200

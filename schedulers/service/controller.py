@@ -121,13 +121,13 @@ class ServiceController(Controller):
     def _and_dependents(self, key: Key) -> list[Key]:
         return [key, *self._dependents.pop(key, ())]
 
-    def rank(self, context: Context, key: Key) -> tuple[bool, Key]:
-        """Daemons first: a task that belongs on every instance must not find it full."""
+    def rank(self, context: Context, key: Key) -> tuple[bool, bool, Key]:
+        """Daemons first: a task that belongs on every instance must not find it full. Then releases."""
         view = context.state.service(*key)
-        return view is None or view.service.is_replica, key
+        return view is None or view.service.is_replica, view is None or len(view.service.deployments) < 2, key
 
     def reconcile(self, context: Context, key: Key) -> Result:
-        state, monotonic, (cluster, name) = context.state, context.monotonic, key
+        state, monotonic, (cluster, name) = context.state, context.grace_clock, key
         if self._has_instance_changed:
             self._losses.look(state, state.clusters, monotonic)
             self._has_instance_changed = False
@@ -160,6 +160,8 @@ class ServiceController(Controller):
             batch=context.batch(STARTS_MAX),
             healthy_after_s=self._healthy_after_s,
             rebalances=key not in self._uneven_until,
+            deadline=context.deadline,
+            patient_deadline=context.patient_deadline,
         )
         if step is None or _is_at_rest(state, step, len(wanted)):
             self._restless.discard(key)

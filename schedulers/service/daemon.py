@@ -24,7 +24,8 @@ def reconcile_daemon(making: Making) -> None:
     eligibility = placing.eligibility(state, cluster, making.service, definition)
     unchecked = eligibility.unchecked
     wanted = {*eligibility.eligible, *(m.instance for m in making.tasks.members if m.instance in unchecked)}
-    connected = [i for i in sorted(wanted) if (view := state.instance(cluster, i)) and view.connected]
+    lost = {task.instance for task in making.tasks.lost}
+    connected = [i for i in sorted(wanted - lost) if (view := state.instance(cluster, i)) and view.connected]
     members = [
         replace(member, leaving=_daemon_leaves(making, member, wanted)) for member in making.tasks.members
     ]
@@ -33,6 +34,9 @@ def reconcile_daemon(making: Making) -> None:
     if making.service.desired_count != desired:
         progress.service = replace(making.service, desired_count=desired)
     goal = making.goal_for(desired)
+    if not progress.current.was_healthy:  # a machine that is lost with a task on trial has had its turn
+        trials = sum(task.task.started_by == goal.primary for task in making.tasks.lost)
+        goal = replace(goal, minimum=min(desired, making.goal_for(desired + trials).minimum))
     waits = making.waits_for_volumes(not any(keeps(member, goal) for member in members))
     held = waits or making.is_held()
     new, again = daemon_starts(members, goal, connected, tries=0 if progress.stalled else 1)

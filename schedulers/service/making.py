@@ -22,7 +22,7 @@ from journal.offers import Offer
 from schedulers.service import events, images, placing
 from schedulers.service.rolling import Goal, Member, Phase, keeps
 from schedulers.service.rollout import Progress
-from schedulers.service.view import Tasks, goal_of, with_room_to_scale
+from schedulers.service.view import Tasks, goal_of, has_health_check, with_room_to_scale
 
 TASK_ID_BITS = 128
 
@@ -57,6 +57,7 @@ class Making:
     why: str = ""
     awaits: bool = False
     rebalances: bool = True
+    healthy_after_s: float = 0.0
     stays_uneven: bool = False
     jobs: list[Offer] = field(default_factory=list)
     awaited_jobs: list[str] = field(default_factory=list)
@@ -269,6 +270,9 @@ def new_task(
         membership=deployment.membership,
         network_configuration=network if isinstance(network, dict) else {},
     )
+    if not has_health_check(definition):
+        outlive_s = making.progress.outlive_s.get(deployment.id, 0.0)
+        task = replace(task, confirm_after_s=max(making.healthy_after_s, outlive_s) or None)
     if pool := pool or _pool_of(making, deployment, instance):
         task = replace(task, capacity_provider_name=pool)
     return Placing(instance, f"{making.rng.getrandbits(TASK_ID_BITS):032x}", task, alone)

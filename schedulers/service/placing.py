@@ -8,6 +8,7 @@ from dataclasses import field, replace
 
 from cluster.fit.feasible import Judge, Need, need_of_service, over_quota
 from cluster.fit.strategies import NONE, Placed, Strategy, strategy_in
+from cluster.offers.shares import release_hold
 from cluster.query import QueryInvalid
 from cluster.records import InstanceStatus, PlacementStrategy, Service, StrategyType, TaskDefinition
 from cluster.records.shares import SERVICE
@@ -106,10 +107,23 @@ def held_room(
         if view is None or view.capacity is None or view.capacity.record.is_overdrawn:
             continue
         for name, at in sorted(holds.items()):
-            if at.record.claimant == SERVICE + service.service_name and at.record.is_for(claim):
+            if at.record.claimant == SERVICE + service.service_name and (
+                at.record.is_for_successor or at.record.is_for(claim)
+            ):
                 planned.take(instance, at.record.each, -at.record.tasks)
                 names.setdefault(instance, []).append(name)
     return planned if names else state, names
+
+
+def used_holds(
+    state: ClusterState, cluster: str, instance: str, names: list[str], definition: TaskDefinition
+) -> list[Offer]:
+    """Take one task's holds out of ``names``, and return their releases. Those of another size all go."""
+    holds, claim = state.holds_on(cluster, instance), definition.claim(None)
+    fitting = [name for name in names if holds[name].record.is_for(claim)]
+    used = [name for name in names if name not in fitting[:-1]]
+    names[:] = fitting[:-1]
+    return [release_hold(state, cluster, instance, name) for name in used]
 
 
 @dataclass(frozen=True, slots=True)
@@ -206,7 +220,7 @@ def blocked_by_volumes(
         if home is None:
             continue
         refused = None if judge.looks_at_tasks else judge.belongs(home)
-        why = refused.reason if refused else _too_small(need, home)
+        why = refused.reason if refused else _too_small(need, home) or judge.trouble(home)
         if why:
             return f"volume {one.volume.name} is on instance {home.id[:SHOWN]}, which {why}"
     return ""

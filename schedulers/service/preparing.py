@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from functools import cache
 
 from cluster.containers.runtimes import PROCESS, runtime_for, runtimes_of
 from cluster.deployments.projects import is_active, services_of
@@ -27,6 +28,7 @@ from schedulers.service import events, placing
 from schedulers.service.making import Making, definition_of, new_task
 from schedulers.service.rolling import Member, Phase
 from schedulers.service.rollout import Progress
+from schedulers.service.successors import why_no_release
 
 
 def take_answers(state: ClusterState, view: ServiceView, progress: Progress) -> dict[str, bool]:
@@ -52,10 +54,19 @@ def those_replaceable(making: Making, chosen: Sequence[Member], spare: Sequence[
     """Return which of the ``chosen`` may stop now. ``spare``: those that nothing has to replace."""
     definition, primary = definition_of(making, making.progress.primary), making.progress.primary.id
 
+    @cache
+    def would_fit(only_on: str) -> bool:
+        assert definition is not None
+        if why := why_no_release(making.state, making.cluster, making.service, definition, only_on):
+            making.report_unable(making.why or why)
+        return not why
+
     def may_stop(member: Member) -> bool:
         serves = member.is_running and member.phase is not Phase.UNHEALTHY
         if definition is None or not serves or member.deployment == primary or member in spare:
             return True
+        if not (member.leaving or would_fit("" if making.service.is_replica else member.instance)):
+            return False
         if not (instance := _successor_on(making, definition, member.instance)):
             return member.leaving or _has_machine(making, definition)
         return not _needs_preparing(making, definition, instance) or _ask(making, instance)

@@ -11,14 +11,16 @@ import random
 from collections import Counter
 from dataclasses import replace
 from functools import partial
+from operator import add
 
 from cluster.deployments.service_warnings import warnings_of
 from cluster.network.targets import health_of, judged_groups
-from cluster.offers import Placing, release_hold
+from cluster.offers import Placing
 from cluster.records import (
     Deployment,
     DesiredStatus,
     InstanceStatus,
+    LastStatus,
     Rollout,
     Service,
     ServiceStatus,
@@ -33,8 +35,8 @@ from cluster.storage.volumes import Whereabouts, volumes_of_service
 from journal.lazy import dataclass
 from journal.offers import Mutation, Offer
 from journal.types import Revision
-from schedulers.service import alarms, before, events, images, placing, preparing, staging
-from schedulers.service.bounds import HEALTHY_AFTER_S_DEFAULT
+from schedulers.service import alarms, before, events, holds, images, placing, preparing, staging
+from schedulers.service.bounds import HEALTHY_AFTER_S_DEFAULT, Deadline
 from schedulers.service.daemon import reconcile_daemon
 from schedulers.service.making import (
     Making,
@@ -75,6 +77,8 @@ class Step:
     """The conditions on pinned volumes that ``starts`` need, and the records of those that get a home."""
     releases: tuple[Offer, ...] = ()
     """Of the service's own holds whose room ``starts`` take."""
+    holds: tuple[Offer, ...] = ()
+    """See ``schedulers.service.holds``."""
     rescinds: tuple[Offer, ...] = ()
     """Of the resource offers whose room ``starts`` take."""
     preparations: tuple[Mutation, ...] = ()
@@ -95,7 +99,7 @@ class Step:
         has_work = (
             self.starts or self.stops or self.abandoned or self.volumes or self.preparations or self.jobs
         )
-        return not (has_work or self.changes_records)
+        return not (has_work or self.holds or self.changes_records)
 
     @property
     def changes_records(self) -> bool:
@@ -113,6 +117,8 @@ def reconcile(
     batch: int = STARTS_MAX,
     healthy_after_s: float = HEALTHY_AFTER_S_DEFAULT,
     rebalances: bool = True,
+    deadline: Deadline = add,
+    patient_deadline: Deadline = add,
 ) -> Step | None:
     """Return the next step of a service; None for one that there is nothing to do for.
 
@@ -126,7 +132,7 @@ def reconcile(
     is_over = view.service.status is ServiceStatus.INACTIVE or not view.service.deployments
     if is_over and not (view.desired and view.rollout.preparing):
         return None
-    progress, asked = Progress(view.service, view.rollout, now, rng), {}
+    progress, asked = Progress(view.service, view.rollout, now, rng, patient_deadline), {}
     if is_over:
         return _step(
             Making(state, cluster, view, Tasks(members=(), lost=(), views={}), progress, now, rng, batch)
@@ -146,9 +152,20 @@ def reconcile(
         now,
         healthy_after_s=healthy_after_s,
         outlive_s=progress.outlive_s,
+        deadline=deadline,
     )
     making = Making(
-        state, cluster, view, tasks, progress, now, rng, batch, rebalances=rebalances, asked=asked
+        state,
+        cluster,
+        view,
+        tasks,
+        progress,
+        now,
+        rng,
+        batch,
+        rebalances=rebalances,
+        asked=asked,
+        healthy_after_s=healthy_after_s,
     )
     for task in tasks.views.values():
         making.wake(task.task.protected_until)
@@ -216,6 +233,7 @@ def _step(making: Making) -> Step:
         abandoned=tuple(making.abandoned),
         volumes=tuple(making.volumes),
         releases=tuple(making.releases),
+        holds=tuple(holds.changes(making)),
         rescinds=tuple(making.rescinds),
         preparations=preparations,
         jobs=tuple(making.jobs),
@@ -255,7 +273,7 @@ def _abandon(making: Making) -> None:
     lost += away[: max(making.replaceable, len(away) - _missing(making))]
     for view in lost[:STOPS_MAX]:
         by_instance.setdefault(view.instance, []).append(view.id)
-        reason = f"Container instance {view.instance} is gone"
+        reason = f"Container instance {view.instance} {'cannot see it' if view.is_unseen else 'is gone'}"
         making.abandoned.append(Stop(view, reason))
     for instance in sorted(by_instance):
         making.progress.tell(events.lost(making.name, instance, by_instance[instance]))
@@ -305,7 +323,8 @@ def _count_ends(state: ClusterState, cluster: str, progress: Progress, healthy_a
     ends = [end for end in ends if not progress.ends_for_good(end.deployment, end.task, end.exit_code)]
     progress.forget_ends()
     for end in ends:
-        progress.ended(end.deployment, end.ran_s)
+        if not end.reason.startswith("ContainerVanishedError"):  # an engine's death says nothing of a release
+            progress.ended(end.deployment, end.ran_s)
         if not end.failed:
             progress.ran_well(end.deployment)
     for deployment in service.deployments:
@@ -398,7 +417,7 @@ def _start(making: Making, deployment: Deployment, count: int) -> int:
     asked = making.cluster, service_for(making, deployment), definition
     state, held = (making.state, {}) if making.starts else placing.held_room(making.state, *asked)
     lost = frozenset(view.instance for view in making.tasks.lost)
-    turns = placed_by_pool(making, deployment), waiting, making.prepared
+    turns = placed_by_pool(making, deployment), waiting, making.prepared or _trusted(making, deployment)
     chosen = placing.choose(state, *asked, count, making.rng, _leaving(making), making.now, lost, *turns)
     for instance in chosen.instances:
         if making.awaits_first_task(deployment, definition, instance):
@@ -407,7 +426,9 @@ def _start(making: Making, deployment: Deployment, count: int) -> int:
         making.volumes = list(chosen.volumes)
         making.rescinds += [it for it in chosen.rescinds.get(instance, ()) if it not in making.rescinds]
         if held.get(instance):
-            making.releases.append(release_hold(making.state, making.cluster, instance, held[instance].pop()))
+            making.releases += placing.used_holds(
+                making.state, making.cluster, instance, held[instance], definition
+            )
     unplaced = count - len(chosen.instances)
     if unplaced and making.service.team and making.tasks.lost and not making.starts:
         refunded = _without_lost(making)
@@ -418,6 +439,20 @@ def _start(making: Making, deployment: Deployment, count: int) -> int:
     if unplaced and not making.replaceable:
         making.report_unable(chosen.why + _way_out(making, definition))
     return unplaced
+
+
+def _trusted(making: Making, deployment: Deployment) -> list[str]:
+    """Return the instances to try first, if the engines of others have hung on this service's tasks.
+
+    Those may still answer pings. They are not ruled out, because the task may be what hangs.
+    """
+    state, known = making.state, making.progress.of(deployment.id)
+    suspects = {view.instance for view in making.tasks.lost if view.is_unseen}
+    if known and known.failed_tasks:
+        for view in state.tasks(making.cluster, started_by=deployment.id, last=LastStatus.STOPPED):
+            if view.status and (view.status.stopped_reason or "").startswith("DockerTimeoutError"):
+                suspects.add(view.instance)
+    return [name for name in state.instance_ids(making.cluster) if name not in suspects] if suspects else []
 
 
 def _without_lost(making: Making) -> ClusterState:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import random
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from operator import add
 from typing import Any
 
 from cluster.deployments.fallback import Trust, best_fallback, trust_in, worth_keeping
@@ -32,6 +33,7 @@ from schedulers.service import events
 from schedulers.service.bounds import (
     BACKOFF_MAX_S_OF_PROJECTS,
     SHORT_RUN_S,
+    Deadline,
     backoff_s,
     breaker_threshold,
     outlive_s,
@@ -63,7 +65,10 @@ RETIRED_MAX = 5
 class Progress:
     """The rollout of a service while a step is made. ``now``: seconds since the epoch."""
 
-    def __init__(self, service: Service, rollout: Rollout, now: float, rng: random.Random) -> None:
+    def __init__(
+        self, service: Service, rollout: Rollout, now: float, rng: random.Random, deadline: Deadline = add
+    ) -> None:
+        self.deadline = deadline
         self.service = service
         self.steady = rollout.steady
         self.unevaluated: Sequence[str] = ()
@@ -484,7 +489,7 @@ class Progress:
             since = self._now
             self._update(self.primary.id, baking_since=since)
             self.tell(events.baking(self.service.service_name, self.primary.id, self.bake_s))
-        return since + self.bake_s
+        return self.deadline(since, self.bake_s)
 
     def drop_superseded(self, occupied: set[str]) -> None:
         """Drop deployments that have no task and that nothing will ever be rolled back to.

@@ -16,10 +16,11 @@ from cluster.network.shifts import group_of_arn
 from cluster.records import BalancerProcess, Deployment
 from cluster.records.staging import Position, Shift, Stage
 from cluster.state.stages import Step, is_apart, position_of, shared, shifted_to, step_of, steps_of
+from cluster.status.health import balancer_names
 from journal.clocks import is_future
 from schedulers.service import events
 from schedulers.service.making import Making
-from schedulers.service.rolling import STOPS_MAX, Goal, Member, keeps, starts, stops
+from schedulers.service.rolling import STOPS_MAX, Goal, Member, Phase, keeps, starts, stops
 from schedulers.service.rollout import ERRORS, TIMED_OUT, UNEVALUATED_AGAIN_S
 
 ERRORS_MIN = 5
@@ -29,6 +30,8 @@ FACTOR_MIN, EXCESS_MIN = 2.0, 0.01
 """With many requests, a trifle is significant."""
 FINISH_S_MAX = 120.0
 """That a release waits for the one before to be finished: it may be what repairs that."""
+COUNTED_S = 180.0
+"""A timed step ends only when a balancer has counted errors for so long, or for all of its time."""
 NAMED_BAKE_S_MIN = 15.0
 """Callers by name learn of the new tasks only now: the old ones stay while caches expire and checks pass."""
 
@@ -54,7 +57,7 @@ def judge(making: Making) -> None:
     position = progress.current.position
     if is_clearly_worse(counts):
         progress.give_up(f"{ERRORS} {events.error_rates(counts)}")
-    elif position and step.pause and making.now >= position.since + step.pause.timeout_s:
+    elif position and step.pause and making.now >= progress.deadline(position.since, step.pause.timeout_s):
         goes_on = step.pause.continues or position.is_continued or position.is_promoted
         if not goes_on:
             progress.give_up(f"{TIMED_OUT} at {step.stage}.")
@@ -128,6 +131,12 @@ def _advance(making: Making, *, is_whole: bool) -> Step | None:
     position, steps = position_of(progress.current), steps_of(primary.staging)
     if not position.since or is_future(position.since, now):
         position = replace(position, since=now)
+    if step.wait_s and not (step.pause or position.is_promoted) and _is_silent(making):
+        progress.move_to(replace(position, silent_since=position.silent_since or now))
+        return step
+    if position.silent_since:
+        since = min(now, position.since + max(0.0, now - position.silent_since))
+        position = replace(position, since=since, silent_since=None)
     while step.stage is not Stage.CLEAN_UP and _is_over(making, step, position, is_whole=is_whole):
         before, step = step, steps[min(position.step + 1, len(steps) - 1)]
         is_last = step.stage is Stage.CLEAN_UP
@@ -154,15 +163,37 @@ def _is_over(making: Making, step: Step, position: Position, *, is_whole: bool) 
             making.wake(position.since + NAMED_BAKE_S_MIN)
             return False
     if not (position.is_promoted or position.is_continued):
-        if wait_s is None or making.now < position.since + wait_s:
-            making.wake(wait_s and position.since + wait_s)
+        ends_at = None if wait_s is None else progress.deadline(position.since, wait_s)
+        if ends_at is None or making.now < ends_at:
+            making.wake(ends_at)
+            return False
+        if not (step.pause or _was_counted(making, step)):
             return False
         if step.stage is Stage.BAKE_TIME and progress.awaits_alarms():
             making.wake(making.now + UNEVALUATED_AGAIN_S)
             return False
     reports = ((it.shifts or {}).get(progress.primary.id) for it in _balancers(making))
     is_served = all(it and (it.share, it.is_tested) == (step.share, step.is_tested) for it in reports)
-    return not step.has_tasks or (is_whole and is_served)
+    return not step.has_tasks or (is_whole and is_served and not _is_unheard(making))
+
+
+def _is_unheard(making: Making) -> bool:
+    """Whether all balancers are dead. Their HAProxies still send requests to the old tasks."""
+    return bool(_is_balanced(making) and balancer_names(making.state) and not _balancers(making))
+
+
+def _is_silent(making: Making) -> bool:
+    new = (member for member in making.tasks.members if member.deployment == making.progress.primary.id)
+    return {member.phase for member in new if member.active} == {Phase.AWAY} or _is_unheard(making)
+
+
+def _was_counted(making: Making, step: Step) -> bool:
+    """Whether one balancer has counted errors for long enough. A restarted one has lost its counts."""
+    shifts = ((balancer.shifts or {}).get(making.progress.primary.id) for balancer in _balancers(making))
+    minutes = [shift.counted_minutes for shift in shifts if shift]
+    if not (minutes and making.service.desired_count):
+        return True
+    return any(counted is None or counted >= min(step.wait_s or 0, COUNTED_S) // 60 for counted in minutes)
 
 
 def _has_names(making: Making) -> bool:
@@ -172,8 +203,12 @@ def _has_names(making: Making) -> bool:
     )
 
 
+def _is_balanced(making: Making) -> bool:
+    return any(group_of_arn(entry.target_group_arn) for entry in making.service.load_balancers)
+
+
 def _balancers(making: Making) -> list[BalancerProcess]:
     """Return those that send the service its requests."""
-    if not any(group_of_arn(entry.target_group_arn) for entry in making.service.load_balancers):
+    if not _is_balanced(making):
         return []
     return [at.record for at in making.state.balancer_processes.values() if at.record.serves]

@@ -1,12 +1,14 @@
 """What a service's records say, in the terms that its decisions are made in. PURE.
 
-How long a task runs is told by the records: by the clocks of the machine it is on and of who asks.
+How long a task runs is told by the records: by the clocks of the machine it is on and of who asks. Time
+alone makes it healthy only if its agent is too old to confirm that it still runs.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
+from operator import add
 
 from cluster.autoscaling.scaling import scaled
 from cluster.deployments.fallback import worth_keeping
@@ -23,6 +25,7 @@ from cluster.records import (
     Service,
     StopCode,
     TargetState,
+    TaskDefinition,
 )
 from cluster.state import ClusterState, InstanceView, ServiceView, TaskView
 from cluster.storage.volumes import volumes_of_task
@@ -34,6 +37,7 @@ from schedulers.service.bounds import (
     HEALTHY_AFTER_S_OF_PROJECTS,
     SHORT_RUN_S,
     START_ASSUMED_S,
+    Deadline,
     maximum_live,
     minimum_healthy,
 )
@@ -68,6 +72,7 @@ def tasks_of(
     *,
     healthy_after_s: float = HEALTHY_AFTER_S_DEFAULT,
     outlive_s: Mapping[str, float] | None = None,
+    deadline: Deadline = add,
 ) -> Tasks:
     """Return the tasks in a service's index. ``now``: seconds since the epoch.
 
@@ -87,7 +92,7 @@ def tasks_of(
         views[view.id] = view
         instance = state.instance(cluster, view.instance)
         is_set_aside = state.is_set_aside(cluster, view.id)
-        if (instance is None or not instance.connected) and not is_set_aside and lost(view.instance):
+        if not view.is_watched_by(instance) and not is_set_aside and lost(view.instance):
             gone.append(view)
             continue
         leaving = instance.status is not InstanceStatus.ACTIVE if instance else not is_set_aside
@@ -98,7 +103,9 @@ def tasks_of(
         ill_in = next((arn for arn, health in targets.items() if health is TargetState.UNHEALTHY), "")
         if phase is Phase.HEALTHY:
             outlive = (outlive_s or {}).get(view.task.started_by, 0.0)
-            phase, until = _health(state, view, service, now, healthy_after_s, outlive, targets.values())
+            phase, until = _health(
+                state, view, service, now, healthy_after_s, outlive, targets.values(), deadline
+            )
             changes += [until] if until is not None else []
         members.append(
             Member(
@@ -130,7 +137,7 @@ def _phase(view: TaskView, instance: InstanceView | None) -> Phase:
     """Return what a task counts as; HEALTHY where it runs, whatever its health."""
     if view.is_to_stop:
         return Phase.STOPPING
-    if instance is None or not instance.connected:
+    if not view.is_watched_by(instance):
         return Phase.AWAY
     return Phase.HEALTHY if view.last_status is LastStatus.RUNNING else Phase.PENDING
 
@@ -143,6 +150,7 @@ def _health(
     healthy_after_s: float,
     outlive_s: float,
     targets: Collection[TargetState],
+    deadline: Deadline,
 ) -> tuple[Phase, float | None]:
     """Return what a task counts as that runs, and until when if time alone changes that."""
     since = running_since(view)
@@ -151,16 +159,21 @@ def _health(
         since = 0.0 if is_future(placed_at, now) else placed_at + START_ASSUMED_S
     health = view.status.health_status if view.status else None
     if health is HealthStatus.UNHEALTHY or TargetState.UNHEALTHY in targets:
-        grace_ends = since + (service.health_check_grace_period_seconds or 0)
+        grace_ends = deadline(since, service.health_check_grace_period_seconds or 0)
         return (Phase.UNPROVEN, grace_ends) if now < grace_ends else (Phase.UNHEALTHY, None)
     if TargetState.INITIAL in targets:
         return Phase.UNPROVEN, None
     if health is not HealthStatus.HEALTHY:
         if is_checked(state, view):
             return Phase.UNPROVEN, None
-        if not targets and now < since + healthy_after_s:
-            return Phase.UNPROVEN, since + healthy_after_s
-    return (Phase.DOUBTED, since + outlive_s) if now < since + outlive_s else (Phase.HEALTHY, None)
+        is_confirmed = view.status.is_confirmed if view.status else None
+        healthy_at = deadline(since, healthy_after_s) if is_confirmed is None else since + healthy_after_s
+        if not targets and now < healthy_at:
+            return Phase.UNPROVEN, healthy_at
+        if not targets and is_confirmed is False:
+            return Phase.UNPROVEN, None
+    doubted_until = deadline(since, outlive_s)
+    return (Phase.DOUBTED, doubted_until) if now < doubted_until else (Phase.HEALTHY, None)
 
 
 def running_since(view: TaskView) -> float:
@@ -172,9 +185,11 @@ def running_since(view: TaskView) -> float:
 def is_checked(state: ClusterState, view: TaskView) -> bool:
     """Say whether a task tells by itself whether it is healthy."""
     definition = state.definition(view.task.task_definition)
-    return definition is not None and any(
-        c.essential and c.is_checked for c in definition.record.container_definitions
-    )
+    return definition is not None and has_health_check(definition.record)
+
+
+def has_health_check(definition: TaskDefinition) -> bool:
+    return any(container.essential and container.is_checked for container in definition.container_definitions)
 
 
 @dataclass(frozen=True, slots=True)

@@ -70,7 +70,8 @@ def _built_in(scan: Scan) -> list[Alarm]:
     from cluster.records.events import readable
 
     alarms = filter(None, (readable(CompositeAlarm, value) for value in values))
-    return sorted(Alarm(alarm.name, alarm.raised_for) for alarm in alarms if alarm.raised_for)
+    others = (alarm for alarm in alarms if not alarm.name.startswith("synod:machine/"))  # see ``_of_agents``
+    return sorted(Alarm(alarm.name, alarm.raised_for) for alarm in others if alarm.raised_for)
 
 
 def _clusters(scan: Scan) -> list[bytes]:

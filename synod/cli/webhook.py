@@ -14,14 +14,15 @@ import click
 
 from api.aws.arns import Arns
 from api.core.settings import ACCOUNT_DEFAULT, REGION_DEFAULT
+from api.events import chat
 from api.events.addresses import literal_refusal, origin_of
 from api.events.arns import NAME, webhook_arn
 from cluster.ops import near
-from cluster.records.events import WEBHOOKS, Endpoint, Webhook, webhook_key
+from cluster.records.events import RULES, WEBHOOKS, Endpoint, Webhook, rule_key, webhook_key
 from cluster.update import Table
 from journal.client import Journal, OfferRejected
 from journal.errors import VaultClosed
-from journal.offers import Offer, Put, prefix_range
+from journal.offers import Delete, Offer, Put, prefix_range
 from synod.cli.common import Target, target_options, with_journal
 from synod.cli.failures import CommandFailed, misuse, validating
 from synod.cli.options import examples, option
@@ -40,7 +41,7 @@ def webhook() -> None:
 @webhook.command(
     epilog=examples(
         "synod webhook add chat https://chat.example.com/hooks/abc",
-        "synod webhook add chat - < url.txt",
+        "synod webhook add chat --alarms - < url.txt",
         "synod webhook add audit http://audit.internal/events --network 10.9.0.0/24",
     )
 )
@@ -54,13 +55,19 @@ def webhook() -> None:
     metavar="CIDR",
     help="Private network that the host may resolve to; repeatable.",
 )
+@option("--alarms", is_flag=True, help="Send each built-in alarm and its end, as a Slack-compatible message.")
+@option("--ping", is_flag=True, help="Call the URL every minute while all is well.")
 @option("--replace", is_flag=True, help="Replace the webhook of that name, and its signing secret.")
-def add(target: Target, name: str, url: str, networks: tuple[str, ...], replace: bool) -> None:
+def add(
+    target: Target, name: str, url: str, networks: tuple[str, ...], replace: bool, alarms: bool, ping: bool
+) -> None:
     """Add a webhook.
 
     Prints its ARN and, only this once, its signing secret. URL "-" reads standard input.
     """
     key = _key(name)
+    if alarms and ping:
+        raise misuse("--alarms cannot be combined with --ping: an alarm would count as a sign of health")
     url = sys.stdin.buffer.readline().decode(errors="replace").strip() if url == "-" else url
     origin = _checked_origin(url, networks)
     endpoint = Endpoint(url=url, signing_key=secrets.token_bytes(KEY_BYTES))
@@ -77,11 +84,20 @@ def add(target: Target, name: str, url: str, networks: tuple[str, ...], replace:
                 err=True,
             )
         record = Webhook(
-            origin=origin, endpoint=packed, sealed=sealed, networks=networks, created_at=time.time()
+            origin=origin,
+            endpoint=packed,
+            sealed=sealed,
+            networks=networks,
+            is_pinged=ping or None,
+            created_at=time.time(),
         )
+        rule = chat.rule_for(name, _arn(name), time.time())
+        routing = Put(rule_key(rule.name), rule.pack()) if alarms else Delete(rule_key(rule.name))
         expect = () if replace else ((key, 0),)
         try:
-            await journal.offer(Offer((Put(key, record.pack()),), expect=expect, label=f"add webhook {name}"))
+            await journal.offer(
+                Offer((Put(key, record.pack()), routing), expect=expect, label=f"add webhook {name}")
+            )
         except OfferRejected:
             raise CommandFailed(f"webhook {name} already exists", hint="--replace replaces it.") from None
 
@@ -110,12 +126,25 @@ def list_webhooks(target: Target) -> None:
     The path of a URL is secret, and not shown.
     """
     records = with_journal(target, partial(Table(Webhook, webhook_key, WEBHOOKS).list, report=warn))
+    rules = with_journal(target, partial(names_below, prefix=RULES))
+    uses = {
+        name: "ping" if hook.is_pinged else "alarms" if chat.rule_name(name) in rules else ""
+        for name, hook in records.items()
+    }
     rows = [
-        {"name": name, "origin": it.origin, "networks": it.networks, "arn": _arn(name)}
-        for name, it in records.items()
+        {
+            "name": name,
+            "origin": hook.origin,
+            "networks": hook.networks,
+            "arn": _arn(name),
+            "sends": uses[name],
+        }
+        for name, hook in records.items()
     ]
-    cells = [(name, it.origin, " ".join(it.networks), _arn(name)) for name, it in records.items()]
-    emit_table(target.as_json, {"webhooks": rows}, ("name", "origin", "networks", "arn"), cells)
+    cells = [
+        (name, hook.origin, " ".join(hook.networks), _arn(name), uses[name]) for name, hook in records.items()
+    ]
+    emit_table(target.as_json, {"webhooks": rows}, ("name", "origin", "networks", "arn", "sends"), cells)
 
 
 @webhook.command("rm", epilog=examples("synod webhook rm chat"))
@@ -133,7 +162,9 @@ def remove(target: Target, name: str) -> None:
             raise CommandFailed(
                 f"there is no webhook {name}{near(name, await names_below(journal, WEBHOOKS))}"
             )
-        await journal.delete(key, label=f"remove webhook {name}")
+        await journal.offer(
+            Offer((Delete(key), Delete(rule_key(chat.rule_name(name)))), label=f"remove webhook {name}")
+        )
 
     with_journal(target, delete)
     emit(target.as_json, {"removed": name}, f"removed webhook {name}")

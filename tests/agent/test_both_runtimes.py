@@ -238,12 +238,17 @@ def test_processes_start_while_docker_is_down_unless_it_may_have_their_volume(
         [failure] = site.ecs.start_task(taskDefinition="either", containerInstances=[home])["failures"]
         return str(failure)
 
+    def connectivity(task):
+        return reached(site.ecs, task, "RUNNING")["connectivity"]
+
     def is_down() -> bool:
         alive = load_state(target).instance("default", home).alive
         return bool(alive and alive.record.trouble)
 
     home, target = site.instances[1], find_target(None, site.cluster.folder, None, 30, False)
     reached(site.ecs, start(site.ecs, home, WRITE, is_container=False, volume="calm"), "STOPPED")
+    process, container = (start(site.ecs, home, STAY, is_container=each) for each in (False, True))
+    assert connectivity(process) == connectivity(container) == "CONNECTED"
     docker.stop()
     try:
         until(is_down)
@@ -253,9 +258,14 @@ def test_processes_start_while_docker_is_down_unless_it_may_have_their_volume(
         assert rows(site.cluster.agent_folder(2) / "volumes/calm/data") == ["process"] * 2
         assert "cannot start containers: Docker cannot be reached" in refusal(is_container=True)
         assert "cannot look for volume fresh" in refusal(is_container=False, volume="fresh")
+        until(lambda: connectivity(container) == "DISCONNECTED")
+        assert connectivity(process) == "CONNECTED"
     finally:
         docker.start()
     until(lambda: not is_down())
+    until(lambda: connectivity(container) == "CONNECTED")
+    for task in (process, container):
+        site.ecs.stop_task(task=task)
 
 
 def test_a_process_leaves_unrelated_docker_volumes_alone(site: Site, docker: Dockerd) -> None:

@@ -12,8 +12,11 @@ from structlog.testing import capture_logs
 
 from agent.control.shutdown import Exit
 from agent.decide.machine_end import DRAIN_S_MAX
+from agent.runtime import MemoryRuntime
 from api.mesos.updates import end_of
 from cluster import keys
+from cluster.offers.tasks import stopping
+from cluster.records import StopCode
 from cluster.records.jobs import Attempt, Outcome
 from cluster.records.services import Restart
 from cluster.state import Phase
@@ -143,3 +146,31 @@ async def test_a_shutdown_ends_without_a_journal_and_the_next_boot_reports_it(tm
             view = await here.until_status(task, "STOPPED")
         assert "container.signalled" not in [each["event"] for each in logs], "it ended with the last boot"
         assert (outcome(view), view.status.stopped_reason) == (Outcome.LOST, "The machine was shut down")
+
+
+class Pulling(MemoryRuntime):
+    async def start(self, *_):
+        await trio.sleep_forever()
+
+
+@pytest.mark.parametrize("is_wanted", [True, False])
+async def test_a_task_that_never_began_waits_for_the_journal_after_a_boot(
+    tmp_path, autojump_clock, is_wanted
+):
+    async with world(tmp_path) as here:
+        agent = await here.start_agent(Pulling(), boot="one")
+        await here.until_connected()
+        task = await here.run_one(await here.define())
+        await trio.sleep(1)
+        await agent.kill()
+        if not is_wanted:
+            view = (await here.now()).task(CLUSTER, task)
+            await here.journal.offer(
+                stopping(view, StopCode.USER_INITIATED, "cancelled", trio.current_time())
+            )
+        await here.nodes.kill(1)
+        await here.start_agent(runtime := memory_runtime(), boot="two")
+        await trio.sleep(10)
+        await here.nodes.start(1)
+        await here.until_status(task, "RUNNING" if is_wanted else "STOPPED")
+        assert len(runtime.starts) == is_wanted

@@ -329,3 +329,18 @@ def test_the_answer_to_an_applys_request_goes_with_that():
     world.must(Offer((Delete(key),)))
     world.must(*abandoned_answers(world.truth, CLUSTER, "trial"))
     assert not world.truth.records_below(Kind.PREPARED, CLUSTER)
+
+
+def test_no_task_stops_for_a_release_of_which_only_a_part_fits():
+    world = ServiceWorld(0)
+    for number, cpu in enumerate((150, 150, 250)):
+        world.add_instance(f"i{number}", cpu=cpu)
+    world.create(desired=3, minimum=0, maximum=100, definition=world.define(cpu=100))
+    world.run_until(world.steady, 120)
+    old = {view.id for view in world.running()}
+    world.update(definition=world.define(cpu=200))
+    world.run(120)
+    assert {view.id for view in world.running()} == old
+    assert any("unable to place" in event for event in world.events())
+    world.add_instance("large", cpu=400)
+    world.run_until(world.steady, 200)

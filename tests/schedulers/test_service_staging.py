@@ -6,12 +6,16 @@ from dataclasses import replace
 
 import pytest
 
-from cluster import offers
+from balancer.counts import Counts
+from balancer.shifts import Shifts
+from cluster import keys, offers
 from cluster.deployments import steering
 from cluster.network.shifts import Split, with_split
-from cluster.records import Action, ForwardTo, Listener, RolloutState
+from cluster.records import Action, BalancerProcess, ForwardTo, Listener, RolloutState
 from cluster.records.staging import WHOLE, Pause, Shift, Stage, Staging
 from cluster.state.stages import present_step, shifted_to, steps_of
+from journal.offers import Delete, Offer, Put
+from schedulers.service.reconcile import reconcile
 from schedulers.service.staging import is_clearly_worse
 from tests.harness.sets import in_ci
 from tests.schedulers.service_world import CLUSTER, ServiceWorld
@@ -154,3 +158,56 @@ def test_a_release_during_the_bake_time_does_not_bring_the_one_before_back(seed)
     until_share(world, 100)
     world.must(steering.give_up(view(world), world.now))
     world.run_until(lambda: {task.id for task in world.running()} == serving and world.steady(), 60)
+
+
+def test_a_timed_canary_waits_while_no_balancer_serves(monkeypatch):
+    monkeypatch.setattr("schedulers.service.staging._is_balanced", lambda _making: True)
+    world, *_ = staged(shares=(100,), step_s=100.0, bake_s=100.0)
+    until_share(world, 100)
+    key = keys.balancer_process("a")
+    world.must(Offer((Put(key, BalancerProcess(serves=False).pack()),)))
+    world.run(150)
+    assert present_step(view(world)).share == 100
+    world.must(Offer((Delete(key),)))
+    until_share(world, WHOLE)
+
+
+@pytest.mark.parametrize("outage_s", [0, 60])
+def test_an_outage_does_not_count_towards_a_steps_time(outage_s):
+    world, *_ = staged(shares=(100,), step_s=100.0, bake_s=100.0)
+    now = until_share(world, 100) + 120
+    step = reconcile(
+        world.truth,
+        CLUSTER,
+        "web",
+        lost=lambda _instance: False,
+        now=now,
+        rng=world.rng,
+        patient_deadline=lambda since, wait_s: since + wait_s + outage_s,
+    )
+    assert step.empty == bool(outage_s)
+
+
+def test_a_timed_canary_lasts_until_a_balancer_has_counted_for_its_time(monkeypatch):
+    monkeypatch.setattr("schedulers.service.staging._is_balanced", lambda _making: True)
+    world, _, new = staged(shares=(100,), step_s=60.0, bake_s=100.0)
+    until_share(world, 100)
+    shifts = Shifts()
+    shifts.served = [Split("old", "new", new, 100, True, "")]
+    for without_targets in ([], ["new"], []):
+        assert present_step(view(world)).share == 100
+        shifts.pass_time(world.now, without_targets)
+        report = BalancerProcess(serves=True, shifts=shifts.report({}))
+        world.must(Offer((Put(keys.balancer_process("a"), report.pack()),)))
+        world.run(70)
+    assert present_step(view(world)).share == WHOLE
+
+
+def test_the_errors_of_an_old_release_without_targets_do_not_excuse_a_canary():
+    shifts = Shifts()
+    shifts.served = [Split("old", "new", "d", 100, True, "")]
+    shifts.report({})
+    shifts.report({"old": Counts(requests=100)})
+    shifts.pass_time(10, ["old"])
+    totals = {"old": Counts(requests=1_000, own_5xx=900), "new": Counts(requests=100, target_5xx=100)}
+    assert is_clearly_worse(shifts.report(totals)["d"])

@@ -5,8 +5,10 @@ from dataclasses import replace
 import pytest
 
 from cluster import keys, offers
+from cluster.fit.feasible import Need, allowance
 from cluster.keys import Kind
 from cluster.records import (
+    Alive,
     Cluster,
     Deployment,
     SchedulingStrategy,
@@ -17,7 +19,8 @@ from cluster.records import (
     task_of,
 )
 from cluster.records.backups import Action, BackupPlan, BackupReport, BackupRun, Step
-from journal.offers import Offer, Put
+from cluster.status import problems
+from journal.offers import Delete, Offer, Put
 from schedulers.job.holds import HELD_FOR_S, HOLD_AFTER_S
 from schedulers.schedule.backups import BackupController
 from schedulers.service.controller import ServiceController
@@ -107,3 +110,112 @@ def test_the_room_is_held_while_a_restore_writes_and_no_longer_than_it_is_needed
         put(world, keys.service(C, "db"), replace(world.state.service(C, "db").service, desired_count=0))
     world.run(PLAN.time_limit_s if end == "never" else 1)
     assert (writers(world) if end == "restored" else world.running("waiting")) and not world.holds()
+
+
+def back_up(world):
+    put(
+        world,
+        Kind.BACKUP_RUN.key(C, "m0", "r"),
+        BackupRun(action=Action.BACKUP, plan=PLAN, created_at=world.now),
+    )
+    put(world, Kind.BACKUP_REPORT.key(C, "m0", "r"), BackupReport(step=Step.HOLDING))
+
+
+def release(world, cpu=SLOT):
+    new, service = replace(WRITER, revision=2, cpu=cpu), world.state.service(C, "db").service
+    put(world, keys.task_definition(new.name), new)
+    deployments = Deployment(id="e", task_definition=new.name, created_at=world.now), *service.deployments
+    put(world, keys.service(C, "db"), replace(service, task_definition=new.name, deployments=deployments))
+
+
+@pytest.mark.parametrize("act", [back_up, release])
+@pytest.mark.parametrize("takes_pinned", [None, True])
+def test_a_writer_stops_on_a_troubled_machine_only_if_its_successor_is_let_in(act, takes_pinned):
+    world = with_writers(2)
+    put(world, keys.alive(C, "m0"), Alive(incarnation="x", trouble="no room", takes_pinned=takes_pinned))
+    world.submit("other", world.step())
+    act(world)
+    world.run(60)
+    assert writers(world) and bool(world.stopped) == bool(takes_pinned) and not world.running("other")
+
+
+@pytest.mark.parametrize("act", [back_up, release])
+def test_a_writer_does_not_stop_while_its_team_is_over_its_maximum(act):
+    world = with_writers(2, team="shop")
+    for cpu in (SLOT, SLOT // 2):
+        world.share("shop", maximum={"cpu": cpu})
+        world.run(100)
+    act(world)
+    world.run(60)
+    assert writers(world) and not world.stopped
+
+
+def test_a_writer_stops_for_a_larger_one_only_when_that_fits():
+    world = with_writers(2)
+    world.submit("other", world.step(preemptible=False))
+    world.run(1)
+    release(world, 2 * SLOT)
+    world.run(60)
+    assert not world.stopped
+    world.finish(world.running("other")[0])
+    world.run(60)
+    assert [view.task.cpu for view in writers(world)] == [2 * SLOT]
+
+
+def test_an_unseen_writer_gets_no_second_one_beside_it():
+    world = with_writers(2)
+    [writer] = writers(world)
+    put(world, keys.status(C, "m0", writer.id), replace(writer.status, unseen_since=world.now))
+    world.run(600)
+    assert [view.id for view in writers(world)] == [writer.id]
+
+
+def test_a_backup_excuses_a_stopped_writer_only_while_its_machine_is_there():
+    def patience_s():
+        return next(problems.of_cluster(world.state, C, world.now)).patience_s
+
+    stop_writers(world := with_writers(1))
+    assert patience_s() == problems.STARTING_S
+    world.must(Offer((Delete(keys.alive(C, "m0")),)))
+    assert patience_s() == problems.BROKEN_S
+
+
+@pytest.mark.parametrize("strategy", ["REPLICA", "DAEMON"])
+def test_a_release_keeps_the_writers_room(strategy):
+    world = with_writers(1, scheduling_strategy=SchedulingStrategy(strategy))
+    world.submit("waiting", world.step(preemptible=False))
+    release(world)
+    world.run(1)
+    world.finish(world.stopped[0])
+    task = task_of(world.state.definition(world.define()).record, created_at=world.now)
+    assert not isinstance(world.offer(offers.place(C, "m0", "new", task, at=world.state.revision)), int)
+    world.run(STOP_S)
+    assert writers(world) and not world.starts() and not world.holds()
+
+
+def test_a_larger_writer_preempts_a_job():
+    world = with_writers(2)
+    world.submit("other", world.step())
+    world.run(1)
+    release(world, 2 * SLOT)
+    world.run(90)
+    assert [view.task.cpu for view in writers(world)] == [2 * SLOT]
+
+
+def test_no_writer_stops_if_only_one_of_two_successors_fits():
+    release(world := with_writers(2, 2), 2 * SLOT)
+    world.run(60)
+    assert not world.stopped
+
+
+@pytest.mark.parametrize("act", [back_up, release])
+def test_a_stopped_writer_keeps_its_part_of_the_teams_maximum(act):
+    world = with_writers(3, team="shop")
+    world.share("shop", maximum={"cpu": SLOT})
+    world.run(100)
+    act(world)
+    world.run(1)
+    world.finish(world.stopped[0])
+    assert not allowance(world.state, C, Need(claim=WRITER.claim(None), team="shop"))
+    world.run(STOP_S)
+    assert writers(world) and not world.holds()

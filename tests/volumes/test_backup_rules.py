@@ -20,6 +20,7 @@ from cluster.keys import Kind
 from cluster.records import (
     Alive,
     Away,
+    Capacity,
     Cluster,
     ConstraintType,
     ContainerDefinition,
@@ -90,6 +91,7 @@ class World:
         self.records = {
             keys.cluster("c"): Cluster(cluster_name="c"),
             **{keys.instance("c", name): MACHINE for name in "ab"},
+            **{keys.capacity("c", name): Capacity(cpu=1000, memory=999) for name in "ab"},
             **{keys.alive("c", name): Alive(incarnation="x") for name in "ab"},
             keys.inventory("c", "a"): VolumeInventory(store="a", volumes={"data": VolumeCopy(id="one")}),
             keys.volume("c", "data"): VolumeHome(name="data", instance="a"),

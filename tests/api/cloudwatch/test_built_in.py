@@ -41,7 +41,10 @@ async def test_only_alarms_whose_subject_is_gone_are_forgotten(tmp_path, autojum
         long = "disk/" + "x" * 300
         for subject in (long, "disk/gone", "other"):
             await report(here, subject[:9], subject)
-        await here.journal.offer_many(built_in.forget_others(await here.now(), "disk/", [long]))
+        while offers := built_in.forget_others(await here.now(), "disk/", [long], trio.current_time()):
+            await here.journal.offer_many(offers)
+        events = await events_of(here, "synod:disk/gone")
+        assert [event["detail"]["state"]["reason"] for event in events] == ["disk/gone", built_in.GONE]
         left = [view.alarm for view in alarms.composites(await here.now())]
         assert sorted((it.raised_for, len(it.name)) for it in left) == [("disk/xxxx", 255), ("other", 11)]
 

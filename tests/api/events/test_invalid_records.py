@@ -65,7 +65,8 @@ async def test_events_wait_for_an_invalid_rule_which_is_listed(autojump_clock, t
         valid = (await here.journal.get(rule_key("r"))).value
         await here.journal.put(rule_key("r"), b"\xc1")
         work, runtimes = background(here.api), []
-        here.start(*work.tasks)
+        for task in work.tasks:
+            here.start(task)
         here.start(lambda: run_controllers(here.journal, work.controllers, started=runtimes.append))
         await trio.sleep(5)
         assert [error.partition(": ")[0] for error in runtimes[0].errors()] == ["rules r/record"]

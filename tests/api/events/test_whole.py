@@ -12,9 +12,13 @@ from contextlib import ExitStack, closing
 import boto3
 import httpx
 import pytest
+import trio
 from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 
+from cluster.autoscaling import built_in
+from cluster.feed import follow
+from journal.client import connect
 from synod.cli.app import run
 from synod.local import LocalCluster
 from synod.local.api import wait_api
@@ -157,8 +161,8 @@ def test_a_failed_deployment_reaches_a_chat_a_queue_a_task_and_all_readers(clust
         assert stranger.status_code == 403
     assert len(synod("events", "--since", "2h", "--service", "web", "--type", "deployment").splitlines()) == 2
     assert not synod("events", "--after", failure["position"], "--type", "deployment")
-    follow = ("events", "-f", "--since", "1h", "--type", "custom", "--dir", cluster.folder)
-    with subprocess.Popen([sys.executable, "-m", "synod", *follow], stdout=subprocess.PIPE) as follower:
+    command = ("events", "-f", "--since", "1h", "--type", "custom", "--dir", cluster.folder)
+    with subprocess.Popen([sys.executable, "-m", "synod", *command], stdout=subprocess.PIPE) as follower:
         try:
             for name in ("first", "second"):
                 events.put_events(Entries=[{"Source": "me", "DetailType": name, "Detail": "{}"}])
@@ -167,3 +171,26 @@ def test_a_failed_deployment_reaches_a_chat_a_queue_a_task_and_all_readers(clust
             follower.kill()
     with pytest.raises(events.exceptions.InvalidEventPatternException):
         events.put_rule(Name="bad", EventPattern="{}")
+    alarms_reach_a_chat(cluster, synod)
+
+
+def alarms_reach_a_chat(cluster, synod):
+    async def report(*problems):
+        async with connect(cluster.endpoints, **cluster.terms) as journal, follow(journal) as feed:
+            for problem in problems:
+                while offers := built_in.report(feed.state, "test", problem, 1.0):
+                    await journal.offer_many(offers)
+                    await feed.reached(await journal.revision())
+
+    with receiver() as (port, chat):
+        add = "webhook", "add", "ops", f"http://127.0.0.1:{port}/ops", *LOOPBACK, "--alarms"
+        assert "cannot be combined" in synod(*add, "--ping", code=64)
+        synod(*add)
+        assert "alarms" in synod("webhook", "list").split()
+        trio.run(report, '"a" & <!channel>', "")
+        texts = iter(lambda: json.loads(chat.get(timeout=DEADLINE_S)[2])["text"], None)
+        ours = (text for text in texts if "synod:test" in text)
+        assert next(ours) == 'ALARM synod:test: "a" &amp; &lt;!channel&gt;'
+        assert next(ours) == f"OK synod:test: {built_in.RESOLVED}"
+    synod("webhook", "rm", "ops")
+    assert not boto3.client("events").list_rules(NamePrefix="synod.")["Rules"]

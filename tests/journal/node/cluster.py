@@ -26,6 +26,7 @@ from journal.paxos.config import PaxosConfig, Role
 from journal.paxos.membership import Member, Membership
 from journal.paxos.messages import Envelope
 from journal.program.logs import get_logger
+from journal.status import LinkStatus
 from journal.storage import Storage
 from journal.storage.memory import MemoryStorage
 from journal.types import NodeId, Revision
@@ -184,6 +185,8 @@ class Cluster:
 
     node_defaults: Mapping[str, Any] = {}
     paxos_defaults: Mapping[str, Any] = {}
+    has_links = False
+    """Whether statuses show a stream to each running peer."""
 
     def __init__(
         self,
@@ -208,6 +211,7 @@ class Cluster:
         )
         self.nodes: dict[int, Node] = {}
         self.scopes: dict[int, trio.CancelScope] = {}
+        self.skews_s: dict[int, float] = {}
         self.failures: dict[int, Exception] = {}
         self.ended: dict[int, trio.Event] = {}
 
@@ -228,9 +232,15 @@ class Cluster:
             **self.settings,
         )
 
+    def wall_ms(self, number):
+        return int((trio.current_time() + self.skews_s.get(number, 0)) * 1000)
+
+    def links(self):
+        return dict.fromkeys(self.nodes, LinkStatus(True, 0.0, None)) if self.has_links else {}
+
     async def start(self, *which: int) -> None:
-        clock = TrioClock(lambda: int(trio.current_time() * 1000))
         for number in which or tuple(self.storages):
+            clock = TrioClock(partial(self.wall_ms, number))
             node = Node(
                 self.config(number),
                 storage=self.storages[number],
@@ -241,6 +251,7 @@ class Cluster:
                 log=get_logger(node=number),
                 membership=self.membership,
                 incarnation=b"%04d%04d" % (self.made, number),
+                links=self.links,
             )
             self.nodes[number] = node
             self.scopes[number] = trio.CancelScope()

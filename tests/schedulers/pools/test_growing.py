@@ -17,6 +17,7 @@ from cluster.pools.fargate import POOL
 from cluster.records import (
     ConstraintType,
     ContainerDefinition,
+    DeploymentConfiguration,
     InstanceStatus,
     PlacementConstraint,
     PortMapping,
@@ -383,3 +384,13 @@ def test_a_machine_with_less_than_its_provider_said_does_not_make_the_pool_run_a
     w.put(Kind.PROVIDER.key("p", "s"), replace(provider, cpu=8 * SLOT))
     w.run(1)
     assert len(w.requests) == 2, "the operator has chosen larger machines"
+
+
+def test_a_pool_grows_until_all_of_a_larger_release_would_fit():
+    world = PoolWorld()
+    stop_first = DeploymentConfiguration(minimum_healthy_percent=50, maximum_percent=100)
+    world.service("web", 8, deployment_configuration=stop_first)
+    world.run(BOOT_S + 30)
+    world.service("web", 8, slots=2)
+    world.run(900)
+    assert [view.task.cpu for view in world.running()] == [2 * SLOT] * 8 and len(world.machines()) == 4

@@ -1,0 +1,172 @@
+"""What an operator is told by an alarm, and how long each problem may last before that. PURE."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from math import inf
+from typing import NamedTuple
+
+from cluster.records import InstanceStatus, LastStatus, RolloutState, ServiceStatus
+from cluster.records.instances import GRACE_S_DEFAULT, LOW_DISK
+from cluster.records.schedules import RunState
+from cluster.records.services import UNABLE
+from cluster.state import ClusterState, InstanceView, ScheduleView, ServiceView
+from cluster.status.health import State, service_health, tasks_health, was_unhealthy, why_unplaced
+from cluster.status.lifecycle import progress_of, wanted_count
+from cluster.storage import backups
+from cluster.storage.volumes import SHOWN, Whereabouts, volumes_of_service
+from journal.status import READY_LAG_SLOTS_MAX, NodeStatus
+
+OF_CLUSTERS, OF_JOURNAL = ("service/", "machine/", "schedule/"), "journal/"
+"""What the subjects begin with."""
+IMPAIRED = (State.UNHEALTHY, State.DEGRADED, State.FAILING, State.FAILED, State.EXITED)
+BROKEN_S = 45.0
+STARTING_S = 600.0
+"""Tasks that are on their way, as in a release or after a backup, may take so long."""
+PEER_SILENT_S = 10.0
+SLOW_CRASH_S, CRASHES_WITHIN_S, CRASH_FREE_S = 60.0, 3_600.0, 1_800.0
+
+
+class Problem(NamedTuple):
+    subject: str
+    text: str | None = ""
+    """Empty: there is none. None: nobody knows."""
+    patience_s: float = 0.0
+
+
+def of_cluster(state: ClusterState, cluster: str, now: float) -> Iterator[Problem]:
+    """Yield a verdict on each service, machine and schedule."""
+    for service in state.services(cluster):
+        if service.service.status is ServiceStatus.ACTIVE:
+            yield _of_service(state, service, now)
+    for instance in state.instances(cluster):
+        if instance.status is not InstanceStatus.INACTIVE:
+            yield from _of_machine(instance)
+    yield from map(_of_schedule, state.schedules(cluster).values())
+
+
+def _of_service(state: ClusterState, view: ServiceView, now: float) -> Problem:
+    service, name = view.service, f"{view.cluster}/{view.name}"
+    health, wanted = service_health(state, view, service.desired_count), wanted_count(view)
+    cohorts = state.cohorts(view.cluster, service.group)
+    tasks = zip(tasks_health(state, [first for first, _ in cohorts]), cohorts, strict=True)
+    healthy = sum(size for task, (_, size) in tasks if task.state is State.RUNNING)
+    if (
+        not service.desired_count and health.state is State.DEGRADED
+    ):  # a daemon's count leaves lost machines out
+        return Problem(f"service/{name}", None)
+    if not service.desired_count or (healthy >= wanted and health.state not in (State.FAILING, State.EXITED)):
+        return Problem(
+            f"service/{name}", f"service {name} keeps crashing" * _crashes_slowly(state, view, now)
+        )
+    count = f"has {healthy} of {service.desired_count} healthy tasks"
+    verdict = "keeps failing" if health.state is State.FAILING else count
+    text = f"service {name} {verdict} ({health.reason or health.state})"
+    is_releasing = progress_of(view).rollout_state is RolloutState.IN_PROGRESS
+    live = [task for task in state.service_tasks(view.cluster, view.name) if not task.stopped]
+    ages_s, grace_s = (
+        [now - task.task.created_at for task in live],
+        service.health_check_grace_period_seconds or 0,
+    )
+    if health.state is State.UNHEALTHY and (healthy or (is_releasing and max(ages_s, default=0) < grace_s)):
+        return Problem(f"service/{name}", text, BROKEN_S + grace_s)
+    is_coming = is_releasing and (live or len(service.deployments) == 1)
+    is_down = not (healthy or is_coming or _is_being_backed_up(state, view, now, STARTING_S if live else 0))
+    if health.state in IMPAIRED or is_down or _is_stuck(state, view, now):
+        return Problem(f"service/{name}", text, BROKEN_S)
+    is_advancing = is_releasing and healthy and min(ages_s, default=inf) < STARTING_S
+    return Problem(f"service/{name}", None if is_advancing else text, STARTING_S)
+
+
+def _crashes_slowly(state: ClusterState, view: ServiceView, now: float) -> bool:
+    """Whether its tasks keep crashing after they have become healthy, which the rollout does not count."""
+    primary, desired = view.service.primary, view.service.desired_count
+    if primary is None or not desired:
+        return False
+    ends = [
+        status.stopped_at
+        for task in state.tasks(view.cluster, started_by=primary.id, last=LastStatus.STOPPED)
+        if (status := task.status)
+        and (was_unhealthy(task) or (status.exit_code and task.stopping_at is None))
+        and not task.is_lost_with_machine
+        if status.started_at and status.stopped_at and status.stopped_at - status.started_at >= SLOW_CRASH_S
+    ]
+    last = max(ends, default=0.0)
+    return now - last < CRASH_FREE_S and sum(last - end < CRASHES_WITHIN_S for end in ends) > 2 * desired
+
+
+def _is_stuck(state: ClusterState, view: ServiceView, now: float) -> bool:
+    """Whether its missing tasks wait for more than the end of those that are stopping."""
+    if stopping := [task for task in state.service_tasks(view.cluster, view.name) if task.is_to_stop]:
+        return not all(task.is_watched_by(state.instance(view.cluster, task.instance)) for task in stopping)
+    lacks_tasks = len(state.service_index(view.cluster, view.name)) < wanted_count(view)
+    if lacks_tasks and any(
+        UNABLE in event.message and now - event.created_at < STARTING_S for event in view.rollout.events
+    ):
+        return True
+    return bool(
+        (lacks_tasks and why_unplaced(view))
+        or Whereabouts(state, view.cluster, volumes_of_service(state, view)).blocked()
+    )
+
+
+def _is_being_backed_up(state: ClusterState, view: ServiceView, now: float, within_s: float) -> bool:
+    volumes = {volume.name for volume in volumes_of_service(state, view)}
+    runs = backups.runs(state, view.cluster) if volumes else ()
+    return any(
+        each.run.plan.volume in volumes and now <= (each.run.ended_at or now) + within_s for each in runs
+    )
+
+
+def _of_machine(view: InstanceView) -> Iterator[Problem]:
+    subject, host = f"machine/{view.cluster}/{view.id}", view.record.host
+    name = f"instance {view.id[:SHOWN]}{host and f' on {host}'}"
+    if view.alive is None:
+        yield Problem(subject, f"{name} is lost: its agent is disconnected", GRACE_S_DEFAULT)
+        yield Problem(f"{subject}/disk", None)
+        return
+    alive = view.alive.record
+    yield Problem(subject, alive.trouble and f"{name} is not ready: {alive.trouble}", GRACE_S_DEFAULT)
+    yield Problem(
+        f"{subject}/disk", f"{name}: {alive.warning}" if LOW_DISK in alive.warning else "", BROKEN_S
+    )
+
+
+def _of_schedule(view: ScheduleView) -> Problem:
+    name = f"{view.cluster}/{view.name}"
+    runs = (view.runs[key].record for key in reversed(view.runs))
+    ended = (run for run in runs if run.state in (RunState.SUCCEEDED, RunState.FAILED) and not run.cancelled)
+    last = next(ended, None)
+    if last is None or last.state is RunState.SUCCEEDED or not view.schedule.enabled:
+        return Problem(f"schedule/{name}")
+    return Problem(
+        f"schedule/{name}", f"the last run of schedule {name} failed{last.reason and f': {last.reason}'}"
+    )
+
+
+def of_journal(statuses: Collection[NodeStatus]) -> Iterator[Problem]:
+    """Yield a verdict on the quorum and on each member's disk; nothing if no leader has answered.
+
+    The leader says who is reachable, so that API processes which reach different nodes agree.
+    """
+    leaders = (status for status in statuses if status.leader == status.node)
+    if (leader := max(leaders, key=lambda status: status.chosen, default=None)) is None:
+        return
+    health = {status.node: status.health for status in statuses}
+    voters = {member.node for member in leader.members if member.voter}
+    following = {
+        peer.node
+        for peer in leader.peers
+        if peer.connected and peer.heard_ago_s is not None and peer.heard_ago_s < PEER_SILENT_S
+        if peer.lag <= READY_LAG_SLOTS_MAX and "slow disk" not in health.get(peer.node, "")
+    }
+    failed = sorted(voters - following - {leader.node})
+    is_at_risk = failed and 2 * (len(voters) - len(failed) - 1) <= len(voters)
+    text = (
+        f"the journal would not survive another failure: node {', '.join(map(str, failed))} is not following"
+    )
+    yield Problem(f"{OF_JOURNAL}quorum", text if is_at_risk else "", BROKEN_S)
+    for node in (member.node for member in leader.members):
+        is_low = any(words in health.get(node, "") for words in ("disk full", "disk nearly full"))
+        text = f"the disk of node {node} is nearly full" if is_low else ""
+        yield Problem(f"{OF_JOURNAL}{node}/disk", text if node in health else None, BROKEN_S)

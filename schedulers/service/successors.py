@@ -1,0 +1,181 @@
+"""Whether a task could start if others stopped for it. PURE. Ask before stopping a task that works.
+
+The answer comes from placement's own filters, on a state without the tasks that would make room.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import replace
+from functools import cache, partial
+
+from cluster.batch.sharing import Contender, may_preempt, priority_of, standings
+from cluster.fit.feasible import MEMBER_OF, VOLUME, Judge, need_of_service, over_quota
+from cluster.keys import PRIORITY_MAX
+from cluster.offers.shares import take_hold
+from cluster.query import QueryInvalid
+from cluster.records import Claim, InstanceStatus, Service, Task, TaskDefinition
+from cluster.records.shares import SERVICE, Hold, charge_of
+from cluster.state import ClusterState, TaskView
+from cluster.state.planned import PlannedState
+from cluster.storage.volumes import SHOWN, volumes_of, volumes_of_task
+from journal.offers import Offer
+
+
+def why_no_release(
+    state: ClusterState, cluster: str, service: Service, definition: TaskDefinition, only_on: str = ""
+) -> str:
+    """Return why the service would have fewer tasks than now if the older ones gave way to the primary."""
+    return why_no_successor(
+        state, cluster, service, definition, *_exchange(state, cluster, service, definition, only_on)
+    )
+
+
+def room_for_release(state: ClusterState, cluster: str, service: Service, definition: TaskDefinition) -> int:
+    """Return for how many tasks there must be room beside the older ones, if ``why_no_release`` objects."""
+    old, instances, count = _exchange(state, cluster, service, definition, "")
+    shortfall = partial(_shortfall, state, cluster, service, definition)
+    missing, _ = shortfall(old, instances, count)
+    return missing and missing + count - shortfall((), instances, count)[0]
+
+
+def _exchange(
+    state: ClusterState, cluster: str, service: Service, definition: TaskDefinition, only_on: str
+) -> tuple[list[TaskView], list[str], int]:
+    """Return the tasks that would leave, where their successors may go, and how many those must be."""
+    primary = service.deployments[0].id
+    tasks = (
+        state.live_tasks(cluster, only_on) if only_on else state.service_tasks(cluster, service.service_name)
+    )
+    live = [view for view in tasks if view.task.group == service.group and not view.stopped]
+    old = [view for view in live if view.task.started_by != primary or view.is_to_stop]
+    instances = [only_on] if only_on else [*(view.instance for view in old), *state.instance_ids(cluster)]
+    staying = [view for view in old if _could_stay(state, view)]
+    if volumes_of(definition):  # an image's volume pins only one of the replicas
+        staying = [view for view in staying if volumes_of_task(state, view)]
+    count = 1 if only_on else min(len(staying), service.desired_count - len(live) + len(old))
+    return old, instances, max(count, 1)
+
+
+def _could_stay(state: ClusterState, view: TaskView) -> bool:
+    instance = state.instance(view.cluster, view.instance)
+    is_active = instance is not None and instance.status is InstanceStatus.ACTIVE
+    return is_active and view.is_watched_by(instance) and not view.is_to_stop
+
+
+def why_no_successor(
+    state: ClusterState,
+    cluster: str,
+    service: Service,
+    definition: TaskDefinition,
+    leaving: Collection[TaskView],
+    instances: Iterable[str],
+    count: int = 1,
+) -> str:
+    """Return why the instances would not take so many tasks once those ``leaving`` have stopped."""
+    return _shortfall(state, cluster, service, definition, leaving, instances, count)[1]
+
+
+def _shortfall(
+    state: ClusterState,
+    cluster: str,
+    service: Service,
+    definition: TaskDefinition,
+    leaving: Collection[TaskView],
+    instances: Iterable[str],
+    count: int,
+) -> tuple[int, str]:
+    """Return how many of the tasks would have no place, and why."""
+    planned, claim = PlannedState(state, cluster), definition.claim(None)
+    need = replace(need_of_service(service, definition), lost=frozenset(view.instance for view in leaving))
+    teams = cache(partial(standings, state, cluster))
+
+    def preemptible(instance: str) -> Iterator[Task]:
+        """A service preempts jobs only when it lacks a task, so their room must count before that."""
+        for task in (view.task for view in state.live_tasks(cluster, instance) if service.is_replica):
+            job = (
+                state.job(cluster, task.job.job)
+                if task.job and not (task.abandoned or task.claim_of)
+                else None
+            )
+            step = job.job.step(task.job.step) if job and task.job else None
+            if job and step and step.preemptible and {task.team, service.team} <= teams().keys():
+                waiting = Contender(
+                    teams()[service.team].plus(charge_of(claim), -1), charge_of(claim), PRIORITY_MAX
+                )
+                running = Contender(teams()[task.team], charge_of(task.claim), priority_of(job.job, step))
+                if may_preempt(waiting, running, for_fairness=True):
+                    yield task
+
+    try:
+        judge = Judge(planned, need)
+    except QueryInvalid as error:
+        return count, str(error)
+    for view in leaving:
+        planned.take(view.instance, view.task.claim, -1, "" if view.is_to_stop else view.task.group)
+        planned.free_ports(view.instance, view.task.claim)
+        if view.task.is_charged:
+            planned.charge(view.task.team, view.task.claim, -1)
+    if service.team and over_quota(planned, cluster, need, count - 1):
+        for task in (task for name in state.instance_ids(cluster) for task in preemptible(name)):
+            planned.charge(task.team, task.claim, -1)
+        if why := over_quota(planned, cluster, need, count - 1):
+            return count, why
+    # These filters would still see the tasks that leave.
+    skipped = (
+        (VOLUME, MEMBER_OF)
+        if any("runningTasksCount" in query.text for query in judge.queries)
+        else (VOLUME,)
+    )
+    reasons = []
+    for name in dict.fromkeys(instances):
+        for task in preemptible(name):
+            planned.take(name, task.claim, -1)
+        for view in state.live_tasks(cluster, name):
+            if (claim.ports or claim.ports_udp) and _gives_up_ports(state, view):
+                planned.free_ports(name, view.task.claim)
+        for hold in (at.record for at in state.holds_on(cluster, name).values()):
+            if hold.claimant == SERVICE + service.service_name or not hold.claimant.startswith(SERVICE):
+                planned.take(name, hold.each, -hold.tasks)
+        instance = planned.instance(cluster, name)
+        if instance is None or any(judge.whereabouts(cluster).elsewhere(instance)):
+            continue
+        while not (
+            refusal := next((each for each in judge.refusals(instance) if each.code not in skipped), None)
+        ):
+            if not (count := count - 1):
+                return 0, ""
+            planned.take(name, claim, 1, service.group)
+            instance = planned.instance(cluster, name) or instance
+        reasons.append(f"instance {name[:SHOWN]} {refusal.reason}")
+    return count, reasons[0] if reasons else "no instance has its volumes"
+
+
+def holding_room(state: ClusterState, view: TaskView, claim: Claim, now: float, for_s: float) -> Offer:
+    """Return the offer that keeps room on the instance of a task for its successor."""
+    hold = Hold(
+        claimant=SERVICE + view.task.service,
+        team=view.task.team,
+        priority=PRIORITY_MAX,
+        cpu=claim.cpu,
+        memory=claim.memory,
+        resources=claim.resources,
+        preempts=True,
+        is_for_successor=True,
+        taken_at=now,
+        held_until=now + for_s,
+    )
+    return take_hold(view.cluster, view.instance, view.id, hold, at=state.revision)
+
+
+def _gives_up_ports(state: ClusterState, view: TaskView) -> bool:
+    """Two services that swap their host ports must not wait for each other."""
+    service = state.service(view.cluster, view.task.service) if view.task.service else None
+    definition = state.definition(service.service.task_definition) if service else None
+    if definition is None:
+        return False
+    old, new = view.task.claim, definition.record.claim(None)
+    others = (task.task.claim for task in state.live_tasks(view.cluster, view.instance) if task.id != view.id)
+    return (old.ports, old.ports_udp) != (new.ports, new.ports_udp) and any(
+        {*new.ports} & {*other.ports} or {*new.ports_udp} & {*other.ports_udp} for other in others
+    )

@@ -1,0 +1,79 @@
+"""The alarms of the journal and of schedules, and the ping."""
+
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+import trio
+
+from api.cloudwatch.health_alarms import HealthAlarms
+from api.events import pings
+from cluster.autoscaling import alarms, built_in
+from cluster.records.events import Endpoint, Webhook, webhook_key
+from cluster.records.schedules import RunState, ScheduledRun
+from cluster.state import At
+from cluster.status import problems
+from journal.status import Alarm
+from tests.agent.world import world
+from tests.api.cloudwatch.test_built_in import report
+from tests.api.virtual import api_process
+from tests.support.controllers import run_controllers
+
+
+@pytest.mark.slow
+async def test_a_lost_node_of_three_raises_an_alarm_until_it_is_back(tmp_path, autojump_clock):
+    async with world(tmp_path, 3) as here:
+        here.nodes.has_links = True
+        here.nursery.start_soon(run_controllers, here.journal, [HealthAlarms()])
+        await here.nodes.kill(3)
+        assert built_in.raised(await here.until(built_in.raised, 70)) == ["synod:journal/quorum"]
+        await here.nodes.start(3)
+        state = await here.until(lambda state: not built_in.raised(state))
+        assert "node 3" in alarms.find_any(state, "synod:journal/quorum").state.reason
+        here.nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize(
+    ("voters", "alive", "is_raised"), [(1, 1, 0), (3, 3, 0), (4, 3, 1), (5, 4, 0), (5, 3, 1)]
+)
+def test_the_quorum_is_at_risk_if_a_failure_has_left_no_spare_voter(voters, alive, is_raised):
+    members = [Mock(node=node, voter=True) for node in range(voters)]
+    peers = [Mock(node=node, connected=node < alive, heard_ago_s=0, lag=0) for node in range(1, voters)]
+    leader = Mock(node=0, leader=0, members=members, peers=peers, health="disk nearly full: 1 MiB free")
+    quorum, disk, *unknown = problems.of_journal([leader])
+    assert bool(quorum.text) == is_raised and disk.text and all(problem.text is None for problem in unknown)
+
+
+@pytest.mark.parametrize(
+    ("states", "is_raised"), [("FAILED", True), ("FAILED SKIPPED STARTED", True), ("FAILED SUCCEEDED", False)]
+)
+def test_a_schedule_is_judged_by_its_last_run_that_has_ended(states, is_raised):
+    runs = (At(ScheduledRun(due_at=0, state=RunState(state)), 1) for state in states.split())
+    assert bool(problems._of_schedule(Mock(runs=dict(enumerate(runs)))).text) == is_raised
+
+
+async def test_the_ping_stops_for_an_alarm_and_without_a_scheduler_or_the_journal(
+    tmp_path, autojump_clock, monkeypatch
+):
+    async def pings_in_a_minute():
+        post.reset_mock()
+        await trio.sleep(pings.EVERY_S + 1)
+        return [call.args[0].url for call in post.call_args_list]
+
+    monkeypatch.setattr(pings.webhooks, "post", post := AsyncMock())
+    monkeypatch.setattr(pings, "warnings", warnings := Mock(return_value=[]))
+    async with world(tmp_path) as here, api_process(here) as app, trio.open_nursery() as nursery:
+        for name in ("chat", "watchdog"):
+            endpoint = Endpoint(url=name, signing_key=b"key").pack()
+            webhook = Webhook(origin=name, endpoint=endpoint, sealed=False, is_pinged=name == "watchdog")
+            await here.journal.put(webhook_key(name), webhook.pack())
+        nursery.start_soon(pings.run, app.api)
+        assert await pings_in_a_minute() == ["watchdog"]
+        await report(here, "it is full")
+        assert not await pings_in_a_minute()
+        await report(here, "")
+        warnings.return_value = [Alarm("no_scheduler", "")]
+        assert not await pings_in_a_minute()
+        warnings.return_value = []
+        await here.nodes.kill(1)
+        assert not await pings_in_a_minute()
+        nursery.cancel_scope.cancel()
