@@ -113,7 +113,7 @@ model: ## Check the Promela model of elections, the fence, a lease and a removal
 chaos: $(RUNTIME) ## Harm real nodes, judge what their clients saw, leave a report: MINUTES=5 SEED= NODES=3
 	@$(BIN)/python -m synod.chaos --minutes $(MINUTES) --nodes $(NODES) --seed '$(SEED)' $(ARGS)
 
-chaos-control: $(STAMP) ## Kill the control plane under load; as root, also harm whole machines: MINUTES=5 SEED=
+chaos-control: $(STAMP) ## Kill the control plane under load; as root, also harm machines and Docker: MINUTES=5 SEED=
 	@$(BIN)/python -m synod.chaos.control --minutes $(MINUTES) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 soak: MINUTES = 20

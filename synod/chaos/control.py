@@ -21,7 +21,8 @@ down when it begins and when it is asked to end. At the end:
   framework stays.
 
 As root the cluster runs on ``machines``, whose disks fill, which reboot, and whose links are cut.
-``machines.outages`` has the few exceptions that those faults make to the list above.
+``machines.outages`` has the few exceptions that those faults make to the list above. Afterwards
+``engines`` hangs and kills real Docker engines, under a small cluster of its own.
 
 ``python -m synod.chaos.control --minutes 3 --seed 7``; the seed draws what happens, not how the
 machine's clock and scheduler mix it.
@@ -56,7 +57,7 @@ from journal.client import connect
 from journal.commits import Commit
 from journal.errors import JournalError
 from journal.lazy import dataclass
-from synod.chaos import network
+from synod.chaos import engines, network
 from synod.chaos.jobs import JobLoad, problems, unplanned_ends
 from synod.chaos.kills import (
     AGENTS,
@@ -532,7 +533,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if not is_enclosed:
         if not (obstacle := _obstacle_to_machines()):
             return _run_enclosed(f"--minutes={options.minutes}", f"--seed={seed}", f"--tls={options.tls}")
-        print(f"without full disks, reboots, power cuts and cut links: {obstacle}", flush=True)
+        print(f"without full disks, reboots, power cuts, cut links and Docker faults: {obstacle}", flush=True)
+    elif obstacle := engines.obstacle():
+        print(f"without Docker faults: {obstacle}", flush=True)
     folder = Path(tempfile.mkdtemp(prefix="synod-control-"))
     began = time.monotonic()
 
@@ -541,18 +544,21 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
     chaos = ControlChaos(folder, seed, tell, options.tls, machines=is_enclosed)
     try:
-        chaos.start()
-        tell(f"everything is running; injecting faults of seed {seed}")
-        chaos.run(options.minutes * 60)
-        report = chaos.judge(awaits_expiry=True)
+        try:
+            chaos.start()
+            tell(f"everything is running; injecting faults of seed {seed}")
+            chaos.run(options.minutes * 60)
+            report = chaos.judge(awaits_expiry=True)
+        finally:
+            chaos.stop()
+        if not obstacle:
+            engines.run(folder / "docker", tell, options.tls)
     except Broken as broken:
         print(f"BROKEN: {broken}\nagain: --seed {seed} --tls {options.tls}; logs: {folder}")
         return 1
     except (LocalClusterError, network.ChaosImpossible) as error:
         print(f"cannot run the test: {error}")
         return 2
-    finally:
-        chaos.stop()
     print(f"all checks passed: {report}")
     if isinstance(chaos.cluster, MachineCluster):
         for disk in chaos.cluster.disks.values():
