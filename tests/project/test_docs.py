@@ -10,6 +10,7 @@ import pytest
 
 from tests.journal.paxos.planted import BUGS
 from tests.sim.mutants import MUTANTS
+from tests.sim_cluster.planted import BUGS as CLUSTER_BUGS
 
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
@@ -44,6 +45,15 @@ def test_every_planted_bug_of_the_core_is_named() -> None:
     }
     unplanted = stories - BUGS.keys() - MUTANTS.keys()
     assert stories and not unplanted, f"no such bug is planted: {sorted(unplanted)}"
+
+
+def test_the_bugs_beside_the_promises_are_planted() -> None:
+    table = SAFETY[: SAFETY.index("## Agreement")]
+    rows = re.findall(r"([^|]*)\| (`[^|]*) \|$", table, re.MULTILINE)
+    assert len(rows) > 10
+    for checker, planted in rows:
+        for name in re.findall(r"\w+", planted):
+            assert name in MUTANTS or CLUSTER_BUGS[name].rule in checker
 
 
 @pytest.mark.parametrize("path", [str(page.relative_to(DOCS)) for page in PAGES])

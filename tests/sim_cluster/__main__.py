@@ -7,6 +7,8 @@ import sys
 from collections import Counter
 from functools import partial
 
+from api.aws.model import load
+from api.services import SERVICES
 from tests.sim_cluster import faults, work
 from tests.sim_cluster.planted import BUGS
 from tests.sim_cluster.run import Options, simulate
@@ -20,7 +22,7 @@ def parse():
     parser.add_argument("--jobs", type=int, default=os.cpu_count())
     parser.add_argument("--work", nargs="+", choices=work.KINDS, default=work.KINDS, help="draw only these")
     parser.add_argument("--faults", nargs="*", choices=faults.KINDS, default=faults.KINDS, help="likewise")
-    parser.add_argument("--plant", choices=BUGS, help="run with this bug")
+    parser.add_argument("--plant", choices=BUGS, help="run with this bug until it is caught")
     parser.add_argument("--trace", action="store_true", help="add the programs' logs to the story")
     return parser.parse_args()
 
@@ -28,9 +30,12 @@ def parse():
 def main():
     given = parse()
     seeds = range(given.first, given.first + given.runs) if given.seed is None else [given.seed]
-    runs = [Options(seed, tuple(given.work), tuple(given.faults), given.trace) for seed in seeds]
+    awaited = BUGS[given.plant].rule if given.plant else ""
+    runs = [Options(seed, tuple(given.work), tuple(given.faults), given.trace, awaited) for seed in seeds]
     run = partial(simulate, plant=BUGS[given.plant].plant) if given.plant else simulate
-    rules, counts, failed = Counter(), Counter(), 0
+    rules, counts, done, failed = Counter(), Counter(), 0, 0
+    for service in SERVICES:  # once, and not in every run
+        load(service.name, service.version)
     with multiprocessing.get_context("fork").Pool(given.jobs, maxtasksperchild=1) as pool:
         for result in pool.imap_unordered(run, runs):
             if given.seed is not None:
@@ -40,8 +45,13 @@ def main():
             failed += bool(result.violations)
             rules.update(result.violations.keys())
             counts.update({"virtual minutes": result.virtual_s / 60, "CPU s": result.cpu_s, **result.counts})
+            done += 1
+            if not done % 25:
+                print(f"{done} of {len(runs)}", file=sys.stderr, flush=True)
+            if awaited in result.violations:
+                break
     seen = ", ".join(f"{count:.0f} {name}" for name, count in (counts + rules).items())
-    print(f"{len(runs)} runs, {failed} failed: {seen}")
+    print(f"{done} runs, {failed} failed: {seen}")
     return bool(failed)
 
 

@@ -1,11 +1,12 @@
 """A model of a Docker engine, below ``DockerApi``: the agent's Docker runtime and volume store are real.
 
 A container's variables say how its program behaves. It exits with ``EXIT`` after ``RUN_S``, if that is set,
-and a health check fails if ``SICK`` is set.
+a health check fails if ``SICK`` is set, and requests get errors from ``ERRS_S`` after the first.
 """
 
 import hashlib
 import io
+import itertools
 import tarfile
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -29,10 +30,16 @@ from tests.sim.determinism import Alarm, sleep
 
 LIMITS_S = {"create": CREATE_S_MAX, "start": START_S_MAX, "add_image": IDLE_S_MAX}
 FIRST_CHECK_S = 10
+PICKED_S = 60
 
 
 def _date(seconds):
     return "0001-01-01T00:00:00Z" if seconds == inf else datetime.fromtimestamp(seconds, UTC).isoformat()
+
+
+def rows_in(archive):
+    with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
+        return [name.removeprefix("data/") for name in tar.getnames()]
 
 
 def _has_labels(labels, wanted):
@@ -56,8 +63,9 @@ class Container:
         self.cpu = host.get("CpuShares", 0)
         self.volumes = [bind.partition(":")[0] for bind in host.get("Binds", ())]
         self.volumes += [mount["Source"] for mount in host.get("Mounts", ())]
-        self.started_at = self.ended_at = self.exits_at = inf
+        self.started_at = self.ended_at = self.exits_at = self.errs_at = inf
         self.exit_code, self.health = 0, "starting"
+        self.port, self.dates = 0, dict.fromkeys(("StartedAt", "FinishedAt"), _date(inf))
         self.cause = ""
         """Of its end: exit, signal or fault."""
         self.exit, self.check = Alarm(), Alarm()
@@ -68,6 +76,10 @@ class Container:
     @property
     def status(self):
         return "exited" if self.ended_at < inf else "running" if self.started_at < inf else "created"
+
+    def answers_with_errors(self):
+        self.errs_at = min(self.errs_at, trio.current_time() + float(self.variables.get("ERRS_S", inf)))
+        return trio.current_time() >= self.errs_at
 
     def listed(self):
         names = [f"/{self.name}"]
@@ -84,19 +96,28 @@ class Container:
             "Status": self.status,
             "Running": self.status == "running",
             "ExitCode": self.exit_code,
-            "StartedAt": _date(self.started_at),
-            "FinishedAt": _date(self.ended_at),
+            **self.dates,
             "Health": {"Status": self.health} if "Healthcheck" in self.config else None,
         }
         host = self.config["HostConfig"]
-        return {"Id": self.id, "Image": self.image, "State": state, "Config": self.config, "HostConfig": host}
+        ports = {"80/tcp": [{"HostIp": "", "HostPort": str(self.port)}]} if self.port else {}
+        return {
+            "Id": self.id,
+            "Image": self.image,
+            "State": state,
+            "Config": self.config,
+            "HostConfig": host,
+            "NetworkSettings": {"Ports": ports},
+        }
 
 
 class Engine:
     """``observe`` hears "start", "signal" and "end", each with its container."""
 
-    def __init__(self, name, rng, observe):
-        self.name, self.rng, self.observe = name, rng, observe
+    def __init__(self, name, rng, observe, wall):
+        self.name, self.rng, self.observe, self.wall = name, rng, observe, wall
+        self._picked_at = {}
+        self.stuck_calls = set()
         self.has_live_restore = rng.random() < 0.5
         self.state = "up"
         self.changed = trio.Event()
@@ -105,6 +126,14 @@ class Engine:
 
     def running(self):
         return [container for container in self.by_id.values() if container.status == "running"]
+
+    def pick_port(self, reserved):
+        """The lowest, so that a port comes back as soon as anything lets it."""
+        now, taken = trio.current_time(), {*reserved, *(container.port for container in self.running())}
+        taken.update(port for port, at in self._picked_at.items() if now < at + PICKED_S)
+        port = next(port for port in itertools.count(30_000) if port not in taken)
+        self._picked_at[port] = now
+        return port
 
     def become(self, state):
         """``state``: up, hung or down. Containers do not notice."""
@@ -123,6 +152,7 @@ class Engine:
         container.exit.clear()
         container.check.clear()
         container.ended_at, container.exit_code = trio.current_time(), exit_code
+        container.dates["FinishedAt"], container.port = _date(self.wall()), 0
         container.cause = container.cause or "exit"
         self.observe("end", container)
         self._announce("die", container)
@@ -132,7 +162,7 @@ class Engine:
             container.exits_at = at
             container.exit.set(at, partial(self._end, container, exit_code))
 
-    def _check(self, container):
+    def check(self, container):
         container.health = "unhealthy" if "SICK" in container.variables else "healthy"
         self._announce("health_status", container)
 
@@ -202,12 +232,18 @@ class Engine:
     def start(self, name):
         if (container := self._require(name)).status == "running":
             return
+        for [binding] in container.config["HostConfig"].get("PortBindings", {}).values():
+            port = int(binding["HostPort"] or 0) or self.pick_port(())
+            if any(other.port == port for other in self.running()):
+                raise DockerRefused(500, "port is already allocated")
+            container.port = port
         container.started_at, container.ended_at, container.exits_at = trio.current_time(), inf, inf
+        container.dates["StartedAt"] = _date(self.wall())
         self._end_in(
             float(container.variables.get("RUN_S", inf)), container, int(container.variables.get("EXIT", 0))
         )
         if "Healthcheck" in container.config:
-            container.check.set(container.started_at + FIRST_CHECK_S, partial(self._check, container))
+            container.check.set(container.started_at + FIRST_CHECK_S, partial(self.check, container))
         self.observe("start", container)
         self._announce("start", container)
 
@@ -250,6 +286,14 @@ class Engine:
     def containers_with_volume(self, name):
         return [container.listed() for container in self.by_id.values() if name in container.volumes]
 
+    def remove_volume(self, name):
+        if self.containers_with_volume(name):
+            raise DockerRefused(409, "volume is in use")
+        self.data.pop(name, None)
+
+    def add_row(self, name, row):
+        self.data[self._require(name).volumes[0]].rows.append(row)
+
     def archive(self, name):
         [volume], packed = self._require(name).volumes, io.BytesIO()
         with tarfile.open(fileobj=packed, mode="w") as tar:
@@ -270,6 +314,11 @@ class EngineClient:
     async def _call(self, method, limit_s, *arguments, **options):
         engine = self._engine
         await sleep(0.3 if method.__name__ in LIMITS_S else 0.005)
+        while self._process.host.is_frozen:
+            await sleep(2)
+        if method.__name__ in engine.stuck_calls:
+            await sleep(limit_s)
+            raise DockerTimeout(limit_s)
         if engine.state == "hung":
             with trio.move_on_after(limit_s):
                 while engine.state == "hung":
@@ -288,6 +337,11 @@ class EngineClient:
 
     async def read_archive(self, container, path, send):
         await send(await self.archive(container))
+
+    async def write_archive(self, container, path, pieces):
+        for row in rows_in(b"".join([piece async for piece in pieces])):
+            await sleep(1)
+            await self.add_row(container, row)
 
     async def events(self, filters, hear):
         await self._call(self._engine.ping, inf)

@@ -1,26 +1,25 @@
 """The checkers. They compare what the engines ran with what users asked for, and with the faults injected.
 
-Only ``_check_reports`` reads the journal, because Synod's reports are its subject.
+None of them reads the journal. ``reports`` has those whose subject it is.
 """
 
-from collections import Counter, defaultdict
+from collections import defaultdict
 from dataclasses import dataclass
 from math import inf
 
 import trio
 
-from cluster.status.health import State, service_health
-from tests.agent.world import CLUSTER
 from tests.sim.determinism import sleep
 from tests.sim_cluster.machine import SIZE
-from tests.sim_cluster.work import DATABASE, VOLUME
+from tests.sim_cluster.work import DATABASE, FRONT, PERIOD_S, SCHEDULE, TEAMS, VOLUME
 
 GRACE_S = 60
 RECONNECT_S = 15
 """A machine counts as out of touch for so long after its fault, or after an outage during it."""
 DECIDED_WITHIN_S = 100
 """A stop may rest on facts so old: a fault takes a while to be noticed, and an offer to commit."""
-REPORTED_WITHIN_S = 180
+REPLACED_WITHIN_S = 600
+RESTORED_WITHIN_S = 1_500
 LOOK_S = 2
 
 
@@ -34,8 +33,12 @@ class Contact:
     """When it was last away for a whole grace, so that its tasks may be given up."""
     heard_at: float = 0
     """When it last knew every order."""
+    harmed_at: float = -inf
+    """When it last had a fault of its own."""
 
     def advance(self, is_in_touch, has_majority):
+        if not is_in_touch:
+            self.harmed_at = trio.current_time()
         is_back = self.back_s >= RECONNECT_S
         if not is_in_touch or not has_majority:
             self.back_s = 0
@@ -58,13 +61,14 @@ class Judge:
 
     def __init__(self, site, work, violate):
         self._site, self._work, self._violate = site, work, violate
-        self._contacts = {machine: Contact() for machine in site.machines}
+        self._contacts = {host: Contact() for host in site.machines + site.balancers}
         self._started = defaultdict(list)
         """Containers, by service or job."""
         self._machine_of, self._casualties = {}, set()
         self._rows = []
         """What the database has written, one row at each start."""
-        self._misreported_s = Counter()
+        self._has_served = set()
+        self._broken_at = {}
         site.observers.append(
             lambda machine, event, container: getattr(self, f"_on_{event}")(machine, container)
         )
@@ -74,12 +78,10 @@ class Judge:
 
     async def watch(self):
         while True:
-            for _ in range(10):
-                await sleep(LOOK_S)
-                for machine, contact in self._contacts.items():
-                    contact.advance(machine.is_in_touch, self._site.has_majority)
-            if self._site.has_majority:
-                self._check_reports(10 * LOOK_S)
+            await sleep(LOOK_S)
+            for host, contact in self._contacts.items():
+                contact.advance(host.is_in_touch, self._site.has_majority)
+            self._broken_at |= {host: trio.current_time() for host in self._site.machines if host.is_broken}
 
     # -- what must never happen ---------------------------------------------------------------
 
@@ -94,13 +96,88 @@ class Judge:
             job := self._work.jobs.get(container.work)
         ) and job.cancelled_at + DECIDED_WITHIN_S < machine.booted_at:
             self._violate("late-start", f"{container} started after a boot, long after it was cancelled")
+        if (
+            job
+            and not job.is_gang
+            and any(self._has_finished(other, container) for other in self._started[container.work])
+        ):
+            self._violate("started-twice", f"{container} repeats an index that has finished")
+        if job and (cpu := self._cpu_of(job.team)) > TEAMS[job.team]:
+            self._violate("over-quota", f"team {job.team} runs {cpu} CPU units of {TEAMS[job.team]}")
         if container.work == DATABASE:
             if len(self._running(DATABASE)) > 1:
                 self._violate("two-writers", f"{container} started beside another writer")
-            if (rows := machine.engine.data[VOLUME].rows) != self._rows:
+            rows, restores = machine.engine.data[VOLUME].rows, self._work.restores
+            if rows not in (self._rows, *restores.rows):
                 self._violate("wrong-data", f"{container} found {len(rows)} of {len(self._rows)} rows")
+            if not restores.is_under_way:
+                restores.rows.clear()
             rows.append(container.task)
-            self._rows.append(container.task)
+            self._rows = list(rows)
+        if container.work == SCHEDULE:
+            self._check_schedule()
+
+    def _has_finished(self, earlier, container):
+        is_same = earlier.variables["SYNOD_TASK_INDEX"] == container.variables["SYNOD_TASK_INDEX"]
+        return (
+            is_same
+            and earlier.cause == "exit"
+            and not self._was_harmed(self._machine_of[earlier.task], earlier.started_at - DECIDED_WITHIN_S)
+        )
+
+    def _lost_at(self, machine):
+        return max(self._contacts[machine].lost_at, machine.booted_at)
+
+    def _check_schedule(self):
+        due = trio.current_time() // PERIOD_S - self._work.scheduled.since // PERIOD_S
+        runs = sum(
+            run not in self._casualties and self._lost_at(self._machine_of[run.task]) < run.started_at
+            for run in self._started[SCHEDULE]
+        )
+        if runs > due:
+            self._violate("extra-run", f"{SCHEDULE} has run {runs} times, and was due {due:.0f} times")
+
+    def _was_harmed(self, machine, since):
+        return (
+            machine.is_shutting_down or not machine.is_in_touch or self._contacts[machine].harmed_at > since
+        )
+
+    def _on_deletion(self, machine, asked_at):
+        if (
+            self._broken_at.get(machine, -inf) < asked_at
+            and self._contacts[machine].away_s < RESTORED_WITHIN_S
+            and not machine.is_broken
+        ):
+            self._violate(
+                "broken-restore", f"a restore deleted the data and failed, though {machine.name} works"
+            )
+
+    def _is_following(self, balancer):
+        return balancer.is_in_touch and self._contacts[balancer].heard_at > max(
+            self._contacts[balancer].harmed_at, trio.current_time() - 2 * LOOK_S
+        )
+
+    def _on_request(self, balancer, container):
+        if container:
+            self._has_served.add(balancer)
+            if container.work != FRONT:
+                self._violate("wrong-target", f"{balancer.name} sent a request to {container}")
+        elif balancer in self._has_served:
+            self._has_served.remove(balancer)
+            since = trio.current_time() - REPLACED_WITHIN_S
+            hosts = (self._machine_of[task.task] for task in self._started[FRONT] if task.ended_at > since)
+            if self._is_following(balancer) and not any(self._was_harmed(host, since) for host in hosts):
+                self._violate("lost-request", f"{balancer.name} has no target")
+
+    def _cpu_of(self, team):
+        """A task that may have been given up with its machine does not count."""
+        return sum(
+            container.cpu
+            for name, job in self._work.jobs.items()
+            if job.team == team
+            for container in self._running(name)
+            if self._contacts[self._machine_of[container.task]].lost_at < container.started_at
+        )
 
     def _on_end(self, machine, container):
         if container.cause == "fault":
@@ -113,14 +190,32 @@ class Judge:
         elif job := self._work.jobs.get(container.work):
             if not job.is_unwanted and not (job.is_gang and self._may_have_lost_a_member(job, container)):
                 self._violate("needless-stop", f"{container} was stopped, and nobody had asked for that")
+        elif container.work == SCHEDULE:
+            self._violate("needless-stop", f"{container} was stopped, and nobody had asked for that")
         elif is_good(container):
+            for balancer in filter(self._is_following, self._site.balancers):
+                if balancer.haproxy.is_using(container):
+                    self._violate("lost-request", f"{container} was stopped while {balancer.name} used it")
+            if self._is_wanted(container):
+                self._violate("needless-stop", f"{container} was stopped, and nobody had asked for that")
             self._check_minimum(container, contact.heard_at - DECIDED_WITHIN_S)
+
+    def _is_wanted(self, container):
+        """Whether no release, scaling, drain or backup can explain the stop of a service's task."""
+        service = self._work.services[container.work]
+        is_newest = container.variables["RELEASE"] == service.release
+        return (
+            is_newest
+            and len(service.counts) == 1
+            and not self._work.has_drained
+            and container.work != DATABASE
+        )
 
     def _may_have_lost_a_member(self, job, container):
         """A member can be lost before any engine has seen it."""
         return self._casualties.intersection(self._started[container.work]) or any(
-            machine.is_shutting_down or max(contact.lost_at, machine.booted_at) > job.submitted_at
-            for machine, contact in self._contacts.items()
+            machine.is_shutting_down or self._lost_at(machine) > job.submitted_at
+            for machine in self._site.machines
         )
 
     def _check_minimum(self, stopped, decided_after):
@@ -133,16 +228,6 @@ class Judge:
                 "below-minimum", f"stopping {stopped} leaves {left} good tasks of at least {minimum}"
             )
 
-    def _check_reports(self, elapsed_s):
-        state = self._site.feed.state
-        for name in self._work.services:
-            view, running = state.service(CLUSTER, name), len(self._running(name))
-            count = view.service.desired_count
-            is_wrong = running < count and service_health(state, view, count).state is State.STEADY
-            self._misreported_s[name] = self._misreported_s[name] + elapsed_s if is_wrong else 0
-            if self._misreported_s[name] > REPORTED_WITHIN_S:
-                self._violate("false-report", f"{name} is called steady with {running} of {count} tasks")
-
     # -- what must happen in the end ----------------------------------------------------------
 
     def unmet(self):
@@ -152,10 +237,16 @@ class Judge:
             if name == DATABASE and self._started[name]:
                 last = self._started[name][-1]
                 if not (home := self._machine_of[last.task]).takes_tasks:
-                    if home.is_in_touch and last.cause == "signal" and last not in self._casualties:
+                    is_restored = self._work.restores.is_under_way
+                    if (
+                        home.is_in_touch
+                        and not is_restored
+                        and last.cause == "signal"
+                        and last not in self._casualties
+                    ):
                         yield "no-way-back", f"{last} was stopped, and {home.name} starts no other"
                     continue
-            reachable = [container for container in running if self._machine_of[container.task].is_in_touch]
+            reachable = [container for container in running if self._machine_of[container.task].can_report]
             releases = [container.variables["RELEASE"] for container in reachable]
             if len(reachable) != service.count or not all(map(is_good, reachable)):
                 yield "service-stuck", f"{name} should have {service.count} good tasks, and has {releases}"
@@ -169,3 +260,9 @@ class Judge:
             for container in self._running(name):
                 if job.is_unwanted and self._machine_of[container.task].is_in_touch:
                     yield "not-cancelled", f"{container} still runs"
+        is_recent = any(run.started_at > trio.current_time() - PERIOD_S for run in self._started[SCHEDULE])
+        if self._work.scheduled and self._work.scheduled.is_enabled and not is_recent:
+            yield "schedule-stuck", f"{SCHEDULE} does not run"
+        for balancer in self._site.balancers:
+            if balancer not in self._has_served:
+                yield "service-stuck", f"{balancer.name} has no target"

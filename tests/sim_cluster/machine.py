@@ -19,9 +19,10 @@ from agent.features.disk import Disk
 from agent.features.mounted_files import MountedFiles
 from agent.features.preparations import Preparations
 from agent.features.volumes import Volumes
+from agent.features.writable import Writable
 from agent.host.attributes import docker_capabilities
 from agent.host.boots import SHUTDOWN_NOTE
-from agent.host.folder import AgentFolder
+from agent.host.folder import AgentFolder, FolderError
 from agent.host.size import Size
 from agent.options import AgentOptions, RuntimeKind
 from agent.runtimes import Opened
@@ -31,11 +32,16 @@ from journal.client import ClientConfig
 from journal.program.logs import get_logger
 from tests.agent.world import CLUSTER
 from tests.sim_cluster.engine import Engine, EngineClient
-from tests.sim_cluster.network import Link, Process
+from tests.sim_cluster.host import Host
+from tests.sim_cluster.network import Process
 
 SIZE = Size(cpu=1024, memory=4096)
 DISK_BYTES = 100 << 30
 RESTART_S = 5
+
+
+class _NoEngine(Exception):
+    pass
 
 
 class GaugedDisk(Disk):
@@ -50,37 +56,48 @@ class GaugedDisk(Disk):
         return status
 
 
-FEATURES = Volumes, MountedFiles, Preparations, GaugedDisk
+FEATURES = Volumes, MountedFiles, Preparations, GaugedDisk, Writable
 
 
-class Machine:
+class Machine(Host):
     def __init__(self, site, name):
-        self.site, self.name, self.folder = site, name, site.path / name
-        self.engine = Engine(name, site.rng, partial(site.observe, self))
-        self.link = Link()
+        super().__init__(site, name)
+        self.folder, self.address = site.path / name, f"192.0.2.1{name[1:]}"
+        self.engine = Engine(name, site.rng, partial(site.observe, self), self.wall)
         self.is_disk_short = self.is_drained = False
         self.boots = 0
         self.boot()
 
     @property
     def is_in_touch(self):
-        """Whether nothing of its own keeps it from reporting on its tasks."""
-        return self.process.is_alive and self.link == Link() and self.engine.state == "up"
+        return super().is_in_touch and self.engine.state == "up"
 
     @property
     def takes_tasks(self):
         return self.is_in_touch and not (self.is_disk_short or self.is_drained)
+
+    @property
+    def is_broken(self):
+        return self.engine.state != "up" or self.disk != "up"
+
+    @property
+    def can_report(self):
+        """A broken disk keeps it from that only once the agent waits for it, or must start again."""
+        is_running = self.process.is_alive and self._exit and not self.is_frozen
+        return is_running and not self.link.is_cut and self.engine.state == "up"
 
     def room(self, gauge):
         is_short = self.is_disk_short and gauge.resource.is_bytes
         return 700 << 20 if is_short else DISK_BYTES // 2, DISK_BYTES
 
     def boot(self):
+        self.has_power = True
         self.boots, self.booted_at, self.is_shutting_down = self.boots + 1, trio.current_time(), False
         self.engine.become("up")
         self.start_agent()
 
     def cut_power(self):
+        self.has_power = False
         self.process.kill()
         self.engine.become("down")
         self.engine.lose_containers(EXIT_UNKNOWN)
@@ -88,7 +105,7 @@ class Machine:
     async def shut_down(self):
         self.is_shutting_down = True
         (note := self.folder / f"{SHUTDOWN_NOTE}.{self.boots}").touch()
-        os.utime(note, (trio.current_time(),) * 2)
+        os.utime(note, (self.wall(),) * 2)
         if self._exit and self.process.is_alive:
             self._exit.on_signal()
             with trio.move_on_after(SHUTDOWN_S_MAX):
@@ -97,22 +114,30 @@ class Machine:
 
     def start_agent(self):
         self._exit = None
-        self.process = Process(self.site, self.link, self._run_agent)
+        self.process = Process(self, self._keep_agent)
+
+    async def _keep_agent(self, process):
+        """Without its engine or its directory an agent exits, and systemd starts it again."""
+        while True:
+            try:
+                return await self._run_agent(process)
+            except* (_NoEngine, FolderError):
+                self._exit = None
+            await trio.sleep(RESTART_S)
 
     async def _run_agent(self, process):
         engine = EngineClient(self.engine, process)
-        while True:
-            try:
-                await engine.ping()
-                break
-            except DockerError:  # the real one exits, and systemd starts it again
-                await trio.sleep(RESTART_S)
+        try:
+            await engine.ping()
+        except DockerError:
+            raise _NoEngine from None
         with closing(AgentFolder.open(self.folder, CLUSTER, self.name, "docker")) as folder:
             async with (
                 process.connect(ClientConfig(is_quiet=True)) as journal,
+                process.clock(journal) as clock,
                 trio.open_nursery() as nursery,
             ):
-                context, attributes = self._assemble(folder, journal, engine, nursery), {}
+                context, attributes = self._assemble(folder, journal, engine, clock, nursery), {}
                 for kind in FEATURES:
                     context.hooks.append(feature := await kind.open(context))
                     nursery.start_soon(feature.run)
@@ -120,21 +145,22 @@ class Machine:
                 self._exit = Exit(context.agent, folder.path, nursery, context.log)
                 await context.agent.run(attributes)
 
-    def _assemble(self, folder, journal, engine, nursery):
+    def _assemble(self, folder, journal, engine, clock, nursery):
         """Return a context without sockets and a network of tasks."""
         log, hooks = get_logger(at=self.name), []
         options = AgentOptions(endpoints=(), folder=folder.path, runtime=RuntimeKind.DOCKER, dns="off")
-        clock = SimpleNamespace(now=trio.current_time, certain=trio.Event())
-        clock.certain.set()
         watched = SimpleNamespace(clock=clock, rounds_of=lambda _name: lambda: None)
         program = SimpleNamespace(log=log, watched=watched)
         build = assembly._Builder(program, options, folder, journal, engine, lambda: context)
         link = replace(build.link(HookRunner(hooks), {}), restriction=lambda: None, fetch_built=None)
-        runtime = DockerRuntime(engine, folder.path, self.name, wall=clock.now, log=log, link=link)
+        runtime = DockerRuntime(engine, folder.path, self.name, wall=self.wall, log=log, link=link)
         abilities = docker_capabilities(self.engine.version(), self.engine.info(), has_file_systems=False)
         opened = Opened(SIZE, dict.fromkeys(abilities, ""), docker=runtime)
         registration = replace(
-            assembly.registration_of(options, SIZE, opened.attributes), host=self.name, folder=""
+            assembly.registration_of(options, SIZE, opened.attributes),
+            host=self.name,
+            folder="",
+            address=self.address,
         )
         store = EngineStore(engine, CLUSTER, self.name)
         with patch.object(assembly, "this_boot", lambda: str(self.boots)):

@@ -1,34 +1,32 @@
 """Processes, and their way to the journal."""
 
 import random
-from contextlib import suppress
-from dataclasses import dataclass
+from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 
 import trio
 
 from journal.client import connect
 from journal.connection_local import LocalConnector
 from journal.errors import JournalError, Unavailable
+from journal.heartbeats import Heartbeat
+from journal.program.clock import Clock
+from journal.program.logs import get_logger
 from tests.journal.node.cluster import ByEndpoint
-
-
-@dataclass
-class Link:
-    is_cut: bool = False
-    delay_s: float = 0.0
-    """Offers arrive so late, also if their sender has given up or died."""
+from tests.sim_cluster.host import HOST
 
 
 class Process:
     """One life of a program. ``main`` is called with it."""
 
-    def __init__(self, site, link, main):
-        self.site, self.link = site, link
+    def __init__(self, host, main):
+        self.host, self.site, self.link = host, host.site, host.link
         self.is_alive = True
         self.scope, self.ended = trio.CancelScope(), trio.Event()
-        site.nursery.start_soon(self._run, main)
+        self.site.nursery.start_soon(self._run, main)
 
     async def _run(self, main):
+        HOST.set(self.host)
         with self.scope:
             await main(self)
         self.is_alive = False
@@ -38,6 +36,16 @@ class Process:
         """Its clean-up still runs, but reaches neither the journal nor the engine."""
         self.is_alive = False
         self.scope.cancel()
+
+    @asynccontextmanager
+    async def clock(self, journal):
+        clock = Clock(get_logger(at=self.host.name))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(clock.run, journal, Heartbeat("program", self.host.name, is_listed=False))
+            with trio.move_on_after(1):
+                await clock.compared.wait()
+            yield clock
+            nursery.cancel_scope.cancel()
 
     def connect(self, config=None):
         rng = random.Random(self.site.rng.getrandbits(64))
@@ -50,7 +58,7 @@ class _Reachable(ByEndpoint):
         self._process = process
 
     def __getitem__(self, endpoint):
-        if self._process.link.is_cut or not self._process.is_alive:
+        if self._process.link.is_cut or self._process.host.is_frozen or not self._process.is_alive:
             raise KeyError(endpoint)
         return super().__getitem__(endpoint)
 
@@ -62,7 +70,12 @@ class _Connector(LocalConnector):
 
     async def connect(self, endpoint):
         connection, process = await super().connect(endpoint), self._process
-        submit = connection.submit
+        submit, status = connection.submit, connection.status
+
+        async def status_with_time():
+            """A real node's server adds the time."""
+            reply = await status()
+            return replace(reply, time_ms=process.site.nodes.wall_ms(reply.node))
 
         async def deliver(data, delay_s):
             await trio.sleep(delay_s)
@@ -77,5 +90,5 @@ class _Connector(LocalConnector):
             await trio.sleep(process.link.delay_s)
             raise Unavailable("the connection broke")
 
-        connection.submit = submit_late
+        connection.submit, connection.status = submit_late, status_with_time
         return connection

@@ -11,22 +11,33 @@ class Repository:
     def __init__(self, rng):
         self._rng, self._snapshots = rng, {}
         self.saved = 0
+        self.archives = {}
 
     def open(self, cluster, plan, variables, cache):
         self._series = plan.series
         return self
 
     async def save(self, export, copy, origin):
-        async def send(_piece):
+        pieces = []
+
+        async def send(piece):
+            pieces.append(piece)
             await trio.sleep(SEND_S)
 
         await export(send)
         name = f"{self._rng.getrandbits(256):064x}"
+        self.archives[name] = b"".join(pieces)
         self._snapshots[Snapshot(id=name, created_at=trio.current_time(), series=self._series, copy=copy)] = (
             origin
         )
         self.saved += 1
         return name
+
+    async def read(self, snapshot, send):
+        archive = self.archives[snapshot.id]
+        for piece in (archive[:512], archive[512:]):
+            await send(piece)
+            await trio.sleep(SEND_S / 2)
 
     async def snapshots(self):
         await trio.sleep(1)

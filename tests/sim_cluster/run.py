@@ -7,23 +7,16 @@ import time
 import traceback
 from collections import Counter
 from dataclasses import dataclass, field
-from pathlib import Path
-from tempfile import TemporaryDirectory
 
-import pytest
 import structlog
 import trio
 
-from cluster.feed import share
-from tests.api.virtual import api_process
 from tests.sim import determinism
 from tests.sim_cluster import faults, work
-from tests.sim_cluster.host import hide_host
 from tests.sim_cluster.judge import Judge
-from tests.sim_cluster.site import Site
+from tests.sim_cluster.reports import Reports
+from tests.sim_cluster.site import START, running_site
 
-START = 86_400
-"""A time of 0 means "never" in many records."""
 SETTLED_WITHIN_S = 1_200
 OLD_S, OLD_SHARE = 3.5 * 3_600, 0.05
 """Some runs are idle until the records of stopped tasks have expired."""
@@ -36,6 +29,8 @@ class Options:
     work: tuple = work.KINDS
     faults: tuple = tuple(faults.KINDS)
     trace: bool = False
+    awaited: str = ""
+    """The run ends as soon as this rule is violated."""
 
 
 @dataclass
@@ -47,6 +42,7 @@ class Result:
     counts: Counter = field(default_factory=Counter)
     virtual_s: float = 0
     cpu_s: float = 0
+    scope: trio.CancelScope | None = None
 
     def tell(self, line):
         self.virtual_s = trio.current_time() - START
@@ -56,6 +52,8 @@ class Result:
         if rule not in self.violations:
             self.tell(f"VIOLATED {rule}: {what}")
             self.violations[rule] = f"{what} (at {self.virtual_s:.0f} s)"
+            if rule == self.options.awaited:
+                self.scope.cancel()
 
     def log(self, _logger, level, fields):
         """Take a line of a program's log, as a processor of structlog."""
@@ -68,12 +66,13 @@ class Result:
         raise structlog.DropEvent
 
 
-async def _settle(judge, result):
+async def _settle(result, *checkers):
     deadline = trio.current_time() + SETTLED_WITHIN_S
-    unmet = list(judge.unmet())
-    while unmet and trio.current_time() < deadline:
+    while True:
+        unmet = [wish for checker in checkers for wish in checker.unmet()]
+        if not unmet or trio.current_time() >= deadline:
+            break
         await trio.sleep(10)
-        unmet = list(judge.unmet())
     for rule, what in unmet:
         result.violate(rule, what)
 
@@ -83,19 +82,14 @@ async def _after(seconds, action, *arguments):
     await action(*arguments)
 
 
-async def _play(site, app, result):
-    options = result.options
-    rng = random.Random(f"play {options.seed}")
+async def _play(site, app, result, requests, kinds):
+    rng = random.Random(f"play {result.options.seed}")
     users, harm = work.Work(site, app, rng), faults.Faults(site, rng)
-    # With few kinds in one run, each pair of them meets often.
-    requests, kinds = (
-        rng.sample(names, min(len(names), rng.randint(2, 4))) for names in (options.work, options.faults)
-    )
-    judge = Judge(site, users, result.violate)
-    await site.until_connected(len(site.machines))
+    judge, reports = Judge(site, users, result.violate), Reports(site, users, result.violate)
     await users.create_teams()
     await users.create_services()
     site.nursery.start_soon(judge.watch)
+    site.nursery.start_soon(reports.watch)
     await trio.sleep(90)
     await users.plan_backups()
     for _ in range(rng.randint(3, 8)):
@@ -105,12 +99,13 @@ async def _play(site, app, result):
                 episode.start_soon(_after, rng.uniform(0, 50), harm.inject, kind)
         await trio.sleep(rng.choice((0, 30, 120)))
         gc.collect()
-    await _settle(judge, result)
+    await _settle(result, judge)
     await trio.sleep(OLD_S if rng.random() < OLD_SHARE else 200)
-    await _settle(judge, result)
+    await _settle(result, judge)
     harm.healing.set()
+    await users.end_schedule()
     await trio.sleep(90)
-    await _settle(judge, result)
+    await _settle(result, judge, reports)
     result.tell("end")
     result.counts = site.counts + Counter(backups=site.repository.saved)
 
@@ -123,25 +118,25 @@ def simulate(options, plant=lambda _patch: None):
     gc.collect()
     gc.freeze()
 
+    rng = random.Random(options.seed)
+    # With few kinds in one run, each pair of them meets often.
+    requests, kinds = (
+        rng.sample(names, min(len(names), rng.randint(2, 4))) for names in (options.work, options.faults)
+    )
+    shape = {
+        "node_count": 3 if faults.OF_THREE_NODES.intersection(kinds) else 1,
+        "machine_count": rng.randint(3, 5),
+        "is_balanced": "dead_balancer" in kinds or bool(work.BALANCED.intersection(requests)),
+    }
+
     async def main():
-        await trio.sleep(START)
-        with TemporaryDirectory(prefix="synod-sim-") as folder, pytest.MonkeyPatch.context() as patch:
-            hide_host(patch, options.seed)
-            plant(patch)
-            async with trio.open_nursery() as nursery:
-                site = Site(nursery, Path(folder), random.Random(options.seed), result.tell, patch)
-                await site.nodes.start()
-                async with (
-                    site.client() as journal,
-                    share(journal) as site.feed,
-                    api_process(site, sweeps=False) as app,
-                ):
-                    await _play(site, app, result)
-                nursery.cancel_scope.cancel()
+        async with running_site(options.seed, rng, result.tell, plant, **shape) as (site, app):
+            with trio.CancelScope() as result.scope:
+                await _play(site, app, result, requests, kinds)
 
     try:
         determinism.run(options.seed, main, cpu_s_max=300)
     except Exception:
         result.violations["crash"] = traceback.format_exc()
-    result.cpu_s = time.process_time() - began
+    result.cpu_s, result.scope = time.process_time() - began, None
     return result

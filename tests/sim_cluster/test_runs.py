@@ -1,5 +1,6 @@
 """The simulator repeats a run exactly, and its checkers catch what is planted."""
 
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -18,10 +19,17 @@ def simulated(options):
     return done.stdout
 
 
-@pytest.mark.slow
-def test_a_cluster_keeps_its_promises_through_faults():
-    story = simulated("--seed 2 --faults dead_scheduler late_offers cut_link dead_agent")
-    assert " 0 failed" in story and "FAULT" in story and " backups" in story, story
+@pytest.mark.parametrize(
+    "options",
+    [
+        "--seed 1 --work canary bad_release --faults hung_engine outage",
+        "--seed 1 --work restore array --faults power_cut dead_disk",
+        "--seed 1 --work gang schedule --faults wrong_clock late_offers",
+    ],
+)
+def test_a_cluster_keeps_its_promises_through_faults(options):
+    story = simulated(options)
+    assert " 0 failed" in story and "FAULT" in story, story
 
 
 @pytest.mark.long
@@ -34,5 +42,6 @@ def test_a_seed_repeats_its_run():
 @pytest.mark.parametrize("name", BUGS)
 def test_a_planted_bug_is_caught(name):
     _, rule, options = BUGS[name]
-    assert f"VIOLATED {rule}" in simulated(f"{options} --plant {name}")
-    assert " 0 failed" in simulated(options)
+    caught = re.search(rf"^seed (\d+): {rule}:", simulated(f"{options} --plant {name}"), re.MULTILINE)
+    assert caught
+    assert " 0 failed" in simulated(f"{options} --seed {caught[1]}")

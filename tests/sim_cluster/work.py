@@ -1,25 +1,51 @@
 """What users ask for. It is noted here, so that the checkers need not ask the journal."""
 
 import itertools
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from math import ceil, inf
 
 import trio
 
 from cluster import offers
+from cluster.offers.schedules import put_schedule
 from cluster.records import QueuedRun
 from cluster.records.backups import BackupPlan
 from cluster.records.jobs import Cancellation, Job, Step
+from cluster.records.schedules import Schedule
 from cluster.records.shares import Share
 from cluster.storage.backups import put_plan
 from journal.client import OfferRejected
 from tests.agent.world import CLUSTER
 from tests.api.virtual import Client, Failed
+from tests.sim_cluster.restores import Restores
 
-DATABASE, VOLUME = "db", "data"
-TEAMS = ("red", "blue")
-KINDS = ("good_release", "bad_release", "scale", "drain", "array", "gang", "long_job", "cancelled_job")
+DATABASE, VOLUME, FRONT, SCHEDULE = "db", "data", "front", "report"
+PERIOD_S = 300
+TEAMS = {"red": 900, "blue": 5_000}
+"""The most CPU units of each."""
+KINDS = (
+    "good_release",
+    "bad_release",
+    "scale",
+    "drain",
+    "array",
+    "gang",
+    "long_job",
+    "cancelled_job",
+    "schedule",
+    "restore",
+    "rolling_update",
+    "canary",
+    "bad_canary",
+)
+BALANCED = {"rolling_update", "canary", "bad_canary"}
+"""These change the service ``FRONT``, which is behind balancers."""
+CANARY = {
+    "strategy": "CANARY",
+    "canaryConfiguration": {"canaryPercent": 10, "canaryBakeTimeInMinutes": 1},
+    "bakeTimeInMinutes": 1,
+}
 CHECK = {"command": ["CMD", "check"], "interval": 10, "retries": 1}
 
 
@@ -31,6 +57,7 @@ class WantedService:
     """Each desired count, with the time until which it may have held."""
     release: str = ""
     """The latest, if that is a good one."""
+    released_at: float = field(default_factory=trio.current_time)
 
     @property
     def count(self):
@@ -46,9 +73,16 @@ class WantedJob:
     run_s: float
     is_gang: bool
     submitted_at: float
+    team: str
     is_unwanted: bool = False
     cancelled_at: float = inf
     """When the journal had accepted that."""
+
+
+@dataclass
+class WantedSchedule:
+    since: float
+    is_enabled: bool = True
 
 
 class Work:
@@ -58,8 +92,14 @@ class Work:
         self._site, self._app, self._rng = site, app, rng
         self._numbers = itertools.count(1)
         self.services, self.jobs = {}, {}
+        self.restores = Restores(site, app.api.journal, VOLUME)
+        self.scheduled = None
+        self._teams = [""]
+        self.has_drained = False
+        self.is_harmless = True
+        """Whether nothing was asked that could keep a service from running."""
 
-    async def _call(self, operation, of="ecs", **parameters):
+    async def call(self, operation, of="ecs", **parameters):
         while True:
             try:
                 return await Client(self._app, of)(operation, **parameters)
@@ -68,7 +108,7 @@ class Work:
                     raise
             await trio.sleep(5)
 
-    async def _define(self, name, quality, *, cpu=100, **variables):
+    async def _define(self, name, quality, *, cpu=70, port=0, **variables):
         """Return a new task definition, and the name of its release."""
         release = f"{quality}-{next(self._numbers)}"
         variables |= {"WORK": name, "RELEASE": release}
@@ -77,18 +117,20 @@ class Work:
         volumes = []
         if name in self.services and self.services[name].is_checked:
             container["healthCheck"] = CHECK
+        if port or name in (FRONT, "shop"):
+            container["portMappings"] = [{"containerPort": 80, "hostPort": port}]
         if name == DATABASE:
             pinned = {"scope": "shared", "autoprovision": True, "labels": {"io.synod.pinned": "true"}}
             volumes = [{"name": VOLUME, "dockerVolumeConfiguration": pinned}]
             container["mountPoints"] = [{"sourceVolume": VOLUME, "containerPath": "/data"}]
-        reply = await self._call(
+        reply = await self.call(
             "RegisterTaskDefinition", family=name, containerDefinitions=[container], volumes=volumes
         )
         return f"{name}:{reply['taskDefinition']['revision']}", release
 
     async def create_services(self):
         rng = self._rng
-        for name in ("web", "shop", DATABASE):
+        for name in ("web", "shop", DATABASE, *[FRONT] * bool(self._site.balancers)):
             count, percent = (1, 0) if name == DATABASE else (rng.randint(1, 4), rng.choice((100, 100, 50)))
             service = self.services[name] = WantedService(percent, name == "shop", [(count, inf)])
             definition, service.release = await self._define(name, "good")
@@ -97,24 +139,43 @@ class Work:
                 "maximumPercent": 100 if name == DATABASE else 200,
                 "deploymentCircuitBreaker": {"enable": True, "rollback": True},
             }
-            await self._call(
+            await self.call(
                 "CreateService",
                 serviceName=name,
                 taskDefinition=definition,
                 desiredCount=count,
                 deploymentConfiguration=configuration,
+                loadBalancers=[await self._expose()] if name == FRONT else [],
             )
             self._site.tell(f"ASK {count} of {name}, at least {percent} %")
 
+    async def _expose(self):
+        call = partial(self.call, of="elbv2")
+        [balancer] = (await call("CreateLoadBalancer", Name=FRONT))["LoadBalancers"]
+        [group] = (await call("CreateTargetGroup", Name=FRONT, Protocol="HTTP", Port=80))["TargetGroups"]
+        arn, delay = group["TargetGroupArn"], {"Key": "deregistration_delay.timeout_seconds", "Value": "30"}
+        await call("ModifyTargetGroupAttributes", TargetGroupArn=arn, Attributes=[delay])
+        await call(
+            "CreateListener",
+            LoadBalancerArn=balancer["LoadBalancerArn"],
+            Protocol="HTTP",
+            Port=80,
+            DefaultActions=[{"Type": "forward", "TargetGroupArn": arn}],
+        )
+        return {"targetGroupArn": arn, "containerName": "main", "containerPort": 80}
+
     async def create_teams(self):
+        self._teams = list(TEAMS)
         for team in TEAMS:
             await self._app.api.journal.offer(
-                offers.set_share(await self._app.api.live.latest(), CLUSTER, team, Share())
+                offers.set_share(
+                    await self._app.api.live.latest(), CLUSTER, team, Share(maximum={"cpu": TEAMS[team]})
+                )
             )
 
     async def plan_backups(self):
         token = "0" * 32
-        await self._call(
+        await self.call(
             "CreateSecret", "secretsmanager", Name="restic", SecretString="x", ClientRequestToken=token
         )
         plan = BackupPlan(
@@ -122,66 +183,102 @@ class Work:
             repository="/backups",
             secret="restic",
             series="one",
-            schedule="*/15 * * * *",
+            schedule=f"*/{self._rng.choice((5, 15))} * * * *",
             keep=2,
             changed_at=trio.current_time(),
         )
         await self._app.api.journal.offer(put_plan(CLUSTER, plan, 0))
 
-    async def _release(self, name, quality, **variables):
+    async def release(self, name, quality, strategy=None, **variables):
         definition, release = await self._define(name, quality, **variables)
         self._site.tell(f"ASK release {release} of {name}")
         self.services[name].release = release if quality == "good" else ""
-        await self._call("UpdateService", service=name, taskDefinition=definition)
+        self.services[name].released_at = trio.current_time()
+        self.is_harmless &= quality == "good"
+        configuration = {"deploymentConfiguration": strategy} if strategy else {}
+        await self.call("UpdateService", service=name, taskDefinition=definition, **configuration)
+
+    async def rolling_update(self):
+        await self.release(FRONT, "good", {"strategy": "ROLLING"})
+
+    async def canary(self):
+        await self.release(FRONT, "good", CANARY)
+
+    async def bad_canary(self):
+        await self.release(FRONT, "erring", CANARY, ERRS_S=self._rng.choice((0, 35)))
+
+    async def restore(self):
+        self.is_harmless = False
+        self.restores.begin()
+
+    async def schedule(self):
+        if self.scheduled:
+            return
+        self.is_harmless, fails = False, self._rng.random() < 0.3
+        definition, _ = await self._define(SCHEDULE, "good", cpu=20, RUN_S=10, EXIT=int(fails))
+        self._site.tell(f"ASK {SCHEDULE} every {PERIOD_S} s")
+        self.scheduled = WantedSchedule(now := trio.current_time())
+        run = QueuedRun(task_definition=definition, count=1)
+        schedule = Schedule(expression=f"*/{PERIOD_S // 60} * * * *", run=run, created_at=now, changed_at=now)
+        await self._app.api.journal.offer(put_schedule(CLUSTER, SCHEDULE, schedule, 0), timeout_s=None)
+
+    async def end_schedule(self):
+        if view := self._site.feed.state.schedule(CLUSTER, SCHEDULE):
+            self.scheduled.is_enabled = False
+            disabled = replace(view.schedule, enabled=False)
+            await self._app.api.journal.offer(
+                put_schedule(CLUSTER, SCHEDULE, disabled, view.desired.revision)
+            )
 
     async def good_release(self):
-        await self._release(self._rng.choice(list(self.services)), "good")
+        await self.release(self._rng.choice(list(self.services)), "good")
 
     async def bad_release(self):
-        crashing = partial(self._release, "web", "crashing", RUN_S=self._rng.randint(5, 35), EXIT=1)
-        sick = partial(self._release, "shop", "sick", SICK=1)
-        absent = partial(self._release, self._rng.choice(list(self.services)), "absent")
+        crashing = partial(self.release, "web", "crashing", RUN_S=self._rng.randint(5, 35), EXIT=1)
+        sick = partial(self.release, "shop", "sick", SICK=1)
+        absent = partial(self.release, self._rng.choice(list(self.services)), "absent")
         await self._rng.choice((crashing, crashing, sick, absent))()
 
     async def scale(self):
         name, count = self._rng.choice(("web", "shop")), self._rng.randint(1, 4)
         self._site.tell(f"ASK {count} of {name}")
         (counts := self.services[name].counts).append((count, inf))
-        await self._call("UpdateService", service=name, desiredCount=count)
+        await self.call("UpdateService", service=name, desiredCount=count)
         counts[-2] = counts[-2][0], trio.current_time()
 
     async def drain(self):
+        self.is_harmless, self.has_drained = False, True
         machine = self._rng.choice(self._site.machines)
         for status in ("DRAINING", "ACTIVE"):
             self._site.tell(f"ASK {machine.name} {status}")
-            await self._call(
-                "UpdateContainerInstancesState", containerInstances=[machine.name], status=status
-            )
+            await self.call("UpdateContainerInstancesState", containerInstances=[machine.name], status=status)
             machine.is_drained = status == "DRAINING"
             await trio.sleep(self._rng.uniform(10, 200) * machine.is_drained)
 
-    async def _submit(self, count, run_s, cpu, *, is_gang=False):
+    async def submit(self, count, run_s, cpu, *, is_gang=False):
         name = f"job{next(self._numbers)}"
+        self.is_harmless = False
         definition, _ = await self._define(name, "good", cpu=cpu, RUN_S=run_s)
         self._site.tell(f"ASK {name}: {count} tasks of {run_s} s{', a gang' * is_gang}")
-        self.jobs[name] = WantedJob(count, run_s, is_gang, trio.current_time())
+        team = self._rng.choice(self._teams)
+        self.jobs[name] = WantedJob(count, run_s, is_gang, trio.current_time(), team)
         run = QueuedRun(task_definition=definition, count=count)
         step = Step(name="all", run=run, gang=is_gang, preemptible=False)
-        job = Job(name=name, steps=(step,), team=self._rng.choice(TEAMS), submitted_at=trio.current_time())
+        job = Job(name=name, steps=(step,), team=team, submitted_at=trio.current_time())
         await self._app.api.journal.offer(offers.submit_job(CLUSTER, name, job), timeout_s=None)
         return name
 
     async def array(self):
-        await self._submit(self._rng.randint(1, 20), self._rng.choice((1, 10, 30)), 300)
+        await self.submit(self._rng.randint(1, 20), self._rng.choice((1, 10, 30)), 300)
 
     async def gang(self):
-        await self._submit(self._rng.randint(2, 3), 60, 200, is_gang=True)
+        await self.submit(self._rng.randint(2, 3), 60, 200, is_gang=True)
 
     async def long_job(self):
-        await self._submit(3, 400, 20)
+        await self.submit(3, 400, 20)
 
     async def cancelled_job(self):
-        name, api = await self._submit(5, 3_000, 300), self._app.api
+        name, api = await self.submit(5, 3_000, 300), self._app.api
         await trio.sleep(self._rng.uniform(1, 30))
         self._site.tell(f"ASK cancel {name}")
         self.jobs[name].is_unwanted = True

@@ -1,0 +1,64 @@
+"""Directed runs of the simulated cluster, for what random runs do not draw."""
+
+import random
+
+import trio
+
+from cluster.autoscaling import built_in
+from tests.sim import determinism
+from tests.sim_cluster import faults
+from tests.sim_cluster.site import running_site
+from tests.sim_cluster.work import WantedService, Work
+
+
+def scenario(machines):
+    """Make a test of a coroutine function that takes a ``Scenario``."""
+
+    def decorate(play):
+        async def main():
+            shape = {"node_count": 1, "machine_count": machines, "is_balanced": False}
+            async with running_site(1, random.Random(1), print, **shape) as (site, app):
+                await play(Scenario(site, app, site.rng))
+
+        return lambda: determinism.run(1, main)
+
+    return decorate
+
+
+class Scenario(Work):
+    def __init__(self, site, app, rng):
+        super().__init__(site, app, rng)
+        self.site = site
+
+    async def create(self, name, count=1, minimum=0, maximum=100, options=(), **definition):
+        """Create a service, and let it settle. A count of 0 makes a daemon. ``shop`` has a health check."""
+        self.services[name] = WantedService(minimum, name == "shop")
+        await self.call(
+            "CreateService",
+            serviceName=name,
+            taskDefinition=(await self._define(name, "old", **definition))[0],
+            deploymentConfiguration={
+                "minimumHealthyPercent": minimum,
+                "maximumPercent": maximum,
+                "deploymentCircuitBreaker": {"enable": True, "rollback": True},
+            },
+            **({"desiredCount": count} if count else {"schedulingStrategy": "DAEMON"}),
+            **dict(options),
+        )
+        await trio.sleep(100)
+
+    def running(self, name, release=""):
+        containers = (container for machine in self.site.machines for container in machine.engine.running())
+        own = (container for container in containers if container.work == name)
+        return [container for container in own if container.variables["RELEASE"].startswith(release)]
+
+    def is_raised(self, subject):
+        return any(subject in name for name in built_in.raised(self.site.feed.state))
+
+    def fault(self, kind, victim=None):
+        return faults.KINDS[kind].harm(victim or self.site, self.site.rng)
+
+    async def until(self, condition, within_s=600):
+        with trio.fail_after(within_s):
+            while not condition():
+                await determinism.sleep(0.5)

@@ -1,0 +1,208 @@
+"""Full clusters, engines that half work, and the timing of alarms."""
+
+import pytest
+import trio
+
+from tests.sim_cluster.scenario import scenario
+
+pytestmark = pytest.mark.slow
+
+BAKE = {"strategy": "BLUE_GREEN", "bakeTimeInMinutes": 3}
+
+
+# -- room -------------------------------------------------------------------------------------
+
+
+@scenario(machines=1)
+async def test_a_release_keeps_its_room_through_an_outage(cluster):
+    await cluster.create("web", cpu=600)
+    await cluster.create("api", cpu=600)
+    await cluster.release("api", "new", cpu=600)
+    await cluster.release("web", "new", cpu=600)
+    await cluster.site.nodes.until(lambda: cluster.site.counts["signals"], 60)
+    async with cluster.fault("outage"):
+        await trio.sleep(700)
+    await cluster.until(lambda: cluster.running("web", "new"))
+
+
+@scenario(machines=1)
+async def test_two_releases_do_not_count_on_the_same_room(cluster):
+    for name in ("web", "api"):
+        await cluster.create(name, cpu=300)
+    for image in ("old-3", "old-4"):  # so that both are prepared at the same moment
+        cluster.site.machines[0].engine.add_image(image, "latest")
+    for name in ("web", "api"):
+        await cluster.release(name, "old", cpu=600)
+    await trio.sleep(120)
+    assert cluster.running("web") and cluster.running("api") and cluster.site.counts["signals"] == 1
+
+
+@scenario(machines=1)
+async def test_a_failing_release_keeps_the_room_for_its_rollback(cluster):
+    await cluster.create("db", cpu=600)
+    await cluster.submit(3, 7_200, 600)
+    await cluster.release("db", "crashing", cpu=700, RUN_S=5, EXIT=1)
+    await cluster.until(lambda: cluster.running("db", "crashing"))
+    await cluster.until(lambda: cluster.running("db", "old"))
+
+
+@scenario(machines=1)
+async def test_no_task_stops_for_one_that_needs_a_missing_neighbour(cluster):
+    await cluster.create("web")
+    beside = [{"type": "memberOf", "expression": "task:group == service:cache"}]
+    await cluster.call("UpdateService", service="web", placementConstraints=beside, forceNewDeployment=True)
+    await trio.sleep(60)
+    assert not cluster.site.counts["signals"]
+
+
+@scenario(machines=1)
+async def test_no_task_stops_for_the_port_of_a_release_that_is_stuck(cluster):
+    await cluster.create("web", port=8080)
+    await cluster.create("api", port=8081)
+    await cluster.release("api", "absent", port=8082)
+    await cluster.release("web", "new", port=8081)
+    await trio.sleep(60)
+    assert not cluster.site.counts["signals"]
+
+
+@scenario(machines=1)
+async def test_a_release_leaves_free_room_to_its_neighbours(cluster):
+    await cluster.create("web", cpu=600)
+    cluster.site.machines[0].engine.stuck_calls = {"kill"}
+    await cluster.release("web", "new", cpu=600)
+    await trio.sleep(40)
+    await cluster.create("api")
+    assert cluster.running("api")
+
+
+# -- silence ----------------------------------------------------------------------------------
+
+
+async def baking(cluster, **definition):
+    await cluster.create("web", 1, 100, 200)
+    await cluster.release("web", "new", BAKE, **definition)
+    await trio.sleep(90)
+
+
+@scenario(machines=1)
+async def test_a_restarted_scheduler_ends_no_bake_before_the_agents_are_back(cluster):
+    await baking(cluster, RUN_S=150, EXIT=1)
+    async with cluster.fault("cut_link", cluster.site.machines[0]):
+        for scheduler in cluster.site.schedulers:
+            scheduler.process.kill()
+        async with cluster.fault("outage"):
+            await trio.sleep(200)
+        scheduler.start()
+        await trio.sleep(5)
+    await trio.sleep(30)
+    assert not cluster.site.counts["signals"]
+
+
+@scenario(machines=1)
+async def test_a_bake_pauses_while_no_new_task_can_report(cluster):
+    await baking(cluster)
+    async with cluster.fault("cut_link", cluster.site.machines[0]):
+        await trio.sleep(200)
+    await trio.sleep(100)
+    assert cluster.running("web", "old")
+    await cluster.until(lambda: cluster.site.counts["signals"], 70)
+
+
+@scenario(machines=2)
+async def test_an_engine_whose_starts_hang_does_not_get_the_retry(cluster):
+    cluster.site.machines[0].engine.stuck_calls = {"start"}
+    await cluster.create("web", 2)
+    await cluster.until(lambda: len(cluster.running("web")) == 2, 300)
+
+
+@scenario(machines=2)
+async def test_the_tasks_of_an_engine_that_only_answers_pings_are_replaced(cluster):
+    await cluster.create("web", 2)
+    engine = cluster.site.machines[0].engine
+    engine.stuck_calls = {"inspect", "containers", "create", "start", "kill", "remove"}
+    engine.lose_containers(1)
+    await cluster.until(lambda: len(cluster.running("web")) == 2)
+
+
+@scenario(machines=2)
+async def test_an_engine_whose_containerd_hangs_is_not_believed(cluster):
+    await cluster.create("web", 2)
+    cluster.site.machines[0].engine.stuck_calls = {"version", "info", "start", "kill"}
+    await cluster.until(
+        lambda: len(cluster.site.machines[1].engine.running()) == 2 and cluster.is_raised("m0")
+    )
+
+
+@scenario(machines=3)
+async def test_a_daemon_tries_no_second_machine_when_the_first_is_lost(cluster):
+    await cluster.create("web", 0, 50)
+    await cluster.release("web", "crashing", RUN_S=20, EXIT=1)
+    await cluster.until(lambda: cluster.running("web", "crashing"))
+    [trial] = cluster.running("web", "crashing")
+    next(machine for machine in cluster.site.machines if trial in machine.engine.running()).cut_power()
+    await trio.sleep(150)
+    assert len(cluster.running("web", "old")) == 2
+
+
+# -- alarms -----------------------------------------------------------------------------------
+
+
+@scenario(machines=1)
+async def test_a_service_that_only_partly_fits_raises_its_alarm(cluster):
+    await cluster.create("web", cpu=500)
+    await cluster.call("UpdateService", service="web", desiredCount=3)
+    await cluster.until(lambda: cluster.is_raised("web"), 60)
+
+
+@scenario(machines=1)
+async def test_neither_a_release_nor_an_earlier_backup_excuses_a_service_without_tasks(cluster):
+    await cluster.create("db")
+    await cluster.plan_backups()
+    await baking(cluster)
+    await cluster.until(lambda: cluster.running("db"))
+    for scheduler in cluster.site.schedulers:
+        scheduler.process.kill()
+    cluster.site.machines[0].engine.lose_containers(1)
+    await cluster.until(lambda: cluster.is_raised("web") and cluster.is_raised("db"), 60)
+
+
+def fall_ill(cluster):
+    for container in cluster.running("shop"):
+        container.variables["SICK"] = "1"
+        cluster.site.machines[0].engine.check(container)
+
+
+@scenario(machines=1)
+async def test_the_grace_of_new_tasks_does_not_excuse_old_ones(cluster):
+    await cluster.create("shop", 1, 100, 200, {"healthCheckGracePeriodSeconds": 90})
+    await cluster.release("shop", "sick", SICK=1)
+    fall_ill(cluster)
+    await cluster.until(lambda: cluster.is_raised("shop"), 60)
+
+
+@scenario(machines=1)
+async def test_tasks_that_keep_falling_ill_raise_an_alarm(cluster):
+    await cluster.create("shop", 1, 100, 200)
+    for _ in range(3):
+        fall_ill(cluster)
+        await trio.sleep(120)
+    assert cluster.is_raised("shop")
+
+
+@scenario(machines=1)
+async def test_a_long_good_release_raises_no_alarm(cluster):
+    cluster.site.patch.setattr("cluster.status.problems.STARTING_S", 100)
+    cluster.site.patch.setattr("tests.sim_cluster.engine.FIRST_CHECK_S", 60)
+    await cluster.create("shop", 8, 75)
+    await cluster.release("shop", "new")
+    await cluster.until(lambda: cluster.is_raised("shop") or not cluster.running("shop", "old"))
+    assert not cluster.is_raised("shop")
+
+
+@scenario(machines=1)
+async def test_a_machine_in_a_boot_loop_raises_its_alarm(cluster):
+    for _ in range(3):
+        async with cluster.fault("dead_agent", cluster.site.machines[0]):
+            await trio.sleep(45)
+        await trio.sleep(10)
+    assert cluster.is_raised("m0")
