@@ -134,6 +134,7 @@ class Agent:
             log=log,
             ttl_s=lease_ttl_s,
             measured=measured,
+            on_engine_away=self._look_at_all,
         )
         self._came_round = came_round
         """Called whenever all is done that can be done for now."""
@@ -216,7 +217,6 @@ class Agent:
         )
         self.machine.expect(self._local)
         self._inspector = Inspector(self.machine, self._local)
-        self.presence.on_engine_away = self._look_at_all
         ends = read_ends(folder.path, {local.boot for local in self._local.values()} - {"", boot})
         self.boots = Boots(current=boot, ends=ends, containers=self.machine.containers)
         self._shutdown: Shutdown | None = None

@@ -89,6 +89,7 @@ class Presence:
     """The least; see ``Fleet.term_s``."""
     measured: Collection[str] = ()
     """Has "cpu", "memory", or both, where nobody said how much there is: it was found so."""
+    on_engine_away: Callable[[], None] = lambda: None
 
     def __post_init__(self) -> None:
         self.room = (self.wanted.cpu, self.wanted.memory)
@@ -104,7 +105,6 @@ class Presence:
         self._alive = Alive(incarnation=self.incarnation)
         self._troubles: dict[str, tuple[str, bool]] = {}
         """By source: the reason, and whether processes can still start."""
-        self.on_engine_away: Callable[[], None] = lambda: None
         self._warnings: dict[str, str] = {}
         self._trouble_changed, self._writing_alive = trio.Event(), trio.Lock()
         self._fillers: tuple[str, ...] | None = None

@@ -11,7 +11,6 @@ from abc import abstractmethod
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
-from math import inf
 from time import thread_time
 from typing import NamedTuple
 
@@ -111,11 +110,7 @@ class Runtime:
     ) -> None:
         self.access = access
         self.journal, self.feed, self.rng, self.wall, self.log = journal, feed, rng, wall, log
-        # An idle tail hears from a majority at each of its checks. That of a quiet client makes none.
-        config = journal.config
-        silence_s = (
-            inf if config.is_quiet else 2 * (config.tail_idle_check_s + config.tail_progress_interval_s)
-        )
+        silence_s = 2 * journal.counters.answer_interval_s
         self._outages, self._revision = Outages(trio.current_time(), silence_s), feed.revision
         self.workers = [Worker(self, controller) for controller in controllers]
         self._hears_state = any(worker.controller.kinds for worker in self.workers)

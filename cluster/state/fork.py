@@ -7,6 +7,7 @@ from typing import Any
 
 from sortedcontainers import SortedSet
 
+from cluster.codec import Record
 from cluster.state.views import At, InstanceView, ServiceView, TaskView
 
 _IMMUTABLE = (TaskView, tuple, At, int, InstanceView, ServiceView, str, bytes, float, frozenset, type(None))
@@ -14,7 +15,7 @@ _IMMUTABLE = (TaskView, tuple, At, int, InstanceView, ServiceView, str, bytes, f
 
 def forked(table: Any) -> Any:
     """Return a copy of dictionaries, sets, and objects made of them."""
-    if isinstance(table, _IMMUTABLE):
+    if isinstance(table, (_IMMUTABLE, Record)):
         return table
     twin = copy.copy(table)
     if isinstance(table, dict):

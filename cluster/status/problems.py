@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from cluster.records import InstanceStatus, LastStatus, RolloutState, ServiceStatus
 from cluster.records.instances import GRACE_S_DEFAULT, LOW_DISK
+from cluster.records.jobs import JobState
 from cluster.records.schedules import RunState
 from cluster.records.services import UNABLE
 from cluster.state import ClusterState, InstanceView, ScheduleView, ServiceView
@@ -42,7 +43,8 @@ def of_cluster(state: ClusterState, cluster: str, now: float) -> Iterator[Proble
     for instance in state.instances(cluster):
         if instance.status is not InstanceStatus.INACTIVE:
             yield from _of_machine(instance)
-    yield from map(_of_schedule, state.schedules(cluster).values())
+    for schedule in state.schedules(cluster).values():
+        yield _of_schedule(state, schedule)
 
 
 def _of_service(state: ClusterState, view: ServiceView, now: float) -> Problem:
@@ -83,11 +85,12 @@ def _crashes_slowly(state: ClusterState, view: ServiceView, now: float) -> bool:
     primary, desired = view.service.primary, view.service.desired_count
     if primary is None or not desired:
         return False
+    must_run = view.service.restart is None
     ends = [
         status.stopped_at
         for task in state.tasks(view.cluster, started_by=primary.id, last=LastStatus.STOPPED)
         if (status := task.status)
-        and (was_unhealthy(task) or (status.exit_code and task.stopping_at is None))
+        and (was_unhealthy(task) or ((status.exit_code or must_run) and task.stopping_at is None))
         and not task.is_lost_with_machine
         if status.started_at and status.stopped_at and status.stopped_at - status.started_at >= SLOW_CRASH_S
     ]
@@ -132,8 +135,23 @@ def _of_machine(view: InstanceView) -> Iterator[Problem]:
     )
 
 
-def _of_schedule(view: ScheduleView) -> Problem:
+def _is_starved(state: ClusterState, view: ScheduleView) -> bool:
+    """Whether a run has had no place for so long that the next one was due."""
+    active = view.progress.record.active if view.progress else ()
+    overtaken = (
+        view.runs[key].record for key in active if key in view.runs and key != next(reversed(view.runs))
+    )
+    return any(
+        (job := state.job(view.cluster, run.job)) and job.state is JobState.WAITING for run in overtaken
+    )
+
+
+def _of_schedule(state: ClusterState, view: ScheduleView) -> Problem:
     name = f"{view.cluster}/{view.name}"
+    if view.schedule.enabled and _is_starved(state, view):
+        return Problem(
+            f"schedule/{name}", f"a run of schedule {name} has not started, and the next is due", BROKEN_S
+        )
     runs = (view.runs[key].record for key in reversed(view.runs))
     ended = (run for run in runs if run.state in (RunState.SUCCEEDED, RunState.FAILED) and not run.cancelled)
     last = next(ended, None)

@@ -96,11 +96,6 @@ class Journal:
         return self._router.credentials
 
     @property
-    def config(self) -> ClientConfig:
-        """The settings that it was connected with."""
-        return self._router.config
-
-    @property
     def endpoints(self) -> tuple[str, ...]:
         """The nodes' endpoints: those that the client discovered, and those that it was given."""
         return self._router.endpoints

@@ -119,6 +119,8 @@ class Counters:
     """How often a node was left for another one."""
     answered_at: float = -math.inf
     """On ``trio.current_time()``: when the journal last showed that it has a leader and a majority."""
+    answer_interval_s: float = math.inf
+    """How often an idle tail renews ``answered_at``. That of a quiet client does not."""
     is_away: bool = False
     """Whether it was said that the journal is away (``journal.client.reach``)."""
     transfer_s: float = 0.0
@@ -159,6 +161,8 @@ class Router:
         self.credentials: Credentials | None = getattr(connector, "credentials", None)
         """Those of the identity by which nodes are spoken to, if there is one."""
         self.counters = Counters()
+        if not config.is_quiet:
+            self.counters.answer_interval_s = config.tail_idle_check_s + config.tail_progress_interval_s
         self.fleet = Fleet()
         self.seen = Revision(0)
         """The highest revision that any answer has shown."""

@@ -15,6 +15,7 @@ from sortedcontainers import SortedKeyList, SortedList
 
 from cluster import keys
 from cluster.batch.sharing import priority_of
+from cluster.keys import PRIORITY_MAX
 from cluster.records.frameworks import FRAMEWORK
 from cluster.records.schedules import SOURCE
 from cluster.records.shares import SERVICE
@@ -157,6 +158,10 @@ class Backlog:
     def replacements(self) -> list[PendingRequest]:
         """Return the requests of unreachable tasks."""
         return [request for queue in self._queues.values() if queue[0].replaces for request in queue]
+
+    def of_services(self) -> list[PendingRequest]:
+        queues = (queue for queue in self._queues.values() if queue[0].priority == PRIORITY_MAX)
+        return [request for queue in queues for request in queue if request.is_service]
 
     def requests_of(self, claimant: str) -> list[PendingRequest]:
         entry = self._entries.get(source_of(claimant))

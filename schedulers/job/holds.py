@@ -42,6 +42,7 @@ from schedulers.job.room import (
     claimed_names,
     has_some,
 )
+from schedulers.job.services import vacated_in_release
 
 HOLD_AFTER_S = 60.0
 """Smaller tasks may overtake one that finds no room for this long. Then room is held for it."""
@@ -109,6 +110,14 @@ class Holds(Source):
         for held in holds:
             self._ledger.hold(held, -1)
         self.release(holds)
+
+    @cached_property
+    def vacated(self) -> set[str]:
+        """The instances on which no hold may wait, because it would get the room of a service's release."""
+        requests = self._backlog.of_services()
+        return set().union(
+            *(vacated_in_release(self._state, self._cluster, each, self._now) for each in requests)
+        )
 
     def waiting_holds(self, claimant: str) -> list[Held]:
         return [each for each in self.of.get(claimant, ()) if not each.hold.preempts]
@@ -263,6 +272,8 @@ class Holds(Source):
         """Hold room for a request until enough tasks have finished, if any instance can get that far."""
         yielding = list(self._outranked(request))
         taken = {it.instance for it in self._all() if it not in yielding}  # two would wait for each other
+        if not request.is_service:
+            taken |= self.vacated
         with Tentative(self._ledger, yielding):
             views = [view for view in self._instances() if view.id not in taken]
             room = awaiting(Judge(self._ledger.bare.state, request.need), request, views, self._now)

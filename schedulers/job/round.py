@@ -9,7 +9,7 @@ from math import inf
 
 from cluster.controller import Context
 from cluster.query import QueryInvalid
-from cluster.records.shares import Amounts
+from cluster.records.shares import SERVICE, Amounts
 from cluster.state import InstanceView
 from journal.offers import Offer
 from schedulers.job import offering
@@ -164,7 +164,10 @@ class Round:
                 request = next((request for request in requests if self._can_use(request, group)), None)
                 is_expired = self._now >= group[0].hold.held_until
                 # One that waits for tasks to finish keeps the capacity below 0, so no successor is placed.
-                is_in_the_way = any(held.instance in reserved and not held.hold.preempts for held in group)
+                awaited = {held.instance for held in group if not held.hold.preempts}
+                is_in_the_way = not awaited.isdisjoint(reserved)
+                if awaited and not claimant.startswith(SERVICE):
+                    is_in_the_way |= not awaited.isdisjoint(self._holds.vacated)
                 if group[0] in for_successors:
                     self._ledger.given.update([request] if request else [])
                     self._wake(self._successor_due_at(group[0]))

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from cluster import keys
 from cluster.fit.feasible import need_of_service
-from cluster.records import InstanceStatus, RolloutState, ServiceStatus
+from cluster.records import InstanceStatus, LastStatus, RolloutState, ServiceStatus
 from cluster.records.shares import SERVICE, Hold
 from cluster.state import ClusterState, ServiceView
 from cluster.status.lifecycle import progress_of, wanted_count
@@ -17,6 +17,7 @@ from schedulers.job.pending import PendingRequest, Source, placed_by_pool
 
 PATIENCE_S = 3.0
 """A missing task is usually placed within this time, and then nobody need be preempted."""
+VACATED_S = 60.0
 
 
 class ServiceDraft(Source):
@@ -43,7 +44,10 @@ class ServiceDraft(Source):
             return
         if rollout and now < rollout.next_attempt_at:  # its tasks keep failing
             self.wake(rollout.next_attempt_at)
-            return
+            # The room of a release's failed task is not for jobs: the service is about to hold it.
+            if len(service.deployments) == 1 or rollout.rollout_state is not RolloutState.IN_PROGRESS:
+                return
+            lacking_since = rollout.next_attempt_at
         assert view.desired is not None
         self.condition = ((keys.service(view.cluster, view.name), view.desired.revision),)
         need = need_of_service(service, as_service_runs(state, view.cluster, service, definition.record))
@@ -60,6 +64,17 @@ class ServiceDraft(Source):
             patience_s=PATIENCE_S,
         )
         self.requests.append(request)
+
+
+def vacated_in_release(state: ClusterState, cluster: str, request: PendingRequest, now: float) -> set[str]:
+    """Return where tasks of a service have just ended during its release. Their successors go first there."""
+    view = state.service(cluster, request.source.removeprefix(SERVICE))
+    if view is None or len(view.service.deployments) == 1:
+        return set()
+    ended = state.tasks(cluster, group=view.service.group, last=LastStatus.STOPPED)
+    return {
+        task.instance for task in ended if task.status and now < (task.status.stopped_at or 0) + VACATED_S
+    }
 
 
 def awaits_successor(state: ClusterState, cluster: str, instance: str, hold: Hold) -> bool:

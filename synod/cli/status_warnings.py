@@ -73,6 +73,8 @@ def journal_alarms(views: Sequence[NodeView], target: Callable[[], Target]) -> l
         return [*map(str, await exposures(journal, members)), *await late_backups(journal)]
 
     try:
-        return with_journal(target(), find)
+        # A node without power would use up the whole timeout.
+        answering = tuple(view.endpoint for view in views if view.said)
+        return with_journal(target()._replace(endpoints=answering), find)
     except (JournalError, CommandFailed) as error:
         return [f"could not check whether tasks can read a node's keys: {error}"]

@@ -176,6 +176,7 @@ def work_for_all(name):
 def is_for(name, offer):
     written = [getattr(mutation, "key", None) or mutation.start for mutation in offer.mutations]
     alarms = map(Kind.ALARM_STATE.key, (name, f"{name}-all", f"synod:backup/{name}/v"))
+    alarms = (*alarms, Kind.ALARM_STATE.key(f"synod:machine/{name}/away"))
     hashed = (keys.secret(name), *alarms)
     return any(name.encode() in key or key in hashed for key in written)
 
@@ -234,6 +235,7 @@ WITHIN_S = {
     "composite-alarms": 0.3,
     "backups": 0.3,
     "backup-alarms": 0.3,
+    "health-alarms": 0.3,
     "absences": 3.1,
     **dict.fromkeys(("messages", "deduplication", "sweep", "erasure", "signatures"), SWEEP_S + 0.1),
     **dict.fromkeys(("log-deletions", "job-definitions", "metrics", "metric-buckets"), SWEEP_S + 0.1),
@@ -272,6 +274,8 @@ async def test_a_failing_key_delays_no_other_is_listed_and_recovers(
         "cloudwatch.store.SWEEP_S",
     ):
         monkeypatch.setattr(f"api.{interval}", SWEEP_S)
+    monkeypatch.setattr("cluster.status.problems.GRACE_S_DEFAULT", 0)
+    monkeypatch.setattr("api.cloudwatch.health_alarms.PAUSE_S", 0)
     monkeypatch.setattr("cluster.measure.buckets.RENEW_S", SWEEP_S)
     async with every_controller(tmp_path) as (here, every):
         calling = ("log-mover", "certifier")  # their work is calls: see test_mover.py and test_https.py

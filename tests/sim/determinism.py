@@ -61,6 +61,19 @@ def jumping_clock() -> trio.testing.MockClock:
     return clock
 
 
+def hurry() -> None:
+    """Make the run's clock jump on until a task is due. The run must not wait for real I/O or threads."""
+    runner: Any = trio_run.GLOBAL_RUN_CONTEXT.runner
+    clock, deadlines = runner.clock, runner.deadlines
+
+    def autojump() -> None:
+        while not runner.runq and (deadline := deadlines.next_deadline()) < math.inf:
+            clock._virtual_base = max(deadline, clock._virtual_base)
+            deadlines.expire(clock._virtual_base)
+
+    clock._autojump = autojump
+
+
 class Alarm:
     """Has trio's scheduler call a function at a deadline, outside any task.
 

@@ -50,7 +50,7 @@ class GaugedDisk(Disk):
     async def run(self):
         while True:
             self._look()
-            await trio.sleep(5)
+            await trio.sleep(15)
 
     def on_stop(self, local, status):
         return status

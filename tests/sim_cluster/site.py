@@ -11,18 +11,18 @@ import trio
 from api.cloudwatch.health_alarms import HealthAlarms
 from cluster.controller.runtime import Runtime
 from cluster.feed import share
-from journal.node.turns import IDLE_TICK_S
 from journal.security.vault import Vault
 from tests.agent.world import World
 from tests.api.virtual import api_process
 from tests.journal.node.cluster import Cluster
-from tests.sim.determinism import sleep
+from tests.sim.determinism import hurry, sleep
 from tests.sim_cluster.host import Host, hide_host
 from tests.sim_cluster.machine import Machine
 from tests.sim_cluster.network import Process
 from tests.sim_cluster.restic import Repository
 from tests.sim_cluster.servers import Balancer, Scheduler
 
+TICK_S = 1.0
 START = 86_400
 """A time of 0 means "never" in many records."""
 
@@ -32,8 +32,10 @@ class Site(World):
 
     def __init__(self, nursery, path, rng, tell, patch, *, node_count, machine_count, is_balanced):
         # Heartbeats at the usual pace would be nearly all that a virtual hour costs.
-        nodes = Cluster(nursery, node_count, tick_interval_s=IDLE_TICK_S)
-        nodes.paxos_defaults = {"heartbeat_interval_s": 0.5, "election_timeout_s": 2.0}
+        patch.setattr("journal.node.turns.IDLE_TICK_S", TICK_S)
+        patch.setattr("journal.node.lease_clock.STALL_S", 2 * TICK_S)
+        nodes = Cluster(nursery, node_count, tick_interval_s=TICK_S)
+        nodes.paxos_defaults = {"heartbeat_interval_s": TICK_S, "election_timeout_s": 3 * TICK_S}
         nodes.has_links = True
         super().__init__(nursery, nodes, path.resolve())
         self.rng, self.tell, self.patch = rng, tell, patch
@@ -83,6 +85,7 @@ class Site(World):
 @asynccontextmanager
 async def running_site(seed, rng, tell, plant=lambda _patch: None, **shape):
     """Give a site whose agents are connected, and its API process."""
+    hurry()
     await trio.sleep(START)
     with TemporaryDirectory(prefix="synod-sim-") as folder, pytest.MonkeyPatch.context() as patch:
         hide_host(patch, seed)

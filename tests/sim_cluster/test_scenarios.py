@@ -47,6 +47,24 @@ async def test_a_failing_release_keeps_the_room_for_its_rollback(cluster):
 
 
 @scenario(machines=1)
+async def test_no_job_takes_the_room_of_a_release_between_two_attempts(cluster):
+    await cluster.create("web", 3, cpu=300)
+    await cluster.submit(5, 7_200, 300)
+    cluster.site.patch.setattr("schedulers.service.holds._just_failed", lambda _making: ())  # jobs come first
+    await cluster.release("web", "crashing", cpu=330, RUN_S=5, EXIT=1)
+    await cluster.until(lambda: cluster.running("web", "crashing"))
+    await cluster.until(lambda: len(cluster.running("web", "old")) == 3)
+
+
+@scenario(machines=1)
+async def test_a_state_with_held_room_can_be_forked(cluster):
+    await cluster.create("db")
+    await cluster.release("db", "new")
+    await cluster.site.feed.until(lambda state: state.successor_holds("default"))
+    assert cluster.site.feed.state.fork().successor_holds("default")
+
+
+@scenario(machines=1)
 async def test_no_task_stops_for_one_that_needs_a_missing_neighbour(cluster):
     await cluster.create("web")
     beside = [{"type": "memberOf", "expression": "task:group == service:cache"}]
@@ -206,3 +224,16 @@ async def test_a_machine_in_a_boot_loop_raises_its_alarm(cluster):
             await trio.sleep(45)
         await trio.sleep(10)
     assert cluster.is_raised("m0")
+
+
+@scenario(machines=1)
+async def test_a_schedule_whose_runs_have_no_room_raises_an_alarm(cluster):
+    await cluster.create("web", cpu=1024)
+    await cluster.schedule()
+    await cluster.until(lambda: cluster.is_raised("schedule/"), 700)
+
+
+@scenario(machines=1)
+async def test_a_service_whose_tasks_keep_exiting_with_0_raises_an_alarm(cluster):
+    await cluster.create("web", RUN_S=70)
+    await cluster.until(lambda: cluster.is_raised("service/"))

@@ -193,6 +193,6 @@ def test_without_root_it_says_what_is_left_out_and_goes_on(monkeypatch, capsys, 
     monkeypatch.setattr(control.ControlChaos, "start", start)
     assert control.main([]) == 2
     assert capsys.readouterr().out.splitlines() == [
-        "without full disks, reboots, power cuts and cut links: they need root",
+        "without full disks, reboots, power cuts, cut links and Docker faults: they need root",
         "cannot run the test: LocalCluster",
     ]
