@@ -10,6 +10,7 @@ To add a filter: write a function (judge, view, taken) that yields refusals, and
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import field, replace
@@ -155,20 +156,17 @@ def allowance(state: ClusterState, cluster: str, need: Need) -> int:
     quota = state.quota(cluster, need.team)
     if quota is None or need.team not in state.shares(cluster):
         return 0
-    left = quota.record
-    holds = {
-        task: hold for (_, task), hold in state.successor_holds(cluster).items() if hold.team == need.team
-    }
-    if all(SERVICE_GROUP + hold.claimant.removeprefix(SERVICE) != need.group for hold in holds.values()):
-        for task, hold in holds.items():  # successors keep their part of the maximum
+    left, own_holds = Counter(quota.record.extra), 0
+    for (_, task), hold in state.successor_holds(cluster).items():  # successors keep their part of it
+        if SERVICE_GROUP + hold.claimant.removeprefix(SERVICE) == need.group:
+            own_holds += 1
+        elif hold.team == need.team:
             view = state.task(cluster, task)
             charged = charge_of(view.task.claim) if view and view.task.is_charged and not view.stopped else {}
-            less = {
-                name: left.extra.get(name, 0) - max(0, value - charged.get(name, 0))
-                for name, value in charge_of(hold.each).items()
-            }
-            left = Quota(extra={**left.extra, **less})
-    return min(ROOM_MAX, left.allows(charge_of(need.claim)))
+            left.subtract(Counter(charge_of(hold.each)) - Counter(charged))
+    charge = charge_of(need.claim)
+    held = min(own_holds, quota.record.allows(charge))  # two holders must not wait for each other
+    return min(ROOM_MAX, max(held, Quota(extra=left).allows(charge)))
 
 
 def over_quota(state: ClusterState, cluster: str, need: Need, taken: int = 0) -> str:

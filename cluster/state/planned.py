@@ -25,7 +25,7 @@ class PlannedState(ClusterState):
         self._wanted: dict[str, Mapping[str, int]] = {}
 
     def copy(self) -> PlannedState:
-        twin = PlannedState(self, self._cluster)
+        twin = type(self)(self, self._cluster)
         twin._instances, twin._quotas = dict(self._instances), dict(self._quotas)
         twin._groups, twin._wanted = dict(self._groups), dict(self._wanted)
         return twin

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
+from itertools import islice
 from math import inf
 from typing import NamedTuple
 
@@ -138,12 +139,15 @@ def _of_machine(view: InstanceView) -> Iterator[Problem]:
 def _is_starved(state: ClusterState, view: ScheduleView) -> bool:
     """Whether a run has had no place for so long that the next one was due."""
     active = view.progress.record.active if view.progress else ()
-    overtaken = (
-        view.runs[key].record for key in active if key in view.runs and key != next(reversed(view.runs))
-    )
-    return any(
-        (job := state.job(view.cluster, run.job)) and job.state is JobState.WAITING for run in overtaken
-    )
+    newest = list(islice(reversed(view.runs), 2))  # the newer may have replaced the older
+    jobs = {
+        key: state.job(view.cluster, view.runs[key].record.job)
+        for key in (*active, *newest)
+        if key in view.runs
+    }
+    unstarted = {key: job for key, job in jobs.items() if job and job.status.started_at is None}
+    is_waiting = any(job.state is JobState.WAITING for job in unstarted.values())
+    return is_waiting and list(unstarted) != newest[:1]
 
 
 def _of_schedule(state: ClusterState, view: ScheduleView) -> Problem:

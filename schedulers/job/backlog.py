@@ -193,7 +193,7 @@ class Backlog:
             return RunDraft(state, self.cluster, name, run, now)
         if source.startswith(SERVICE) and (service := state.service(self.cluster, name)):
             before = self._entries.get(source, _Entry()).requests
-            return ServiceDraft(state, service, now, before[0][1].waiting_since if before else now)
+            return ServiceDraft(state, service, now, min(now, before[0][1].waiting_since) if before else now)
         if source.startswith(FRAMEWORK) and self._appetites and name in self._appetites.of:
             return FrameworkDraft(state, self.cluster, name, self._appetites.of[name], now)
         view = state.job(self.cluster, name) if source.startswith(JOB) else None

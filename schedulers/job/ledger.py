@@ -58,6 +58,12 @@ class Tentative:
             self._ledger.hold(held)
 
 
+class _ChargedState(PlannedState):
+    def successor_holds(self, cluster: str) -> dict[tuple[str, str], Hold]:
+        """The ledger charges every hold to its team, so ``allowance`` must not count these again."""
+        return {}
+
+
 class Ledger:
     """Room that a team has preempted for counts as used, and tasks that are stopping count as gone: so a team
     does not preempt twice for the same share, and is not preempted twice for it. Resource offers count as
@@ -66,7 +72,7 @@ class Ledger:
     def __init__(
         self, state: ClusterState, cluster: str, total: Callable[[], Amounts], rng: random.Random
     ) -> None:
-        self.cluster, self.state, self._total, self.rng = cluster, PlannedState(state, cluster), total, rng
+        self.cluster, self.state, self._total, self.rng = cluster, _ChargedState(state, cluster), total, rng
         self.leaving: dict[str, TaskView] = {}
         self._standings: dict[str, Standing] = {}
         self._changes: dict[str, list[tuple[Amounts, int]]] = {}

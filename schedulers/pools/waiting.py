@@ -40,6 +40,8 @@ def waiting(state: ClusterState, cluster: str, now: float) -> Waiting:
             continue
         changes_at = min(changes_at, source.wake_at if source.wake_at > now else inf)
         for request in source.requests:
+            if request.is_service and request.waiting_since > now:  # it backs off
+                continue
             need = request.need
             is_divided = len(strategy_in(state, cluster, need.pools, need.launch_type).items) > 1
             alike = request.shape(state, cluster), need.networks, request.team, request.priority

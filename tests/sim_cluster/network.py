@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import trio
 
-from journal.client import connect
+from journal.client import ClientConfig, connect
 from journal.connection_local import LocalConnector
 from journal.errors import JournalError, Unavailable
 from journal.heartbeats import Heartbeat
@@ -14,6 +14,11 @@ from journal.program.clock import Clock
 from journal.program.logs import get_logger
 from tests.journal.node.cluster import ByEndpoint
 from tests.sim_cluster.host import HOST
+
+FRUGAL = ClientConfig(
+    members_interval_s=30, tail_progress_interval_s=5, tail_idle_check_s=1, tail_silence_max_s=8
+)
+"""It wakes less often than the default, and notices an outage as soon."""
 
 
 class Process:
@@ -49,7 +54,9 @@ class Process:
 
     def connect(self, config=None):
         rng = random.Random(self.site.rng.getrandbits(64))
-        return connect(self.site.nodes.endpoints, connector=_Connector(self), rng=rng, config=config)
+        return connect(
+            self.site.nodes.endpoints, connector=_Connector(self), rng=rng, config=config or FRUGAL
+        )
 
 
 class _Reachable(ByEndpoint):

@@ -173,9 +173,9 @@ def a_task_stops_before_it_has_drained(patch):
     patch.setattr("agent.decide.traffic.Traffic.draining", lambda *_: {})
 
 
-@bug("wrong-target", "--first 1 --work good_release --faults dead_balancer dead_engine")
+@bug("wrong-target", "--first 1 --work good_release --faults dead_balancer reboot")
 def a_held_port_is_given_away(patch):
-    patch.setattr("agent.decide.traffic.Traffic.held_ports", lambda _traffic: {})
+    patch.setattr("agent.decide.traffic.Traffic.ports", lambda _traffic: frozenset())
 
 
 @bug("below-minimum", "--first 1 --work bad_canary --faults dead_balancer")

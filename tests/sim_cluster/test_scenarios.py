@@ -3,6 +3,10 @@
 import pytest
 import trio
 
+from cluster.records.schedules import Overlap
+from schedulers.job.backlog import Backlog
+from schedulers.losses import Absences
+from schedulers.pools.waiting import waiting
 from tests.sim_cluster.scenario import scenario
 
 pytestmark = pytest.mark.slow
@@ -54,6 +58,24 @@ async def test_no_job_takes_the_room_of_a_release_between_two_attempts(cluster):
     await cluster.release("web", "crashing", cpu=330, RUN_S=5, EXIT=1)
     await cluster.until(lambda: cluster.running("web", "crashing"))
     await cluster.until(lambda: len(cluster.running("web", "old")) == 3)
+
+
+@scenario(machines=1)
+async def test_a_releases_backoff_asks_for_no_machine_and_does_not_delay_its_repair(cluster):
+    def waiting_since():
+        draft = backlog.draft(feed.state, "service/web", trio.current_time(), Absences())
+        backlog.remember(feed.state, "service/web", draft)
+        return max((request.waiting_since for request in draft.requests), default=0)
+
+    backlog, feed = Backlog(cluster.site.feed.state, "default"), cluster.site.feed
+    await cluster.create("web", 2, 50)
+    no_breaker = {"deploymentCircuitBreaker": {"enable": False, "rollback": False}}
+    await cluster.release("web", "crashing", no_breaker, RUN_S=1, EXIT=1)
+    await cluster.until(lambda: waiting_since() > trio.current_time() + 10)
+    assert not waiting(feed.state, "default", trio.current_time()).requests
+    await cluster.release("web", "new", cpu=2_000)
+    await trio.sleep(1)
+    assert 0 < waiting_since() <= trio.current_time()
 
 
 @scenario(machines=1)
@@ -237,3 +259,10 @@ async def test_a_schedule_whose_runs_have_no_room_raises_an_alarm(cluster):
 async def test_a_service_whose_tasks_keep_exiting_with_0_raises_an_alarm(cluster):
     await cluster.create("web", RUN_S=70)
     await cluster.until(lambda: cluster.is_raised("service/"))
+
+
+@scenario(machines=1)
+async def test_runs_that_replace_each_other_without_room_raise_an_alarm(cluster):
+    await cluster.create("web", cpu=1024)
+    await cluster.schedule(overlap=Overlap.REPLACE)
+    await cluster.until(lambda: cluster.is_raised("schedule/"), 700)

@@ -211,7 +211,7 @@ class Work:
         self.is_harmless = False
         self.restores.begin()
 
-    async def schedule(self):
+    async def schedule(self, **options):
         if self.scheduled:
             return
         self.is_harmless, fails = False, self._rng.random() < 0.3
@@ -219,7 +219,9 @@ class Work:
         self._site.tell(f"ASK {SCHEDULE} every {PERIOD_S} s")
         self.scheduled = WantedSchedule(now := trio.current_time())
         run = QueuedRun(task_definition=definition, count=1)
-        schedule = Schedule(expression=f"*/{PERIOD_S // 60} * * * *", run=run, created_at=now, changed_at=now)
+        schedule = Schedule(
+            expression=f"*/{PERIOD_S // 60} * * * *", run=run, created_at=now, changed_at=now, **options
+        )
         await self._app.api.journal.offer(put_schedule(CLUSTER, SCHEDULE, schedule, 0), timeout_s=None)
 
     async def end_schedule(self):

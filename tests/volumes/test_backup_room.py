@@ -19,6 +19,7 @@ from cluster.records import (
     task_of,
 )
 from cluster.records.backups import Action, BackupPlan, BackupReport, BackupRun, Step
+from cluster.records.shares import Hold
 from cluster.status import problems
 from journal.offers import Delete, Offer, Put
 from schedulers.job.holds import HELD_FOR_S, HOLD_AFTER_S
@@ -219,3 +220,31 @@ def test_a_stopped_writer_keeps_its_part_of_the_teams_maximum(act):
     assert not allowance(world.state, C, Need(claim=WRITER.claim(None), team="shop"))
     world.run(STOP_S)
     assert writers(world) and not world.holds()
+
+
+def during_a_restore():
+    """Half of its team's maximum is held for the writer."""
+    world = with_writers(4, team="shop")
+    world.share("shop", maximum={"cpu": 2 * SLOT})
+    world.run(100)
+    stop_writers(world, Action.RESTORE)
+    report_volume(world, missing=True)
+    world.run(STOP_S)
+    assert world.holds() and not writers(world)
+    return world
+
+
+def test_jobs_get_the_rest_of_the_maximum_beside_a_stopped_writer():
+    world = during_a_restore()
+    world.submit("sweep", world.step(count=2), team="shop")
+    world.run(1)
+    assert len(world.running("sweep")) == 1
+
+
+def test_a_service_that_holds_room_itself_does_not_get_the_writers_part():
+    world = during_a_restore()
+    hold = Hold(
+        claimant="service/web", team="shop", cpu=SLOT, is_for_successor=True, held_until=world.now + 60
+    )
+    world.must(offers.take_hold(C, "m0", "old", hold, at=world.state.revision))
+    assert allowance(world.state, C, Need(claim=WRITER.claim(None), team="shop", group="service:web")) == 1
