@@ -175,6 +175,8 @@ def service_health(state: ClusterState, view: ServiceView, desired: int) -> Heal
     if unhealthy := _some(tasks, State.UNHEALTHY):
         return unhealthy
     failure = _failure(state, view, rollout, desired, is_whole) if rollout.failed_tasks and desired else None
+    if failure and rollout.failed_tasks <= desired and sum(sizes) < desired and (why := why_unplaced(view)):
+        failure = failure._replace(reason=f"{failure.reason}; {why}")
     if failure is not None and failure.state is not State.RECOVERING:
         return failure
     if reason := preparing(state, view) or awaits_person(view):

@@ -25,6 +25,7 @@ IMPAIRED = (State.UNHEALTHY, State.DEGRADED, State.FAILING, State.FAILED, State.
 BROKEN_S = 45.0
 STARTING_S = 600.0
 """Tasks that are on their way, as in a release or after a backup, may take so long."""
+STARVED_S = 3_600.0
 PEER_SILENT_S = 10.0
 SLOW_CRASH_S, CRASHES_WITHIN_S, CRASH_FREE_S = 60.0, 3_600.0, 1_800.0
 
@@ -45,7 +46,7 @@ def of_cluster(state: ClusterState, cluster: str, now: float) -> Iterator[Proble
         if instance.status is not InstanceStatus.INACTIVE:
             yield from _of_machine(instance)
     for schedule in state.schedules(cluster).values():
-        yield _of_schedule(state, schedule)
+        yield _of_schedule(state, schedule, now)
 
 
 def _of_service(state: ClusterState, view: ServiceView, now: float) -> Problem:
@@ -136,8 +137,8 @@ def _of_machine(view: InstanceView) -> Iterator[Problem]:
     )
 
 
-def _is_starved(state: ClusterState, view: ScheduleView) -> bool:
-    """Whether a run has had no place for so long that the next one was due."""
+def _starved_job(state: ClusterState, view: ScheduleView, now: float) -> str:
+    """Return the oldest waiting job, if a run had no place until the next was due, or for an hour."""
     active = view.progress.record.active if view.progress else ()
     newest = list(islice(reversed(view.runs), 2))  # the newer may have replaced the older
     jobs = {
@@ -146,16 +147,16 @@ def _is_starved(state: ClusterState, view: ScheduleView) -> bool:
         if key in view.runs
     }
     unstarted = {key: job for key, job in jobs.items() if job and job.status.started_at is None}
-    is_waiting = any(job.state is JobState.WAITING for job in unstarted.values())
-    return is_waiting and list(unstarted) != newest[:1]
+    job = next((job for job in unstarted.values() if job.state is JobState.WAITING), None)
+    is_overtaken = list(unstarted) != newest[:1]
+    return job.id if job and (is_overtaken or now > job.job.submitted_at + STARVED_S) else ""
 
 
-def _of_schedule(state: ClusterState, view: ScheduleView) -> Problem:
+def _of_schedule(state: ClusterState, view: ScheduleView, now: float) -> Problem:
     name = f"{view.cluster}/{view.name}"
-    if view.schedule.enabled and _is_starved(state, view):
-        return Problem(
-            f"schedule/{name}", f"a run of schedule {name} has not started, and the next is due", BROKEN_S
-        )
+    if view.schedule.enabled and (job := _starved_job(state, view, now)):
+        text = f"a run of schedule {name} does not start: see `synod job show {job}`, or cancel that job"
+        return Problem(f"schedule/{name}", text, BROKEN_S)
     runs = (view.runs[key].record for key in reversed(view.runs))
     ended = (run for run in runs if run.state in (RunState.SUCCEEDED, RunState.FAILED) and not run.cancelled)
     last = next(ended, None)
@@ -175,18 +176,17 @@ def of_journal(statuses: Collection[NodeStatus]) -> Iterator[Problem]:
     if (leader := max(leaders, key=lambda status: status.chosen, default=None)) is None:
         return
     health = {status.node: status.health for status in statuses}
-    voters = {member.node for member in leader.members if member.voter}
+    voters = {member.node: member.endpoint for member in leader.members if member.voter}
     following = {
         peer.node
         for peer in leader.peers
         if peer.connected and peer.heard_ago_s is not None and peer.heard_ago_s < PEER_SILENT_S
         if peer.lag <= READY_LAG_SLOTS_MAX and "slow disk" not in health.get(peer.node, "")
     }
-    failed = sorted(voters - following - {leader.node})
+    failed = sorted(voters.keys() - following - {leader.node})
     is_at_risk = failed and 2 * (len(voters) - len(failed) - 1) <= len(voters)
-    text = (
-        f"the journal would not survive another failure: node {', '.join(map(str, failed))} is not following"
-    )
+    named = ", ".join(f"{node} at {voters[node]}" for node in failed)
+    text = f"the journal would not survive another failure: node {named} is not following"
     yield Problem(f"{OF_JOURNAL}quorum", text if is_at_risk else "", BROKEN_S)
     for node in (member.node for member in leader.members):
         is_low = any(words in health.get(node, "") for words in ("disk full", "disk nearly full"))

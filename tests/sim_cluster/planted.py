@@ -141,12 +141,12 @@ def a_good_release_raises_an_alarm(patch):
     patch.setattr("cluster.status.problems.STARTING_S", 0.0)
 
 
-@bug("service-stuck", "--first 1 --work good_release array --faults dead_disk hung_disk")
+@bug("service-stuck", "--first 4 --work good_release array --faults dead_disk hung_disk")
 def a_dead_disk_goes_unnoticed(patch):
     patch.setattr("agent.host.folder.AgentFolder.why_unwritable", lambda _folder: "")
 
 
-@bug("broken-restore", "--first 1 --work restore --faults outage")
+@bug("broken-restore", "--first 3 --work restore --faults outage")
 def a_restore_gives_up_in_an_outage(patch):
     patch.setattr("agent.backups.work.through_outages", lambda call: call())
 

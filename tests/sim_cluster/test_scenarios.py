@@ -4,6 +4,7 @@ import pytest
 import trio
 
 from cluster.records.schedules import Overlap
+from cluster.status.health import service_health
 from schedulers.job.backlog import Backlog
 from schedulers.losses import Absences
 from schedulers.pools.waiting import waiting
@@ -266,3 +267,20 @@ async def test_runs_that_replace_each_other_without_room_raise_an_alarm(cluster)
     await cluster.create("web", cpu=1024)
     await cluster.schedule(overlap=Overlap.REPLACE)
     await cluster.until(lambda: cluster.is_raised("schedule/"), 700)
+
+
+@scenario(machines=1)
+async def test_a_run_that_waits_too_long_raises_an_alarm_before_the_next_is_due(cluster):
+    cluster.site.patch.setattr("cluster.status.problems.STARVED_S", 30)
+    await cluster.create("web", cpu=1024)
+    await cluster.schedule()
+    await cluster.until(lambda: cluster.is_raised("schedule/"), 400)
+
+
+@scenario(machines=1)
+async def test_a_service_says_why_its_failed_task_is_not_replaced(cluster):
+    await cluster.create("db", RUN_S=150, EXIT=1)
+    state = cluster.site.feed.state
+    async with cluster.fault("dead_disk", cluster.site.machines[0]):
+        await cluster.until(lambda: cluster.is_raised("service/"))
+        assert "unable to place" in service_health(state, state.service("default", "db"), 1).reason
