@@ -156,3 +156,9 @@ def _count(state: ClusterState, view: ServiceView, condition: Condition) -> int:
     if condition is Condition.STARTED:
         return len(running) + progress.succeeded + progress.given_up
     return sum(status.health_status is HealthStatus.HEALTHY for status in running)
+
+
+def has_way_back(view: ServiceView) -> bool:
+    """Whether a service is in a release, and one of its deployments has not failed three times in a row."""
+    rollouts = [view.rollout.deployment(deployment.id) for deployment in view.service.deployments]
+    return len(rollouts) > 1 and any(rollout is None or rollout.failed_tasks < 3 for rollout in rollouts)

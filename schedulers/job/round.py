@@ -23,7 +23,7 @@ from schedulers.job.offering import Offering
 from schedulers.job.pending import PendingRequest, Source, source_of
 from schedulers.job.rescinding import Rescinding
 from schedulers.job.room import may_block_team
-from schedulers.job.services import awaits_successor
+from schedulers.job.services import awaits_successor, vacated_in_release
 from schedulers.job.turns import SubQueue, TurnOrder
 from schedulers.losses import Absences
 from schedulers.placement import Plan, StrategyInvalid
@@ -169,7 +169,10 @@ class Round:
                 if awaited and not claimant.startswith(SERVICE):
                     is_in_the_way |= not awaited.isdisjoint(self._holds.vacated)
                 if group[0] in for_successors:
-                    self._ledger.given.update([request] if request else [])
+                    state, service = self._context.state, claimant.removeprefix(SERVICE)
+                    # A task that is still stopping is not yet among those that the request asks for.
+                    if request and group[0].name not in state.service_index(self._backlog.cluster, service):
+                        self._ledger.given[request] += 1
                     self._wake(self._successor_due_at(group[0]))
                 elif is_in_the_way or not all(map(self._is_valid, group)):
                     self._holds.drop(group)
@@ -376,6 +379,9 @@ class Round:
         if has_quota and self._ledger.awaits_machines(request):
             return
         self._wake(holds.next_right_at(request))
+        if request.is_service and holds.is_patient(request):  # it is about to hold its failed tasks' room
+            for instance in vacated_in_release(state, self._ledger.cluster, request, self._now):
+                self._ledger.state.take(instance, request.need.claim)
         if request.replaces and not self._ledger.bare.has_spare_quota(request):
             # Its quota is the unreachable task's, so it can neither hold room nor keep others from the quota.
             may_try = has_quota and holds.may_preempt(request)

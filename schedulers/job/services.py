@@ -11,7 +11,7 @@ from cluster.fit.feasible import need_of_service
 from cluster.records import InstanceStatus, LastStatus, RolloutState, ServiceStatus
 from cluster.records.shares import SERVICE, Hold
 from cluster.state import ClusterState, ServiceView
-from cluster.status.lifecycle import progress_of, wanted_count
+from cluster.status.lifecycle import has_way_back, progress_of, wanted_count
 from cluster.storage.volumes import as_service_runs
 from schedulers.job.pending import PendingRequest, Source, placed_by_pool
 
@@ -45,7 +45,7 @@ class ServiceDraft(Source):
         if rollout and now < rollout.next_attempt_at:  # its tasks keep failing
             self.wake(rollout.next_attempt_at)
             # The room of a release's failed task is not for jobs: the service is about to hold it.
-            if len(service.deployments) == 1 or rollout.rollout_state is not RolloutState.IN_PROGRESS:
+            if not has_way_back(view) or rollout.rollout_state is not RolloutState.IN_PROGRESS:
                 return
             lacking_since = rollout.next_attempt_at
         assert view.desired is not None
@@ -69,7 +69,7 @@ class ServiceDraft(Source):
 def vacated_in_release(state: ClusterState, cluster: str, request: PendingRequest, now: float) -> set[str]:
     """Return where tasks of a service have just ended during its release. Their successors go first there."""
     view = state.service(cluster, request.source.removeprefix(SERVICE))
-    if view is None or len(view.service.deployments) == 1:
+    if view is None or not has_way_back(view):
         return set()
     ended = state.tasks(cluster, group=view.service.group, last=LastStatus.STOPPED)
     return {

@@ -12,10 +12,10 @@ from cluster import keys
 from cluster.offers.shares import release_hold
 from cluster.records import InstanceStatus, LastStatus, ServiceStatus, TaskDefinition
 from cluster.records.shares import SERVICE
-from cluster.state import TaskView
+from cluster.state import ClusterState, ServiceView, TaskView
 from cluster.state.planned import PlannedState
 from cluster.status.health import why_unplaced
-from cluster.status.lifecycle import wanted_count
+from cluster.status.lifecycle import has_way_back, wanted_count
 from cluster.storage.volumes import volumes_of
 from journal.offers import Offer
 from schedulers.service.making import Making, definition_of
@@ -78,7 +78,7 @@ def _contested(making: Making, stopped: list[TaskView], definition: TaskDefiniti
     """Return the stopped tasks whose room is at risk.
 
     Until a task has ended, a hold takes its room a second time, which can keep a neighbour waiting. Without
-    one, a successor that follows at once still goes before jobs, and before services without a release.
+    one, a replica's successor still goes before new jobs, and before services without a release.
     """
     state, size = making.state, definition.claim(None).numbers()
     others = (view for view in state.services(making.cluster) if view.name != making.name)
@@ -86,15 +86,44 @@ def _contested(making: Making, stopped: list[TaskView], definition: TaskDefiniti
         len(state.service_index(view.cluster, view.name)) < wanted_count(view) or why_unplaced(view)
         for view in others
     )
-    if not stopped or volumes_of(definition) or any(waiting):
+    if not stopped or volumes_of(definition) or not making.service.is_replica or any(waiting):
+        return stopped
+    teams = "", *state.shares(making.cluster)
+    if state.queue(making.cluster) or any(state.unfinished_jobs(making.cluster, team) for team in teams):
         return stopped
     primary = making.progress.primary.id
     return [view for view in stopped if view.task.started_by == primary or view.task.claim.numbers() != size]
 
 
 def _just_failed(making: Making) -> Iterator[TaskView]:
-    counted_to = making.before.rollout.counted_to
-    if making.progress.counted_to > counted_to:
-        for view in making.state.tasks(making.cluster, group=making.service.group, last=LastStatus.STOPPED):
-            if view.observed and view.observed.revision > counted_to and view.task.stopping_at is None:
+    if making.progress.counted_to > making.before.rollout.counted_to:
+        yield from _uncounted_failures(making.state, making.before)
+
+
+def _uncounted_failures(state: ClusterState, service: ServiceView) -> Iterator[TaskView]:
+    if has_way_back(service):
+        for view in state.tasks(service.cluster, group=service.service.group, last=LastStatus.STOPPED):
+            if (
+                view.observed
+                and view.observed.revision > service.rollout.counted_to
+                and view.task.stopping_at is None
+            ):
                 yield view
+
+
+def without_room_of_others(state: ClusterState, making: Making) -> ClusterState:
+    """Return the state for a release's placement, less the room that other releases are about to hold."""
+    if len(making.service.deployments) == 1:
+        return state
+    planned = state.copy() if isinstance(state, PlannedState) else PlannedState(state, making.cluster)
+    failed = [
+        task
+        for other in state.services(making.cluster)
+        if len(other.service.deployments) > 1
+        and other.name != making.name
+        and len(state.service_index(other.cluster, other.name)) < wanted_count(other)
+        for task in _uncounted_failures(state, other)
+    ]
+    for view in failed:
+        planned.take(view.instance, view.task.claim)
+    return planned if failed else state

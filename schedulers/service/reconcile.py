@@ -416,6 +416,7 @@ def _start(making: Making, deployment: Deployment, count: int) -> int:
     waiting, count = count, min(count, making.batch - len(making.starts))
     asked = making.cluster, service_for(making, deployment), definition
     state, held = (making.state, {}) if making.starts else placing.held_room(making.state, *asked)
+    state = holds.without_room_of_others(state, making)
     lost = frozenset(view.instance for view in making.tasks.lost)
     turns = placed_by_pool(making, deployment), waiting, making.prepared or _trusted(making, deployment)
     chosen = placing.choose(state, *asked, count, making.rng, _leaving(making), making.now, lost, *turns)

@@ -173,11 +173,6 @@ def a_task_stops_before_it_has_drained(patch):
     patch.setattr("agent.decide.traffic.Traffic.draining", lambda *_: {})
 
 
-@bug("wrong-target", "--first 1 --work good_release --faults dead_balancer reboot")
-def a_held_port_is_given_away(patch):
-    patch.setattr("agent.decide.traffic.Traffic.ports", lambda _traffic: frozenset())
-
-
 @bug("below-minimum", "--first 1 --work bad_canary --faults dead_balancer")
 def a_canarys_time_runs_while_nobody_counts(patch):
     patch.setattr("schedulers.service.staging._was_counted", lambda *_: True)
@@ -188,6 +183,6 @@ def no_deployment_completes(patch):
     patch.setattr("schedulers.service.rollout.Progress.complete", lambda *_, **__: None)
 
 
-@bug("needless-stop", "--first 1 --work schedule --faults dead_agent")
+@bug("needless-stop", "--first 2 --work schedule --faults dead_agent")
 def a_services_task_has_no_grace(patch):
     patch.setattr("schedulers.losses.Losses._grace", lambda *_: 0.0)

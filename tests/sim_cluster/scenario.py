@@ -11,16 +11,16 @@ from tests.sim_cluster.site import running_site
 from tests.sim_cluster.work import WantedService, Work
 
 
-def scenario(machines):
+def scenario(machines, seed=1):
     """Make a test of a coroutine function that takes a ``Scenario``."""
 
     def decorate(play):
         async def main():
             shape = {"node_count": 1, "machine_count": machines, "is_balanced": False}
-            async with running_site(1, random.Random(1), print, **shape) as (site, app):
+            async with running_site(seed, random.Random(seed), print, **shape) as (site, app):
                 await play(Scenario(site, app, site.rng))
 
-        return lambda: determinism.run(1, main)
+        return lambda: determinism.run(seed, main)
 
     return decorate
 

@@ -8,10 +8,13 @@ from cluster.status.health import service_health
 from schedulers.job.backlog import Backlog
 from schedulers.losses import Absences
 from schedulers.pools.waiting import waiting
+from tests.sim_cluster.engine import Engine
 from tests.sim_cluster.scenario import scenario
+from tests.sim_cluster.servers import Scheduler
 
 pytestmark = pytest.mark.slow
 
+NO_BREAKER = {"deploymentCircuitBreaker": {"enable": False, "rollback": False}}
 BAKE = {"strategy": "BLUE_GREEN", "bakeTimeInMinutes": 3}
 
 
@@ -64,19 +67,60 @@ async def test_no_job_takes_the_room_of_a_release_between_two_attempts(cluster):
 @scenario(machines=1)
 async def test_a_releases_backoff_asks_for_no_machine_and_does_not_delay_its_repair(cluster):
     def waiting_since():
-        draft = backlog.draft(feed.state, "service/web", trio.current_time(), Absences())
-        backlog.remember(feed.state, "service/web", draft)
+        draft = backlog.draft(feed.state, "service/db", trio.current_time(), Absences())
+        backlog.remember(feed.state, "service/db", draft)
         return max((request.waiting_since for request in draft.requests), default=0)
 
     backlog, feed = Backlog(cluster.site.feed.state, "default"), cluster.site.feed
-    await cluster.create("web", 2, 50)
-    no_breaker = {"deploymentCircuitBreaker": {"enable": False, "rollback": False}}
-    await cluster.release("web", "crashing", no_breaker, RUN_S=1, EXIT=1)
+    await cluster.create("db")
+    cluster.site.patch.setattr("schedulers.service.rollout.Progress.fallback", None)  # no old task comes back
+    await cluster.release("db", "crashing", NO_BREAKER, RUN_S=1, EXIT=1)
     await cluster.until(lambda: waiting_since() > trio.current_time() + 10)
     assert not waiting(feed.state, "default", trio.current_time()).requests
-    await cluster.release("web", "new", cpu=2_000)
+    await cluster.release("db", "new", cpu=2_000)
     await trio.sleep(1)
     assert 0 < waiting_since() <= trio.current_time()
+
+
+@scenario(machines=3)
+async def test_a_daemons_release_keeps_its_room_from_waiting_jobs(cluster):
+    await cluster.create("web", 0, cpu=600)
+    await cluster.submit(3, 7_200, 600)
+    await cluster.release("web", "new", cpu=600)
+    await cluster.until(lambda: len(cluster.running("web", "new")) == 3)
+
+
+@scenario(machines=1)
+async def test_a_release_whose_versions_all_crash_starves_no_job(cluster):
+    await cluster.create("web", cpu=600)
+    start = Engine.start
+
+    def start_crashing(engine, name):
+        engine.by_id[name].variables |= {"RUN_S": "1", "EXIT": "1"}
+        return start(engine, name)
+
+    cluster.site.patch.setattr(Engine, "start", start_crashing)
+    await cluster.release("web", "new", NO_BREAKER, cpu=600)
+    job = await cluster.submit(1, 10, 600)
+    await cluster.until(lambda: cluster.running(job))
+
+
+@pytest.mark.parametrize(
+    ("seed", "web", "shop"), [(17, (9, 50), (6, 0)), (32, (3, 0), (9, 0))], ids=["release", "job"]
+)
+def test_no_rival_takes_the_room_of_a_crashed_task_beside_another_release(seed, web, shop):
+    async def play(cluster):
+        if len(cluster.site.schedulers) < 2:
+            Scheduler(cluster.site, "s1")
+        await cluster.create("web", *web, 200, cpu=1_440 // web[0])
+        await cluster.create("shop", *shop, 200, cpu=1_440 // shop[0])
+        await cluster.submit(10, 7_200, 150)
+        await cluster.release("web", "new", cpu=1_440 // web[0], RUN_S=5, EXIT=1)
+        await cluster.release("shop", "new", cpu=1_440 // shop[0])
+        await cluster.until(lambda: cluster.running("web", "new"))
+        await cluster.until(lambda: len(cluster.running("web", "old")) == web[0])
+
+    scenario(machines=3, seed=seed)(play)()
 
 
 @scenario(machines=1)

@@ -25,6 +25,7 @@ from journal.offers import Delete, Offer, Put
 from schedulers.job.holds import HELD_FOR_S, HOLD_AFTER_S
 from schedulers.schedule.backups import BackupController
 from schedulers.service.controller import ServiceController
+from schedulers.service.successors import holding_room
 from tests.support.schedulers.jobs import SLOT, C, Copy, World
 from tests.support.volumes import definition
 
@@ -248,3 +249,14 @@ def test_a_service_that_holds_room_itself_does_not_get_the_writers_part():
     )
     world.must(offers.take_hold(C, "m0", "old", hold, at=world.state.revision))
     assert allowance(world.state, C, Need(claim=WRITER.claim(None), team="shop", group="service:web")) == 1
+
+
+def test_the_hold_of_a_task_that_is_still_there_does_not_stand_in_for_a_missing_one():
+    world = with_writers(3, 2)
+    world.copies = [Copy(world)]  # the job scheduler is quicker than that of services
+    staying, crashing = writers(world)
+    world.must(holding_room(world.state, staying, staying.task.claim, world.now, 600))
+    world.finish(crashing)
+    world.submit("waiting", world.step(preemptible=False))
+    world.run(1)
+    assert not world.running("waiting")
