@@ -6,6 +6,7 @@ from collections import ChainMap
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
+from typing import Self
 
 from cluster.records import Capacity, Claim
 from cluster.records.shares import Quota, charge_of
@@ -24,7 +25,7 @@ class PlannedState(ClusterState):
         self._groups: dict[str, Mapping[str, int]] = {}
         self._wanted: dict[str, Mapping[str, int]] = {}
 
-    def copy(self) -> PlannedState:
+    def copy(self) -> Self:
         twin = type(self)(self, self._cluster)
         twin._instances, twin._quotas = dict(self._instances), dict(self._quotas)
         twin._groups, twin._wanted = dict(self._groups), dict(self._wanted)

@@ -15,6 +15,8 @@ from journal.program.logs import get_logger
 from tests.journal.node.cluster import ByEndpoint
 from tests.sim_cluster.host import HOST
 
+BACKOFF_MAX_S = 2
+"""At the usual pace, retries would be most of what an outage costs."""
 FRUGAL = ClientConfig(
     members_interval_s=30, tail_progress_interval_s=5, tail_idle_check_s=1, tail_silence_max_s=8
 )
@@ -54,9 +56,8 @@ class Process:
 
     def connect(self, config=None):
         rng = random.Random(self.site.rng.getrandbits(64))
-        return connect(
-            self.site.nodes.endpoints, connector=_Connector(self), rng=rng, config=config or FRUGAL
-        )
+        config = replace(config or FRUGAL, backoff_max_s=BACKOFF_MAX_S)
+        return connect(self.site.nodes.endpoints, connector=_Connector(self), rng=rng, config=config)
 
 
 class _Reachable(ByEndpoint):

@@ -22,7 +22,7 @@ def simulated(options):
 @pytest.mark.parametrize(
     "options",
     [
-        "--seed 3 --work canary bad_release --faults hung_engine outage",
+        "--seed 2 --work canary bad_release --faults hung_engine outage",
         "--seed 1 --work restore array --faults power_cut dead_disk",
         "--seed 1 --work gang schedule --faults wrong_clock late_offers",
     ],
