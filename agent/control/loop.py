@@ -20,6 +20,7 @@ from __future__ import annotations
 import random
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import replace
+from functools import partial
 from itertools import takewhile
 from pathlib import Path
 
@@ -70,8 +71,9 @@ from agent.runtime import Runtime
 from agent.sessions import command
 from agent.task_hooks import HookRunner
 from cluster import keys
+from cluster.codec import RecordInvalid
 from cluster.containers.confinement import Confinement
-from cluster.records import ContainerInstance, DesiredStatus, LastStatus, TaskDefinition, TaskStatus
+from cluster.records import ContainerInstance, DesiredStatus, LastStatus, Task, TaskDefinition, TaskStatus
 from cluster.records.tasks import TAKEN_IN
 from cluster.state import At
 from journal.client import Journal, at_least
@@ -84,6 +86,7 @@ NOTHING = ContainerState()
 RETRY_S = 0.5
 """After an offer or a read that failed. The client has tried for its ``timeout_s`` before."""
 CONFIRM_AGAIN_S = 5.0
+START_FRESH_S, START_CONFIRM_S = 30.0, 5.0
 COUNT_AGAIN_S = 2.0
 GATHER_FROM_TASKS, GATHER_S_A_TASK, GATHER_S_MAX = 16, 0.0001, 0.15
 """A round looks at every unsettled task. With many, news gathers between rounds, or starting n costs n²."""
@@ -477,7 +480,10 @@ class Agent:
                     elif local.id not in self._records.reported:
                         self._young.setdefault(local.id, trio.current_time() + YOUNG_S)
                     given = self._given.get(local.id, NOTHING_GIVEN)
-                    local = replace(local, given=given, reserved=self.traffic.ports)
+                    is_withdrawn = partial(self._is_withdrawn, local.id, trio.current_time())
+                    local = replace(
+                        local, given=given, reserved=self.traffic.ports, is_withdrawn=is_withdrawn
+                    )
                     self.machine.start(self._hooks.before_start(local), container, attempt)
                 case Inspect(local, confirm_in_s):
                     self._inspector.begin(local, confirm_in_s)
@@ -681,6 +687,20 @@ class Agent:
             if self._is_left(task):  # else it has ended, and most likely this agent deleted its records
                 self._log.warning("task.orphaned", task=task, why="the journal does not have it any more")
             self._records.gone.add(task)
+
+    async def _is_withdrawn(self, task: str, decided_at: float) -> bool:
+        """Ask the journal if the decision to start may be stale. Without an answer, the decision stands."""
+        if self.presence.is_connected and trio.current_time() < decided_at + START_FRESH_S:
+            return False
+        try:
+            stored = await self._journal.get(
+                keys.task(self.cluster, self.instance, task), timeout_s=START_CONFIRM_S
+            )
+            if stored is None:
+                return task not in self._folder.identity.kept
+            return Task.unpack(stored.value).desired_status is DesiredStatus.STOPPED
+        except (JournalError, RecordInvalid):
+            return False
 
     def _is_left(self, task: str) -> bool:
         """Say whether something of a task may still run here."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import field
 from enum import StrEnum
 
@@ -124,6 +124,8 @@ class LocalTask:
     """Never written down: there when a container is started."""
     reserved: Callable[[], frozenset[int]] = field(default=frozenset, compare=False, repr=False)
     """Returns the host ports that it must not be given. Asked when they are picked: a pull takes minutes."""
+    is_withdrawn: Callable[[], Awaitable[bool]] | None = field(default=None, compare=False, repr=False)
+    """Asked last before a start: the task may have been given up during a pull, or while a disk hung."""
     containers: tuple[ContainerDefinition, ...] = field(init=False, compare=False, repr=False)
     """As they run: overrides applied."""
 

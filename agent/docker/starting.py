@@ -126,6 +126,8 @@ class Starter:
                     await self.creator.bridges.join(made, labels, tenant_of(local))
                 if made is not None and local.definition.sandbox is not None:
                     await self.sandboxes.guard(local, container_folder(self.folder, local.id, name), made)
+                if not attempt and local.is_withdrawn and await local.is_withdrawn():
+                    scope.cancel()
             except Unfit as unfit:
                 raise Failed(f"CannotCreateContainerError: {unfit}") from None
             except fetching.NotFetched as failure:

@@ -313,9 +313,8 @@ class EngineClient:
 
     async def _call(self, method, limit_s, *arguments, **options):
         engine = self._engine
+        await self._process.host.thawed()
         await sleep(0.3 if method.__name__ in LIMITS_S else 0.005)
-        while self._process.host.is_frozen:
-            await sleep(2)
         if method.__name__ in engine.stuck_calls:
             await sleep(limit_s)
             raise DockerTimeout(limit_s)

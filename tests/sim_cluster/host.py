@@ -12,6 +12,7 @@ from types import SimpleNamespace
 
 import trio
 
+from agent.docker.runtime import DockerRuntime
 from agent.host.tars import TarReader
 from tests.sim.determinism import sleep
 
@@ -37,6 +38,10 @@ class Host:
 
     def wall(self):
         return trio.current_time() + self.skew_s
+
+    async def thawed(self):
+        while self.is_frozen:
+            await sleep(2)
 
     @property
     def is_in_touch(self):
@@ -74,6 +79,12 @@ async def _sleep_cheaply(seconds, real_sleep=trio.sleep):
     await (sleep if seconds > 0 else real_sleep)(seconds)
 
 
+async def _announce(*arguments, announce=DockerRuntime._announce):
+    """A start gets here only after its last write has returned."""
+    await HOST.get().thawed()
+    await announce(*arguments)
+
+
 async def _flush(_path):
     await _run_inline(lambda: None)
 
@@ -108,6 +119,7 @@ def hide_host(patch, seed):
         "agent.volumes.engine.flush": _flush,
         "agent.volumes.keeper.flush": _flush,
         "agent.docker.ports.pick_port": lambda _protocol, taken: HOST.get().engine.pick_port(taken),
+        "agent.docker.runtime.DockerRuntime._announce": _announce,
         "agent.net.ports.is_free": lambda _port: True,
         "trio.sleep": _sleep_cheaply,
         "balancer.loop.why_not_free": lambda *_, **__: "",

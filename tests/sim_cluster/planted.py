@@ -62,7 +62,7 @@ def an_agent_is_always_connected(patch):
     patch.setattr("cluster.state.InstanceView.connected", True)
 
 
-@bug("below-minimum", "--first 2 --work bad_release --faults hung_engine")
+@bug("below-minimum", "--first 7 --work bad_release --faults hung_engine")
 def time_alone_makes_a_task_healthy(patch):
     patch.setattr("schedulers.service.making.has_health_check", lambda _definition: True)
 
@@ -77,7 +77,7 @@ def old_tasks_stop_first(patch):
     patch.setattr("schedulers.service.rolling._leave", lambda _members, leavers, *_, **__: list(leavers))
 
 
-@bug("false-report", "--first 2 --work scale --faults dead_engine")
+@bug("false-report", "--first 3 --work scale --faults dead_engine")
 def a_dead_engines_tasks_count_as_running(patch):
     patch.setattr("agent.decide.inspections.Inspections.fail", lambda *_: None)
 
@@ -87,12 +87,12 @@ def unseen_tasks_are_never_replaced(patch):
     patch.setattr("cluster.state.ClusterState.unseen_tasks", lambda *_: [])
 
 
-@bug("needless-stop", "--first 3 --work long_job --faults dead_agent outage")
+@bug("needless-stop", "--first 13 --work long_job --faults dead_agent outage")
 def an_outage_uses_up_the_grace(patch):
     patch.setattr("cluster.controller.outages.Outages.observe", lambda *_: None)
 
 
-@bug("late-start", "--first 11 --work cancelled_job --faults power_cut")
+@bug("late-start", "--first 12 --work cancelled_job --faults power_cut")
 def a_task_of_an_earlier_boot_starts_unasked(patch):
     patch.setattr("agent.decide.reconcile._awaits_journal", lambda *_: False)
 
@@ -141,7 +141,7 @@ def a_good_release_raises_an_alarm(patch):
     patch.setattr("cluster.status.problems.STARTING_S", 0.0)
 
 
-@bug("service-stuck", "--first 4 --work good_release array --faults dead_disk hung_disk")
+@bug("job-stuck", "--first 6 --work good_release array --faults dead_disk hung_disk")
 def a_dead_disk_goes_unnoticed(patch):
     patch.setattr("agent.host.folder.AgentFolder.why_unwritable", lambda _folder: "")
 
@@ -151,7 +151,7 @@ def a_restore_gives_up_in_an_outage(patch):
     patch.setattr("agent.backups.work.through_outages", lambda call: call())
 
 
-@bug("wrong-data", "--first 1 --work restore --faults dead_agent")
+@bug("wrong-data", "--first 5 --work restore --faults dead_agent")
 def a_partly_restored_volume_is_mounted(patch):
     patch.setattr("agent.volumes.keeper.VolumeKeeper.is_partial", lambda *_: False)
     patch.setattr("agent.volumes.keeper.surveyed", lambda _before, *rest: surveyed(VolumeInventory(), *rest))
@@ -186,3 +186,11 @@ def no_deployment_completes(patch):
 @bug("needless-stop", "--first 2 --work schedule --faults dead_agent")
 def a_services_task_has_no_grace(patch):
     patch.setattr("schedulers.losses.Losses._grace", lambda *_: 0.0)
+
+
+@bug("started-twice", "--first 8 --work good_release array --faults dead_disk hung_disk")
+def a_start_that_hung_goes_on_unasked(patch):
+    async def never(*_):
+        return False
+
+    patch.setattr("agent.control.loop.Agent._is_withdrawn", never)

@@ -328,3 +328,14 @@ async def test_a_service_says_why_its_failed_task_is_not_replaced(cluster):
     async with cluster.fault("dead_disk", cluster.site.machines[0]):
         await cluster.until(lambda: cluster.is_raised("service/"))
         assert "unable to place" in service_health(state, state.service("default", "db"), 1).reason
+
+
+@scenario(machines=2)
+async def test_a_task_that_was_replaced_while_its_disk_hung_does_not_start(cluster):
+    await cluster.submit(1, 10, 100)
+    await trio.sleep(0.5)  # its image is being pulled
+    [task] = cluster.site.feed.state.tasks("default")
+    async with cluster.fault("hung_disk", cluster.site.machines[int(task.instance[1])]):
+        await cluster.until(lambda: cluster.site.counts["ends"])
+    await trio.sleep(30)
+    assert cluster.site.counts["starts"] == 1
