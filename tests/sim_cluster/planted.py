@@ -173,9 +173,10 @@ def a_task_stops_before_it_has_drained(patch):
     patch.setattr("agent.decide.traffic.Traffic.draining", lambda *_: {})
 
 
-@bug("below-minimum", "--first 1 --work bad_canary --faults dead_balancer")
+@bug("below-minimum", "--first 2 --work bad_canary --faults dead_balancer")
 def a_canarys_time_runs_while_nobody_counts(patch):
     patch.setattr("schedulers.service.staging._was_counted", lambda *_: True)
+    patch.setattr("schedulers.service.staging._is_unheard", lambda _making: False)
 
 
 @bug("release-stuck", "--first 1 --work good_release --faults")
