@@ -11,6 +11,7 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import field
 
 import trio
@@ -91,7 +92,8 @@ class Gather:
             raise
         finally:
             if not asked.woken.is_set():
-                lane.waiting.remove(asked)
+                with suppress(ValueError):  # another's call has taken its key along
+                    lane.waiting.remove(asked)
         if not asked.woken.is_set():
             raise Unavailable("no node answered in time: earlier reads used up the timeout")
         return asked.carries

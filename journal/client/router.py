@@ -119,12 +119,12 @@ class Counters:
     """How often a node was left for another one."""
     answered_at: float = -math.inf
     """On ``trio.current_time()``: when the journal last showed that it has a leader and a majority."""
-    answer_interval_s: float = math.inf
-    """How often an idle tail renews ``answered_at``. That of a quiet client does not."""
     is_away: bool = False
     """Whether it was said that the journal is away (``journal.client.reach``)."""
     transfer_s: float = 0.0
     """With ``waits_for_transfers``: for how long reads have waited for messages that were arriving."""
+    answer_interval_s: float = math.inf
+    """How often an idle tail renews ``answered_at``. That of a quiet client does not."""
 
     def answered(self) -> None:
         self.answered_at = trio.current_time()

@@ -97,6 +97,15 @@ async def test_gets_that_wait_go_together_and_each_gets_its_own_record(autojump_
     assert trio.current_time() - began <= 2 * CALL_S + 0.1
 
 
+async def test_a_get_times_out_in_a_call_that_another_carries(autojump_clock):
+    async with trio.open_nursery() as nursery:
+        readers = Readers(Node(), nursery)
+        await readers.start(*names(2 * CALLS_INFLIGHT_MAX))
+        await readers.start(b"rider", timeout_s=1.5 * CALL_S)
+    assert isinstance(readers.errors.pop(b"rider"), Unavailable)
+    assert len(readers.values) == 2 * CALLS_INFLIGHT_MAX
+
+
 async def test_a_get_never_rides_in_a_call_that_was_sent_before_it(autojump_clock: object) -> None:
     """Else it would miss an offer that was answered in between."""
     node = Node()
