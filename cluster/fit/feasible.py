@@ -309,13 +309,35 @@ class Judge:
                 room = min(room, left.resources.get(name, 0) // number)
         if room <= 0:
             return 0
-        if not (set(claim.ports).isdisjoint(left.ports) and set(claim.ports_udp).isdisjoint(left.ports_udp)):
-            return 0
+        if claim.ports or claim.ports_udp:
+            tcp, udp = self.taken_ports(view, left)
+            if not (tcp.isdisjoint(claim.ports) and udp.isdisjoint(claim.ports_udp)):
+                return 0
         for check in self._wishes:
             for _ in check(self, view, 0):
                 return 0
         # A group is on an instance or not: if one of this need's does not keep out another, none does.
         return 1 if room > 1 and self.looks_at_tasks and self.refusal(view, 1) is not None else room
+
+    def taken_ports(self, view: InstanceView, left: Capacity) -> tuple[set[int], set[int]]:
+        """Return the TCP and UDP host ports that tasks have, or that the successors of stopped ones need.
+
+        A state in which a stopped task's ports are free also has its hold, so the offer needs no condition.
+        Of two successors that need one port, that of the older hold gets it.
+        """
+        tcp, udp = set(left.ports), set(left.ports_udp)
+        holds = (at.record for at in self.state.holds_on(view.cluster, view.id).values())
+        for hold in sorted(holds, key=lambda hold: (hold.taken_at, hold.claimant)):
+            name = hold.claimant.removeprefix(SERVICE)
+            if not (hold.is_for_successor and (service := self.state.service(view.cluster, name))):
+                continue
+            if service.service.group == self.need.group:
+                break
+            if definition := self.state.definition(service.service.task_definition):
+                claim = definition.record.claim(None)
+                tcp.update(claim.ports)
+                udp.update(claim.ports_udp)
+        return tcp, udp
 
     def after_daemons(self, view: InstanceView, left: Capacity) -> Capacity:
         """Return what is left of a pool's machine once it has the daemons that it lacks and could take now.
@@ -496,9 +518,10 @@ def _resources(judge: Judge, view: InstanceView, taken: int) -> Iterator[Refusal
     held = f" (room is held for {', '.join(sorted(names))})" if names else ""
     yield from _short("RESOURCE:CPU", "CPU units", claim.cpu, left.cpu - taken * claim.cpu, held)
     yield from _short("RESOURCE:MEMORY", "MiB", claim.memory, left.memory - taken * claim.memory, held)
+    tcp, udp = judge.taken_ports(view, left) if claim.ports or claim.ports_udp else ((), ())
     for code, what, wanted, used in (
-        ("RESOURCE:PORTS", "host port", claim.ports, left.ports),
-        ("RESOURCE:PORTS_UDP", "UDP host port", claim.ports_udp, left.ports_udp),
+        ("RESOURCE:PORTS", "host port", claim.ports, tcp),
+        ("RESOURCE:PORTS_UDP", "UDP host port", claim.ports_udp, udp),
     ):
         for port in wanted:
             if taken or port in used:

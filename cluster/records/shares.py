@@ -141,6 +141,11 @@ class Hold(Record):
         return name if name != self.claimant and NAME.fullmatch(name) else ""
 
     @property
+    def only_waits(self) -> bool:
+        """Whether it waits for running tasks to finish. A service's successor goes before it."""
+        return not (self.preempts or self.offered_to)
+
+    @property
     def each(self) -> Claim:
         return Claim(cpu=self.cpu, memory=self.memory, resources=self.resources)
 

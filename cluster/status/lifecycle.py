@@ -15,6 +15,8 @@ from cluster.state import ClusterState, ServiceView
 from cluster.storage.handover import lingering
 
 WAITS = "waits for service"
+HOPELESS_FAILURES = 3
+"""In a row. No room is kept for a rollback to a deployment that has so many."""
 _GOALS = {Condition.STARTED: "start", Condition.HEALTHY: "be healthy", Condition.SUCCEEDED: "succeed"}
 
 
@@ -159,6 +161,8 @@ def _count(state: ClusterState, view: ServiceView, condition: Condition) -> int:
 
 
 def has_way_back(view: ServiceView) -> bool:
-    """Whether a service is in a release, and one of its deployments has not failed three times in a row."""
+    """Whether a service is in a release, and one of its deployments does not keep failing."""
     rollouts = [view.rollout.deployment(deployment.id) for deployment in view.service.deployments]
-    return len(rollouts) > 1 and any(rollout is None or rollout.failed_tasks < 3 for rollout in rollouts)
+    return len(rollouts) > 1 and any(
+        rollout is None or rollout.failed_tasks < HOPELESS_FAILURES for rollout in rollouts
+    )

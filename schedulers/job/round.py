@@ -23,7 +23,7 @@ from schedulers.job.offering import Offering
 from schedulers.job.pending import PendingRequest, Source, source_of
 from schedulers.job.rescinding import Rescinding
 from schedulers.job.room import may_block_team
-from schedulers.job.services import awaits_successor, vacated_in_release
+from schedulers.job.services import awaited_size, vacated_in_release
 from schedulers.job.turns import SubQueue, TurnOrder
 from schedulers.losses import Absences
 from schedulers.placement import Plan, StrategyInvalid
@@ -151,10 +151,8 @@ class Round:
 
     def _settle_holds(self) -> None:
         """Turn holds into tasks where their room has become free, and release those that serve no more."""
-        for_successors = [
-            held for holds in self._holds.of.values() for held in holds if self._awaits_successor(held)
-        ]
-        reserved = {held.instance for held in for_successors}
+        for_successors = {(held.instance, held.name) for held in self._awaiting_successors()}
+        reserved = {instance for instance, _ in for_successors}
         for claimant, holds in self._holds.of.items():
             requests = self._backlog.requests_of(claimant)
             for group in [list(holds)] if requests and requests[0].gang else [[held] for held in holds]:
@@ -168,7 +166,7 @@ class Round:
                 is_in_the_way = not awaited.isdisjoint(reserved)
                 if awaited and not claimant.startswith(SERVICE):
                     is_in_the_way |= not awaited.isdisjoint(self._holds.vacated)
-                if group[0] in for_successors:
+                if (group[0].instance, group[0].name) in for_successors:
                     state, service = self._context.state, claimant.removeprefix(SERVICE)
                     # A task that is still stopping is not yet among those that the request asks for.
                     if request and group[0].name not in state.service_index(self._backlog.cluster, service):
@@ -187,11 +185,17 @@ class Round:
                     with self._guarding(request.source):
                         self._convert(request, group)
 
-    def _awaits_successor(self, held: Held) -> bool:
+    def _awaiting_successors(self) -> Iterator[Held]:
         state, cluster = self._context.state, self._backlog.cluster
-        return self._now < self._successor_due_at(held) and awaits_successor(
-            state, cluster, held.instance, held.hold
-        )
+        for claimant, holds in self._holds.of.items():
+            own = [held for held in holds if held.hold.is_for_successor]
+            if not own or (size := awaited_size(state, cluster, claimant)) is None:
+                continue
+            for held in own:
+                machine = state.instance(cluster, held.instance)
+                is_active = machine is not None and machine.status == "ACTIVE"
+                if is_active and held.hold.is_for(size) and self._now < self._successor_due_at(held):
+                    yield held
 
     def _successor_due_at(self, held: Held) -> float:
         return self._context.patient_deadline(held.hold.taken_at, held.hold.held_until - held.hold.taken_at)

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from cluster import keys
 from cluster.fit.feasible import need_of_service
-from cluster.records import InstanceStatus, LastStatus, RolloutState, ServiceStatus
-from cluster.records.shares import SERVICE, Hold
+from cluster.records import Claim, LastStatus, RolloutState, ServiceStatus
+from cluster.records.shares import SERVICE
 from cluster.state import ClusterState, ServiceView
 from cluster.status.lifecycle import has_way_back, progress_of, wanted_count
 from cluster.storage.volumes import as_service_runs
@@ -77,14 +77,14 @@ def vacated_in_release(state: ClusterState, cluster: str, request: PendingReques
     }
 
 
-def awaits_successor(state: ClusterState, cluster: str, instance: str, hold: Hold) -> bool:
-    """Say whether a service has yet to replace the task whose room is held. It may have no request: that
-    task may still be stopping, and daemons make none."""
-    view = state.service(cluster, hold.claimant.removeprefix(SERVICE)) if hold.is_for_successor else None
+def awaited_size(state: ClusterState, cluster: str, claimant: str) -> Claim | None:
+    """Return the size of the tasks that a service has yet to replace; None if it lacks none.
+
+    It may have no request for them: they may still be stopping, and daemons make none.
+    """
+    view = state.service(cluster, claimant.removeprefix(SERVICE))
     if view is None or view.service.status is not ServiceStatus.ACTIVE:
-        return False
-    machine, definition = state.instance(cluster, instance), state.definition(view.service.task_definition)
-    if machine is None or machine.status is not InstanceStatus.ACTIVE or definition is None:
-        return False
+        return None
+    definition = state.definition(view.service.task_definition)
     staying = sum(not (task.stopped or task.is_to_stop) for task in state.service_tasks(cluster, view.name))
-    return staying < wanted_count(view) and hold.is_for(definition.record.claim(None))
+    return definition.record.claim(None) if definition and staying < wanted_count(view) else None

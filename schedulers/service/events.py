@@ -153,10 +153,10 @@ def _in_zones(tasks: Mapping[str, int]) -> str:
     return ", ".join(f"{count} tasks in {zone}" for zone, count in sorted(tasks.items()))
 
 
-def lost(service: str, instance: str, tasks: Sequence[str]) -> str:
+def lost(service: str, instance: str, tasks: Sequence[str], is_connected: bool = False) -> str:
     return (
         f"(service {service}) has lost {len(tasks)} tasks, because container instance {instance}"
-        f" is gone: {_named(tasks)}."
+        f" {'cannot see them' if is_connected else 'is gone'}: {_named(tasks)}."
     )
 
 

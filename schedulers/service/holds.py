@@ -1,6 +1,7 @@
-"""Keeps the room of the tasks that a release lacks, so that nobody else takes it meanwhile. PURE.
+"""Holds for the tasks that a release or a drain lacks, so that nobody else takes their room meanwhile. PURE.
 
 Room is held where a task is stopped for its successor, and where a new task has failed: a rollback needs it.
+Until the stopped task has ended, its hold takes the room a second time, which can keep a neighbour waiting.
 """
 
 from __future__ import annotations
@@ -9,14 +10,15 @@ from collections.abc import Iterator
 from itertools import islice
 
 from cluster import keys
+from cluster.fit.feasible import Judge, need_of_service
+from cluster.kinds import Kind
 from cluster.offers.shares import release_hold
+from cluster.query import QueryInvalid
 from cluster.records import InstanceStatus, LastStatus, ServiceStatus, TaskDefinition
 from cluster.records.shares import SERVICE
 from cluster.state import ClusterState, ServiceView, TaskView
-from cluster.state.planned import PlannedState
-from cluster.status.health import why_unplaced
+from cluster.state.planned import PlannedState, less
 from cluster.status.lifecycle import has_way_back, wanted_count
-from cluster.storage.volumes import volumes_of
 from journal.offers import Offer
 from schedulers.service.making import Making, definition_of
 from schedulers.service.rolling import STOPS_MAX
@@ -28,71 +30,98 @@ HELD_S = 600.0
 
 def changes(making: Making) -> list[Offer]:
     """Return what leaves the service with no more holds than it lacks tasks after this step."""
-    state, cluster, service = making.state, making.cluster, making.service
-    own = [
+    state, cluster, members = making.state, making.cluster, making.tasks.members
+    if making.service.status is not ServiceStatus.ACTIVE:
+        return []
+    released = _released(making)
+    kept = [
         where
         for where, hold in state.successor_holds(cluster).items()
-        if hold.claimant == SERVICE + making.name
+        if hold.claimant == SERVICE + making.name and Kind.HOLD.key(cluster, *where) not in released
     ]
-    if service.status is not ServiceStatus.ACTIVE or not (own or len(service.deployments) > 1):
+    is_releasing = len(making.service.deployments) > 1
+    if not (kept or making.stops or is_releasing):
         return []
-    releases = (release_hold(state, cluster, *where) for where in sorted(own))
-    kept = [release for release in releases if release not in making.releases]
-    active = sum(member.active for member in making.tasks.members) + len(making.starts) - len(making.stops)
+    active = sum(member.active for member in members) + len(making.starts) - len(making.stops)
     missing = max(0, making.progress.wanted - active)
+    if missing <= len(kept):
+        surplus = () if making.starts or making.stops else sorted(kept)[missing:][:STOPS_MAX]
+        return [release_hold(state, cluster, *where) for where in surplus]
+    leaving = {member.id for member in members if member.leaving}
+    gone = [stop.view for stop in making.stops if is_releasing or stop.view.id in leaving]
+    gone += _just_failed(making)
     definition = definition_of(making, making.progress.primary)
-    if missing <= len(kept) or definition is None or len(service.deployments) == 1:
-        return [] if making.starts or making.stops else kept[missing:][:STOPS_MAX]
-    return list(islice(_new_holds(making, definition), min(missing - len(kept), STOPS_MAX)))
+    if not gone or definition is None:
+        return []
+    return list(islice(_new_holds(making, definition, gone), min(missing - len(kept), STOPS_MAX)))
 
 
-def _new_holds(making: Making, definition: TaskDefinition) -> Iterator[Offer]:
-    state, cluster = making.state, making.cluster
-    planned, claim = PlannedState(state, cluster), definition.claim(None)
+def _released(making: Making) -> set[bytes]:
+    """Return the keys of the holds that this step turns into tasks."""
+    return {key for release in making.releases for key, _ in release.expect}
+
+
+def _new_holds(making: Making, definition: TaskDefinition, gone: list[TaskView]) -> Iterator[Offer]:
+    """Yield a hold for the successor of each task that has a place.
+
+    If jobs must be preempted for it, the job scheduler holds the room itself.
+    """
+    claim, planned = definition.claim(None), _after_step(making, {view.instance for view in gone})
     held_s = HELD_S + max(container.stop_timeout_s for container in definition.container_definitions)
     held_s += max(0.0, making.progress.current.next_attempt_at - making.now)
-    stopped = [stop.view for stop in making.stops]
-    gone = [*_contested(making, stopped, definition), *_just_failed(making)]
-    beside = (view for name in {view.instance for view in gone} for view in state.live_tasks(cluster, name))
-    for view in (*stopped, *(view for view in beside if view.is_to_stop and not view.task.claim_of)):
-        planned.take(view.instance, view.task.claim, -1)
-    starts_on = {start.instance for start in making.starts}  # a hold there would get this offer rejected
+    try:
+        judge = Judge(planned, need_of_service(making.service, definition))
+    except QueryInvalid:
+        return
+    elsewhere = _places(judge, making.cluster)
     for view in gone:
-        home = planned.instance(cluster, view.instance)
-        if (
-            not (home and view.is_watched_by(home) and home.status is InstanceStatus.ACTIVE)
-            or home.id in starts_on
-        ):
+        instance = view.instance if _fits_at_home(judge, view) else ""
+        if not instance and not view.stopped and making.service.is_replica:
+            instance = next(elsewhere, "")
+        if not instance:
             continue
-        planned.take(home.id, claim)
-        home = planned.instance(cluster, home.id)
-        # Otherwise jobs must be preempted, and the job scheduler holds the room itself.
-        if home and home.capacity and not home.capacity.record.is_overdrawn:
-            hold = holding_room(state, view, claim, making.now, held_s)
-            if view.stopped or claim.numbers() != view.task.claim.numbers():  # it counts on free room
-                hold = hold._replace(reads=(*hold.reads, keys.capacity(cluster, home.id)))
-            yield hold
+        planned.take(instance, claim, 1, making.service.group)
+        hold = holding_room(making.state, view, claim, making.now, held_s, instance)
+        if view.stopped or instance != view.instance or claim.numbers() != view.task.claim.numbers():
+            # It counts on room that is free.
+            hold = hold._replace(reads=(*hold.reads, keys.capacity(making.cluster, instance)))
+        yield hold
 
 
-def _contested(making: Making, stopped: list[TaskView], definition: TaskDefinition) -> list[TaskView]:
-    """Return the stopped tasks whose room is at risk.
+def _after_step(making: Making, instances: set[str]) -> PlannedState:
+    """Return the state with this step's new tasks, and without those that are stopping on the instances.
 
-    Until a task has ended, a hold takes its room a second time, which can keep a neighbour waiting. Without
-    one, a replica's successor still goes before new jobs, and before services without a release.
+    Holds that only wait for tasks to finish do not count: the job scheduler drops them for a successor.
     """
-    state, size = making.state, definition.claim(None).numbers()
-    others = (view for view in state.services(making.cluster) if view.name != making.name)
-    waiting = (
-        len(state.service_index(view.cluster, view.name)) < wanted_count(view) or why_unplaced(view)
-        for view in others
-    )
-    if not stopped or volumes_of(definition) or not making.service.is_replica or any(waiting):
-        return stopped
-    teams = "", *state.shares(making.cluster)
-    if state.queue(making.cluster) or any(state.unfinished_jobs(making.cluster, team) for team in teams):
-        return stopped
-    primary = making.progress.primary.id
-    return [view for view in stopped if view.task.started_by == primary or view.task.claim.numbers() != size]
+    state, cluster = making.state, making.cluster
+    planned, stopped = PlannedState(state, cluster), {stop.view.id for stop in making.stops}
+    for start in making.starts:
+        planned.take(start.instance, start.task.claim, 1, start.task.group)
+    released = _released(making)
+    for instance in instances:
+        for view in state.live_tasks(cluster, instance):
+            if (view.is_to_stop or view.id in stopped) and not view.task.claim_of:
+                planned.take(instance, view.task.claim, -1)
+        for name, at in state.holds_on(cluster, instance).items():
+            if at.record.only_waits or Kind.HOLD.key(cluster, instance, name) in released:
+                planned.take(instance, at.record.each, -at.record.tasks)
+    return planned
+
+
+def _fits_at_home(judge: Judge, view: TaskView) -> bool:
+    """Only amounts count: the task that leaves still has its ports and volumes."""
+    home = judge.state.instance(view.cluster, view.instance)
+    if not (home and home.capacity and view.is_watched_by(home) and home.status is InstanceStatus.ACTIVE):
+        return False
+    is_meant = judge.looks_at_tasks or judge.belongs(home) is None
+    return is_meant and not less(home.capacity.record, judge.need.claim).is_overdrawn
+
+
+def _places(judge: Judge, cluster: str) -> Iterator[str]:
+    """Yield each instance for as long as it has room. The caller takes that room."""
+    for name in judge.state.instance_ids(cluster):
+        while (view := judge.state.instance(cluster, name)) and judge.room(view):
+            yield name
 
 
 def _just_failed(making: Making) -> Iterator[TaskView]:

@@ -20,13 +20,14 @@ def offer_of(step: Step) -> Offer:
     assert not step.empty, f"service {step.before.name}: there is nothing to offer"
     cluster, name = step.cluster, step.before.name
     assert step.before.desired is not None
-    parts = [*step.releases, *step.holds, *step.jobs]
+    parts = [*step.releases, *step.jobs]
     parts += [
         offers.place(
             cluster, start.instance, start.task_id, start.task, at=step.at, by=name, alone=start.alone
         )
         for start in step.starts
     ]
+    parts += step.holds  # after the placements, which an overdrawn instance would refuse
     parts += step.volumes
     parts += [_stop(step, stop) for stop in step.stops]
     parts += [

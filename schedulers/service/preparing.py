@@ -28,7 +28,7 @@ from schedulers.service import events, placing
 from schedulers.service.making import Making, definition_of, new_task
 from schedulers.service.rolling import Member, Phase
 from schedulers.service.rollout import Progress
-from schedulers.service.successors import why_no_release
+from schedulers.service.successors import why_no_quota, why_no_release, why_no_successor
 
 
 def take_answers(state: ClusterState, view: ServiceView, progress: Progress) -> dict[str, bool]:
@@ -53,25 +53,71 @@ def take_answers(state: ClusterState, view: ServiceView, progress: Progress) -> 
 def those_replaceable(making: Making, chosen: Sequence[Member], spare: Sequence[Member]) -> list[Member]:
     """Return which of the ``chosen`` may stop now. ``spare``: those that nothing has to replace."""
     definition, primary = definition_of(making, making.progress.primary), making.progress.primary.id
+    if definition is None:
+        return list(chosen)
+    asked = making.state, making.cluster, making.service, definition
+    stopping: list[Member] = []
+    is_full = False
+
+    def is_allowed(obstacle: str) -> bool:
+        if obstacle:
+            making.report_unable(making.why or obstacle)
+        return not obstacle
 
     @cache
     def would_fit(only_on: str) -> bool:
-        assert definition is not None
-        if why := why_no_release(making.state, making.cluster, making.service, definition, only_on):
-            making.report_unable(making.why or why)
-        return not why
+        if only_on:
+            return has_quota() and is_allowed(why_no_release(*asked, only_on))
+        return is_allowed(why_no_release(*asked))
+
+    @cache
+    def has_quota() -> bool:
+        return not making.service.team or is_allowed(why_no_quota(*asked))
+
+    def could_move(member: Member) -> bool:
+        """Whether there is a place for each task that the service would then lack."""
+        nonlocal is_full
+        members = making.tasks.members
+        gone = [*(other for other in members if not other.active), *stopping, member]
+        views = [making.tasks.views[other.id] for other in gone]
+        count = max(1, making.progress.wanted - len(members) + len(gone))
+        instances = making.state.instance_ids(making.cluster)
+        is_full = is_full or not is_allowed(why_no_successor(*asked, views, instances, count))
+        return not is_full
 
     def may_stop(member: Member) -> bool:
-        serves = member.is_running and member.phase is not Phase.UNHEALTHY
-        if definition is None or not serves or member.deployment == primary or member in spare:
+        if not member.is_running or member.phase is Phase.UNHEALTHY or member in spare:
             return True
+        if member.leaving and not could_move(member):
+            return False
+        if member.deployment == primary:
+            return True
+        if not is_allowed(_why_no_retry(making, definition)):
+            return False
         if not (member.leaving or would_fit("" if making.service.is_replica else member.instance)):
             return False
         if not (instance := _successor_on(making, definition, member.instance)):
             return member.leaving or _has_machine(making, definition)
         return not _needs_preparing(making, definition, instance) or _ask(making, instance)
 
-    return list(filter(may_stop, chosen))
+    for member in chosen:
+        stopping += [member] if may_stop(member) else []  # each answer depends on those before
+    return stopping
+
+
+def _why_no_retry(making: Making, definition: TaskDefinition) -> str:
+    """A volume's writer stops below ``minimumHealthyPercent``, so each attempt of a release is an outage."""
+    progress = making.progress
+    has_crashed = progress.keeps_failing and not progress.current.last_failure.startswith(NOT_PREPARED)
+    if (
+        has_crashed
+        and making.service.minimum_healthy_percent
+        and any(each.writes for each in volumes_of(definition))
+    ):
+        return (
+            "the new tasks keep failing, so the old one keeps its volume; `synod service restart` tries again"
+        )
+    return ""
 
 
 def _has_machine(making: Making, definition: TaskDefinition) -> bool:

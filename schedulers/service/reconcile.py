@@ -31,7 +31,7 @@ from cluster.state import ClusterState, ServiceView, TaskView
 from cluster.state.planned import PlannedState
 from cluster.state.stages import is_apart
 from cluster.status.lifecycle import WAITS, awaited, ran_last
-from cluster.storage.volumes import Whereabouts, volumes_of_service
+from cluster.storage.volumes import Whereabouts, volumes_of_service, volumes_of_task
 from journal.lazy import dataclass
 from journal.offers import Mutation, Offer
 from journal.types import Revision
@@ -276,18 +276,19 @@ def _abandon(making: Making) -> None:
         reason = f"Container instance {view.instance} {'cannot see it' if view.is_unseen else 'is gone'}"
         making.abandoned.append(Stop(view, reason))
     for instance in sorted(by_instance):
-        making.progress.tell(events.lost(making.name, instance, by_instance[instance]))
+        machine = making.state.instance(making.cluster, instance)
+        is_connected = machine is not None and machine.connected
+        making.progress.tell(events.lost(making.name, instance, by_instance[instance], is_connected))
 
 
 def _may_serve(making: Making, view: TaskView) -> bool:
     """Say whether a lost instance's task would be wanted, if its agent came back now."""
     instance = making.state.instance(making.cluster, view.instance)
-    return (
-        making.service.status is ServiceStatus.ACTIVE
-        and not view.is_to_stop
-        and instance is not None
-        and instance.status is InstanceStatus.ACTIVE
-    )
+    if making.service.status is not ServiceStatus.ACTIVE or view.is_to_stop or instance is None:
+        return False
+    if instance.status is InstanceStatus.DRAINING:
+        return bool(volumes_of_task(making.state, view))  # it could run nowhere else
+    return instance.status is InstanceStatus.ACTIVE
 
 
 def _missing(making: Making) -> int:

@@ -137,6 +137,10 @@ def _advance(making: Making, *, is_whole: bool) -> Step | None:
     if position.silent_since:
         since = min(now, position.since + max(0.0, now - position.silent_since))
         position = replace(position, since=since, silent_since=None)
+    if step.wait_s and step.has_tasks and not (step.pause or position.is_promoted):
+        # After a power cut no task has lived through the time so far, and no scheduler has seen the silence.
+        births = (member.created_at for member in making.tasks.members if member.deployment == primary.id)
+        position = replace(position, since=max(position.since, min(min(births, default=0.0), now)))
     while step.stage is not Stage.CLEAN_UP and _is_over(making, step, position, is_whole=is_whole):
         before, step = step, steps[min(position.step + 1, len(steps) - 1)]
         is_last = step.stage is Stage.CLEAN_UP

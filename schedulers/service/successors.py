@@ -31,6 +31,13 @@ def why_no_release(
     )
 
 
+def why_no_quota(state: ClusterState, cluster: str, service: Service, definition: TaskDefinition) -> str:
+    """Return why a daemon's team could not afford all of its new tasks. Each instance is asked separately."""
+    old, _, count = _exchange(state, cluster, service, definition, "")
+    need = need_of_service(service, definition)
+    return over_quota(_without(state, cluster, old), cluster, need, count - 1)
+
+
 def room_for_release(state: ClusterState, cluster: str, service: Service, definition: TaskDefinition) -> int:
     """Return for how many tasks there must be room beside the older ones, if ``why_no_release`` objects."""
     old, instances, count = _exchange(state, cluster, service, definition, "")
@@ -86,7 +93,7 @@ def _shortfall(
     count: int,
 ) -> tuple[int, str]:
     """Return how many of the tasks would have no place, and why."""
-    planned, claim = PlannedState(state, cluster), definition.claim(None)
+    planned, claim = _without(state, cluster, leaving), definition.claim(None)
     need = replace(need_of_service(service, definition), lost=frozenset(view.instance for view in leaving))
     teams = cache(partial(standings, state, cluster))
 
@@ -111,11 +118,6 @@ def _shortfall(
         judge = Judge(planned, need)
     except QueryInvalid as error:
         return count, str(error)
-    for view in leaving:
-        planned.take(view.instance, view.task.claim, -1, "" if view.is_to_stop else view.task.group)
-        planned.free_ports(view.instance, view.task.claim)
-        if view.task.is_charged:
-            planned.charge(view.task.team, view.task.claim, -1)
     if service.team and over_quota(planned, cluster, need, count - 1):
         for task in (task for name in state.instance_ids(cluster) for task in preemptible(name)):
             planned.charge(task.team, task.claim, -1)
@@ -135,7 +137,10 @@ def _shortfall(
             if (claim.ports or claim.ports_udp) and _gives_up_ports(state, view):
                 planned.free_ports(name, view.task.claim)
         for hold in (at.record for at in state.holds_on(cluster, name).values()):
-            if hold.claimant == SERVICE + service.service_name or not hold.claimant.startswith(SERVICE):
+            is_of_rival = (
+                hold.claimant.startswith(SERVICE) and hold.claimant != SERVICE + service.service_name
+            )
+            if hold.only_waits or not is_of_rival:
                 planned.take(name, hold.each, -hold.tasks)
         instance = planned.instance(cluster, name)
         if instance is None or any(judge.whereabouts(cluster).elsewhere(instance)):
@@ -151,8 +156,20 @@ def _shortfall(
     return count, reasons[0] if reasons else "no instance has its volumes"
 
 
-def holding_room(state: ClusterState, view: TaskView, claim: Claim, now: float, for_s: float) -> Offer:
-    """Return the offer that keeps room on the instance of a task for its successor."""
+def _without(state: ClusterState, cluster: str, leaving: Iterable[TaskView]) -> PlannedState:
+    planned = PlannedState(state, cluster)
+    for view in leaving:
+        planned.take(view.instance, view.task.claim, -1, "" if view.is_to_stop else view.task.group)
+        planned.free_ports(view.instance, view.task.claim)
+        if view.task.is_charged:
+            planned.charge(view.task.team, view.task.claim, -1)
+    return planned
+
+
+def holding_room(
+    state: ClusterState, view: TaskView, claim: Claim, now: float, for_s: float, instance: str = ""
+) -> Offer:
+    """Return the offer that keeps room for the successor of a task, by default on the task's instance."""
     hold = Hold(
         claimant=SERVICE + view.task.service,
         team=view.task.team,
@@ -165,7 +182,7 @@ def holding_room(state: ClusterState, view: TaskView, claim: Claim, now: float, 
         taken_at=now,
         held_until=now + for_s,
     )
-    return take_hold(view.cluster, view.instance, view.id, hold, at=state.revision)
+    return take_hold(view.cluster, instance or view.instance, view.id, hold, at=state.revision)
 
 
 def _gives_up_ports(state: ClusterState, view: TaskView) -> bool:
