@@ -25,6 +25,8 @@ PID_DIGITS_MAX = 10
 PREPARATION = "prepare:"
 """Before a service's name, the id of a task that is only prepared for. It has no directory."""
 
+STOPPED_BEFORE_START = "CannotStartContainerError: the task was stopped before this container started"
+
 
 class Phase(StrEnum):
     """What the runtime has of a container."""

@@ -16,7 +16,7 @@ from typing import Any
 import trio
 from structlog.typing import FilteringBoundLogger
 
-from agent.decide.model import LocalTask
+from agent.decide.model import STOPPED_BEFORE_START, LocalTask
 from agent.decide.volumes import Unfit, image_mounts, with_image_mounts
 from agent.docker import options, outsiders, spec
 from agent.docker.answers import digest_of, image_volumes
@@ -146,7 +146,7 @@ class Starter:
         if "pullStartedAt" in note and "pullStoppedAt" not in note:
             self.notes.write(*where, pullStoppedAt=self.wall())
             raise Failed("CannotPullContainerError: the task was stopped while its image was pulled")
-        raise Failed("CannotStartContainerError: the task was stopped before this container started")
+        raise Failed(STOPPED_BEFORE_START)
 
     async def _make(self, local: LocalTask, name: str, held: AsyncExitStack) -> str:
         """Return the container of a first start."""

@@ -27,7 +27,7 @@ import trio
 
 from agent import supervisor
 from agent.decide import health
-from agent.decide.model import ContainerState, LocalTask, Phase
+from agent.decide.model import STOPPED_BEFORE_START, ContainerState, LocalTask, Phase
 from agent.decide.network import has_own_network
 from agent.decide.reserve import UNBOUNDED, Bounds
 from agent.decide.volumes import Unfit
@@ -138,8 +138,11 @@ class ProcessRuntime(Linked):
                 await self._fetch(local, container, base, network)
             spec = self._spec(local, container, base, has_network=network is not None)
             put_text(f"{folder}/spec.json", json.dumps(spec))  # its supervisor makes it durable
+            is_withdrawn = not attempt and local.is_withdrawn and await local.is_withdrawn()
+            reason = STOPPED_BEFORE_START if is_withdrawn else ""
         except (Unfit, fetching.NotFetched) as unfit:
             reason = f"CannotCreateContainerError: {unfit}" if isinstance(unfit, Unfit) else str(unfit)
+        if reason:
             write_json(
                 str(folder / "exit.json"),
                 {"reason": reason, "failedToStart": True, "stoppedAt": self._wall()},

@@ -6,14 +6,16 @@ import json
 import os
 import signal
 import sys
+from dataclasses import replace
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
 import trio.lowlevel
 import trio.testing
 
-from agent.decide.model import ContainerState, Phase
+from agent.decide.model import STOPPED_BEFORE_START, ContainerState, Phase
 from agent.host.folder import log_files
 from agent.process import ProcessRuntime
 from agent.process.spec import LogLimits
@@ -79,6 +81,12 @@ async def test_starting_many_times_runs_once(machine: Machine) -> None:
     await started(machine.agent(), local)
     assert await machine.agent().inspect("t1", "main") == state
     assert machine.log() == "ran\n"
+
+
+async def test_a_task_that_was_withdrawn_during_its_start_does_not_run(machine):
+    local = replace(local_task("echo", "ran"), is_withdrawn=AsyncMock(return_value=True))
+    state = await started(machine.agent(), local)
+    assert state.failed_to_start and state.reason == STOPPED_BEFORE_START
 
 
 async def test_a_command_that_is_not_found_says_so(machine: Machine) -> None:
