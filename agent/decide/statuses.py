@@ -20,6 +20,8 @@ from cluster.records.disk import is_eviction
 from cluster.records.tasks import NO_CREDENTIALS
 from cluster.syntax.networks import NETWORKS_LABEL
 
+RESTARTS_KEPT = 3
+"""So many within an hour raise an alarm."""
 _ORDER = list(LastStatus)
 _BY_SIGNAL = 128
 """Exit codes from here on."""
@@ -51,6 +53,7 @@ def task_status(
         pull_started_at=_some(min, (state.pull_started_at for state in states.values())),
         pull_stopped_at=_some(max, (state.pull_stopped_at for state in states.values())),
         started_at=started,
+        restarted_at=_restart_times(before, statuses, wall),
     )
     if last is not LastStatus.STOPPED:
         return status
@@ -66,6 +69,17 @@ def task_status(
         stopped_at=stopped_at,
         told_at=wall,
     )
+
+
+def _restart_times(
+    before: TaskStatus | None, containers: Sequence[ContainerStatus], wall: float
+) -> tuple[float, ...] | None:
+    if before is None:
+        return None
+    new = sum(each.restart_count for each in containers) - sum(
+        each.restart_count for each in before.containers
+    )
+    return (*(before.restarted_at or ()), *[wall] * min(new, RESTARTS_KEPT))[-RESTARTS_KEPT:] or None
 
 
 def with_reason(status: TaskStatus, reason: str) -> TaskStatus:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 from math import inf
 
@@ -22,6 +23,8 @@ LOOK_S, ASK_TIMEOUT_S = 15.0, 3.0
 PAUSE_S, BACK_FOR_S = 3.0, 45.0
 CLEAR_AFTER_S = 20.0
 """Longer than ``LOOK_S``: a copy whose look is older must not clear what another has just raised."""
+RAISED_MAX, MORE = 25, "more"
+"""Of one kind. When a zone fails, one further alarm counts the rest, or they would flood journal and chat."""
 
 
 class HealthAlarms(Shelled):
@@ -32,10 +35,7 @@ class HealthAlarms(Shelled):
 
     def __init__(self) -> None:
         self._of_journal: list[Problem] = []
-        self._due: dict[tuple[str, bool], dict[float, float]] = {}
-        """By subject and whether it is to be raised: when each patience that has applied runs out."""
-        self._last_seen: dict[str, float] = {}
-        """When the problem of each machine was. One that is back for a moment keeps its timer."""
+        self._timers = _Timers()
 
     async def shell(self, surroundings: Surroundings) -> None:
         while True:
@@ -49,34 +49,38 @@ class HealthAlarms(Shelled):
         return [KEY]
 
     def reconcile(self, context: Context, key: Key) -> Result:
-        state, clock, next_at = context.state, context.grace_clock, inf
+        state, clock = context.state, context.grace_clock
         verdicts = [
             problem
             for cluster in state.clusters
             for problem in problems.of_cluster(state, cluster, context.now)
         ]
         verdicts += self._of_journal
-        raised, earlier, self._due = set(built_in.raised(state)), self._due, {}
-        self._last_seen = {name: at for name, at in self._last_seen.items() if clock < at + BACK_FOR_S}
-        parts: dict[str, Offer | Exception] = {}
-        for subject, text, patience_s in verdicts:
-            is_raised = built_in.name_of(subject) in raised
-            if text and subject.startswith("machine/"):
-                self._last_seen[subject] = clock
-            elif subject in self._last_seen and (subject, True) in earlier:
-                self._due[subject, True] = earlier[subject, True]
-            if text is None or not (text or is_raised):
-                continue
-            if bool(text) != is_raised:
-                change, wait_s = (subject, bool(text)), patience_s if text else CLEAR_AFTER_S
-                # A problem that gets worse keeps its longer timer; one that eases loses the shorter.
-                longer = {kept_s: at for kept_s, at in earlier.get(change, {}).items() if kept_s >= wait_s}
-                self._due[change] = {wait_s: clock + wait_s} | longer
-                if clock < (due_at := min(self._due[change].values())):
-                    next_at = min(next_at, due_at)
-                    continue
-            for offer in built_in.report(state, subject, text, context.now, _ended(state, subject)):
-                parts[subject] = offer
+        raised = set(built_in.raised(state))
+        self._timers.begin_round(clock)
+        reported, crowded_out = [], Counter[str]()
+        counts = Counter(_kind_of(verdict) for verdict in verdicts if _is_among(verdict, raised))
+        for verdict in verdicts:
+            is_raised, kind = _is_among(verdict, raised), _kind_of(verdict)
+            is_due = self._timers.is_due(verdict, is_raised)
+            if verdict.text and not is_raised and counts[kind] >= RAISED_MAX:
+                # A copy that has just started has nothing due, and must not end what another has raised.
+                crowded_out[kind] += is_due or built_in.name_of(kind + MORE) in raised
+            elif is_due:
+                counts[kind] += not is_raised
+                reported.append(verdict)
+        for kind in problems.OF_CLUSTERS:
+            text = (
+                f"{crowded_out[kind]} more {kind[:-1]} alarms are due than the {RAISED_MAX} that are raised"
+            )
+            verdicts.append(verdict := Problem(kind + MORE, text if crowded_out[kind] else ""))
+            if self._timers.is_due(verdict, _is_among(verdict, raised)):
+                reported.append(verdict)
+        parts: dict[str, Offer | Exception] = {
+            subject: offer
+            for subject, text, _ in reported
+            for offer in built_in.report(state, subject, text or "", context.now, _ended(state, subject))
+        }
         subjects = [verdict.subject for verdict in verdicts]
         prefixes = *problems.OF_CLUSTERS, *([problems.OF_JOURNAL] if self._of_journal else ())
         gone = [
@@ -84,7 +88,49 @@ class HealthAlarms(Shelled):
             for prefix in prefixes
             for offer in built_in.forget_others(state, prefix, subjects, context.now)
         ]
+        next_at = self._timers.next_at
         return Result(gone, context.now + next_at - clock if next_at < inf else None, parts, PAUSE_S)
+
+
+class _Timers:
+    """Delays the beginning and the end of each alarm. Times are those of ``Context.grace_clock``."""
+
+    def __init__(self) -> None:
+        self._due: dict[tuple[str, bool], dict[float, float]] = {}
+        """By subject and whether it is to be raised: when each patience that has applied runs out."""
+        self._last_seen: dict[str, float] = {}
+        """When the problem of each machine was. One that is back for a moment keeps its timer."""
+
+    def begin_round(self, now: float) -> None:
+        """Timers that the round does not ask about are dropped."""
+        self._now, self.next_at = now, inf
+        self._earlier, self._due = self._due, {}
+        self._last_seen = {name: at for name, at in self._last_seen.items() if now < at + BACK_FOR_S}
+
+    def is_due(self, problem: Problem, is_raised: bool) -> bool:
+        """Say whether its alarm is to be raised, updated or cleared now."""
+        subject, text, patience_s = problem
+        if text and subject.startswith("machine/"):
+            self._last_seen[subject] = self._now
+        elif subject in self._last_seen and (subject, True) in self._earlier:
+            self._due[subject, True] = self._earlier[subject, True]
+        if text is None or bool(text) == is_raised:
+            return bool(text)
+        change, wait_s = (subject, bool(text)), patience_s if text else CLEAR_AFTER_S
+        # A problem that gets worse keeps its longer timer; one that eases loses the shorter.
+        longer = {kept_s: at for kept_s, at in self._earlier.get(change, {}).items() if kept_s >= wait_s}
+        self._due[change] = {wait_s: self._now + wait_s} | longer
+        if self._now < (due_at := min(self._due[change].values())):
+            self.next_at = min(self.next_at, due_at)
+        return self._now >= due_at
+
+
+def _kind_of(problem: Problem) -> str:
+    return problem.subject[: problem.subject.index("/") + 1]
+
+
+def _is_among(problem: Problem, names: set[str]) -> bool:
+    return built_in.name_of(problem.subject) in names
 
 
 def _ended(state: ClusterState, subject: str) -> str:

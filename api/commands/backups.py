@@ -23,7 +23,7 @@ from cluster.records.backups import SNAPSHOT_ID, Action, BackupPlan, BackupRun, 
 from cluster.state import At, ClusterState, InstanceView
 from cluster.storage import backups
 from cluster.storage.backups import BackupRefused, RunView
-from cluster.storage.volumes import SHOWN, volumes_of_service
+from cluster.storage.volumes import SHOWN, volumes_of_service, why_out_of_reach
 from cluster.update import change
 from journal.offers import Offer
 from schedulers.schedule.backups import due_after, due_at, trouble
@@ -259,6 +259,11 @@ def _destination(state: ClusterState, cluster: str, name: str, to: str) -> str:
     if target.status is not InstanceStatus.ACTIVE:
         raise Rejected(f"instance {target.id[:SHOWN]} is {target.status}: no task would run there")
     if other := backups.has_data_elsewhere(state, cluster, name, target.id):
+        if trouble := why_out_of_reach(state, cluster, other, name):
+            raise Rejected(
+                f"volume {name} is on instance {other[:SHOWN]}, where it may still be in use: {trouble}",
+                "Repair that machine, or shut it down and restore again.",
+            )
         raise Rejected(
             f"volume {name} has its data on instance {other[:SHOWN]}, which is connected:"
             " restore it there, or use `synod volume move`"

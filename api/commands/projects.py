@@ -42,8 +42,8 @@ from cluster.offers.common import delete_if
 from cluster.ops import ProjectNotFound, near
 from cluster.records import ServiceStatus
 from cluster.records.projects import Project
-from cluster.state import ClusterState, Phase, ServiceView
-from cluster.status.health import service_health
+from cluster.state import ClusterState, ServiceView
+from cluster.status.health import running_count, service_health
 from cluster.status.processes import may_have_older_scheduler
 from journal.offers import Offer
 from journal.status import NodeStatus
@@ -362,11 +362,10 @@ def _member(
     desired = desired_count(state, view)
     health = service_health(state, view, desired)
     is_excused = failed_only_earlier(state, view, desired, earlier or {})
-    tasks = state.service_tasks(view.cluster, view.name)
     return {
         "definition": view.service.task_definition,
         "desired": desired,
-        "running": sum(task.phase is Phase.RUNNING for task in tasks),
+        "running": running_count(state, view),
         "is_up": is_up(health, is_one_shot=view.name in once and desired > 0, is_excused=is_excused),
         "health": str(health.state),
         "health_reason": health.reason,

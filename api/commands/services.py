@@ -18,7 +18,7 @@ from cluster.records import DeploymentRollout, RolloutState, ServiceStatus
 from cluster.records.services import BY_USER
 from cluster.state import ClusterState, Phase, ServiceView
 from cluster.state.stages import awaits_person, present_step
-from cluster.status.health import State, service_health, tasks_health
+from cluster.status.health import State, is_seen_running, running_count, service_health, tasks_health
 from cluster.status.lifecycle import awaited, left_to_run, progress_of
 from cluster.status.progress import awaited_check, keeps_failing, service_progress, tasks_progress
 from cluster.update import change
@@ -174,8 +174,7 @@ async def outcome(
     """Return the ``service`` after a change; with ``wait``, once it is rolled out or has a ``failure``.
 
     A failure is what only somebody's change can mend: scripts of release 0.2.0 rely on that. With
-    ``fail_fast``, tasks that keep failing are one too, and added tasks must pass their health checks;
-    such a failure comes with ``advice.advise``'s fields.
+    ``fail_fast``, tasks that keep failing are one too; such a failure comes with ``advice.advise``'s fields.
     """
     await session.warn_no_scheduler()
     state = (await session.feed()).state
@@ -210,7 +209,7 @@ async def _settled(
     def is_done(state: ClusterState, view: ServiceView) -> bool:
         if fail_fast and awaits_person(view):
             return True
-        return _is_rolled_out(state, view, deployment) and not (fail_fast and _is_being_checked(state, view))
+        return _is_rolled_out(state, view, deployment) and not _is_being_checked(state, view)
 
     def is_settled(state: ClusterState) -> bool:
         now = state.service(cluster, name)
@@ -282,7 +281,7 @@ def _is_rolled_out(state: ClusterState, view: ServiceView, deployment: str) -> b
         progress is not None
         and progress.rollout_state is RolloutState.COMPLETED
         and len(tasks) == left_to_run(desired_count(state, view), progress)
-        and all(task.phase is Phase.RUNNING and task.task.started_by == deployment for task in tasks)
+        and all(is_seen_running(state, task) and task.task.started_by == deployment for task in tasks)
     )
 
 
@@ -306,18 +305,19 @@ def _row(state: ClusterState, view: ServiceView) -> Json:
     """Return a service with its deployments: the newest first, and older ones while they have tasks."""
     record, tasks = view.service, state.service_tasks(view.cluster, view.name)
     phases = Counter((task.task.started_by, task.phase) for task in tasks)
+    seen = Counter(task.task.started_by for task in tasks if is_seen_running(state, task))
     deployments = []
     for deployment in record.deployments:
         progress = view.rollout.deployment(deployment.id)
-        running, pending = phases[deployment.id, Phase.RUNNING], phases[deployment.id, Phase.PENDING]
-        if deployment == record.primary or running or pending:
+        pending = phases[deployment.id, Phase.PENDING]
+        if deployment == record.primary or phases[deployment.id, Phase.RUNNING] or pending:
             deployments.append(
                 {
                     "deployment": deployment.id,
                     "definition": deployment.task_definition,
                     "state": str(progress.rollout_state if progress else RolloutState.IN_PROGRESS),
                     "reason": progress.rollout_state_reason if progress else "",
-                    "running": running,
+                    "running": seen[deployment.id],
                     "pending": pending,
                     "failed": progress.failed_tasks if progress else 0,
                     "created_at": deployment.created_at,
@@ -330,7 +330,7 @@ def _row(state: ClusterState, view: ServiceView) -> Json:
         "strategy": str(record.scheduling_strategy),
         "definition": record.task_definition,
         "desired": desired_count(state, view),
-        "running": sum(task.phase is Phase.RUNNING for task in tasks),
+        "running": running_count(state, view),
         "pending": sum(task.phase is Phase.PENDING for task in tasks),
         "deployments": deployments,
         "created_at": record.created_at,

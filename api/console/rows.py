@@ -17,7 +17,7 @@ from cluster.records import InstanceStatus, ServiceStatus
 from cluster.records.frameworks import FRAMEWORK
 from cluster.records.pools import POOL_ATTRIBUTE
 from cluster.state import ClusterState, InstanceView, ServiceView, TaskView
-from cluster.status.health import Health, State, instance_health, service_health, tasks_health
+from cluster.status.health import Health, State, instance_health, running_count, service_health, tasks_health
 from schedulers.job.runs import owner_of
 from schedulers.job.why import why_waiting
 from schedulers.placement import ZONE_ATTRIBUTE
@@ -197,7 +197,7 @@ def _service(state: ClusterState, cluster: str, name: str) -> Json | None:
         "daemon": not service.is_replica,
         "deleted": service.status is ServiceStatus.DRAINING,
         "wanted": desired,
-        "running": counts.running,
+        "running": running_count(state, view),
         "pending": counts.pending,
         "unplaced": health.unplaced,
         **shown(health),

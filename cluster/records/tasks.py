@@ -302,6 +302,8 @@ class TaskStatus(Record):
     """The revision of the report that this one only confirms. The task keeps that version."""
     unseen_since: float | None = None
     """Its agent cannot inspect it, so all else here may be out of date."""
+    restarted_at: tuple[float, ...] | None = None
+    """The last few times at which a restart policy started one of its containers again."""
     stop_code: StopCode | None = None
     stopped_reason: str | None = None
     pull_started_at: float | None = None

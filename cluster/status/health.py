@@ -105,7 +105,8 @@ def task_health(view: TaskView, instance: InstanceView | None) -> Health:
     if instance is not None and not instance.connected:
         return Health(State.AWAY, AGENT_AWAY, instance.away_since)
     if view.is_unseen:
-        return Health(State.AWAY, "its agent cannot see it")
+        trouble = instance.alive.record.trouble if instance and instance.alive else ""
+        return Health(State.AWAY, f"instance {view.instance[:8]} cannot see it{trouble and f': {trouble}'}")
     if phase is Phase.STOPPING:
         return Health(State.STOPPING, view.task.stopped_reason or (status and status.stopped_reason) or "")
     if status is None or phase is Phase.PENDING:
@@ -179,10 +180,13 @@ def service_health(state: ClusterState, view: ServiceView, desired: int) -> Heal
         failure = failure._replace(reason=f"{failure.reason}; {why}")
     if failure is not None and failure.state is not State.RECOVERING:
         return failure
+    away = _some(tasks, State.AWAY)
     if reason := preparing(state, view) or awaits_person(view):
+        if away:
+            return away._replace(state=State.DEGRADED, reason=f"{away.reason}; {reason}")
         return Health(State.DEPLOYING, reason)
     waiting = _waiting(view, desired - sum(sizes), desired - newest.running - newest.pending)
-    if away := _some(tasks, State.AWAY):
+    if away:
         return away._replace(state=State.DEGRADED, unplaced=waiting.unplaced if waiting else 0)
     if unsettled := waiting or failure:
         return unsettled
@@ -192,6 +196,17 @@ def service_health(state: ClusterState, view: ServiceView, desired: int) -> Heal
     if unready or sum(sizes) != desired:
         return Health(State.SCALING, unready.reason if unready else "")
     return Health(State.FINISHED if rollout.succeeded and not desired else State.STEADY)
+
+
+def is_seen_running(state: ClusterState, task: TaskView) -> bool:
+    """Whether a task runs, and its agent could report if it did not."""
+    return task.phase is Phase.RUNNING and task.is_watched_by(state.instance(task.cluster, task.instance))
+
+
+def running_count(state: ClusterState, view: ServiceView) -> int:
+    """Return how many of a service's tasks are known to run."""
+    cohorts = state.cohorts(view.cluster, view.service.group)
+    return sum(size for first, size in cohorts if is_seen_running(state, first))
 
 
 def last_failed(state: ClusterState, view: ServiceView) -> TaskView | None:

@@ -60,9 +60,8 @@ def _of_service(state: ClusterState, view: ServiceView, now: float) -> Problem:
     ):  # a daemon's count leaves lost machines out
         return Problem(f"service/{name}", None)
     if not service.desired_count or (healthy >= wanted and health.state not in (State.FAILING, State.EXITED)):
-        return Problem(
-            f"service/{name}", f"service {name} keeps crashing" * _crashes_slowly(state, view, now)
-        )
+        text = f"service {name} keeps crashing: see `synod ps --all` and `synod logs`"
+        return Problem(f"service/{name}", text if _crashes_slowly(state, view, now) else "")
     count = f"has {healthy} of {service.desired_count} healthy tasks"
     verdict = "keeps failing" if health.state is State.FAILING else count
     text = f"service {name} {verdict} ({health.reason or health.state})"
@@ -96,8 +95,17 @@ def _crashes_slowly(state: ClusterState, view: ServiceView, now: float) -> bool:
         and not task.is_lost_with_machine
         if status.started_at and status.stopped_at and status.stopped_at - status.started_at >= SLOW_CRASH_S
     ]
+    definition = state.definition(primary.task_definition)
+    if definition and any(each.restart_policy for each in definition.record.container_definitions):
+        tasks = state.service_tasks(view.cluster, view.name)
+        if any(_is_often(task.status.restarted_at or (), 1, now) for task in tasks if task.status):
+            return True
+    return _is_often(ends, desired, now)
+
+
+def _is_often(ends: Collection[float], tasks: int, now: float) -> bool:
     last = max(ends, default=0.0)
-    return now - last < CRASH_FREE_S and sum(last - end < CRASHES_WITHIN_S for end in ends) > 2 * desired
+    return now - last < CRASH_FREE_S and sum(last - end < CRASHES_WITHIN_S for end in ends) > 2 * tasks
 
 
 def _is_stuck(state: ClusterState, view: ServiceView, now: float) -> bool:
@@ -184,11 +192,13 @@ def of_journal(statuses: Collection[NodeStatus]) -> Iterator[Problem]:
         if peer.lag <= READY_LAG_SLOTS_MAX and "slow disk" not in health.get(peer.node, "")
     }
     failed = sorted(voters.keys() - following - {leader.node})
-    is_at_risk = failed and 2 * (len(voters) - len(failed) - 1) <= len(voters)
+    # A single node is a choice. Two are what is left when the dead one of three has been removed.
+    is_at_risk = len(voters) > 1 and 2 * (len(voters) - len(failed) - 1) <= len(voters)
     named = ", ".join(f"{node} at {voters[node]}" for node in failed)
-    text = f"the journal would not survive another failure: node {named} is not following"
+    why = f"node {named} is not following" if failed else "it has only two voters; join another server"
+    text = f"the journal would not survive another failure: {why}"
     yield Problem(f"{OF_JOURNAL}quorum", text if is_at_risk else "", BROKEN_S)
-    for node in (member.node for member in leader.members):
+    for node, endpoint in ((member.node, member.endpoint) for member in leader.members):
         is_low = any(words in health.get(node, "") for words in ("disk full", "disk nearly full"))
-        text = f"the disk of node {node} is nearly full" if is_low else ""
+        text = f"the disk of node {node} at {endpoint} is nearly full" if is_low else ""
         yield Problem(f"{OF_JOURNAL}{node}/disk", text if node in health else None, BROKEN_S)

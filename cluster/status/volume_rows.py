@@ -12,6 +12,7 @@ from cluster.storage.volumes import (
     named,
     volumes_of_service,
     volumes_of_task,
+    why_out_of_reach,
 )
 from journal.lazy import dataclass
 
@@ -91,6 +92,8 @@ def _row(state: ClusterState, cluster: str, volume: Pinned, is_pinned: bool) -> 
     copy = inventory.record.volumes.get(name) if inventory else None
     others = [each for each in found if each != instance]
     reason = whereabouts.blocked()
+    if not reason and (trouble := why_out_of_reach(state, cluster, instance, name)):
+        reason = f"volume {name} is on instance {instance[:SHOWN]}, which is not ready: {trouble}"
     if not is_pinned:
         word, reason = "unpinned", ""
     elif at is not None and (at.record.removing or at.record.moving_to):

@@ -168,6 +168,14 @@ def is_in_directory(state: ClusterState, cluster: str, instance: str, name: str)
     return inventory is not None and copy is not None and (copy.store or inventory.record.store) == instance
 
 
+def why_out_of_reach(state: ClusterState, cluster: str, instance: str, name: str) -> str:
+    """Return why a connected agent cannot get at its volume, as when Docker has died."""
+    view = state.instance(cluster, instance)
+    if view is None or view.alive is None or (alive := view.alive.record).takes_pinned:
+        return ""
+    return "" if alive.takes_processes and is_in_directory(state, cluster, instance, name) else alive.trouble
+
+
 def volumes_of(
     definition: TaskDefinition, overrides: TaskOverride | None = None, *, daemon: bool = False
 ) -> tuple[Pinned, ...]:

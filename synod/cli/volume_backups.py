@@ -64,7 +64,7 @@ def backup(target: AnyTarget, name: str, off: bool, cluster_name: str, **setting
     result = call(target, "synod", "BackUpVolume", params, waits=True)
     emit(target.as_json, result, f"volume {name} is backed up{''.join(map(_named, result['snapshots']))}")
     if given.get("repository", "").startswith(("/", "local:")):
-        warn("synod: the repository is a path: unless every machine mounts it, it is lost with this one")
+        warn("the repository is a path: unless every machine mounts it, it is lost with this one")
 
 
 def _words(key: str, command: str) -> list[str]:

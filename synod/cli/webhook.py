@@ -8,6 +8,7 @@ import re
 import secrets
 import sys
 import time
+from contextlib import suppress
 from functools import partial
 
 import click
@@ -17,6 +18,7 @@ from api.core.settings import ACCOUNT_DEFAULT, REGION_DEFAULT
 from api.events import chat
 from api.events.addresses import literal_refusal, origin_of
 from api.events.arns import NAME, webhook_arn
+from cluster.codec import RecordInvalid
 from cluster.ops import near
 from cluster.records.events import RULES, WEBHOOKS, Endpoint, Webhook, rule_key, webhook_key
 from cluster.update import Table
@@ -57,7 +59,11 @@ def webhook() -> None:
 )
 @option("--alarms", is_flag=True, help="Send each built-in alarm and its end, as a Slack-compatible message.")
 @option("--ping", is_flag=True, help="Call the URL every minute while all is well.")
-@option("--replace", is_flag=True, help="Replace the webhook of that name, and its signing secret.")
+@option(
+    "--replace",
+    is_flag=True,
+    help="Replace the webhook's URL and signing secret; its use stays.",
+)
 def add(
     target: Target, name: str, url: str, networks: tuple[str, ...], replace: bool, alarms: bool, ping: bool
 ) -> None:
@@ -83,21 +89,21 @@ def add(
                 "This cluster has no encryption key: anyone who reads the journal sees the URL and secret.",
                 err=True,
             )
+        keeps_use = replace and not (alarms or ping)
         record = Webhook(
             origin=origin,
             endpoint=packed,
             sealed=sealed,
             networks=networks,
-            is_pinged=ping or None,
+            is_pinged=await _was_pinged(journal, key) if keeps_use else ping or None,
             created_at=time.time(),
         )
         rule = chat.rule_for(name, _arn(name), time.time())
         routing = Put(rule_key(rule.name), rule.pack()) if alarms else Delete(rule_key(rule.name))
+        mutations = Put(key, record.pack()), *(() if keeps_use else (routing,))
         expect = () if replace else ((key, 0),)
         try:
-            await journal.offer(
-                Offer((Put(key, record.pack()), routing), expect=expect, label=f"add webhook {name}")
-            )
+            await journal.offer(Offer(mutations, expect=expect, label=f"add webhook {name}"))
         except OfferRejected:
             raise CommandFailed(f"webhook {name} already exists", hint="--replace replaces it.") from None
 
@@ -105,6 +111,13 @@ def add(
     secret = f"whsec_{base64.b64encode(endpoint.signing_key).decode()}"
     document = {"name": name, "arn": _arn(name), "secret": secret}
     emit(target.as_json, document, f"ARN     {_arn(name)}", f"secret  {secret}")
+
+
+async def _was_pinged(journal: Journal, key: bytes) -> bool | None:
+    stored = await journal.get(key)
+    with suppress(RecordInvalid):
+        return Webhook.unpack(stored.value).is_pinged if stored else None
+    return None
 
 
 def _checked_origin(url: str, networks: tuple[str, ...]) -> str:

@@ -38,6 +38,17 @@ async def test_a_user_is_heard_and_known() -> None:
     assert answer.headers["date"] == "Thu, 01 Jan 1970 00:00:05 GMT"
 
 
+@pytest.mark.parametrize("is_planted", [False, True])
+async def test_no_stranger_reaches_a_handler(is_planted):
+    """The planted bug: callers on the API's own machine need no key."""
+    world = World(Auth.LOCAL if is_planted else Auth.REQUIRE)
+    for address in (HERE, ELSEWHERE):
+        request = signed(address=address, secret="guessed")
+        await world.ask(request)
+        await world.ask(replace(request, headers={"x-amz-target": request.headers["x-amz-target"]}))
+    assert bool(world.seen) == is_planted
+
+
 MISMATCH = "The request signature we calculated does not match the signature you provided."
 
 

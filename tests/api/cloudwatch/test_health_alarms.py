@@ -7,6 +7,7 @@ import trio
 
 from api.cloudwatch.health_alarms import HealthAlarms
 from api.events import pings
+from cluster import offers
 from cluster.autoscaling import alarms, built_in
 from cluster.records.events import Endpoint, Webhook, webhook_key
 from cluster.records.schedules import RunState, ScheduledRun
@@ -33,9 +34,9 @@ async def test_a_lost_node_of_three_raises_an_alarm_until_it_is_back(tmp_path, a
 
 
 @pytest.mark.parametrize(
-    ("voters", "alive", "is_raised"), [(1, 1, 0), (3, 3, 0), (4, 3, 1), (5, 4, 0), (5, 3, 1)]
+    ("voters", "alive", "is_raised"), [(1, 1, 0), (2, 2, 1), (3, 3, 0), (4, 3, 1), (5, 4, 0), (5, 3, 1)]
 )
-def test_the_quorum_is_at_risk_if_a_failure_has_left_no_spare_voter(voters, alive, is_raised):
+def test_the_quorum_is_at_risk_if_several_voters_have_none_to_spare(voters, alive, is_raised):
     members = [Mock(node=node, voter=True) for node in range(voters)]
     peers = [Mock(node=node, connected=node < alive, heard_ago_s=0, lag=0) for node in range(1, voters)]
     leader = Mock(node=0, leader=0, members=members, peers=peers, health="disk nearly full: 1 MiB free")
@@ -48,7 +49,32 @@ def test_the_quorum_is_at_risk_if_a_failure_has_left_no_spare_voter(voters, aliv
 )
 def test_a_schedule_is_judged_by_its_last_run_that_has_ended(states, is_raised):
     runs = (At(ScheduledRun(due_at=0, state=RunState(state)), 1) for state in states.split())
-    assert bool(problems._of_schedule(Mock(runs=dict(enumerate(runs)))).text) == is_raised
+    state, view = Mock(job=lambda *_: None), Mock(runs=dict(enumerate(runs)), progress=None)
+    assert bool(problems._of_schedule(state, view, 0).text) == is_raised
+
+
+async def test_one_alarm_stands_for_all_beyond_the_limit(tmp_path, autojump_clock, monkeypatch):
+    def verdicts(*_):
+        return [problems.Problem(f"machine/c/{name}", "lost" * (name in lost), 60) for name in "abcde"]
+
+    def raised(state):
+        return sorted(name.rpartition("/")[2] for name in built_in.raised(state))
+
+    monkeypatch.setattr("api.cloudwatch.health_alarms.RAISED_MAX", 2)
+    monkeypatch.setattr(problems, "of_cluster", verdicts)
+    async with world(tmp_path) as here:
+        await here.journal.offer(offers.create_cluster("c"))
+        here.nursery.start_soon(run_controllers, here.journal, [HealthAlarms()])
+        lost = "abcde"
+        state = await here.until(lambda state: raised(state) == ["a", "b", "more"], 80)
+        assert alarms.find_any(state, "synod:machine/more").state.reason.startswith("3 more machine alarms")
+        revision = await here.journal.revision()
+        here.nursery.start_soon(run_controllers, here.journal, [HealthAlarms()])  # a second API process
+        await trio.sleep(70)
+        assert await here.journal.revision() == revision
+        lost = "de"
+        await here.until(lambda state: raised(state) == ["d", "e"], 80)
+        here.nursery.cancel_scope.cancel()
 
 
 async def test_the_ping_stops_for_an_alarm_and_without_a_scheduler_or_the_journal(

@@ -185,8 +185,10 @@ def alarms_reach_a_chat(cluster, synod):
     with receiver() as (port, chat):
         add = "webhook", "add", "ops", f"http://127.0.0.1:{port}/ops", *LOOPBACK, "--alarms"
         assert "cannot be combined" in synod(*add, "--ping", code=64)
-        synod(*add)
-        assert "alarms" in synod("webhook", "list").split()
+        for use in ("ping", "alarms"):
+            synod(*add[:-1], f"--{use}", "--replace")
+            synod(*add[:-1], "--replace")
+            assert use in synod("webhook", "list").split()
         trio.run(report, '"a" & <!channel>', "")
         texts = iter(lambda: json.loads(chat.get(timeout=DEADLINE_S)[2])["text"], None)
         ours = (text for text in texts if "synod:test" in text)
