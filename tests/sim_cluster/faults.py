@@ -220,12 +220,14 @@ class Faults:
 
         async def harm():
             site.tell(f"FAULT {what}{', for good' * stays}")
+            site.disturbed_at = trio.current_time()
             async with kind.harm(victim, rng):
                 if stays:
                     await self.healing.wait()
                 else:
                     await trio.sleep(seconds)
             harmed.difference_update(kind.parts)
+            site.disturbed_at = trio.current_time()
             site.tell(f"FAULT {what} is over")
 
         if stays:

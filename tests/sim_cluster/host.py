@@ -124,9 +124,13 @@ def hide_host(patch, seed):
         "trio.sleep": _sleep_cheaply,
         "balancer.loop.why_not_free": lambda *_, **__: "",
         "balancer.loop._own_addresses": set,
+        "cluster.controller.runtime.thread_time": float,
         "balancer.loop.time": SimpleNamespace(process_time=float),
         # At their usual pace, these polls would be much of what a virtual hour costs.
         "journal.program.clock.TICK_S": 10,
+        "cluster.controller.runtime.TICK_S": 30,
+        "agent.volumes.keeper.SURVEY_S": 30,
+        "journal.repair.care.SPACE_CHECK_INTERVAL_S": 30,
         "balancer.loop.LOOK_S": 5,
         "balancer.loop.DRAINING_LOOK_S": 1,
     }

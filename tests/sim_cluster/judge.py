@@ -10,8 +10,7 @@ from math import inf
 import trio
 
 from tests.sim.determinism import sleep
-from tests.sim_cluster.machine import SIZE
-from tests.sim_cluster.work import DATABASE, FRONT, PERIOD_S, SCHEDULE, TEAMS, VOLUME
+from tests.sim_cluster.work import DATABASE, FRONT, PERIOD_S, SCHEDULE, SERVICE_CPU, TEAMS, VOLUME
 
 GRACE_S = 60
 RECONNECT_S = 15
@@ -19,8 +18,10 @@ RECONNECT_S = 15
 DECIDED_WITHIN_S = 100
 """A stop may rest on facts so old: a fault takes a while to be noticed, and an offer to commit."""
 REPLACED_WITHIN_S = 600
-RESTORED_WITHIN_S = 1_500
-LOOK_S = 2
+BACKED_UP_WITHIN_S, RESTORED_WITHIN_S = 200, 1_500
+SETTLED_AFTER_S, ROLLED_BACK_AFTER_S = 120, 600
+"""A service that has been whole for so long, after a good or a bad release, has no reason to stop a task."""
+LOOK_S, SERVICES_LOOK_S = 2, 20
 
 
 @dataclass
@@ -67,8 +68,9 @@ class Judge:
         self._machine_of, self._casualties = {}, set()
         self._rows = []
         """What the database has written, one row at each start."""
+        self._writer_stopped_at = 0
         self._has_served = set()
-        self._broken_at = {}
+        self._broken_at, self._whole_since = {}, {}
         site.observers.append(
             lambda machine, event, container: getattr(self, f"_on_{event}")(machine, container)
         )
@@ -83,6 +85,46 @@ class Judge:
                 contact.advance(host.is_in_touch, self._site.has_majority)
             self._broken_at |= {host: trio.current_time() for host in self._site.machines if host.is_broken}
 
+    async def watch_services(self):
+        while True:
+            await sleep(SERVICES_LOOK_S)
+            for name, service in self._work.services.items():
+                self._note_settling(name, service)
+                self._check_replacement(name, service)
+
+    def _note_settling(self, name, service):
+        running, now = self._running(name), trio.current_time()
+        releases = {container.variables["RELEASE"] for container in running}
+        is_whole = (
+            len(running) == service.count
+            and all(is_good(task) and self._machine_of[task.task].takes_tasks for task in running)
+            and releases == {service.release or min(releases)}
+            and self._site.is_scheduling
+            and all(balancer.is_in_touch for balancer in self._site.balancers)
+        )
+        since = self._whole_since[name] = min(now, self._whole_since.get(name, now)) if is_whole else inf
+        wait_s = SETTLED_AFTER_S if service.release else ROLLED_BACK_AFTER_S
+        if now > max(since, service.changed_at) + wait_s:
+            service.settled_at = now
+
+    def _check_replacement(self, name, service):
+        """Ten minutes after the last fault, a service lacks no task for which a machine has room."""
+        site = self._site
+        if not (service.is_settled and site.is_scheduling):
+            return
+        if trio.current_time() < site.disturbed_at + REPLACED_WITHIN_S:
+            return
+        machines = [machine for machine in site.machines if machine.takes_tasks]
+        missing = service.count - sum(self._machine_of[task.task].can_report for task in self._running(name))
+        if name == DATABASE:
+            last = self._started[name][-1]
+            is_backed_up = trio.current_time() < site.repository.opened_at + BACKED_UP_WITHIN_S
+            if self._work.restores.is_under_way or is_backed_up:
+                return
+            machines = [machine for machine in machines if machine is self._machine_of[last.task]]
+        if 0 < missing <= sum(machine.free_cpu // SERVICE_CPU for machine in machines):
+            self._violate("slow-replacement", f"{name} lacks {missing} tasks, and there is room for them")
+
     # -- what must never happen ---------------------------------------------------------------
 
     def _on_start(self, machine, container):
@@ -90,8 +132,8 @@ class Judge:
             self._violate("started-twice", f"{container} started again")
         self._machine_of[container.task] = machine
         self._started[container.work].append(container)
-        if (cpu := sum(other.cpu for other in machine.engine.running())) > SIZE.cpu:
-            self._violate("oversubscribed", f"{machine.name} runs {cpu} CPU units of {SIZE.cpu}")
+        if machine.free_cpu < 0:
+            self._violate("oversubscribed", f"{machine.name} runs {-machine.free_cpu} CPU units too many")
         if (
             job := self._work.jobs.get(container.work)
         ) and job.cancelled_at + DECIDED_WITHIN_S < machine.booted_at:
@@ -104,6 +146,8 @@ class Judge:
             self._violate("started-twice", f"{container} repeats an index that has finished")
         if job and (cpu := self._cpu_of(job.team)) > TEAMS[job.team]:
             self._violate("over-quota", f"team {job.team} runs {cpu} CPU units of {TEAMS[job.team]}")
+        if job and self._has_taken_room_of_writer(machine):
+            self._violate("room-taken", f"{container} got the room of the stopped database")
         if container.work == DATABASE:
             if len(self._running(DATABASE)) > 1:
                 self._violate("two-writers", f"{container} started beside another writer")
@@ -116,6 +160,18 @@ class Judge:
             self._rows = list(rows)
         if container.work == SCHEDULE:
             self._check_schedule()
+
+    def _has_taken_room_of_writer(self, machine):
+        last = self._started[DATABASE][-1] if self._started[DATABASE] else None
+        return (
+            last is not None
+            and last.status == "exited"
+            and last.cause == "signal"
+            and self._machine_of[last.task] is machine
+            and not (machine.is_drained or self._was_harmed(machine, last.ended_at - DECIDED_WITHIN_S))
+            and last not in self._casualties
+            and machine.free_cpu < SERVICE_CPU
+        )
 
     def _has_finished(self, earlier, container):
         is_same = earlier.variables["SYNOD_TASK_INDEX"] == container.variables["SYNOD_TASK_INDEX"]
@@ -185,6 +241,11 @@ class Judge:
 
     def _on_signal(self, machine, container):
         contact = self._contacts[machine]
+        if container.work == DATABASE and not machine.is_shutting_down and self._is_wanted(container):
+            # It is not even given up with its machine. An agent opens the repository once for each stop.
+            if self._site.repository.opened_at <= self._writer_stopped_at:
+                self._violate("needless-stop", f"{container} was stopped, but for no backup or restore")
+            self._writer_stopped_at = trio.current_time()
         if machine.is_shutting_down or container.started_at <= contact.lost_at:
             self._casualties.add(container)
         elif job := self._work.jobs.get(container.work):
@@ -196,20 +257,17 @@ class Judge:
             for balancer in filter(self._is_following, self._site.balancers):
                 if balancer.haproxy.is_using(container):
                     self._violate("lost-request", f"{container} was stopped while {balancer.name} used it")
-            if self._is_wanted(container):
+            if container.work != DATABASE and self._is_wanted(container):
                 self._violate("needless-stop", f"{container} was stopped, and nobody had asked for that")
             self._check_minimum(container, contact.heard_at - DECIDED_WITHIN_S)
 
     def _is_wanted(self, container):
-        """Whether no release, scaling, drain or backup can explain the stop of a service's task."""
+        """Whether no release, scaling or drain can explain the stop of a service's task."""
         service = self._work.services[container.work]
         is_newest = container.variables["RELEASE"] == service.release
-        return (
-            is_newest
-            and len(service.counts) == 1
-            and not self._work.has_drained
-            and container.work != DATABASE
-        )
+        if container.work == DATABASE:
+            return service.is_settled or is_newest
+        return service.is_settled or (is_newest and len(service.counts) == 1 and not self._work.has_drained)
 
     def _may_have_lost_a_member(self, job, container):
         """A member can be lost before any engine has seen it."""

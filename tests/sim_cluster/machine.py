@@ -77,13 +77,17 @@ class Machine(Host):
         return self.is_in_touch and not (self.is_disk_short or self.is_drained)
 
     @property
+    def free_cpu(self):
+        return SIZE.cpu - sum(container.cpu for container in self.engine.running())
+
+    @property
     def is_broken(self):
         return self.engine.state != "up" or self.disk != "up"
 
     @property
     def can_report(self):
         """A broken disk keeps it from that only once the agent waits for it, or must start again."""
-        is_running = self.process.is_alive and self._exit and not self.is_frozen
+        is_running = self.process.is_alive and self._exit is not None and not self.is_frozen
         return is_running and not self.link.is_cut and self.engine.state == "up"
 
     def room(self, gauge):

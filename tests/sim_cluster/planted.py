@@ -5,10 +5,13 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from agent.decide.volumes import surveyed
+from balancer.slots import arrange
 from cluster.offers import set_share
 from cluster.records import TaskDefinition, VolumeInventory
+from cluster.records.jobs import Outcome
 from cluster.records.pins import pinned_volumes
 from cluster.records.shares import Share
+from journal.offers import Offer
 from schedulers.schedule.controller import ScheduleController
 from schedulers.service import view
 
@@ -62,7 +65,7 @@ def an_agent_is_always_connected(patch):
     patch.setattr("cluster.state.InstanceView.connected", True)
 
 
-@bug("below-minimum", "--first 7 --work bad_release --faults hung_engine")
+@bug("below-minimum", "--first 11 --work bad_release --faults hung_engine")
 def time_alone_makes_a_task_healthy(patch):
     patch.setattr("schedulers.service.making.has_health_check", lambda _definition: True)
 
@@ -87,7 +90,7 @@ def unseen_tasks_are_never_replaced(patch):
     patch.setattr("cluster.state.ClusterState.unseen_tasks", lambda *_: [])
 
 
-@bug("needless-stop", "--first 13 --work long_job --faults dead_agent outage")
+@bug("needless-stop", "--first 18 --work long_job --faults dead_agent outage")
 def an_outage_uses_up_the_grace(patch):
     patch.setattr("cluster.controller.outages.Outages.observe", lambda *_: None)
 
@@ -103,13 +106,24 @@ def a_backup_stops_a_writer_that_cannot_start_again(patch):
     patch.setattr("cluster.fit.feasible.SERVICE_GROUP", "no group")
 
 
+@bug("room-taken", "--first 1 --work crowd --faults")
+def a_stopped_writers_room_is_free_for_jobs(patch):
+    patch.setattr("schedulers.job.services.wanted_count", lambda _view: 0)
+    patch.setattr("schedulers.schedule.backups.holding_room", lambda *_: Offer(()))
+
+
+@bug("needless-stop", "--first 2 --work drain --faults hung_engine cut_link")
+def a_drain_gives_up_a_pinned_task_that_is_away(patch):
+    patch.setattr("schedulers.service.reconcile.volumes_of_task", lambda *_: ())
+
+
 @bug("two-writers", "--first 2 --work good_release --faults")
 def a_writer_is_replaced_like_any_task(patch):
     patch.setattr("schedulers.service.making.volumes_of_service", lambda *_: ())
     patch.setattr(view, "maximum_live", lambda desired, _percent: 2 * desired)
 
 
-@bug("wrong-data", "--first 15 --work good_release --faults")
+@bug("wrong-data", "--first 18 --work good_release --faults")
 def no_volume_is_pinned(patch):
     # Also in the agent, which would refuse the task.
     patch.setattr(pinned_volumes, "__code__", (lambda *_, **__: ()).__code__)
@@ -151,7 +165,7 @@ def a_restore_gives_up_in_an_outage(patch):
     patch.setattr("agent.backups.work.through_outages", lambda call: call())
 
 
-@bug("wrong-data", "--first 5 --work restore --faults dead_agent")
+@bug("wrong-data", "--first 6 --work restore --faults dead_agent")
 def a_partly_restored_volume_is_mounted(patch):
     patch.setattr("agent.volumes.keeper.VolumeKeeper.is_partial", lambda *_: False)
     patch.setattr("agent.volumes.keeper.surveyed", lambda _before, *rest: surveyed(VolumeInventory(), *rest))
@@ -173,6 +187,27 @@ def a_task_stops_before_it_has_drained(patch):
     patch.setattr("agent.decide.traffic.Traffic.draining", lambda *_: {})
 
 
+@bug("wrong-target", "--first 6 --work rolling_update scale --faults")
+def a_slot_stays_open_and_its_port_is_given_away(patch):
+    def keeping_open(slots, wanted, ready, *rest, **options):
+        opened = {slot.address for slot in slots if slot.is_open}
+        return arrange(slots, wanted | opened, ready | opened, *rest, **options)
+
+    patch.setattr("balancer.loop.arrange", keeping_open)
+    patch.setattr("agent.decide.traffic.Traffic.ports", lambda _traffic: frozenset())
+
+
+@bug("slow-replacement", "--first 2 --work long_job --faults dead_engine")
+def lost_tasks_are_replaced_late(patch):
+    patch.setattr("schedulers.losses.Losses._grace", lambda *_: 1_100.0)
+
+
+@bug("no-alarm", "--first 3 --work array --faults power_cut")
+def a_services_alarm_comes_late(patch):
+    patch.setattr("cluster.status.problems.BROKEN_S", 100.0)
+    patch.setattr("schedulers.losses.Losses._grace", lambda *_: 150.0)
+
+
 @bug("below-minimum", "--first 2 --work bad_canary --faults dead_balancer")
 def a_canarys_time_runs_while_nobody_counts(patch):
     patch.setattr("schedulers.service.staging._was_counted", lambda *_: True)
@@ -189,9 +224,6 @@ def a_services_task_has_no_grace(patch):
     patch.setattr("schedulers.losses.Losses._grace", lambda *_: 0.0)
 
 
-@bug("started-twice", "--first 8 --work good_release array --faults dead_disk hung_disk")
-def a_start_that_hung_goes_on_unasked(patch):
-    async def never(*_):
-        return False
-
-    patch.setattr("agent.control.loop.Agent._is_withdrawn", never)
+@bug("started-twice", "--first 1 --work array --faults")
+def a_finished_task_counts_as_lost(patch):
+    patch.setattr("schedulers.job.outcomes._outcome", lambda *_: Outcome.LOST)

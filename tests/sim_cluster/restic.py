@@ -10,11 +10,11 @@ SEND_S = 20
 class Repository:
     def __init__(self, rng):
         self._rng, self._snapshots = rng, {}
-        self.saved = 0
+        self.saved = self.opened_at = 0
         self.archives = {}
 
     def open(self, cluster, plan, variables, cache):
-        self._series = plan.series
+        self._series, self.opened_at = plan.series, trio.current_time()
         return self
 
     async def save(self, export, copy, origin):

@@ -89,8 +89,9 @@ async def _play(site, app, result, requests, kinds):
     await users.create_teams()
     await users.create_services()
     site.nursery.start_soon(judge.watch)
+    site.nursery.start_soon(judge.watch_services)
     site.nursery.start_soon(reports.watch)
-    await trio.sleep(90)
+    await trio.sleep(rng.choice((90, 200)))
     await users.plan_backups()
     for _ in range(rng.randint(3, 8)):
         async with trio.open_nursery() as episode:

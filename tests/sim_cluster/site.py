@@ -41,6 +41,8 @@ class Site(World):
         self.rng, self.tell, self.patch = rng, tell, patch
         self.vault, self.repository = Vault.make(path / "identity"), Repository(rng)
         self.observers, self.counts = [], Counter()
+        self.disturbed_at = 0
+        """When a fault last began or ended."""
         self.machines = [Machine(self, f"m{number}") for number in range(machine_count)]
         self.schedulers = [Scheduler(self, f"s{number}") for number in range(rng.randint(1, 2))]
         self.balancers = [Balancer(self, f"b{number}") for number in range(rng.randint(1, 2) * is_balanced)]
@@ -52,6 +54,10 @@ class Site(World):
     @property
     def has_majority(self):
         return 2 * len(self.nodes.nodes) > len(self.nodes.storages) and not self.nodes.network.cut
+
+    @property
+    def is_scheduling(self):
+        return self.has_majority and any(host.is_in_touch and not host.skew_s for host in self.schedulers)
 
     @property
     def spared(self):

@@ -1,11 +1,19 @@
 """Full clusters, engines that half work, and the timing of alarms."""
 
+from unittest.mock import Mock
+
 import pytest
 import trio
 
+from api.auth.policy.charging import TEAM_TAG
+from api.commands.services import listed
+from cluster.controller import Context
 from cluster.records.schedules import Overlap
 from cluster.status.health import service_health
+from cluster.status.volume_rows import volume_rows
 from schedulers.job.backlog import Backlog
+from schedulers.job.controller import JobController
+from schedulers.job.services import awaited_size
 from schedulers.losses import Absences
 from schedulers.pools.waiting import waiting
 from tests.sim_cluster.engine import Engine
@@ -90,6 +98,16 @@ async def test_a_daemons_release_keeps_its_room_from_waiting_jobs(cluster):
     await cluster.until(lambda: len(cluster.running("web", "new")) == 3)
 
 
+@scenario(machines=4)
+async def test_a_round_of_the_job_scheduler_looks_at_a_service_once_for_all_its_holds(cluster):
+    await cluster.create("web", 0)
+    await cluster.release("web", "new")
+    state = await cluster.site.feed.until(lambda state: len(state.successor_holds("default")) > 1)
+    cluster.site.patch.setattr("schedulers.job.round.awaited_size", counted := Mock(wraps=awaited_size))
+    JobController().reconcile(Context(state, trio.current_time(), cluster.site.rng), ("default",))
+    assert counted.call_count == 1
+
+
 @scenario(machines=1)
 async def test_a_release_whose_versions_all_crash_starves_no_job(cluster):
     await cluster.create("web", cpu=600)
@@ -151,13 +169,70 @@ async def test_no_task_stops_for_the_port_of_a_release_that_is_stuck(cluster):
 
 
 @scenario(machines=1)
-async def test_a_release_leaves_free_room_to_its_neighbours(cluster):
+async def test_no_standalone_task_takes_the_room_of_a_stopped_one(cluster):
     await cluster.create("web", cpu=600)
-    cluster.site.machines[0].engine.stuck_calls = {"kill"}
     await cluster.release("web", "new", cpu=600)
+    await cluster.site.nodes.until(lambda: cluster.site.counts["signals"], 60)
+    for scheduler in cluster.site.schedulers:
+        scheduler.process.kill()
     await trio.sleep(40)
-    await cluster.create("api")
-    assert cluster.running("api")
+    assert not (await cluster.call("RunTask", taskDefinition="web"))["tasks"]
+    scheduler.start()
+    await cluster.until(lambda: cluster.running("web", "new"))
+
+
+@pytest.mark.parametrize("rival", ["job", "service"])
+def test_a_release_goes_before_work_that_has_waited_long(rival):
+    async def play(cluster):
+        await cluster.create("web", 0, cpu=400)
+        await cluster.submit(2 if rival == "job" else 1, 7_200, 400)
+        await trio.sleep(30)
+        await cluster.create("api", cpu=400 if rival == "service" else 10)
+        assert cluster.site.feed.state.room_held("default")
+        await cluster.release("web", "new", cpu=400)
+        await cluster.until(lambda: cluster.running("web", "new"), 100)
+
+    scenario(machines=1)(play)()
+
+
+@scenario(machines=1)
+async def test_no_waiting_service_takes_a_host_port_during_a_backup(cluster):
+    await cluster.create("db", port=8080)
+    await cluster.create("api", port=8080)
+    await cluster.plan_backups()
+    await cluster.until(lambda: cluster.site.counts["starts"] == 2, 1_000)
+    assert cluster.running("db")
+
+
+@scenario(machines=2)
+async def test_a_daemon_stops_nothing_for_a_release_that_its_team_cannot_afford(cluster):
+    await cluster.create_teams()
+    await cluster.create("web", 0, options={"tags": [{"key": TEAM_TAG, "value": "red"}]}, cpu=300)
+    await cluster.release("web", "new", cpu=500)
+    await trio.sleep(60)
+    assert not cluster.site.counts["signals"]
+
+
+@scenario(machines=2)
+async def test_a_drain_stops_only_tasks_that_have_another_place_and_keeps_that(cluster):
+    await cluster.create("web", 4, 50, cpu=300)
+    await cluster.call("UpdateContainerInstancesState", containerInstances=["m0"], status="DRAINING")
+    await cluster.site.nodes.until(lambda: cluster.site.counts["signals"], 60)
+    assert not (await cluster.call("RunTask", taskDefinition="web"))["tasks"]
+    await trio.sleep(100)
+    assert [len(machine.engine.running()) for machine in cluster.site.machines] == [1, 3]
+
+
+@scenario(machines=1)
+async def test_a_writer_is_not_stopped_for_ever_more_attempts_of_a_crashing_release(cluster):
+    await cluster.create("db", 1, 100, 200)
+    await cluster.release("db", "crashing", NO_BREAKER, RUN_S=1, EXIT=1)
+    await cluster.until(lambda: cluster.running("db", "crashing"))
+    await cluster.until(lambda: cluster.running("db", "old"))
+    await trio.sleep(120)
+    assert cluster.site.counts["signals"] == 1 and cluster.is_raised("db")
+    await cluster.release("db", "new")
+    await cluster.until(lambda: cluster.running("db", "new"))
 
 
 # -- silence ----------------------------------------------------------------------------------
@@ -193,6 +268,20 @@ async def test_a_bake_pauses_while_no_new_task_can_report(cluster):
     await cluster.until(lambda: cluster.site.counts["signals"], 70)
 
 
+@scenario(machines=1)
+async def test_a_power_cut_of_everything_is_no_bake_time(cluster):
+    await baking(cluster)
+    for scheduler in cluster.site.schedulers:
+        scheduler.process.kill()
+    async with cluster.fault("power_cut", cluster.site.machines[0]), cluster.fault("outage"):
+        await trio.sleep(200)
+    scheduler.start()
+    await cluster.until(lambda: cluster.running("web", "new"))
+    await trio.sleep(150)
+    assert cluster.running("web", "old")
+    await cluster.until(lambda: not cluster.running("web", "old"), 150)
+
+
 @scenario(machines=2)
 async def test_an_engine_whose_starts_hang_does_not_get_the_retry(cluster):
     cluster.site.machines[0].engine.stuck_calls = {"start"}
@@ -216,6 +305,18 @@ async def test_an_engine_whose_containerd_hangs_is_not_believed(cluster):
     await cluster.until(
         lambda: len(cluster.site.machines[1].engine.running()) == 2 and cluster.is_raised("m0")
     )
+
+
+@scenario(machines=1)
+async def test_a_drain_leaves_a_pinned_task_whose_engine_hangs(cluster):
+    await cluster.create("db")
+    async with cluster.fault("hung_engine", cluster.site.machines[0]):
+        await trio.sleep(100)
+        assert [row.state for row in volume_rows(cluster.site.feed.state, "default")] == ["unavailable"]
+        await cluster.call("UpdateContainerInstancesState", containerInstances=["m0"], status="DRAINING")
+        await trio.sleep(200)
+    await trio.sleep(30)
+    assert cluster.running("db")
 
 
 @scenario(machines=3)
@@ -304,6 +405,26 @@ async def test_a_schedule_whose_runs_have_no_room_raises_an_alarm(cluster):
 async def test_a_service_whose_tasks_keep_exiting_with_0_raises_an_alarm(cluster):
     await cluster.create("web", RUN_S=70)
     await cluster.until(lambda: cluster.is_raised("service/"))
+
+
+@scenario(machines=1)
+async def test_a_container_that_keeps_restarting_in_place_raises_an_alarm(cluster):
+    await cluster.create("web", restarts=True, RUN_S=70, EXIT=1)
+    await cluster.until(lambda: cluster.is_raised("service/"), 200)
+    assert cluster.site.counts["ends"] == 3
+
+
+@scenario(machines=1)
+async def test_a_paused_release_does_not_hide_that_no_task_is_left(cluster):
+    pause = {"lifecycleHooks": [{"targetType": "PAUSE", "lifecycleStages": ["POST_SCALE_UP"]}]}
+    await cluster.create("web", 1, 100, 200)
+    await cluster.release("web", "new", BAKE | pause)
+    await trio.sleep(100)
+    cluster.site.machines[0].cut_power()
+    await cluster.until(lambda: cluster.is_raised("service/"), 75)
+    state = cluster.site.feed.state
+    [row] = listed(state, "default", state.services("default"))["services"]
+    assert (row["running"], row["health"]) == (0, "degraded")
 
 
 @scenario(machines=1)

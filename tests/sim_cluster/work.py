@@ -21,8 +21,8 @@ from tests.api.virtual import Client, Failed
 from tests.sim_cluster.restores import Restores
 
 DATABASE, VOLUME, FRONT, SCHEDULE = "db", "data", "front", "report"
-PERIOD_S = 300
-TEAMS = {"red": 900, "blue": 5_000}
+PERIOD_S, SERVICE_CPU = 300, 70
+TEAMS = {"red": 900, "blue": 6_000}
 """The most CPU units of each."""
 KINDS = (
     "good_release",
@@ -30,6 +30,7 @@ KINDS = (
     "scale",
     "drain",
     "array",
+    "crowd",
     "gang",
     "long_job",
     "cancelled_job",
@@ -57,7 +58,14 @@ class WantedService:
     """Each desired count, with the time until which it may have held."""
     release: str = ""
     """The latest, if that is a good one."""
-    released_at: float = field(default_factory=trio.current_time)
+    changed_at: float = field(default_factory=trio.current_time)
+    """When it was last released or scaled, or a drain began or ended. Infinity during that call."""
+    settled_at: float = -inf
+    """When the judge last saw that it had been as it was asked to be for a while."""
+
+    @property
+    def is_settled(self):
+        return self.settled_at > self.changed_at
 
     @property
     def count(self):
@@ -95,7 +103,7 @@ class Work:
         self.restores = Restores(site, app.api.journal, VOLUME)
         self.scheduled = None
         self._teams = [""]
-        self.has_drained = False
+        self.has_drained = self._is_crowded = False
         self.is_harmless = True
         """Whether nothing was asked that could keep a service from running."""
 
@@ -108,7 +116,7 @@ class Work:
                     raise
             await trio.sleep(5)
 
-    async def _define(self, name, quality, *, cpu=70, port=0, **variables):
+    async def _define(self, name, quality, *, cpu=SERVICE_CPU, port=0, restarts=False, **variables):
         """Return a new task definition, and the name of its release."""
         release = f"{quality}-{next(self._numbers)}"
         variables |= {"WORK": name, "RELEASE": release}
@@ -117,6 +125,8 @@ class Work:
         volumes = []
         if name in self.services and self.services[name].is_checked:
             container["healthCheck"] = CHECK
+        if restarts:
+            container["restartPolicy"] = {"enabled": True, "restartAttemptPeriod": 60}
         if port or name in (FRONT, "shop"):
             container["portMappings"] = [{"containerPort": 80, "hostPort": port}]
         if name == DATABASE:
@@ -193,10 +203,16 @@ class Work:
         definition, release = await self._define(name, quality, **variables)
         self._site.tell(f"ASK release {release} of {name}")
         self.services[name].release = release if quality == "good" else ""
-        self.services[name].released_at = trio.current_time()
         self.is_harmless &= quality == "good"
         configuration = {"deploymentConfiguration": strategy} if strategy else {}
-        await self.call("UpdateService", service=name, taskDefinition=definition, **configuration)
+        await self._change([name], "UpdateService", service=name, taskDefinition=definition, **configuration)
+
+    async def _change(self, names, operation, **parameters):
+        for name in names:
+            self.services[name].changed_at = inf
+        await self.call(operation, **parameters)
+        for name in names:
+            self.services[name].changed_at = trio.current_time()
 
     async def rolling_update(self):
         await self.release(FRONT, "good", {"strategy": "ROLLING"})
@@ -245,24 +261,32 @@ class Work:
         name, count = self._rng.choice(("web", "shop")), self._rng.randint(1, 4)
         self._site.tell(f"ASK {count} of {name}")
         (counts := self.services[name].counts).append((count, inf))
-        await self.call("UpdateService", service=name, desiredCount=count)
+        await self._change([name], "UpdateService", service=name, desiredCount=count)
         counts[-2] = counts[-2][0], trio.current_time()
 
     async def drain(self):
+        """An operator would sooner drain a machine that is in trouble."""
+        await trio.sleep(self._rng.choice((0, 60)))
         self.is_harmless, self.has_drained = False, True
-        machine = self._rng.choice(self._site.machines)
+        machines = self._site.machines
+        machine = self._rng.choice([machine for machine in machines if not machine.is_in_touch] or machines)
         for status in ("DRAINING", "ACTIVE"):
             self._site.tell(f"ASK {machine.name} {status}")
-            await self.call("UpdateContainerInstancesState", containerInstances=[machine.name], status=status)
+            await self._change(
+                self.services,
+                "UpdateContainerInstancesState",
+                containerInstances=[machine.name],
+                status=status,
+            )
             machine.is_drained = status == "DRAINING"
             await trio.sleep(self._rng.uniform(10, 200) * machine.is_drained)
 
-    async def submit(self, count, run_s, cpu, *, is_gang=False):
+    async def submit(self, count, run_s, cpu, *, is_gang=False, team=""):
         name = f"job{next(self._numbers)}"
         self.is_harmless = False
         definition, _ = await self._define(name, "good", cpu=cpu, RUN_S=run_s)
         self._site.tell(f"ASK {name}: {count} tasks of {run_s} s{', a gang' * is_gang}")
-        team = self._rng.choice(self._teams)
+        team = team or self._rng.choice(self._teams)
         self.jobs[name] = WantedJob(count, run_s, is_gang, trio.current_time(), team)
         run = QueuedRun(task_definition=definition, count=count)
         step = Step(name="all", run=run, gang=is_gang, preemptible=False)
@@ -272,6 +296,12 @@ class Work:
 
     async def array(self):
         await self.submit(self._rng.randint(1, 20), self._rng.choice((1, 10, 30)), 300)
+
+    async def crowd(self):
+        """Once in a run, fill every machine with tasks that fit wherever one of a service ends."""
+        if not self._is_crowded:
+            self._is_crowded = True
+            await self.submit(15 * len(self._site.machines), 300, SERVICE_CPU, team="blue")
 
     async def gang(self):
         await self.submit(self._rng.randint(2, 3), 60, 200, is_gang=True)
