@@ -53,7 +53,7 @@ def task_status(
         pull_started_at=_some(min, (state.pull_started_at for state in states.values())),
         pull_stopped_at=_some(max, (state.pull_stopped_at for state in states.values())),
         started_at=started,
-        restarted_at=_restart_times(before, statuses, wall),
+        restarted_at=_restart_times(local, states, before, wall),
     )
     if last is not LastStatus.STOPPED:
         return status
@@ -72,12 +72,14 @@ def task_status(
 
 
 def _restart_times(
-    before: TaskStatus | None, containers: Sequence[ContainerStatus], wall: float
+    local: LocalTask, states: States, before: TaskStatus | None, wall: float
 ) -> tuple[float, ...] | None:
+    """Only essential containers count: a sidecar may exit by design."""
     if before is None:
         return None
-    new = sum(each.restart_count for each in containers) - sum(
-        each.restart_count for each in before.containers
+    essential = {container.name for container in local.containers if container.essential}
+    new = sum(
+        states[each.name].attempt - each.restart_count for each in before.containers if each.name in essential
     )
     return (*(before.restarted_at or ()), *[wall] * min(new, RESTARTS_KEPT))[-RESTARTS_KEPT:] or None
 

@@ -289,7 +289,9 @@ def _is_being_checked(state: ClusterState, view: ServiceView) -> bool:
     """Tasks that are added to a complete deployment run before they are healthy."""
     tasks = state.service_tasks(view.cluster, view.name)
     can_pass = bool(state.balancer_processes) or not view.service.load_balancers
-    return can_pass and any(health.state is State.STARTING for health in tasks_health(state, tasks))
+    return can_pass and any(
+        health.state in (State.STARTING, State.UNHEALTHY) for health in tasks_health(state, tasks)
+    )
 
 
 def listed(state: ClusterState, cluster: str, views: list[ServiceView]) -> Json:

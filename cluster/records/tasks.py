@@ -303,7 +303,7 @@ class TaskStatus(Record):
     unseen_since: float | None = None
     """Its agent cannot inspect it, so all else here may be out of date."""
     restarted_at: tuple[float, ...] | None = None
-    """The last few times at which a restart policy started one of its containers again."""
+    """The last few times at which a restart policy started an essential container again."""
     stop_code: StopCode | None = None
     stopped_reason: str | None = None
     pull_started_at: float | None = None

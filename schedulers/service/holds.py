@@ -15,6 +15,7 @@ from cluster.kinds import Kind
 from cluster.offers.shares import release_hold
 from cluster.query import QueryInvalid
 from cluster.records import InstanceStatus, LastStatus, ServiceStatus, TaskDefinition
+from cluster.records.container_hooks import drain_step
 from cluster.records.shares import SERVICE
 from cluster.state import ClusterState, ServiceView, TaskView
 from cluster.state.planned import PlannedState, less
@@ -25,7 +26,7 @@ from schedulers.service.rolling import STOPS_MAX
 from schedulers.service.successors import holding_room
 
 HELD_S = 600.0
-"""Beyond the stop timeout and the backoff."""
+"""Beyond the time that the old task may take to end, and the backoff."""
 
 
 def changes(making: Making) -> list[Offer]:
@@ -81,11 +82,25 @@ def _new_holds(making: Making, definition: TaskDefinition, gone: list[TaskView])
         if not instance:
             continue
         planned.take(instance, claim, 1, making.service.group)
-        hold = holding_room(making.state, view, claim, making.now, held_s, instance)
+        hold = holding_room(
+            making.state, view, claim, making.now, held_s + _drain_s(making.state, view), instance
+        )
         if view.stopped or instance != view.instance or claim.numbers() != view.task.claim.numbers():
             # It counts on room that is free.
             hold = hold._replace(reads=(*hold.reads, keys.capacity(making.cluster, instance)))
         yield hold
+
+
+def _drain_s(state: ClusterState, view: TaskView) -> float:
+    """Return how long balancers and drain steps may put a task's SIGTERM off."""
+    holds, definition = (
+        state.seen(view.cluster, view.id).values(),
+        state.definition(view.task.task_definition),
+    )
+    containers = definition.record.container_definitions if definition else ()
+    steps = filter(None, (drain_step(container.docker_labels) for container in containers))
+    delays_s = (target.drain_s for at in holds for target in at.record.targets)
+    return max(delays_s, default=0) + sum(step.seconds for step in steps)
 
 
 def _after_step(making: Making, instances: set[str]) -> PlannedState:

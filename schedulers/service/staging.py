@@ -138,9 +138,7 @@ def _advance(making: Making, *, is_whole: bool) -> Step | None:
         since = min(now, position.since + max(0.0, now - position.silent_since))
         position = replace(position, since=since, silent_since=None)
     if step.wait_s and step.has_tasks and not (step.pause or position.is_promoted):
-        # After a power cut no task has lived through the time so far, and no scheduler has seen the silence.
-        births = (member.created_at for member in making.tasks.members if member.deployment == primary.id)
-        position = replace(position, since=max(position.since, min(min(births, default=0.0), now)))
+        position = replace(position, since=_tried_since(making, position.since))
     while step.stage is not Stage.CLEAN_UP and _is_over(making, step, position, is_whole=is_whole):
         before, step = step, steps[min(position.step + 1, len(steps) - 1)]
         is_last = step.stage is Stage.CLEAN_UP
@@ -155,6 +153,21 @@ def _advance(making: Making, *, is_whole: bool) -> Step | None:
         progress.tell(events.of_deployment(making.name, primary.id, f"is paused at {step.stage}"))
     progress.move_to(position)
     return step
+
+
+def _tried_since(making: Making, since: float) -> float:
+    """Return when a timed step begins again, if all its tasks were lost with their machines; else ``since``.
+
+    After a power cut of the whole cluster, no scheduler has seen the silence.
+    """
+    primary = making.progress.primary.id
+    members = (member for member in making.tasks.members if member.deployment == primary)
+    oldest = min((member.created_at for member in members), default=since)
+    if not since < oldest <= making.now:
+        return since
+    tasks = making.state.tasks(making.cluster, started_by=primary)
+    is_lost = any(view.is_lost_with_machine and view.task.created_at <= since for view in tasks)
+    return oldest if is_lost else since
 
 
 def _is_over(making: Making, step: Step, position: Position, *, is_whole: bool) -> bool:

@@ -16,7 +16,7 @@ from cluster.offers.shares import take_hold
 from cluster.query import QueryInvalid
 from cluster.records import Claim, InstanceStatus, Service, Task, TaskDefinition
 from cluster.records.shares import SERVICE, Hold, charge_of
-from cluster.state import ClusterState, TaskView
+from cluster.state import ClusterState, ServiceView, TaskView
 from cluster.state.planned import PlannedState
 from cluster.storage.volumes import SHOWN, volumes_of, volumes_of_task
 from journal.offers import Offer
@@ -36,6 +36,21 @@ def why_no_quota(state: ClusterState, cluster: str, service: Service, definition
     old, _, count = _exchange(state, cluster, service, definition, "")
     need = need_of_service(service, definition)
     return over_quota(_without(state, cluster, old), cluster, need, count - 1)
+
+
+def why_no_move(state: ClusterState, view: ServiceView, instance: str) -> str:
+    """Return why a service's task stays on a draining instance, if that is for lack of another place."""
+    service, tasks = view.service, state.service_tasks(view.cluster, view.name)
+    definition, own = (
+        state.definition(service.task_definition),
+        [task for task in tasks if task.instance == instance],
+    )
+    is_moving = len(tasks) > service.desired_count or any(task.is_to_stop for task in tasks)
+    if definition is None or is_moving or not service.is_replica or volumes_of(definition.record):
+        return ""
+    return why_no_successor(
+        state, view.cluster, service, definition.record, own, state.instance_ids(view.cluster)
+    )
 
 
 def room_for_release(state: ClusterState, cluster: str, service: Service, definition: TaskDefinition) -> int:
@@ -129,7 +144,7 @@ def _shortfall(
         if any("runningTasksCount" in query.text for query in judge.queries)
         else (VOLUME,)
     )
-    reasons = []
+    reasons: dict[bool, str] = {}
     for name in dict.fromkeys(instances):
         for task in preemptible(name):
             planned.take(name, task.claim, -1)
@@ -152,8 +167,9 @@ def _shortfall(
                 return 0, ""
             planned.take(name, claim, 1, service.group)
             instance = planned.instance(cluster, name) or instance
-        reasons.append(f"instance {name[:SHOWN]} {refusal.reason}")
-    return count, reasons[0] if reasons else "no instance has its volumes"
+        is_active = instance.status is InstanceStatus.ACTIVE
+        reasons.setdefault(is_active, f"instance {name[:SHOWN]} {refusal.reason}")
+    return count, reasons[max(reasons)] if reasons else "no instance has its volumes"
 
 
 def _without(state: ClusterState, cluster: str, leaving: Iterable[TaskView]) -> PlannedState:

@@ -190,6 +190,7 @@ async def _until_drained(session: Session, cluster: str, ids: Sequence[str]) -> 
 
 def _progress(state: ClusterState, cluster: str, ids: Sequence[str]) -> Iterator[str]:
     from schedulers.service.placing import desired_count
+    from schedulers.service.successors import why_no_move
 
     for each in ids:
         tasks = [task for task in state.tasks(cluster, instance=each) if not task.stopped]
@@ -197,6 +198,8 @@ def _progress(state: ClusterState, cluster: str, ids: Sequence[str]) -> Iterator
         for name in sorted({task.task.service for task in tasks if task.task.service}):
             if view := state.service(cluster, name):  # its tasks stay until others have replaced them
                 yield service_progress(state, view, desired_count(state, view))
+                if why := why_no_move(state, view, each):
+                    yield f"{name} fits nowhere else: {why}. Add room, scale it down, or use `synod stop`."
 
 
 def _show(state: ClusterState, cluster: str, views: Sequence[InstanceView], as_json: bool) -> None:

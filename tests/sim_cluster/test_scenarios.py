@@ -6,8 +6,9 @@ import pytest
 import trio
 
 from api.auth.policy.charging import TEAM_TAG
-from api.commands.services import listed
+from api.commands.services import _is_being_checked, listed
 from cluster.controller import Context
+from cluster.records.container_hooks import DRAIN_LABEL, DRAIN_TIMEOUT_LABEL
 from cluster.records.schedules import Overlap
 from cluster.status.health import service_health
 from cluster.status.volume_rows import volume_rows
@@ -16,6 +17,7 @@ from schedulers.job.controller import JobController
 from schedulers.job.services import awaited_size
 from schedulers.losses import Absences
 from schedulers.pools.waiting import waiting
+from synod.cli.instance import _progress
 from tests.sim_cluster.engine import Engine
 from tests.sim_cluster.scenario import scenario
 from tests.sim_cluster.servers import Scheduler
@@ -181,6 +183,16 @@ async def test_no_standalone_task_takes_the_room_of_a_stopped_one(cluster):
     await cluster.until(lambda: cluster.running("web", "new"))
 
 
+@scenario(machines=1)
+async def test_a_hold_outlasts_the_drain_step_of_the_old_task(cluster):
+    labels = {DRAIN_LABEL: "finish", DRAIN_TIMEOUT_LABEL: "1800"}
+    await cluster.create("web", extra={"dockerLabels": labels})
+    await cluster.release("web", "new")
+    state = await cluster.site.feed.until(lambda state: state.successor_holds("default"))
+    [hold] = state.successor_holds("default").values()
+    assert hold.held_until > trio.current_time() + 1_800
+
+
 @pytest.mark.parametrize("rival", ["job", "service"])
 def test_a_release_goes_before_work_that_has_waited_long(rival):
     async def play(cluster):
@@ -221,6 +233,9 @@ async def test_a_drain_stops_only_tasks_that_have_another_place_and_keeps_that(c
     assert not (await cluster.call("RunTask", taskDefinition="web"))["tasks"]
     await trio.sleep(100)
     assert [len(machine.engine.running()) for machine in cluster.site.machines] == [1, 3]
+    assert "fits nowhere else: instance m1 needs 300 CPU units" in "".join(
+        _progress(cluster.site.feed.state, "default", ["m0"])
+    )
 
 
 @scenario(machines=1)
@@ -367,6 +382,19 @@ async def test_the_grace_of_new_tasks_does_not_excuse_old_ones(cluster):
 
 
 @scenario(machines=1)
+async def test_a_wait_for_added_tasks_goes_on_until_they_pass_their_checks(cluster):
+    def is_waiting():
+        state = cluster.site.feed.state
+        return _is_being_checked(state, state.service("default", "shop"))
+
+    await cluster.create("shop", 1, 100, 200, {"healthCheckGracePeriodSeconds": 900})
+    assert not is_waiting()
+    fall_ill(cluster)
+    await trio.sleep(5)
+    assert is_waiting()
+
+
+@scenario(machines=1)
 async def test_tasks_that_keep_falling_ill_raise_an_alarm(cluster):
     await cluster.create("shop", 1, 100, 200)
     for _ in range(3):
@@ -409,7 +437,8 @@ async def test_a_service_whose_tasks_keep_exiting_with_0_raises_an_alarm(cluster
 
 @scenario(machines=1)
 async def test_a_container_that_keeps_restarting_in_place_raises_an_alarm(cluster):
-    await cluster.create("web", restarts=True, RUN_S=70, EXIT=1)
+    policy = {"restartPolicy": {"enabled": True, "restartAttemptPeriod": 60}}
+    await cluster.create("web", extra=policy, RUN_S=70, EXIT=1)
     await cluster.until(lambda: cluster.is_raised("service/"), 200)
     assert cluster.site.counts["ends"] == 3
 

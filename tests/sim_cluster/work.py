@@ -116,7 +116,7 @@ class Work:
                     raise
             await trio.sleep(5)
 
-    async def _define(self, name, quality, *, cpu=SERVICE_CPU, port=0, restarts=False, **variables):
+    async def _define(self, name, quality, *, cpu=SERVICE_CPU, port=0, extra=(), **variables):
         """Return a new task definition, and the name of its release."""
         release = f"{quality}-{next(self._numbers)}"
         variables |= {"WORK": name, "RELEASE": release}
@@ -125,8 +125,7 @@ class Work:
         volumes = []
         if name in self.services and self.services[name].is_checked:
             container["healthCheck"] = CHECK
-        if restarts:
-            container["restartPolicy"] = {"enabled": True, "restartAttemptPeriod": 60}
+        container.update(extra)
         if port or name in (FRONT, "shop"):
             container["portMappings"] = [{"containerPort": 80, "hostPort": port}]
         if name == DATABASE:
