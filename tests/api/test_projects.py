@@ -194,6 +194,8 @@ async def test_a_wait_judges_a_deployed_project_only_by_new_failures(tmp_path, a
                 containerInstances=list(it.runtimes),
                 status="DRAINING",
             )
+            for task in it.running():  # a drain keeps what has no other place
+                await it.aws("admin", "StopTask", task=task.id)
         session = AsyncMock(**{"feed.return_value": feed, "require_cluster.return_value": feed.state})
         session.permissions.visible = lambda *_: bool
         with trio.fail_after(300):

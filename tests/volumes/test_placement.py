@@ -179,9 +179,9 @@ def test_a_task_that_was_given_up_stops_before_its_successor_starts() -> None:
     world.settle()
     home = world.home
     world.disconnect(home)
-    world.set_status(home, InstanceStatus.DRAINING)
+    world.update(desired=0)
     world.run_until(lambda: not world.tasks(), 3 * GRACE_S)
-    world.set_status(home, InstanceStatus.ACTIVE)
+    world.update(desired=1)
     world.connect(home)
     world.run_until(world.tasks, 120)
     assert world.truth.counts(CLUSTER).live == 1
