@@ -49,7 +49,7 @@ from agent.decide.idleness import task_idle
 from agent.decide.inspections import Inspections, confirmation_in_s
 from agent.decide.lifecycle import End, Wait, essential_end, may_start, may_stop, restarts, states_of
 from agent.decide.machine_end import Boots, as_lost
-from agent.decide.model import LEFT, ContainerState, Given, LocalTask, Phase, Signalled
+from agent.decide.model import LEFT, STOPPED_BEFORE_START, ContainerState, Given, LocalTask, Phase, Signalled
 from agent.decide.statuses import is_news, never_there, noting_role, stopped_last, task_status
 from agent.decide.traffic import is_reachable, picks_port
 from cluster import offers
@@ -446,7 +446,7 @@ def _reconcile_local(view: View, plan: _Plan, host: Host, here: _Here) -> None:
         desired is not None
         and desired.record.desired_status is DesiredStatus.STOPPED
         and not here.stop_is_written
-        and here.end is None
+        and (here.end is None or here.end.reason == STOPPED_BEFORE_START)  # then this stop is the cause
     ):
         # Written down first; the next round carries it out.
         plan.actions.append(WriteDown(replace(local, task=desired.record, revision=desired.revision)))

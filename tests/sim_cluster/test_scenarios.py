@@ -1,5 +1,6 @@
 """Full clusters, engines that half work, and the timing of alarms."""
 
+from functools import partial
 from unittest.mock import Mock
 
 import pytest
@@ -478,6 +479,20 @@ async def test_a_service_says_why_its_failed_task_is_not_replaced(cluster):
     async with cluster.fault("dead_disk", cluster.site.machines[0]):
         await cluster.until(lambda: cluster.is_raised("service/"))
         assert "unable to place" in service_health(state, state.service("default", "db"), 1).reason
+
+
+@scenario(machines=1)
+async def test_a_task_that_was_stopped_during_its_start_keeps_that_reason(cluster):
+    async def withdraw(_agent, task, _decided_at):
+        cluster.site.nursery.start_soon(partial(cluster.call, "StopTask", task=task, reason="unwanted"))
+        return True
+
+    cluster.site.patch.setattr("agent.control.loop.Agent._is_withdrawn", withdraw)
+    cluster.site.machines[0].link.delay_s = 2  # so the start has failed before the agent hears of the stop
+    await cluster.submit(1, 10, 100)
+    await trio.sleep(60)
+    task, *_ = cluster.site.feed.state.tasks("default")
+    assert task.status.stopped_reason == "unwanted" and not cluster.site.counts["starts"]
 
 
 @scenario(machines=2)
