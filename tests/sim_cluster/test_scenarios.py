@@ -335,6 +335,17 @@ async def test_a_drain_leaves_a_pinned_task_whose_engine_hangs(cluster):
     assert cluster.running("db")
 
 
+@scenario(machines=2)
+async def test_no_running_task_is_stopped_as_surplus_beside_one_that_is_away(cluster):
+    await cluster.create("web", 2, 100, 200)
+    cluster.site.machines[0].cut_power()
+    for status in ("DRAINING", "ACTIVE"):
+        await trio.sleep(15)
+        await cluster.call("UpdateContainerInstancesState", containerInstances=["m0"], status=status)
+    await trio.sleep(100)
+    assert len(cluster.running("web")) == 2 and not cluster.site.counts["signals"]
+
+
 @scenario(machines=3)
 async def test_a_daemon_tries_no_second_machine_when_the_first_is_lost(cluster):
     await cluster.create("web", 0, 50)
