@@ -24,7 +24,8 @@ PAUSE_S, BACK_FOR_S = 3.0, 45.0
 CLEAR_AFTER_S = 20.0
 """Longer than ``LOOK_S``: a copy whose look is older must not clear what another has just raised."""
 RAISED_MAX, MORE = 25, "more"
-"""Of one kind. When a zone fails, one further alarm counts the rest, or they would flood journal and chat."""
+"""Of one kind. When a zone fails, one further alarm counts the rest, or they would flood journal and chat.
+Outages are counted apart, so that lesser problems cannot hide them."""
 
 
 class HealthAlarms(Shelled):
@@ -59,26 +60,24 @@ class HealthAlarms(Shelled):
         raised = set(built_in.raised(state))
         self._timers.begin_round(clock)
         reported, crowded_out = [], Counter[str]()
-        counts = Counter(_kind_of(verdict) for verdict in verdicts if _is_among(verdict, raised))
+        counts = Counter((_kind_of(each), each.is_outage) for each in verdicts if _is_among(each, raised))
         for verdict in verdicts:
             is_raised, kind = _is_among(verdict, raised), _kind_of(verdict)
             is_due = self._timers.is_due(verdict, is_raised)
-            if verdict.text and not is_raised and counts[kind] >= RAISED_MAX:
+            if verdict.text and not is_raised and counts[kind, verdict.is_outage] >= RAISED_MAX:
                 # A copy that has just started has nothing due, and must not end what another has raised.
                 crowded_out[kind] += is_due or built_in.name_of(kind + MORE) in raised
             elif is_due:
-                counts[kind] += not is_raised
+                counts[kind, verdict.is_outage] += not is_raised
                 reported.append(verdict)
         for kind in problems.OF_CLUSTERS:
-            text = (
-                f"{crowded_out[kind]} more {kind[:-1]} alarms are due than the {RAISED_MAX} that are raised"
-            )
+            text = f"{crowded_out[kind]} more {kind[:-1]} alarms are due than are raised"
             verdicts.append(verdict := Problem(kind + MORE, text if crowded_out[kind] else ""))
             if self._timers.is_due(verdict, _is_among(verdict, raised)):
                 reported.append(verdict)
         parts: dict[str, Offer | Exception] = {
             subject: offer
-            for subject, text, _ in reported
+            for subject, text, *_ in reported
             for offer in built_in.report(state, subject, text or "", context.now, _ended(state, subject))
         }
         subjects = [verdict.subject for verdict in verdicts]
@@ -109,7 +108,7 @@ class _Timers:
 
     def is_due(self, problem: Problem, is_raised: bool) -> bool:
         """Say whether its alarm is to be raised, updated or cleared now."""
-        subject, text, patience_s = problem
+        subject, text, patience_s, _ = problem
         if text and subject.startswith("machine/"):
             self._last_seen[subject] = self._now
         elif subject in self._last_seen and (subject, True) in self._earlier:

@@ -158,6 +158,11 @@ class Hold(Record):
         """Say whether it was taken for tasks of this size."""
         return self.each.numbers() == claim.numbers()
 
+    def covers(self, claim: Claim) -> bool:
+        """Say whether it was taken for tasks of this size, or larger ones."""
+        each = self.each.numbers()
+        return all(value <= each.get(name, 0) for name, value in claim.numbers().items())
+
     def problem(self) -> str | None:
         if self.tasks < 1 or max(self.amounts.values()) >= 1 << 62:
             return f"tasks {self.tasks} must be at least 1, and must not take more than an instance can have"

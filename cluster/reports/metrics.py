@@ -13,7 +13,7 @@ from cluster.records import InstanceStatus, RolloutState, ServiceStatus
 from cluster.records.common import RESOURCE_FIELD
 from cluster.records.shares import TASKS, Amounts
 from cluster.state import ClusterState, InstanceView, ServiceView
-from cluster.status.health import State, service_health
+from cluster.status.health import State, instance_health, service_health
 from cluster.status.problems import IMPAIRED
 from journal.program.families import gauge, gauge_by, gauge_table
 
@@ -40,7 +40,7 @@ def metrics_of(state: ClusterState) -> Iterator[Metric]:
     yield gauge_table("synod_tasks", "Tasks that have not stopped, by state.", BY_STATE, tasks)
     yield gauge_table(
         "synod_instances",
-        "Container instances: active, draining, or away (their agent is not connected).",
+        "Container instances: active, draining, not_ready, or away (their agent is not connected).",
         BY_STATE,
         instances,
     )
@@ -105,11 +105,7 @@ def _queued_runs(state: ClusterState, cluster: str) -> int:
 
 
 def _instance(view: InstanceView) -> str:
-    if view.status is InstanceStatus.INACTIVE:
-        return ""
-    if not view.connected:
-        return "away"
-    return "draining" if view.status is InstanceStatus.DRAINING else "active"
+    return "" if view.status is InstanceStatus.INACTIVE else instance_health(view).state.replace(" ", "_")
 
 
 def _service(state: ClusterState, view: ServiceView) -> str:

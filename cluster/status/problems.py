@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterator
 from itertools import islice
 from math import inf
 from typing import NamedTuple
 
-from cluster.records import InstanceStatus, LastStatus, RolloutState, ServiceStatus
+from cluster.records import Deployment, InstanceStatus, LastStatus, RolloutState, ServiceStatus
 from cluster.records.instances import GRACE_S_DEFAULT, LOW_DISK
 from cluster.records.jobs import JobState
 from cluster.records.schedules import RunState
 from cluster.records.services import UNABLE
 from cluster.state import ClusterState, InstanceView, ScheduleView, ServiceView
-from cluster.status.health import State, service_health, tasks_health, was_unhealthy, why_unplaced
+from cluster.state.stages import is_on_trial
+from cluster.status.health import Health, State, service_health, tasks_health, was_unhealthy, why_unplaced
 from cluster.status.lifecycle import progress_of, wanted_count
 from cluster.storage import backups
 from cluster.storage.volumes import SHOWN, Whereabouts, volumes_of_service
@@ -35,6 +37,8 @@ class Problem(NamedTuple):
     text: str | None = ""
     """Empty: there is none. None: nobody knows."""
     patience_s: float = 0.0
+    is_outage: bool = False
+    """A service has no healthy task."""
 
 
 def of_cluster(state: ClusterState, cluster: str, now: float) -> Iterator[Problem]:
@@ -52,9 +56,14 @@ def of_cluster(state: ClusterState, cluster: str, now: float) -> Iterator[Proble
 def _of_service(state: ClusterState, view: ServiceView, now: float) -> Problem:
     service, name = view.service, f"{view.cluster}/{view.name}"
     health, wanted = service_health(state, view, service.desired_count), wanted_count(view)
-    cohorts = state.cohorts(view.cluster, service.group)
-    tasks = zip(tasks_health(state, [first for first, _ in cohorts]), cohorts, strict=True)
-    healthy = sum(size for task, (_, size) in tasks if task.state is State.RUNNING)
+    newest = progress_of(view).id
+    is_tried_apart = len(service.deployments) > 1 and is_on_trial(view, newest)
+    healthy_of = _healthy_by_deployment(state, view)
+    if is_tried_apart:  # its tasks do not stand in for those that have the requests
+        del healthy_of[newest]
+    healthy = healthy_of.total()
+    if healthy_of[newest] < wanted and (failure := _failure_of_older(view)):
+        health = Health(State.FAILING, failure)
     if (
         not service.desired_count and health.state is State.DEGRADED
     ):  # a daemon's count leaves lost machines out
@@ -73,34 +82,55 @@ def _of_service(state: ClusterState, view: ServiceView, now: float) -> Problem:
     )
     if health.state is State.UNHEALTHY and (healthy or (is_releasing and max(ages_s, default=0) < grace_s)):
         return Problem(f"service/{name}", text, BROKEN_S + grace_s)
-    is_coming = is_releasing and (live or len(service.deployments) == 1)
-    is_down = not (healthy or is_coming or _is_being_backed_up(state, view, now, STARTING_S if live else 0))
+    is_coming = is_releasing and not is_tried_apart and (live or len(service.deployments) == 1)
+    is_down = not (healthy or is_coming or (live and _is_being_backed_up(state, view, now)))
     if health.state in IMPAIRED or is_down or _is_stuck(state, view, now):
-        return Problem(f"service/{name}", text, BROKEN_S)
+        return Problem(f"service/{name}", text, BROKEN_S, not healthy)
     is_advancing = is_releasing and healthy and min(ages_s, default=inf) < STARTING_S
-    return Problem(f"service/{name}", None if is_advancing else text, STARTING_S)
+    return Problem(f"service/{name}", None if is_advancing else text, STARTING_S, not healthy)
+
+
+def _healthy_by_deployment(state: ClusterState, view: ServiceView) -> Counter[str]:
+    cohorts, counts = state.cohorts(view.cluster, view.service.group), Counter[str]()
+    healths = tasks_health(state, [first for first, _ in cohorts])
+    for health, (first, size) in zip(healths, cohorts, strict=True):
+        counts[first.task.started_by] += size * (health.state is State.RUNNING)
+    return counts
+
+
+def _failure_of_older(view: ServiceView) -> str:
+    """Return why the deployments before the primary keep failing, if they all do."""
+    older = [view.rollout.deployment(deployment.id) for deployment in view.service.deployments[1:]]
+    failing = [known for known in older if known and known.failed_tasks > view.service.desired_count]
+    if not older or len(failing) < len(older):
+        return ""
+    return f"{failing[0].failed_tasks} tasks of the previous release failed: {failing[0].last_failure}"
 
 
 def _crashes_slowly(state: ClusterState, view: ServiceView, now: float) -> bool:
     """Whether its tasks keep crashing after they have become healthy, which the rollout does not count."""
-    primary, desired = view.service.primary, view.service.desired_count
-    if primary is None or not desired:
-        return False
+    deployments = view.service.deployments if view.service.desired_count else ()
+    if progress_of(view).rollout_state is RolloutState.COMPLETED:
+        deployments = deployments[:1]
+    return any(_has_crashed_often(state, view, deployment, now) for deployment in deployments)
+
+
+def _has_crashed_often(state: ClusterState, view: ServiceView, deployment: Deployment, now: float) -> bool:
     must_run = view.service.restart is None
     ends = [
         status.stopped_at
-        for task in state.tasks(view.cluster, started_by=primary.id, last=LastStatus.STOPPED)
+        for task in state.tasks(view.cluster, started_by=deployment.id, last=LastStatus.STOPPED)
         if (status := task.status)
         and (was_unhealthy(task) or ((status.exit_code or must_run) and task.stopping_at is None))
         and not task.is_lost_with_machine
         if status.started_at and status.stopped_at and status.stopped_at - status.started_at >= SLOW_CRASH_S
     ]
-    definition = state.definition(primary.task_definition)
+    definition = state.definition(deployment.task_definition)
     if definition and any(each.restart_policy for each in definition.record.container_definitions):
         tasks = state.service_tasks(view.cluster, view.name)
         if any(_is_often(task.status.restarted_at or (), 1, now) for task in tasks if task.status):
             return True
-    return _is_often(ends, desired, now)
+    return _is_often(ends, view.service.desired_count, now)
 
 
 def _is_often(ends: Collection[float], tasks: int, now: float) -> bool:
@@ -123,11 +153,11 @@ def _is_stuck(state: ClusterState, view: ServiceView, now: float) -> bool:
     )
 
 
-def _is_being_backed_up(state: ClusterState, view: ServiceView, now: float, within_s: float) -> bool:
+def _is_being_backed_up(state: ClusterState, view: ServiceView, now: float) -> bool:
     volumes = {volume.name for volume in volumes_of_service(state, view)}
     runs = backups.runs(state, view.cluster) if volumes else ()
     return any(
-        each.run.plan.volume in volumes and now <= (each.run.ended_at or now) + within_s for each in runs
+        each.run.plan.volume in volumes and now <= (each.run.ended_at or now) + STARTING_S for each in runs
     )
 
 

@@ -77,6 +77,8 @@ class Holds(Source):
         """The stored holds that this round has not released, by claimant; no resource offers."""
         self.placed_on: set[str] = set()
         """Instances on which this round's other offers place tasks, or release holds."""
+        self.unusable: set[tuple[str, str]] = set()
+        """By instance and name, the holds for successors that cannot start there as things are."""
         self._new: list[Held] = []
         self._with_some: dict[tuple[str, ...], list[str]] = {}
         """By names of resources, the instances that had some of each left when the round first asked."""
@@ -120,7 +122,9 @@ class Holds(Source):
         )
 
     def waiting_holds(self, claimant: str) -> list[Held]:
-        return [each for each in self.of.get(claimant, ()) if not each.hold.preempts]
+        """Return those that it gives up as soon as it finds or makes room."""
+        own = self.of.get(claimant, ())
+        return [held for held in own if not held.hold.preempts or (held.instance, held.name) in self.unusable]
 
     # -- taking ---------------------------------------------------------------------------
 

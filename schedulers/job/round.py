@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import cached_property, partial
 from math import inf
 
 from cluster.controller import Context
@@ -23,7 +24,7 @@ from schedulers.job.offering import Offering
 from schedulers.job.pending import PendingRequest, Source, source_of
 from schedulers.job.rescinding import Rescinding
 from schedulers.job.room import may_block_team
-from schedulers.job.services import awaited_size, vacated_in_release
+from schedulers.job.services import awaits_successors, vacated_in_release
 from schedulers.job.turns import SubQueue, TurnOrder
 from schedulers.losses import Absences
 from schedulers.placement import Plan, StrategyInvalid
@@ -167,11 +168,7 @@ class Round:
                 if awaited and not claimant.startswith(SERVICE):
                     is_in_the_way |= not awaited.isdisjoint(self._holds.vacated)
                 if (group[0].instance, group[0].name) in for_successors:
-                    state, service = self._context.state, claimant.removeprefix(SERVICE)
-                    # A task that is still stopping is not yet among those that the request asks for.
-                    if request and group[0].name not in state.service_index(self._backlog.cluster, service):
-                        self._ledger.given[request] += 1
-                    self._wake(self._successor_due_at(group[0]))
+                    self._settle_for_successor(group[0], requests)
                 elif is_in_the_way or not all(map(self._is_valid, group)):
                     self._holds.drop(group)
                 elif not is_expired and self._may_ask_later(claimant):
@@ -185,16 +182,38 @@ class Round:
                     with self._guarding(request.source):
                         self._convert(request, group)
 
+    def _settle_for_successor(self, held: Held, requests: Sequence[PendingRequest]) -> None:
+        """Count a hold as a task that its service has got, unless others must be preempted for that."""
+        ledger, service = self._ledger, held.hold.claimant.removeprefix(SERVICE)
+        self._wake(self._successor_due_at(held))
+        request = next((request for request in requests if ledger.lacking(request) > 0), None)
+        # A task that is still stopping is not yet among those that the request asks for.
+        if request is None or held.name in self._context.state.service_index(ledger.cluster, service):
+            return
+        with Tentative(ledger, [held]), suppress(QueryInvalid):
+            is_coming = held.instance in self._emptying or self._awaits_quota(request)
+            if not (is_coming or ledger.bare.plan_on(request, {held.instance: 1})):
+                self._holds.unusable.add((held.instance, held.name))
+                return
+        ledger.given[request] += 1
+
+    @cached_property
+    def _emptying(self) -> set[str]:
+        """The instances on which tasks are about to end, before this round preempts any."""
+        instance = partial(self._context.state.instance, self._ledger.cluster)
+        leaving = self._ledger.leaving.values()
+        return {task.instance for task in leaving if task.is_watched_by(instance(task.instance))}
+
     def _awaiting_successors(self) -> Iterator[Held]:
         state, cluster = self._context.state, self._backlog.cluster
         for claimant, holds in self._holds.of.items():
             own = [held for held in holds if held.hold.is_for_successor]
-            if not own or (size := awaited_size(state, cluster, claimant)) is None:
+            if not own or not awaits_successors(state, cluster, claimant):
                 continue
             for held in own:
                 machine = state.instance(cluster, held.instance)
                 is_active = machine is not None and machine.status == "ACTIVE"
-                if is_active and held.hold.is_for(size) and self._now < self._successor_due_at(held):
+                if is_active and self._now < self._successor_due_at(held):
                     yield held
 
     def _successor_due_at(self, held: Held) -> float:
@@ -222,6 +241,7 @@ class Round:
             tasks[held.instance] += held.hold.tasks
         views = [ledger.state.instance(ledger.cluster, instance) for instance in tasks]
         is_free = not any(view.capacity.record.is_overdrawn for view in views if view and view.capacity)
+        is_broken = group[0].hold.only_waits and tasks.total() < request.unit  # a release has taken a part
         with Tentative(ledger, group) as tentative:
             plan = ledger.plan_on(request, tasks) if tasks.total() == request.unit else None
             if plan is None and group[0].hold.preempts:
@@ -234,8 +254,8 @@ class Round:
             elif plan and draft and draft.can_start(request):
                 self._release(tentative, draft, plan)
                 self._start(request, draft, plan)
-            elif plan is None and is_free and not self._awaits_quota(request):  # something else is in the way
-                self._holds.release(group)
+            elif is_broken or (plan is None and is_free and not self._awaits_quota(request)):
+                self._holds.release(group)  # waiting would not help
                 tentative.commit(group)
             else:
                 ledger.given[request] += request.unit * group[0].hold.preempts

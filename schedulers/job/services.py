@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from cluster import keys
 from cluster.fit.feasible import need_of_service
-from cluster.records import Claim, LastStatus, RolloutState, ServiceStatus
+from cluster.records import LastStatus, RolloutState, ServiceStatus
 from cluster.records.shares import SERVICE
 from cluster.state import ClusterState, ServiceView
 from cluster.status.lifecycle import has_way_back, progress_of, wanted_count
@@ -77,14 +77,13 @@ def vacated_in_release(state: ClusterState, cluster: str, request: PendingReques
     }
 
 
-def awaited_size(state: ClusterState, cluster: str, claimant: str) -> Claim | None:
-    """Return the size of the tasks that a service has yet to replace; None if it lacks none.
+def awaits_successors(state: ClusterState, cluster: str, claimant: str) -> bool:
+    """Say whether a service has tasks yet to replace.
 
     It may have no request for them: they may still be stopping, and daemons make none.
     """
     view = state.service(cluster, claimant.removeprefix(SERVICE))
     if view is None or view.service.status is not ServiceStatus.ACTIVE:
-        return None
-    definition = state.definition(view.service.task_definition)
+        return False
     staying = sum(not (task.stopped or task.is_to_stop) for task in state.service_tasks(cluster, view.name))
-    return definition.record.claim(None) if definition and staying < wanted_count(view) else None
+    return staying < wanted_count(view)

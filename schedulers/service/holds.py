@@ -6,24 +6,24 @@ Until the stopped task has ended, its hold takes the room a second time, which c
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from itertools import islice
+from collections.abc import Callable, Iterator
+from itertools import islice, product
 
 from cluster import keys
 from cluster.fit.feasible import Judge, need_of_service
 from cluster.kinds import Kind
 from cluster.offers.shares import release_hold
 from cluster.query import QueryInvalid
-from cluster.records import InstanceStatus, LastStatus, ServiceStatus, TaskDefinition
+from cluster.records import InstanceStatus, LastStatus, ServiceStatus, Task, TaskDefinition
 from cluster.records.container_hooks import drain_step
-from cluster.records.shares import SERVICE
+from cluster.records.shares import SERVICE, Hold
 from cluster.state import ClusterState, ServiceView, TaskView
 from cluster.state.planned import PlannedState, less
 from cluster.status.lifecycle import has_way_back, wanted_count
 from journal.offers import Offer
-from schedulers.service.making import Making, definition_of
+from schedulers.service.making import Making, definition_of, service_for
 from schedulers.service.rolling import STOPS_MAX
-from schedulers.service.successors import holding_room
+from schedulers.service.successors import holding_room, preemptible_tasks
 
 HELD_S = 600.0
 """Beyond the time that the old task may take to end, and the backoff."""
@@ -51,7 +51,7 @@ def changes(making: Making) -> list[Offer]:
     leaving = {member.id for member in members if member.leaving}
     gone = [stop.view for stop in making.stops if is_releasing or stop.view.id in leaving]
     gone += _just_failed(making)
-    definition = definition_of(making, making.progress.primary)
+    definition = definition_of(making, making.successor)
     if not gone or definition is None:
         return []
     return list(islice(_new_holds(making, definition, gone), min(missing - len(kept), STOPS_MAX)))
@@ -65,16 +65,17 @@ def _released(making: Making) -> set[bytes]:
 def _new_holds(making: Making, definition: TaskDefinition, gone: list[TaskView]) -> Iterator[Offer]:
     """Yield a hold for the successor of each task that has a place.
 
-    If jobs must be preempted for it, the job scheduler holds the room itself.
+    If jobs still have that room, the job scheduler preempts them once the old task has ended.
     """
     claim, planned = definition.claim(None), _after_step(making, {view.instance for view in gone})
     held_s = HELD_S + max(container.stop_timeout_s for container in definition.container_definitions)
     held_s += max(0.0, making.progress.current.next_attempt_at - making.now)
     try:
-        judge = Judge(planned, need_of_service(making.service, definition))
+        judge = Judge(planned, need_of_service(service_for(making, making.successor), definition))
     except QueryInvalid:
         return
-    elsewhere = _places(judge, making.cluster)
+    preemptible = preemptible_tasks(making.state, making.cluster, making.service, claim)
+    elsewhere = _places(judge, planned, making.cluster, preemptible)
     for view in gone:
         instance = view.instance if _fits_at_home(judge, view) else ""
         if not instance and not view.stopped and making.service.is_replica:
@@ -117,7 +118,8 @@ def _after_step(making: Making, instances: set[str]) -> PlannedState:
         for view in state.live_tasks(cluster, instance):
             if (view.is_to_stop or view.id in stopped) and not view.task.claim_of:
                 planned.take(instance, view.task.claim, -1)
-        for name, at in state.holds_on(cluster, instance).items():
+    for instance, holds in state.room_held(cluster).items():
+        for name, at in holds.items():
             if at.record.only_waits or Kind.HOLD.key(cluster, instance, name) in released:
                 planned.take(instance, at.record.each, -at.record.tasks)
     return planned
@@ -132,10 +134,17 @@ def _fits_at_home(judge: Judge, view: TaskView) -> bool:
     return is_meant and not less(home.capacity.record, judge.need.claim).is_overdrawn
 
 
-def _places(judge: Judge, cluster: str) -> Iterator[str]:
-    """Yield each instance for as long as it has room. The caller takes that room."""
-    for name in judge.state.instance_ids(cluster):
-        while (view := judge.state.instance(cluster, name)) and judge.room(view):
+def _places(
+    judge: Judge, planned: PlannedState, cluster: str, preemptible: Callable[[str], Iterator[Task]]
+) -> Iterator[str]:
+    """Yield each instance for as long as it has room, then again without the jobs that may be preempted.
+
+    The caller takes that room from ``planned``, which is the judge's state.
+    """
+    for preempts, name in product((False, True), planned.instance_ids(cluster)):
+        for task in preemptible(name) if preempts else ():
+            planned.take(name, task.claim, -1)
+        while (view := planned.instance(cluster, name)) and judge.room(view):
             yield name
 
 
@@ -153,6 +162,33 @@ def _uncounted_failures(state: ClusterState, service: ServiceView) -> Iterator[T
                 and view.task.stopping_at is None
             ):
                 yield view
+
+
+Waiting = list[tuple[str, str, Hold]]
+"""Holds that wait for tasks to finish, each after its instance and its name."""
+
+
+def waiting(making: Making) -> Waiting:
+    """Return those of other claimants."""
+    return [
+        (instance, name, at.record)
+        for instance, holds in sorted(making.state.room_held(making.cluster).items())
+        for name, at in sorted(holds.items())
+        if at.record.only_waits and at.record.claimant != SERVICE + making.name
+    ]
+
+
+def without(state: ClusterState, cluster: str, holds: Waiting) -> ClusterState:
+    planned = state.copy() if isinstance(state, PlannedState) else PlannedState(state, cluster)
+    for instance, _, hold in holds:
+        planned.take(instance, hold.each, -hold.tasks)
+    return planned
+
+
+def given_up_to_starts(making: Making, holds: Waiting) -> list[Offer]:
+    """Return the releases of those where this step starts tasks. The job scheduler takes them again."""
+    used = {start.instance for start in making.starts}
+    return [release_hold(making.state, making.cluster, *where) for *where, _ in holds if where[0] in used]
 
 
 def without_room_of_others(state: ClusterState, making: Making) -> ClusterState:

@@ -14,6 +14,7 @@ from cluster.records import Deployment, Service, TaskDefinition, task_of
 from cluster.records.instances import workload_name
 from cluster.records.preparations import Preparation
 from cluster.state import At, ClusterState, ServiceView, TaskView
+from cluster.status.health import why_unplaced
 from cluster.status.lifecycle import is_unstartable
 from cluster.storage.image_volumes import keeping_project
 from cluster.storage.volumes import as_service_runs, replaced_volumes, volumes_of_service
@@ -55,6 +56,8 @@ class Making:
     """How many of its lost tasks could be replaced but for the quota that they tie up."""
     wake_at: float | None = None
     why: str = ""
+    stand_in: Deployment | None = None
+    """The fallback, if it replaces what is lost or drained because the primary's tasks have no place."""
     awaits: bool = False
     rebalances: bool = True
     healthy_after_s: float = 0.0
@@ -83,6 +86,11 @@ class Making:
     @property
     def name(self) -> str:
         return self.before.name
+
+    @property
+    def successor(self) -> Deployment:
+        """The deployment whose task follows one that stops now."""
+        return self.stand_in or self.progress.primary
 
     def wake(self, at: float | None) -> None:
         if at is not None and at > self.now:
@@ -113,7 +121,13 @@ class Making:
         progress = self.progress
         is_waiting = progress.keeps_failing and self.now < progress.current.next_attempt_at
         strategy = placing.pools_of(self.state, self.cluster, self.service)
-        return replace(goal, is_failing=progress.stalled or is_waiting or serves_meanwhile, strategy=strategy)
+        is_failing = progress.stalled or is_waiting or serves_meanwhile or self.stand_in is not None
+        return replace(goal, is_failing=is_failing, strategy=strategy)
+
+    def usable_fallback(self, goal: Goal) -> Deployment | None:
+        """Return the deployment that could stand in for a primary without a place."""
+        fallback = self.progress.fallback
+        return fallback if fallback and goal.fallback and self._was_serving(fallback) else None
 
     def _was_serving(self, fallback: Deployment) -> bool:
         """Say whether it had tasks when the primary was made. Otherwise another may have its data now."""
@@ -125,10 +139,11 @@ class Making:
         return any(ended_at is None or ended_at > since for ended_at in ends)
 
     def report_unable(self, why: str) -> None:
-        if self.why and self.service.takes_over:
+        if self.why:
             return  # two reasons would take turns among the events
         self.why = why
-        self.wake(self.progress.tell_again(events.unable(self.name, why), events.UNABLE))
+        message, is_buried = events.unable(self.name, why), not why_unplaced(self.before)
+        self.wake(self.progress.tell_again(message, events.UNABLE, is_buried=is_buried))
 
     def is_held(self) -> bool:
         """Say whether no task may start now: the rollout waits, was given up, or backs off."""

@@ -118,9 +118,9 @@ def held_room(
 def used_holds(
     state: ClusterState, cluster: str, instance: str, names: list[str], definition: TaskDefinition
 ) -> list[Offer]:
-    """Take one task's holds out of ``names``, and return their releases. Those of another size all go."""
+    """Take one task's holds out of ``names``, and return their releases. Those that are too small all go."""
     holds, claim = state.holds_on(cluster, instance), definition.claim(None)
-    fitting = [name for name in names if holds[name].record.is_for(claim)]
+    fitting = [name for name in names if holds[name].record.covers(claim)]
     used = [name for name in names if name not in fitting[:-1]]
     names[:] = fitting[:-1]
     return [release_hold(state, cluster, instance, name) for name in used]

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from functools import cache
+from functools import cached_property
 
 from cluster.containers.runtimes import PROCESS, runtime_for, runtimes_of
 from cluster.deployments.projects import is_active, services_of
@@ -18,6 +18,7 @@ from cluster.offers.common import delete_if
 from cluster.query import QueryInvalid
 from cluster.records import InstanceStatus, TaskDefinition
 from cluster.records.preparations import NOT_PREPARED, PREPARES, Preparation
+from cluster.records.shares import SERVICE
 from cluster.secrets.references import needs
 from cluster.state import ClusterState, ServiceView
 from cluster.state.planned import PlannedState
@@ -25,7 +26,7 @@ from cluster.status.preparations import NO_ROOM, preparations_of
 from cluster.storage.volumes import volumes_of
 from journal.offers import Delete, Mutation, Offer, Put
 from schedulers.service import events, placing
-from schedulers.service.making import Making, definition_of, new_task
+from schedulers.service.making import Making, definition_of, new_task, service_for
 from schedulers.service.rolling import Member, Phase
 from schedulers.service.rollout import Progress
 from schedulers.service.successors import why_no_quota, why_no_release, why_no_successor
@@ -52,57 +53,78 @@ def take_answers(state: ClusterState, view: ServiceView, progress: Progress) -> 
 
 def those_replaceable(making: Making, chosen: Sequence[Member], spare: Sequence[Member]) -> list[Member]:
     """Return which of the ``chosen`` may stop now. ``spare``: those that nothing has to replace."""
-    definition, primary = definition_of(making, making.progress.primary), making.progress.primary.id
-    if definition is None:
+    if (definition := definition_of(making, making.successor)) is None:
         return list(chosen)
-    asked = making.state, making.cluster, making.service, definition
-    stopping: list[Member] = []
-    is_full = False
+    replacing = _Replacing(making, definition)
+    for member in chosen:
+        is_useful = member.is_running and member.phase is not Phase.UNHEALTHY and member not in spare
+        if not is_useful or replacing.has_successor(member):
+            replacing.stopping.append(member)
+    return replacing.stopping
 
-    def is_allowed(obstacle: str) -> bool:
-        if obstacle:
-            making.report_unable(making.why or obstacle)
-        return not obstacle
 
-    @cache
-    def would_fit(only_on: str) -> bool:
-        if only_on:
-            return has_quota() and is_allowed(why_no_release(*asked, only_on))
-        return is_allowed(why_no_release(*asked))
+def is_too_large(making: Making, only_on: str = "") -> bool:
+    """Say whether the primary's tasks would have no place even if the older ones gave way."""
+    definition = definition_of(making, making.progress.primary)
+    question = making.state, making.cluster, making.service
+    return definition is not None and bool(why_no_release(*question, definition, only_on))
 
-    @cache
-    def has_quota() -> bool:
-        return not making.service.team or is_allowed(why_no_quota(*asked))
 
-    def could_move(member: Member) -> bool:
-        """Whether there is a place for each task that the service would then lack."""
-        nonlocal is_full
-        members = making.tasks.members
-        gone = [*(other for other in members if not other.active), *stopping, member]
-        views = [making.tasks.views[other.id] for other in gone]
-        count = max(1, making.progress.wanted - len(members) + len(gone))
-        instances = making.state.instance_ids(making.cluster)
-        is_full = is_full or not is_allowed(why_no_successor(*asked, views, instances, count))
-        return not is_full
+class _Replacing:
+    """Asks for the successors of one step's tasks in turn. Each answer depends on those before."""
 
-    def may_stop(member: Member) -> bool:
-        if not member.is_running or member.phase is Phase.UNHEALTHY or member in spare:
-            return True
-        if member.leaving and not could_move(member):
+    def __init__(self, making: Making, definition: TaskDefinition) -> None:
+        self._making, self._definition = making, definition
+        self._question = making.state, making.cluster, service_for(making, making.successor), definition
+        self.stopping: list[Member] = []
+        self._is_full = False
+
+    def has_successor(self, member: Member) -> bool:
+        making, definition = self._making, self._definition
+        if member.leaving and not self._could_move(member):
             return False
-        if member.deployment == primary:
+        if making.stand_in is not None:
+            return member.leaving
+        if member.deployment == making.progress.primary.id:
             return True
-        if not is_allowed(_why_no_retry(making, definition)):
+        if not self._is_allowed(_why_no_retry(making, definition)):
             return False
-        if not (member.leaving or would_fit("" if making.service.is_replica else member.instance)):
+        if not (member.leaving or self._would_fit(member)):
             return False
         if not (instance := _successor_on(making, definition, member.instance)):
             return member.leaving or _has_machine(making, definition)
         return not _needs_preparing(making, definition, instance) or _ask(making, instance)
 
-    for member in chosen:
-        stopping += [member] if may_stop(member) else []  # each answer depends on those before
-    return stopping
+    def _is_allowed(self, obstacle: str) -> bool:
+        if obstacle:
+            self._making.report_unable(obstacle)
+        return not obstacle
+
+    def _would_fit(self, member: Member) -> bool:
+        if self._making.service.is_replica:
+            return self._has_room_for_release
+        return self._has_quota and self._is_allowed(why_no_release(*self._question, member.instance))
+
+    @cached_property
+    def _has_room_for_release(self) -> bool:
+        return self._is_allowed(why_no_release(*self._question))
+
+    @cached_property
+    def _has_quota(self) -> bool:
+        return not self._making.service.team or self._is_allowed(why_no_quota(*self._question))
+
+    def _could_move(self, member: Member) -> bool:
+        """Whether there is a place for it, beside the tasks that are on their way."""
+        if not self._is_full:
+            making, members = self._making, self._making.tasks.members
+            gone = [*(other for other in members if not other.active), *self.stopping, member]
+            views = [making.tasks.views[other.id] for other in gone]
+            holds = making.state.successor_holds(making.cluster).values()
+            coming = len(making.starts) + sum(hold.claimant == SERVICE + making.name for hold in holds)
+            count = max(1, min(coming, making.progress.wanted - len(members)) + len(gone))
+            instances = making.state.instance_ids(making.cluster)
+            self._is_full = not self._is_allowed(why_no_successor(*self._question, views, instances, count))
+        return not self._is_full
 
 
 def _why_no_retry(making: Making, definition: TaskDefinition) -> str:

@@ -385,13 +385,20 @@ def _replicas(making: Making) -> None:
     members, progress = making.tasks.members, making.progress
     goal = making.goal_for(making.progress.wanted)
     wanted = starts(members, goal)
-    if wanted.again and progress.fallback is not None and not making.backs_off(progress.fallback):
-        _start(making, progress.fallback, wanted.again)
+    _start_fallback(making, wanted.again)
     short = wanted.short
     is_short = bool(wanted.count or wanted.short)
-    held = making.is_barred(is_short) or making.waits_for_volumes(is_short) or making.is_held()
+    is_barred = making.is_barred(is_short) or making.waits_for_volumes(is_short)
+    held = is_barred or making.is_held()
     if wanted.count and not held:
         short += _start(making, progress.primary, wanted.count)
+    # A release without a place never fails, and must not keep the service from repairing itself.
+    if is_short and (is_barred or (short and not held)) and not goal.is_failing:
+        fallback = making.usable_fallback(goal)
+        if fallback and (is_barred or preparing.is_too_large(making)):
+            making.stand_in = fallback
+            goal = making.goal_for(progress.wanted)
+            _start_fallback(making, 0 if making.starts else starts(members, goal).again)
     chosen = stops(members, goal, 0 if held else short, starting=bool(making.starts))
     if chosen and short and not held:
         chosen = preparing.those_replaceable(making, chosen, stops(members, goal, 0))
@@ -402,6 +409,11 @@ def _replicas(making: Making) -> None:
         _stuck(making, goal)
     if making.settle(goal) and progress.steady:
         begin_moves(making, goal)
+
+
+def _start_fallback(making: Making, count: int) -> None:
+    if count and (fallback := making.progress.fallback) and not making.backs_off(fallback):
+        _start(making, fallback, count)
 
 
 def _start(making: Making, deployment: Deployment, count: int) -> int:
@@ -420,7 +432,17 @@ def _start(making: Making, deployment: Deployment, count: int) -> int:
     state = holds.without_room_of_others(state, making)
     lost = frozenset(view.instance for view in making.tasks.lost)
     turns = placed_by_pool(making, deployment), waiting, making.prepared or _trusted(making, deployment)
-    chosen = placing.choose(state, *asked, count, making.rng, _leaving(making), making.now, lost, *turns)
+    leaving = _leaving(making)
+
+    def choose(seen: ClusterState, most: int) -> placing.Chosen:
+        return placing.choose(seen, *asked, most, making.rng, leaving, making.now, lost, *turns)
+
+    chosen = choose(state, count)
+    # A task that replaces another gives the room back soon, so it goes before those that wait for more.
+    overtaken = [] if chosen.instances or making.starts or not leaving else holds.waiting(making)
+    if overtaken:
+        ahead = choose(holds.without(state, making.cluster, overtaken), min(count, leaving.total()))
+        chosen = replace(ahead, why=chosen.why)
     for instance in chosen.instances:
         if making.awaits_first_task(deployment, definition, instance):
             break
@@ -431,13 +453,10 @@ def _start(making: Making, deployment: Deployment, count: int) -> int:
             making.releases += placing.used_holds(
                 making.state, making.cluster, instance, held[instance], definition
             )
+    making.releases += holds.given_up_to_starts(making, overtaken)
     unplaced = count - len(chosen.instances)
     if unplaced and making.service.team and making.tasks.lost and not making.starts:
-        refunded = _without_lost(making)
-        again = placing.choose(
-            refunded, *asked, count, making.rng, _leaving(making), making.now, lost, *turns
-        )
-        making.replaceable = max(making.replaceable, len(again.instances))
+        making.replaceable = max(making.replaceable, len(choose(_without_lost(making), count).instances))
     if unplaced and not making.replaceable:
         making.report_unable(chosen.why + _way_out(making, definition))
     return unplaced

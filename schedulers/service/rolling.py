@@ -179,7 +179,7 @@ def stops(members: Sequence[Member], goal: Goal, short: int, *, starting: bool =
             break
         able = [m for m in kept if m.phase is phase and not (m.protected and phase is not Phase.PENDING)]
         most = min(excess, budget if phase is Phase.HEALTHY else len(able), STOPS_MAX)
-        if phase in DOUBTFUL:  # what is seen to run does not give way to what may be dead
+        if phase in UNDER_WAY:  # what has an agent does not give way to what may be dead
             most = min(most, excess - sum(m.phase is Phase.AWAY and m not in chosen for m in kept))
         fewer = _crowded_first(able, kept, most, goal.strategy, gone=chosen)
         chosen += fewer

@@ -136,7 +136,8 @@ class Progress:
     def rollout(self) -> Rollout:
         """Return the record as this step leaves it."""
         kept = tuple(self._deployments[d.id] for d in self.service.deployments)
-        added = tuple(reversed(self._events))
+        # What is still lacking after the step counts as its newest event: ``why_unplaced`` looks there.
+        added = tuple(sorted(self._events, key=lambda event: events.UNABLE in event.message))[::-1]
         listed = self.service.deployments
         dropped = [one for one in self._listed if all(one.id != it.id for it in listed)]
         return replace(
@@ -174,15 +175,17 @@ class Progress:
         message = events.shortened(message)
         self._events.append(ServiceEvent(id=shown, created_at=self._now, message=message))
 
-    def tell_again(self, message: str, kind: str) -> float | None:
+    def tell_again(self, message: str, kind: str, *, is_buried: bool = False) -> float | None:
         """Tell of something that goes on being true, but not too often; return when it may be told again.
 
-        ``kind``: a piece of the text that all events of its kind have.
+        ``kind``: a piece of the text that all events of its kind have. ``is_buried``: later events make the
+        last one look outdated.
         """
         message = events.shortened(message)
         last = next((event for event in self._before.events if kind in event.message), None)
         if last is not None:
-            due = last.created_at + (EVENT_AGAIN_S if last.message == message else EVENT_OTHER_S)
+            is_known = last.message == message and not is_buried
+            due = last.created_at + (EVENT_AGAIN_S if is_known else EVENT_OTHER_S)
             if self._now < due:
                 return due
         self.tell(message)

@@ -5,7 +5,7 @@ The answer comes from placement's own filters, on a state without the tasks that
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import replace
 from functools import cache, partial
 
@@ -110,25 +110,7 @@ def _shortfall(
     """Return how many of the tasks would have no place, and why."""
     planned, claim = _without(state, cluster, leaving), definition.claim(None)
     need = replace(need_of_service(service, definition), lost=frozenset(view.instance for view in leaving))
-    teams = cache(partial(standings, state, cluster))
-
-    def preemptible(instance: str) -> Iterator[Task]:
-        """A service preempts jobs only when it lacks a task, so their room must count before that."""
-        for task in (view.task for view in state.live_tasks(cluster, instance) if service.is_replica):
-            job = (
-                state.job(cluster, task.job.job)
-                if task.job and not (task.abandoned or task.claim_of)
-                else None
-            )
-            step = job.job.step(task.job.step) if job and task.job else None
-            if job and step and step.preemptible and {task.team, service.team} <= teams().keys():
-                waiting = Contender(
-                    teams()[service.team].plus(charge_of(claim), -1), charge_of(claim), PRIORITY_MAX
-                )
-                running = Contender(teams()[task.team], charge_of(task.claim), priority_of(job.job, step))
-                if may_preempt(waiting, running, for_fairness=True):
-                    yield task
-
+    preemptible = preemptible_tasks(state, cluster, service, claim)
     try:
         judge = Judge(planned, need)
     except QueryInvalid as error:
@@ -152,10 +134,7 @@ def _shortfall(
             if (claim.ports or claim.ports_udp) and _gives_up_ports(state, view):
                 planned.free_ports(name, view.task.claim)
         for hold in (at.record for at in state.holds_on(cluster, name).values()):
-            is_of_rival = (
-                hold.claimant.startswith(SERVICE) and hold.claimant != SERVICE + service.service_name
-            )
-            if hold.only_waits or not is_of_rival:
+            if hold.only_waits or hold.offered_to or hold.claimant == SERVICE + service.service_name:
                 planned.take(name, hold.each, -hold.tasks)
         instance = planned.instance(cluster, name)
         if instance is None or any(judge.whereabouts(cluster).elsewhere(instance)):
@@ -170,6 +149,32 @@ def _shortfall(
         is_active = instance.status is InstanceStatus.ACTIVE
         reasons.setdefault(is_active, f"instance {name[:SHOWN]} {refusal.reason}")
     return count, reasons[max(reasons)] if reasons else "no instance has its volumes"
+
+
+def preemptible_tasks(
+    state: ClusterState, cluster: str, service: Service, claim: Claim
+) -> Callable[[str], Iterator[Task]]:
+    """Return a function that yields the jobs' tasks on an instance that a service may preempt.
+
+    It preempts only when it lacks a task, so their room must count before that.
+    """
+    teams = cache(partial(standings, state, cluster))
+
+    def on_instance(instance: str) -> Iterator[Task]:
+        for task in (view.task for view in state.live_tasks(cluster, instance) if service.is_replica):
+            if task.job is None or task.abandoned or task.claim_of:
+                continue
+            job = state.job(cluster, task.job.job)
+            step = job.job.step(task.job.step) if job else None
+            if job and step and step.preemptible and {task.team, service.team} <= teams().keys():
+                waiting = Contender(
+                    teams()[service.team].plus(charge_of(claim), -1), charge_of(claim), PRIORITY_MAX
+                )
+                running = Contender(teams()[task.team], charge_of(task.claim), priority_of(job.job, step))
+                if may_preempt(waiting, running, for_fairness=True):
+                    yield task
+
+    return on_instance
 
 
 def _without(state: ClusterState, cluster: str, leaving: Iterable[TaskView]) -> PlannedState:

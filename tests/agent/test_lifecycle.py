@@ -266,6 +266,17 @@ def test_a_restart_is_told_and_does_not_end_the_task() -> None:
     assert isinstance(told, Report) and told.status.containers[0].restart_count == 5
 
 
+@pytest.mark.parametrize("name", ["main", "sidecar"])
+def test_only_restarts_of_essential_containers_are_dated(name) -> None:
+    local = local_of(container("main"), container("sidecar", essential=False))
+    running = {"main": RUNNING, "sidecar": RUNNING}
+    (first,) = decide(local, containers=states(**running)).actions
+    running[name] = replace(RUNNING, attempt=1)
+    reported = {"t": At(first.status, Revision(5))}
+    (second,) = decide(local, containers=states(**running), reported=reported).actions
+    assert bool(second.status.restarted_at) == (name == "main")
+
+
 def test_a_task_that_stops_starts_nothing_again() -> None:
     local = local_of(container("main", restart_policy=RESTART), desired_status=DesiredStatus.STOPPED)
     (report,) = decide(local, containers=states(main=ended(1, ran_s=600.0))).actions

@@ -103,6 +103,12 @@ def test_who_is_away_may_well_serve_and_is_given_up_only_where_the_others_are_en
     assert len(stops([*mine, member(9)], fewer, short=0)) == 3
 
 
+def test_a_pending_task_is_no_surplus_beside_one_that_is_away() -> None:
+    goal = Goal(primary="new", desired=2, minimum=2, maximum=4)
+    pending = [member(2, Phase.PENDING), member(3, Phase.PENDING)]
+    assert stops([member(0), member(1, Phase.AWAY), *pending], goal, short=0) == pending[1:]
+
+
 def test_scaling_down_takes_from_the_most_crowded_zone_then_the_newest() -> None:
     goal = Goal(primary="new", desired=3, minimum=3, maximum=6)
     zones = ["a", "a", "a", "b", "c"]

@@ -224,6 +224,11 @@ def a_services_task_has_no_grace(patch):
     patch.setattr("schedulers.losses.Losses._grace", lambda *_: 0.0)
 
 
+@bug("service-stuck", "--first 1 --work oversized_release --faults power_cut")
+def a_release_without_a_place_blocks_repairs(patch):
+    patch.setattr("schedulers.service.making.Making.usable_fallback", lambda *_: None)
+
+
 @bug("started-twice", "--first 1 --work array --faults")
 def a_finished_task_counts_as_lost(patch):
     patch.setattr("schedulers.job.outcomes._outcome", lambda *_: Outcome.LOST)

@@ -105,6 +105,7 @@ async def _play(site, app, result, requests, kinds):
     await _settle(result, judge)
     harm.healing.set()
     await users.end_schedule()
+    await users.replace_oversized()
     await trio.sleep(90)
     await _settle(result, judge, reports)
     result.tell("end")

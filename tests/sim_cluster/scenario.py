@@ -10,6 +10,9 @@ from tests.sim_cluster import faults
 from tests.sim_cluster.site import running_site
 from tests.sim_cluster.work import WantedService, Work
 
+NO_BREAKER = {"deploymentCircuitBreaker": {"enable": False, "rollback": False}}
+BAKE = {"strategy": "BLUE_GREEN", "bakeTimeInMinutes": 3}
+
 
 def scenario(machines, seed=1):
     """Make a test of a coroutine function that takes a ``Scenario``."""
@@ -52,6 +55,16 @@ class Scenario(Work):
         own = (container for container in containers if container.work == name)
         return [container for container in own if container.variables["RELEASE"].startswith(release)]
 
+    async def set_status(self, machine, status):
+        await self.call("UpdateContainerInstancesState", containerInstances=[machine], status=status)
+
+    def crash(self, name, release=""):
+        """End the running tasks of a service once."""
+        for machine in self.site.machines:
+            for container in machine.engine.running():
+                if container in self.running(name, release):
+                    machine.engine._end_in(0.1, container, 1)
+
     def is_raised(self, subject):
         return any(subject in name for name in built_in.raised(self.site.feed.state))
 
@@ -62,3 +75,9 @@ class Scenario(Work):
         with trio.fail_after(within_s):
             while not condition():
                 await determinism.sleep(0.5)
+
+
+async def baking(cluster, **definition):
+    await cluster.create("web", 1, 100, 200)
+    await cluster.release("web", "new", BAKE, **definition)
+    await trio.sleep(90)

@@ -27,6 +27,7 @@ TEAMS = {"red": 900, "blue": 6_000}
 KINDS = (
     "good_release",
     "bad_release",
+    "oversized_release",
     "scale",
     "drain",
     "array",
@@ -102,7 +103,7 @@ class Work:
         self.services, self.jobs = {}, {}
         self.restores = Restores(site, app.api.journal, VOLUME)
         self.scheduled = None
-        self._teams = [""]
+        self._teams, self._oversized = [""], set()
         self.has_drained = self._is_crowded = False
         self.is_harmless = True
         """Whether nothing was asked that could keep a service from running."""
@@ -256,6 +257,16 @@ class Work:
         absent = partial(self.release, self._rng.choice(list(self.services)), "absent")
         await self._rng.choice((crashing, crashing, sick, absent))()
 
+    async def oversized_release(self):
+        name = self._rng.choice(("web", "shop", DATABASE))
+        self._oversized.add(name)
+        await self.release(name, "oversized", cpu=2_000)
+
+    async def replace_oversized(self):
+        """Such a release never fails, so nothing rolls it back."""
+        for name in sorted(self._oversized):
+            await self.release(name, "good")
+
     async def scale(self):
         name, count = self._rng.choice(("web", "shop")), self._rng.randint(1, 4)
         self._site.tell(f"ASK {count} of {name}")
@@ -280,7 +291,7 @@ class Work:
             machine.is_drained = status == "DRAINING"
             await trio.sleep(self._rng.uniform(10, 200) * machine.is_drained)
 
-    async def submit(self, count, run_s, cpu, *, is_gang=False, team=""):
+    async def submit(self, count, run_s, cpu, *, is_gang=False, team="", preemptible=False):
         name = f"job{next(self._numbers)}"
         self.is_harmless = False
         definition, _ = await self._define(name, "good", cpu=cpu, RUN_S=run_s)
@@ -288,7 +299,7 @@ class Work:
         team = team or self._rng.choice(self._teams)
         self.jobs[name] = WantedJob(count, run_s, is_gang, trio.current_time(), team)
         run = QueuedRun(task_definition=definition, count=count)
-        step = Step(name="all", run=run, gang=is_gang, preemptible=False)
+        step = Step(name="all", run=run, gang=is_gang, preemptible=preemptible)
         job = Job(name=name, steps=(step,), team=team, submitted_at=trio.current_time())
         await self._app.api.journal.offer(offers.submit_job(CLUSTER, name, job), timeout_s=None)
         return name

@@ -55,7 +55,10 @@ def test_a_schedule_is_judged_by_its_last_run_that_has_ended(states, is_raised):
 
 async def test_one_alarm_stands_for_all_beyond_the_limit(tmp_path, autojump_clock, monkeypatch):
     def verdicts(*_):
-        return [problems.Problem(f"machine/c/{name}", "lost" * (name in lost), 60) for name in "abcde"]
+        return [
+            problems.Problem(f"machine/c/{name}", "lost" * (name in lost), 60, is_outage=name == "f")
+            for name in "abcdef"
+        ]
 
     def raised(state):
         return sorted(name.rpartition("/")[2] for name in built_in.raised(state))
@@ -72,6 +75,8 @@ async def test_one_alarm_stands_for_all_beyond_the_limit(tmp_path, autojump_cloc
         here.nursery.start_soon(run_controllers, here.journal, [HealthAlarms()])  # a second API process
         await trio.sleep(70)
         assert await here.journal.revision() == revision
+        lost = "abcdef"
+        await here.until(lambda state: raised(state) == ["a", "b", "f", "more"], 80)
         lost = "de"
         await here.until(lambda state: raised(state) == ["d", "e"], 80)
         here.nursery.cancel_scope.cancel()

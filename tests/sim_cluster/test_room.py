@@ -1,0 +1,346 @@
+"""Releases and drains on full clusters."""
+
+from unittest.mock import Mock
+
+import pytest
+import trio
+
+from api.auth.policy.charging import TEAM_TAG
+from cluster.controller import Context
+from cluster.records.container_hooks import DRAIN_LABEL, DRAIN_TIMEOUT_LABEL
+from schedulers.job.backlog import Backlog
+from schedulers.job.controller import JobController
+from schedulers.job.services import awaits_successors
+from schedulers.losses import Absences
+from schedulers.pools.waiting import waiting
+from synod.cli.instance import _progress
+from tests.sim_cluster.engine import Engine
+from tests.sim_cluster.scenario import NO_BREAKER, scenario
+from tests.sim_cluster.servers import Scheduler
+
+pytestmark = pytest.mark.slow
+
+
+@scenario(machines=1)
+async def test_a_release_keeps_its_room_through_an_outage(cluster):
+    await cluster.create("web", cpu=600)
+    await cluster.create("api", cpu=600)
+    await cluster.release("api", "new", cpu=600)
+    await cluster.release("web", "new", cpu=600)
+    await cluster.site.nodes.until(lambda: cluster.site.counts["signals"], 60)
+    async with cluster.fault("outage"):
+        await trio.sleep(700)
+    await cluster.until(lambda: cluster.running("web", "new"))
+
+
+@scenario(machines=1)
+async def test_two_releases_do_not_count_on_the_same_room(cluster):
+    for name in ("web", "api"):
+        await cluster.create(name, cpu=300)
+    for image in ("old-3", "old-4"):  # so that both are prepared at the same moment
+        cluster.site.machines[0].engine.add_image(image, "latest")
+    for name in ("web", "api"):
+        await cluster.release(name, "old", cpu=600)
+    await trio.sleep(120)
+    assert cluster.running("web") and cluster.running("api") and cluster.site.counts["signals"] == 1
+
+
+@scenario(machines=1)
+async def test_a_failing_release_keeps_the_room_for_its_rollback(cluster):
+    await cluster.create("db", cpu=600)
+    await cluster.submit(3, 7_200, 600)
+    await cluster.release("db", "crashing", cpu=700, RUN_S=5, EXIT=1)
+    await cluster.until(lambda: cluster.running("db", "crashing"))
+    await cluster.until(lambda: cluster.running("db", "old"))
+
+
+@scenario(machines=1)
+async def test_no_job_takes_the_room_of_a_release_between_two_attempts(cluster):
+    await cluster.create("web", 3, cpu=300)
+    await cluster.submit(5, 7_200, 300)
+    cluster.site.patch.setattr("schedulers.service.holds._just_failed", lambda _making: ())  # jobs come first
+    await cluster.release("web", "crashing", cpu=330, RUN_S=5, EXIT=1)
+    await cluster.until(lambda: cluster.running("web", "crashing"))
+    await cluster.until(lambda: len(cluster.running("web", "old")) == 3)
+
+
+@scenario(machines=1)
+async def test_a_releases_backoff_asks_for_no_machine_and_does_not_delay_its_repair(cluster):
+    def waiting_since():
+        draft = backlog.draft(feed.state, "service/db", trio.current_time(), Absences())
+        backlog.remember(feed.state, "service/db", draft)
+        return max((request.waiting_since for request in draft.requests), default=0)
+
+    backlog, feed = Backlog(cluster.site.feed.state, "default"), cluster.site.feed
+    await cluster.create("db")
+    cluster.site.patch.setattr("schedulers.service.rollout.Progress.fallback", None)  # no old task comes back
+    await cluster.release("db", "crashing", NO_BREAKER, RUN_S=1, EXIT=1)
+    await cluster.until(lambda: waiting_since() > trio.current_time() + 10)
+    assert not waiting(feed.state, "default", trio.current_time()).requests
+    await cluster.release("db", "new", cpu=2_000)
+    await trio.sleep(1)
+    assert 0 < waiting_since() <= trio.current_time()
+
+
+@scenario(machines=3)
+async def test_a_daemons_release_keeps_its_room_from_waiting_jobs(cluster):
+    await cluster.create("web", 0, cpu=600)
+    await cluster.submit(3, 7_200, 600)
+    await cluster.release("web", "new", cpu=600)
+    await cluster.until(lambda: len(cluster.running("web", "new")) == 3)
+
+
+@scenario(machines=4)
+async def test_a_round_of_the_job_scheduler_looks_at_a_service_once_for_all_its_holds(cluster):
+    await cluster.create("web", 0)
+    await cluster.release("web", "new")
+    state = await cluster.site.feed.until(lambda state: len(state.successor_holds("default")) > 1)
+    cluster.site.patch.setattr(
+        "schedulers.job.round.awaits_successors", counted := Mock(wraps=awaits_successors)
+    )
+    JobController().reconcile(Context(state, trio.current_time(), cluster.site.rng), ("default",))
+    assert counted.call_count == 1
+
+
+@scenario(machines=1)
+async def test_a_release_whose_versions_all_crash_starves_no_job(cluster):
+    await cluster.create("web", cpu=600)
+    start = Engine.start
+
+    def start_crashing(engine, name):
+        engine.by_id[name].variables |= {"RUN_S": "1", "EXIT": "1"}
+        return start(engine, name)
+
+    cluster.site.patch.setattr(Engine, "start", start_crashing)
+    await cluster.release("web", "new", NO_BREAKER, cpu=600)
+    job = await cluster.submit(1, 10, 600)
+    await cluster.until(lambda: cluster.running(job))
+
+
+@pytest.mark.parametrize(
+    ("seed", "web", "shop"), [(17, (9, 50), (6, 0)), (32, (3, 0), (9, 0))], ids=["release", "job"]
+)
+def test_no_rival_takes_the_room_of_a_crashed_task_beside_another_release(seed, web, shop):
+    async def play(cluster):
+        if len(cluster.site.schedulers) < 2:
+            Scheduler(cluster.site, "s1")
+        await cluster.create("web", *web, 200, cpu=1_440 // web[0])
+        await cluster.create("shop", *shop, 200, cpu=1_440 // shop[0])
+        await cluster.submit(10, 7_200, 150)
+        await cluster.release("web", "new", cpu=1_440 // web[0], RUN_S=5, EXIT=1)
+        await cluster.release("shop", "new", cpu=1_440 // shop[0])
+        await cluster.until(lambda: cluster.running("web", "new"))
+        await cluster.until(lambda: len(cluster.running("web", "old")) == web[0])
+
+    scenario(machines=3, seed=seed)(play)()
+
+
+@scenario(machines=1)
+async def test_a_state_with_held_room_can_be_forked(cluster):
+    await cluster.create("db")
+    await cluster.release("db", "new")
+    await cluster.site.feed.until(lambda state: state.successor_holds("default"))
+    assert cluster.site.feed.state.fork().successor_holds("default")
+
+
+@scenario(machines=1)
+async def test_no_task_stops_for_one_that_needs_a_missing_neighbour(cluster):
+    await cluster.create("web")
+    beside = [{"type": "memberOf", "expression": "task:group == service:cache"}]
+    await cluster.call("UpdateService", service="web", placementConstraints=beside, forceNewDeployment=True)
+    await trio.sleep(60)
+    assert not cluster.site.counts["signals"]
+
+
+@scenario(machines=1)
+async def test_no_task_stops_for_the_port_of_a_release_that_is_stuck(cluster):
+    await cluster.create("web", port=8080)
+    await cluster.create("api", port=8081)
+    await cluster.release("api", "absent", port=8082)
+    await cluster.release("web", "new", port=8081)
+    await trio.sleep(60)
+    assert not cluster.site.counts["signals"]
+
+
+@scenario(machines=1)
+async def test_no_standalone_task_takes_the_room_of_a_stopped_one(cluster):
+    await cluster.create("web", cpu=600)
+    await cluster.release("web", "new", cpu=600)
+    await cluster.site.nodes.until(lambda: cluster.site.counts["signals"], 60)
+    for scheduler in cluster.site.schedulers:
+        scheduler.process.kill()
+    await trio.sleep(40)
+    assert not (await cluster.call("RunTask", taskDefinition="web"))["tasks"]
+    scheduler.start()
+    await cluster.until(lambda: cluster.running("web", "new"))
+
+
+@scenario(machines=1)
+async def test_a_hold_outlasts_the_drain_step_of_the_old_task(cluster):
+    labels = {DRAIN_LABEL: "finish", DRAIN_TIMEOUT_LABEL: "1800"}
+    await cluster.create("web", extra={"dockerLabels": labels})
+    await cluster.release("web", "new")
+    state = await cluster.site.feed.until(lambda state: state.successor_holds("default"))
+    [hold] = state.successor_holds("default").values()
+    assert hold.held_until > trio.current_time() + 1_800
+
+
+@pytest.mark.parametrize("rival", ["job", "service"])
+def test_a_release_goes_before_work_that_has_waited_long(rival):
+    async def play(cluster):
+        await cluster.create("web", 0, cpu=400)
+        await cluster.submit(2 if rival == "job" else 1, 7_200, 400)
+        await trio.sleep(30)
+        await cluster.create("api", cpu=400 if rival == "service" else 10)
+        assert cluster.site.feed.state.room_held("default")
+        await cluster.release("web", "new", cpu=400)
+        await cluster.until(lambda: cluster.running("web", "new"), 100)
+
+    scenario(machines=1)(play)()
+
+
+@scenario(machines=1)
+async def test_no_waiting_service_takes_a_host_port_during_a_backup(cluster):
+    await cluster.create("db", port=8080)
+    await cluster.create("api", port=8080)
+    await cluster.plan_backups()
+    await cluster.until(lambda: cluster.site.counts["starts"] == 2, 1_000)
+    assert cluster.running("db")
+
+
+@scenario(machines=2)
+async def test_a_daemon_stops_nothing_for_a_release_that_its_team_cannot_afford(cluster):
+    await cluster.create_teams()
+    await cluster.create("web", 0, options={"tags": [{"key": TEAM_TAG, "value": "red"}]}, cpu=300)
+    await cluster.release("web", "new", cpu=500)
+    await trio.sleep(60)
+    assert not cluster.site.counts["signals"]
+
+
+@scenario(machines=2)
+async def test_a_drain_stops_only_tasks_that_have_another_place_and_keeps_that(cluster):
+    await cluster.create("web", 4, 50, cpu=300)
+    await cluster.set_status("m0", "DRAINING")
+    await cluster.site.nodes.until(lambda: cluster.site.counts["signals"], 60)
+    assert not (await cluster.call("RunTask", taskDefinition="web"))["tasks"]
+    await trio.sleep(100)
+    assert [len(machine.engine.running()) for machine in cluster.site.machines] == [1, 3]
+    assert "fits nowhere else: instance m1 needs 300 CPU units" in "".join(
+        _progress(cluster.site.feed.state, "default", ["m0"])
+    )
+
+
+@scenario(machines=2)
+async def test_two_draining_services_do_not_count_on_preempting_the_same_job(cluster):
+    await cluster.set_status("m1", "DRAINING")
+    for name in ("web", "api"):
+        await cluster.create(name, cpu=512)
+    await cluster.set_status("m1", "ACTIVE")
+    for preemptible in (False, True):
+        await cluster.submit(1, 3_000, 512, preemptible=preemptible)
+    await trio.sleep(20)
+    await cluster.set_status("m0", "DRAINING")
+    await trio.sleep(100)
+    assert cluster.running("web") and cluster.running("api")
+    assert len(cluster.site.machines[0].engine.running()) == 1
+
+
+@scenario(machines=2)
+async def test_a_hold_on_a_lost_machine_does_not_keep_a_service_from_preempting(cluster):
+    await cluster.set_status("m1", "DRAINING")
+    await cluster.create("web", cpu=1024)
+    await cluster.set_status("m1", "ACTIVE")
+    await cluster.submit(1, 3_000, 1024, preemptible=True)
+    await cluster.release("web", "new", cpu=1024)
+    await cluster.site.nodes.until(lambda: cluster.site.counts["signals"], 60)
+    cluster.site.machines[0].cut_power()
+    await cluster.until(lambda: cluster.running("web", "new"), 150)
+
+
+@scenario(machines=1)
+async def test_a_larger_release_preempts_its_teams_job_for_quota(cluster):
+    await cluster.create_teams()
+    await cluster.create("web", cpu=300, options={"tags": [{"key": TEAM_TAG, "value": "red"}]})
+    await cluster.submit(1, 3_000, 500, team="red", preemptible=True)
+    await cluster.release("web", "new", cpu=500)
+    await cluster.until(lambda: cluster.running("web", "new"), 100)
+
+
+@scenario(machines=1)
+async def test_a_writer_is_not_stopped_for_ever_more_attempts_of_a_crashing_release(cluster):
+    await cluster.create("db", 1, 100, 200)
+    await cluster.release("db", "crashing", NO_BREAKER, RUN_S=1, EXIT=1)
+    await cluster.until(lambda: cluster.running("db", "crashing"))
+    await cluster.until(lambda: cluster.running("db", "old"))
+    await trio.sleep(120)
+    assert cluster.site.counts["signals"] == 1 and cluster.is_raised("db")
+    await cluster.release("db", "new")
+    await cluster.until(lambda: cluster.running("db", "new"))
+
+
+@scenario(machines=2)
+async def test_a_drain_keeps_room_that_another_service_was_waiting_for(cluster):
+    await cluster.set_status("m1", "DRAINING")
+    await cluster.create("web", cpu=500)
+    await cluster.set_status("m1", "ACTIVE")
+    await cluster.submit(1, 3_000, 524)
+    await cluster.submit(1, 3_000, 500)
+    await cluster.create("api", cpu=700)
+    assert cluster.site.feed.state.holds_on("default", "m1")
+    await cluster.set_status("m0", "DRAINING")
+    await trio.sleep(100)
+    assert cluster.site.counts["signals"] == 1 and cluster.running("web")
+
+
+@scenario(machines=2)
+async def test_a_drain_needs_no_place_for_a_task_that_was_missing_before(cluster):
+    await cluster.create_teams()
+    await cluster.create("web", 3, cpu=450, options={"tags": [{"key": TEAM_TAG, "value": "red"}]})
+    await cluster.set_status("m0", "DRAINING")
+    await cluster.until(lambda: len(cluster.site.machines[1].engine.running()) == 2, 100)
+
+
+@scenario(machines=2)
+async def test_a_drain_moves_old_tasks_while_a_release_has_no_place(cluster):
+    await cluster.create("web", 2, 50)
+    await cluster.release("web", "new", cpu=2_000)
+    await cluster.set_status("m0", "DRAINING")
+    await cluster.until(lambda: len(cluster.site.machines[1].engine.running()) == 2, 100)
+
+
+@pytest.mark.parametrize(("name", "count", "cpu"), [("db", 1, 800), ("db", 1, 2_000), ("web", 0, 800)])
+def test_a_crashed_task_comes_back_while_a_release_has_no_place(name, count, cpu):
+    async def play(cluster):
+        await cluster.create(name, count, cpu=400)
+        await cluster.create("api", cpu=400)
+        await cluster.release(name, "new", cpu=cpu)
+        await trio.sleep(20)
+        cluster.crash(name)
+        await trio.sleep(100)
+        assert cluster.running(name, "old") and cluster.site.counts["starts"] == 3
+
+    scenario(machines=1)(play)()
+
+
+@scenario(machines=1)
+async def test_a_hold_outlasts_a_change_of_size(cluster):
+    await cluster.create("web", cpu=400)
+    await cluster.submit(1, 3_000, 400)
+    await cluster.create("api", cpu=400)
+    await cluster.release("web", "new", cpu=400)
+    await cluster.site.feed.until(lambda state: state.successor_holds("default"))
+    await cluster.release("web", "newer", cpu=390)
+    await cluster.until(lambda: cluster.running("web", "newer"), 100)
+
+
+@scenario(machines=2)
+async def test_a_release_overtakes_a_waiting_gang_which_then_holds_all_its_room_again(cluster):
+    def held():
+        return sum(map(len, cluster.site.feed.state.room_held("default").values()))
+
+    await cluster.create("web", 1, 100, 200)
+    await cluster.submit(2, 3_000, 600)
+    await cluster.submit(2, 60, 600, is_gang=True)
+    await cluster.until(lambda: held() == 2, 100)
+    await cluster.release("web", "new")
+    await cluster.until(lambda: cluster.running("web", "new") and held() == 2, 60)

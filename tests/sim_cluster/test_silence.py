@@ -1,0 +1,109 @@
+"""Machines and engines that cannot report, or half work."""
+
+import pytest
+import trio
+
+from cluster.reports.metrics import metrics_of
+from cluster.status.volume_rows import volume_rows
+from tests.sim_cluster.scenario import baking, scenario
+
+pytestmark = pytest.mark.slow
+
+
+@scenario(machines=1)
+async def test_a_restarted_scheduler_ends_no_bake_before_the_agents_are_back(cluster):
+    await baking(cluster, RUN_S=150, EXIT=1)
+    async with cluster.fault("cut_link", cluster.site.machines[0]):
+        for scheduler in cluster.site.schedulers:
+            scheduler.process.kill()
+        async with cluster.fault("outage"):
+            await trio.sleep(200)
+        scheduler.start()
+        await trio.sleep(5)
+    await trio.sleep(30)
+    assert not cluster.site.counts["signals"]
+
+
+@scenario(machines=1)
+async def test_a_bake_pauses_while_no_new_task_can_report(cluster):
+    await baking(cluster)
+    async with cluster.fault("cut_link", cluster.site.machines[0]):
+        await trio.sleep(200)
+    await trio.sleep(100)
+    assert cluster.running("web", "old")
+    await cluster.until(lambda: cluster.site.counts["signals"], 70)
+
+
+@scenario(machines=1)
+async def test_a_power_cut_of_everything_is_no_bake_time(cluster):
+    await baking(cluster)
+    for scheduler in cluster.site.schedulers:
+        scheduler.process.kill()
+    async with cluster.fault("power_cut", cluster.site.machines[0]), cluster.fault("outage"):
+        await trio.sleep(200)
+    scheduler.start()
+    await cluster.until(lambda: cluster.running("web", "new"))
+    await trio.sleep(150)
+    assert cluster.running("web", "old")
+    await cluster.until(lambda: not cluster.running("web", "old"), 150)
+
+
+@scenario(machines=2)
+async def test_an_engine_whose_starts_hang_does_not_get_the_retry(cluster):
+    cluster.site.machines[0].engine.stuck_calls = {"start"}
+    await cluster.create("web", 2)
+    await cluster.until(lambda: len(cluster.running("web")) == 2, 300)
+
+
+@scenario(machines=2)
+async def test_the_tasks_of_an_engine_that_only_answers_pings_are_replaced(cluster):
+    await cluster.create("web", 2)
+    engine = cluster.site.machines[0].engine
+    engine.stuck_calls = {"inspect", "containers", "create", "start", "kill", "remove"}
+    engine.lose_containers(1)
+    await cluster.until(lambda: len(cluster.running("web")) == 2)
+
+
+@scenario(machines=2)
+async def test_an_engine_whose_containerd_hangs_is_not_believed(cluster):
+    await cluster.create("web", 2)
+    cluster.site.machines[0].engine.stuck_calls = {"version", "info", "start", "kill"}
+    await cluster.until(
+        lambda: len(cluster.site.machines[1].engine.running()) == 2 and cluster.is_raised("m0")
+    )
+
+
+@scenario(machines=1)
+async def test_a_drain_leaves_a_pinned_task_whose_engine_hangs(cluster):
+    await cluster.create("db")
+    async with cluster.fault("hung_engine", cluster.site.machines[0]):
+        await trio.sleep(100)
+        [instances] = (each for each in metrics_of(cluster.site.feed.state) if "instances" in each.name)
+        assert [sample.labels["state"] for sample in instances.samples] == ["not_ready"]
+        assert [row.state for row in volume_rows(cluster.site.feed.state, "default")] == ["unavailable"]
+        await cluster.set_status("m0", "DRAINING")
+        await trio.sleep(200)
+    await trio.sleep(30)
+    assert cluster.running("db")
+
+
+@scenario(machines=2)
+async def test_no_running_task_is_stopped_as_surplus_beside_one_that_is_away(cluster):
+    await cluster.create("web", 2, 100, 200)
+    cluster.site.machines[0].cut_power()
+    for status in ("DRAINING", "ACTIVE"):
+        await trio.sleep(15)
+        await cluster.set_status("m0", status)
+    await trio.sleep(100)
+    assert len(cluster.running("web")) == 2 and not cluster.site.counts["signals"]
+
+
+@scenario(machines=3)
+async def test_a_daemon_tries_no_second_machine_when_the_first_is_lost(cluster):
+    await cluster.create("web", 0, 50)
+    await cluster.release("web", "crashing", RUN_S=20, EXIT=1)
+    await cluster.until(lambda: cluster.running("web", "crashing"))
+    [trial] = cluster.running("web", "crashing")
+    next(machine for machine in cluster.site.machines if trial in machine.engine.running()).cut_power()
+    await trio.sleep(150)
+    assert len(cluster.running("web", "old")) == 2
