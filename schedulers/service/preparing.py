@@ -64,10 +64,12 @@ def those_replaceable(making: Making, chosen: Sequence[Member], spare: Sequence[
 
 
 def is_too_large(making: Making, only_on: str = "") -> bool:
-    """Say whether the primary's tasks would have no place even if the older ones gave way."""
-    definition = definition_of(making, making.progress.primary)
-    question = making.state, making.cluster, making.service
-    return definition is not None and bool(why_no_release(*question, definition, only_on))
+    """Say whether the primary's tasks would have no place even if the older ones gave way, and report why."""
+    if (definition := definition_of(making, making.progress.primary)) is None:
+        return False
+    if why := why_no_release(making.state, making.cluster, making.service, definition, only_on):
+        making.report_unable(why)
+    return bool(why)
 
 
 class _Replacing:
