@@ -134,6 +134,16 @@ def find_witness(text: str) -> Witness | None:
     return Witness(found[1], {NodeId(int(node)): folder for node, folder in pairs}, mark)
 
 
+def is_same_history(one: str, other: str) -> bool:
+    """Say whether two values of ``Journal.history`` are of one history. Its text changes with the members."""
+    first, second = (find_witness(text) or Witness(text, {}) for text in (one, other))
+    try:
+        first.check(second)
+    except WrongCluster:
+        return False
+    return True
+
+
 def read_witness(text: str) -> Witness:
     """Return the witness whose text this is. Raises ``InvalidRequest``."""
     found = find_witness(text)

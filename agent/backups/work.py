@@ -40,6 +40,7 @@ from cluster.update import Table
 from journal.client import Journal, OfferUnknown
 from journal.errors import Overloaded, Unavailable
 from journal.lazy import dataclass
+from journal.witness import is_same_history
 
 T = TypeVar("T")
 
@@ -106,7 +107,9 @@ class Work:
         action, step = self._order.run.action, self._order.report.step
         if action is Action.LIST:
             self._order.note(snapshots=tuple(await self._restic.snapshots())[-KEEP_MAX:])
-        elif action is Action.RESTORE and self._order.run.history != self._keeper.journal.history:
+        elif action is Action.RESTORE and not is_same_history(
+            self._order.run.history, self._keeper.journal.history
+        ):
             raise VolumeError("it was asked for before the journal was restored, and may be long done")
         elif step in (Step.FILLING, Step.FILLED):
             await self._resume()

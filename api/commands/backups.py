@@ -290,11 +290,17 @@ async def wait_backup(session: Session, *, cluster: str, instance: str, run: str
         is_done = view and view.report and view.report.step is Step.DONE
         return ["the agent has finished, and waits for a scheduler of this release"] if is_done else []
 
-    view = backups.run_of(await wait_showing(session, has_ended, progress, explain), cluster, instance, run)
+    state = await wait_showing(session, has_ended, progress, explain)
+    view = backups.run_of(state, cluster, instance, run)
     if view is None:
         raise Failed("another command cancelled this one")
     if view.run.error or view.report is None:
-        raise Failed(f"the {view.run.action} of volume {view.run.plan.volume} failed: {view.run.error}")
+        name = view.run.plan.volume
+        is_broken = why_out_of_reach(state, cluster, instance, name)
+        hint = f"Instance {instance[:SHOWN]} is not ready: repair it, or shut it down and restore with --to."
+        raise Failed(
+            f"the {view.run.action} of volume {name} failed: {view.run.error}", hint * bool(is_broken)
+        )
     if view.report.warning:
         session.note(f"synod: {view.report.warning}")
     snapshots = [

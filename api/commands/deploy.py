@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import AsyncExitStack
 from dataclasses import replace
+from functools import partial
 from typing import Annotated
 
 from api.apply.before import definition_before
@@ -21,13 +22,12 @@ from api.commands.services import outcome, permitted_service
 from api.commands.session import Json, Misused, Rejected, Session, validating
 from api.commands.tasks import placement_of, pools_of, require_docker
 from api.ecs import present
-from api.ecs.amended import is_deployed, update_amended, with_digests
+from api.ecs.amended import create_amended, is_deployed, update_amended, with_digests
 from api.ecs.balancing import following
 from api.ecs.definitions import checked_definition, register
 from api.ecs.rights import RIGHTS
 from api.ecs.services import COUNT_MAX
 from api.ecs.staging import check_stageable, has_old_release, share_of
-from cluster import offers
 from cluster.deployments.projects import command_before
 from cluster.deployments.revisions import kept_digests, resumed, with_primary
 from cluster.keys import check_name
@@ -40,10 +40,8 @@ from cluster.records.shares import TEAM_TAG
 from cluster.records.staging import WHOLE, Staging
 from cluster.secrets import store
 from cluster.secrets.references import SecretMissing
-from cluster.state import ClusterState, ServiceView
+from cluster.state import ServiceView
 from cluster.status.lifecycle import progress_of
-from cluster.update import change
-from journal.offers import Offer
 
 COUNTS = range(COUNT_MAX + 1)
 SECONDS = range(3_601)
@@ -124,8 +122,9 @@ async def create_service(
         groups = {entry.target_group_arn: entry.to_map() for entry in entries}
         request["taskDefinition"] = await _register(session, params)  # only now: the port may be busy
         request |= {"loadBalancers": [*groups.values()]} if groups else {}
-        await session.call("ecs", "CreateService", request)
-    await _set_times(session, cluster, name, healthy_after_s, lost_after_s)
+        shapes.check(model.load("ecs").operations["CreateService"].input, request)
+        amend = partial(_with_times, healthy_after_s=healthy_after_s, lost_after_s=lost_after_s)
+        await create_amended(await session.context(), request, amend, session.permissions.require_all)
     _warn_of_sharing(session, definition, count)
     state = (await session.feed()).state if routes else state
     urls = list(dict.fromkeys(new.url(state) for new in routes))
@@ -193,7 +192,7 @@ async def edit_service(
     digests = {} if is_pulled_again else kept_digests(state, view.service, record)
 
     def amend(present: Service, new: Service) -> Service:
-        new = with_digests(digests, present, new)
+        new = _with_times(with_digests(digests, present, new), healthy_after_s, lost_after_s)
         if staging:
             check_stageable(state, cluster, new)
         if staging or job:
@@ -201,14 +200,13 @@ async def edit_service(
             return with_primary(new, staging=staging or latest.staging, before=job or latest.before)
         return resumed(state, view, new) if is_deployed(present, new) and not force else new
 
-    if digests or staging or job or view.rollout.preparing or known.last_failure.startswith(NOT_PREPARED):
+    is_preparing = view.rollout.preparing or known.last_failure.startswith(NOT_PREPARED)
+    if digests or staging or job or is_preparing or (healthy_after_s, lost_after_s) != (None, None):
         # Naming the definition needs the right to its role, which the command gets.
         params = {"taskDefinition": view.service.task_definition} | request if job else request
         await update_amended(await session.context(), view, params, amend, session.permissions.require_all)
     else:
         await session.call("ecs", "UpdateService", {**request, "cluster": cluster, "service": name})
-    if healthy_after_s is not None or lost_after_s is not None:
-        await _set_times(session, cluster, name, healthy_after_s, lost_after_s)
     if count is not None or (edits is not None and edits.volumes):
         _warn_of_sharing(session, record, view.service.desired_count if count is None else count)
     if edits and edits.image and not request.keys() & {"taskDefinition", "forceNewDeployment"}:
@@ -312,21 +310,8 @@ async def _register(session: Session, params: Json) -> str:
     return f"{registered['family']}:{registered['revision']}"
 
 
-async def _set_times(
-    session: Session, cluster: str, name: str, healthy_after_s: int | None, lost_after_s: int | None
-) -> None:
+def _with_times(service: Service, healthy_after_s: int | None, lost_after_s: int | None) -> Service:
     """ECS's calls have no parameters for them. None leaves one as it is."""
-
-    def decide(state: ClusterState) -> tuple[Offer | None, None]:
-        view = find_service(state, cluster, name)
-        assert view.desired is not None
-        new = view.service
-        if healthy_after_s is not None:
-            new = replace(new, healthy_after_s=float(healthy_after_s))
-        if lost_after_s is not None:
-            new = replace(new, lost_after_s=float(lost_after_s))
-        if new == view.service:
-            return None, None
-        return offers.change_service(cluster, view.service, new, view.desired.revision), None
-
-    await change(session.journal, await session.feed(), decide)
+    if healthy_after_s is not None:
+        service = replace(service, healthy_after_s=float(healthy_after_s))
+    return service if lost_after_s is None else replace(service, lost_after_s=float(lost_after_s))

@@ -1,4 +1,4 @@
-"""UpdateService with something that it has no parameter for, under that call's permissions and checks."""
+"""CreateService and UpdateService with what they have no parameter for, under their own checks."""
 
 from __future__ import annotations
 
@@ -11,14 +11,22 @@ from api.auth.policy.needs import Need
 from api.core.calls import Call
 from api.ecs.balancing import following
 from api.ecs.rights import RIGHTS, checking_logs
-from api.ecs.services import Amend, update_service
+from api.ecs.services import Amend, create_service, update_service
 from cluster.deployments import steering
 from cluster.deployments.revisions import resumed, with_primary
 from cluster.records import Deployment, Service
 from cluster.state import ServiceView
 
-UPDATE = "UpdateService"
+CREATE, UPDATE = "CreateService", "UpdateService"
 Require = Callable[[Iterable[Need]], Awaitable[None]]
+
+
+async def create_amended(
+    call: Call[Any], params: Mapping[str, Any], amend: Callable[[Service], Service], require: Require
+) -> None:
+    call = replace(call, operation=CREATE, params=params)
+    await require(RIGHTS[CREATE](call))
+    await checking_logs(partial(create_service, amend=amend))(call)
 
 
 async def update_amended(

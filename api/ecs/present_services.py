@@ -9,6 +9,7 @@ from api.ecs.calls import Call
 from api.ecs.present import maps, tags
 from cluster.records import Deployment, RolloutState, Service, ServiceStatus
 from cluster.state import Phase, ServiceView
+from cluster.status.health import is_seen_running
 from schedulers.service.placing import desired_count
 
 __all__ = ["counts", "desired", "maps", "service"]
@@ -62,11 +63,11 @@ def desired(call: Call, view: ServiceView) -> int:
 
 
 def counts(call: Call, view: ServiceView) -> dict[str, tuple[int, int]]:
-    """Return (running, pending) by deployment, of the tasks that should run."""
+    """Return (running, pending) by deployment, of the tasks that should run. One that is away is neither."""
     found: dict[str, tuple[int, int]] = {}
     for task in call.state.service_tasks(view.cluster, view.name):
         running, pending = found.get(task.task.started_by, (0, 0))
-        if task.phase is Phase.RUNNING:
+        if is_seen_running(call.state, task):
             running += 1
         elif task.phase is Phase.PENDING:
             pending += 1

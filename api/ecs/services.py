@@ -115,7 +115,9 @@ _service_parameters = acts_on(
 
 
 @_service_parameters
-async def create_service(call: Call) -> Mapping[str, Any]:
+async def create_service(
+    call: Call, *, amend: Callable[[Service], Service] | None = None
+) -> Mapping[str, Any]:
     """Create a service, or find that it was created by the same call before."""
     cluster = cluster_of(call)
     name = call.get("serviceName", "")
@@ -125,6 +127,7 @@ async def create_service(call: Call) -> Mapping[str, Any]:
 
     def decide(state: ClusterState) -> Offer | None:
         wanted = created(call, state, cluster, deployment)
+        wanted = amend(wanted) if amend else wanted
         view = state.service(cluster, name)
         if view is None or view.desired is None:
             return offers.create_service(cluster, wanted, at=state.revision)

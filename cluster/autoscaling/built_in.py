@@ -24,7 +24,7 @@ KINDS = (Kind.COMPOSITE_ALARM, Kind.ALARM_STATE)
 NAME_CHARACTERS_MAX = 255
 REASON_CHARACTERS_MAX = 1_000
 RESOLVED = "The problem is resolved."
-GONE = "Its subject was deleted."
+GONE = "What it watched was deleted, or turned off."
 
 
 def report(state: ClusterState, subject: str, problem: str, now: float, end: str = RESOLVED) -> list[Offer]:

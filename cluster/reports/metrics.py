@@ -12,7 +12,7 @@ from cluster.batch.sharing import standings
 from cluster.records import InstanceStatus, RolloutState, ServiceStatus
 from cluster.records.common import RESOURCE_FIELD
 from cluster.records.shares import TASKS, Amounts
-from cluster.state import ClusterState, InstanceView, ServiceView
+from cluster.state import ClusterState, InstanceView, Phase, ServiceView
 from cluster.status.health import State, instance_health, service_health
 from cluster.status.problems import IMPAIRED
 from journal.program.families import gauge, gauge_by, gauge_table
@@ -33,11 +33,17 @@ def metrics_of(state: ClusterState) -> Iterator[Metric]:
     for cluster in state.clusters:
         counts = state.counts(cluster)
         tasks[cluster, "pending"] = counts.pending
-        tasks[cluster, "running"] = counts.running
+        tasks[cluster, "away"] = sum(_away(state, view) for view in state.instances(cluster))
+        tasks[cluster, "running"] = counts.running - tasks[cluster, "away"]
         tasks[cluster, "stopping"] = counts.stopping
         instances.update((cluster, how) for view in state.instances(cluster) if (how := _instance(view)))
         services.update((cluster, how) for view in state.services(cluster) if (how := _service(state, view)))
-    yield gauge_table("synod_tasks", "Tasks that have not stopped, by state.", BY_STATE, tasks)
+    yield gauge_table(
+        "synod_tasks",
+        "Tasks that have not stopped: pending, running, stopping, or away (last seen running).",
+        BY_STATE,
+        tasks,
+    )
     yield gauge_table(
         "synod_instances",
         "Container instances: active, draining, not_ready, or away (their agent is not connected).",
@@ -102,6 +108,12 @@ def _by_resource(amounts: Mapping[tuple[str, str], Amounts]) -> dict[tuple[str, 
 def _queued_runs(state: ClusterState, cluster: str) -> int:
     runs = (state.job(cluster, job_id) for job_id, at in state.jobs(cluster).items() if at.record.is_run)
     return len(state.queue(cluster)) + sum(view.is_queued for view in runs if view)
+
+
+def _away(state: ClusterState, view: InstanceView) -> int:
+    if not view.connected:
+        return state.counts(view.cluster, instance=view.id).running
+    return sum(task.phase is Phase.RUNNING for task in state.unseen_tasks(view.cluster, view.id))
 
 
 def _instance(view: InstanceView) -> str:

@@ -9,10 +9,12 @@ from __future__ import annotations
 import json
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from cluster.records import Capacity, ContainerInstance, DeploymentRollout, Service, Tag, TaskDefinition
 from cluster.state import ClusterState, Counts, InstanceView, ServiceView, TaskView
+from cluster.status.health import running_count
 from journal.lazy import dataclass
 from journal.types import Revision
 
@@ -144,7 +146,8 @@ def _services(state: ClusterState) -> Iterator[_Service]:
         for view in state.services(cluster):
             service = view.service
             rollout = view.rollout.deployment(service.primary.id) if service.primary else None
-            yield _Service(view, service, rollout, state.counts(cluster, group=service.group))
+            tasks = replace(state.counts(cluster, group=service.group), running=running_count(state, view))
+            yield _Service(view, service, rollout, tasks)
 
 
 def _resources(left: Capacity | None) -> dict[str, int]:

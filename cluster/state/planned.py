@@ -31,6 +31,11 @@ class PlannedState(ClusterState):
         twin._groups, twin._wanted = dict(self._groups), dict(self._wanted)
         return twin
 
+    @classmethod
+    def on_top_of(cls, state: ClusterState, cluster: str) -> PlannedState:
+        """Return one that keeps what ``state`` has planned already, and does not change it."""
+        return state.copy() if isinstance(state, PlannedState) else cls(state, cluster)
+
     def take(self, instance: str, claim: Claim, tasks: int = 1, group: str = "") -> None:
         """Claim room for tasks; a negative number gives it back, except for ports."""
         view = self.instance(self._cluster, instance)

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import field
 from functools import cached_property
-from itertools import chain
+from itertools import chain, islice
 from math import inf
 
 from cluster import keys, offers
@@ -122,9 +122,10 @@ class Holds(Source):
         )
 
     def waiting_holds(self, claimant: str) -> list[Held]:
-        """Return those that it gives up as soon as it finds or makes room."""
+        """Return those that it gives up as soon as it finds or makes room for one more task or gang."""
         own = self.of.get(claimant, ())
-        return [held for held in own if not held.hold.preempts or (held.instance, held.name) in self.unusable]
+        unusable = (held for held in own if (held.instance, held.name) in self.unusable)
+        return [*(held for held in own if not held.hold.preempts), *islice(unusable, 1)]
 
     # -- taking ---------------------------------------------------------------------------
 

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from functools import cached_property, partial
+from functools import cached_property
 from math import inf
 
 from cluster.controller import Context
 from cluster.query import QueryInvalid
 from cluster.records.shares import SERVICE, Amounts
-from cluster.state import InstanceView
+from cluster.state import InstanceView, TaskView
+from cluster.state.planned import less
 from journal.offers import Offer
 from schedulers.job import offering
 from schedulers.job.appetite import covers
@@ -191,18 +192,30 @@ class Round:
         if request is None or held.name in self._context.state.service_index(ledger.cluster, service):
             return
         with Tentative(ledger, [held]), suppress(QueryInvalid):
-            is_coming = held.instance in self._emptying or self._awaits_quota(request)
+            is_coming = self._is_being_vacated(held.instance, request) or self._awaits_quota(request)
             if not (is_coming or ledger.bare.plan_on(request, {held.instance: 1})):
                 self._holds.unusable.add((held.instance, held.name))
                 return
         ledger.given[request] += 1
 
+    def _is_being_vacated(self, instance: str, request: PendingRequest) -> bool:
+        """Say whether tasks are stopping there whose end leaves enough for a request's task."""
+        view = self._ledger.bare.state.instance(self._ledger.cluster, instance)
+        claims = [task.task.claim for task in self._leaving_on[instance] if task.is_watched_by(view)]
+        if not (claims and view and view.capacity):
+            return False
+        left = less(view.capacity.record, request.need.claim)
+        for claim in claims:
+            left = less(left, claim, -1)
+        return not left.is_overdrawn
+
     @cached_property
-    def _emptying(self) -> set[str]:
-        """The instances on which tasks are about to end, before this round preempts any."""
-        instance = partial(self._context.state.instance, self._ledger.cluster)
-        leaving = self._ledger.leaving.values()
-        return {task.instance for task in leaving if task.is_watched_by(instance(task.instance))}
+    def _leaving_on(self) -> defaultdict[str, list[TaskView]]:
+        """By instance, the tasks that were stopping before this round preempts any."""
+        tasks = defaultdict(list)
+        for task in self._ledger.leaving.values():
+            tasks[task.instance].append(task)
+        return tasks
 
     def _awaiting_successors(self) -> Iterator[Held]:
         state, cluster = self._context.state, self._backlog.cluster

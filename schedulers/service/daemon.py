@@ -10,7 +10,7 @@ from cluster.records import Deployment, DesiredStatus, InstanceStatus
 from cluster.state import TaskView
 from schedulers.service import placing
 from schedulers.service.making import Making, definition_of, new_task, service_for
-from schedulers.service.preparing import is_too_large, those_replaceable
+from schedulers.service.preparing import reports_no_place, those_replaceable
 from schedulers.service.rolling import Goal, Member, Phase, daemon_starts, daemon_stops, keeps
 
 
@@ -44,7 +44,7 @@ def reconcile_daemon(making: Making) -> None:
         _start_on(making, progress.fallback, again)
     if not held:
         _start_on(making, progress.primary, new)
-    stand_ins = set() if held else _stand_in(making, goal, members, new)
+    stand_ins = set() if held else _fill_in(making, goal, members, new)
     stopping = daemon_stops(members, goal, held=held, starting=bool(making.starts))
     stopping = [member for member in stopping if member.id not in stand_ins]
     if stopping and not held:
@@ -59,14 +59,16 @@ def reconcile_daemon(making: Making) -> None:
         making.settle(goal)
 
 
-def _stand_in(making: Making, goal: Goal, members: Sequence[Member], free: Sequence[str]) -> set[str]:
+def _fill_in(making: Making, goal: Goal, members: Sequence[Member], free: Sequence[str]) -> set[str]:
     """Start the fallback where the primary has no room. Return its pending tasks on such instances."""
     if (fallback := making.usable_fallback(goal)) is None:
         return set()
     if not (making.starts or making.backs_off(fallback)):
-        _start_on(making, fallback, [instance for instance in free if is_too_large(making, instance)])
+        _start_on(making, fallback, [instance for instance in free if reports_no_place(making, instance)])
     own = (member for member in members if member.deployment == fallback.id and not member.leaving)
-    return {task.id for task in own if task.phase is Phase.PENDING and is_too_large(making, task.instance)}
+    return {
+        task.id for task in own if task.phase is Phase.PENDING and reports_no_place(making, task.instance)
+    }
 
 
 def _start_on(making: Making, deployment: Deployment, instances: Sequence[str]) -> None:

@@ -6,7 +6,7 @@ Until the stopped task has ended, its hold takes the room a second time, which c
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from itertools import islice, product
 
 from cluster import keys
@@ -74,7 +74,7 @@ def _new_holds(making: Making, definition: TaskDefinition, gone: list[TaskView])
         judge = Judge(planned, need_of_service(service_for(making, making.successor), definition))
     except QueryInvalid:
         return
-    preemptible = preemptible_tasks(making.state, making.cluster, making.service, claim)
+    preemptible = preemptible_tasks(making.state, making.cluster, making.service, definition)
     elsewhere = _places(judge, planned, making.cluster, preemptible)
     for view in gone:
         instance = view.instance if _fits_at_home(judge, view) else ""
@@ -168,18 +168,18 @@ Waiting = list[tuple[str, str, Hold]]
 """Holds that wait for tasks to finish, each after its instance and its name."""
 
 
-def waiting(making: Making) -> Waiting:
-    """Return those of other claimants."""
+def waiting(making: Making, freed: Mapping[str, list[str]]) -> Waiting:
+    """Return them all, except those that are named in ``freed`` under their instance."""
     return [
         (instance, name, at.record)
         for instance, holds in sorted(making.state.room_held(making.cluster).items())
         for name, at in sorted(holds.items())
-        if at.record.only_waits and at.record.claimant != SERVICE + making.name
+        if at.record.only_waits and name not in freed.get(instance, ())
     ]
 
 
 def without(state: ClusterState, cluster: str, holds: Waiting) -> ClusterState:
-    planned = state.copy() if isinstance(state, PlannedState) else PlannedState(state, cluster)
+    planned = PlannedState.on_top_of(state, cluster)
     for instance, _, hold in holds:
         planned.take(instance, hold.each, -hold.tasks)
     return planned
@@ -195,7 +195,7 @@ def without_room_of_others(state: ClusterState, making: Making) -> ClusterState:
     """Return the state for a release's placement, less the room that other releases are about to hold."""
     if len(making.service.deployments) == 1:
         return state
-    planned = state.copy() if isinstance(state, PlannedState) else PlannedState(state, making.cluster)
+    planned = PlannedState.on_top_of(state, making.cluster)
     failed = [
         task
         for other in state.services(making.cluster)

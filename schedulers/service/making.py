@@ -113,7 +113,7 @@ class Making:
         )
         goal = goal_of(self.service, desired, fallback.id if fallback and is_there and may_run else "")
         goal = with_room_to_scale(self.state, self.before, goal, self.tasks.members)
-        if any(volume.writes for volume in volumes_of_service(self.state, self.before)):
+        if self._writes_volumes():
             # A task stops before its successor starts: two databases must not have one directory.
             goal = replace(
                 goal, maximum=min(goal.maximum, desired), minimum=min(goal.minimum, max(0, desired - 1))
@@ -125,9 +125,17 @@ class Making:
         return replace(goal, is_failing=is_failing, strategy=strategy)
 
     def usable_fallback(self, goal: Goal) -> Deployment | None:
-        """Return the deployment that could stand in for a primary without a place."""
+        """Return the deployment that could stand in for a primary without a place.
+
+        None once the primary has had a volume: it has not failed, and may have migrated the data.
+        """
+        if self.progress.current.was_running and self._writes_volumes():
+            return None
         fallback = self.progress.fallback
         return fallback if fallback and goal.fallback and self._was_serving(fallback) else None
+
+    def _writes_volumes(self) -> bool:
+        return any(volume.writes for volume in volumes_of_service(self.state, self.before))
 
     def _was_serving(self, fallback: Deployment) -> bool:
         """Say whether it had tasks when the primary was made. Otherwise another may have its data now."""

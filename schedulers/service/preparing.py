@@ -63,7 +63,7 @@ def those_replaceable(making: Making, chosen: Sequence[Member], spare: Sequence[
     return replacing.stopping
 
 
-def is_too_large(making: Making, only_on: str = "") -> bool:
+def reports_no_place(making: Making, only_on: str = "") -> bool:
     """Say whether the primary's tasks would have no place even if the older ones gave way, and report why."""
     if (definition := definition_of(making, making.progress.primary)) is None:
         return False

@@ -388,14 +388,14 @@ def _replicas(making: Making) -> None:
     _start_fallback(making, wanted.again)
     short = wanted.short
     is_short = bool(wanted.count or wanted.short)
-    is_barred = making.is_barred(is_short) or making.waits_for_volumes(is_short)
-    held = is_barred or making.is_held()
+    is_blocked = making.is_barred(is_short) or making.waits_for_volumes(is_short)
+    held = is_blocked or making.is_held()
     if wanted.count and not held:
         short += _start(making, progress.primary, wanted.count)
     # A release without a place never fails, and must not keep the service from repairing itself.
-    if is_short and (is_barred or (short and not held)) and not goal.is_failing:
+    if is_short and (is_blocked or (short and not held)) and not goal.is_failing:
         fallback = making.usable_fallback(goal)
-        if fallback and (is_barred or preparing.is_too_large(making)):
+        if fallback and (is_blocked or preparing.reports_no_place(making)):
             making.stand_in = fallback
             goal = making.goal_for(progress.wanted)
             _start_fallback(making, 0 if making.starts else starts(members, goal).again)
@@ -438,11 +438,10 @@ def _start(making: Making, deployment: Deployment, count: int) -> int:
         return placing.choose(seen, *asked, most, making.rng, leaving, making.now, lost, *turns)
 
     chosen = choose(state, count)
-    # A task that replaces another gives the room back soon, so it goes before those that wait for more.
-    overtaken = [] if chosen.instances or making.starts or not leaving else holds.waiting(making)
-    if overtaken:
-        ahead = choose(holds.without(state, making.cluster, overtaken), min(count, leaving.total()))
-        chosen = replace(ahead, why=chosen.why)
+    # A replacement goes before work that waits for room, as it would if the old task stopped first.
+    overtaken = [] if chosen.instances or making.starts else holds.waiting(making, held)
+    if overtaken and (replaced := count if making.stand_in else min(count, len(_going(making)))):
+        chosen = replace(choose(holds.without(state, making.cluster, overtaken), replaced), why=chosen.why)
     for instance in chosen.instances:
         if making.awaits_first_task(deployment, definition, instance):
             break
@@ -496,10 +495,14 @@ def _way_out(making: Making, definition: TaskDefinition) -> str:
 
 def _leaving(making: Making) -> Counter[str]:
     """Count by instance the tasks that should run as far as their records say, and are about to go."""
-    goal = making.goal_for(making.progress.wanted)
-    going = [member.instance for member in making.tasks.members if member.active and not keeps(member, goal)]
     lost = [v.instance for v in making.tasks.lost if v.task.desired_status is DesiredStatus.RUNNING]
-    return Counter(going + lost)
+    return Counter(_going(making) + lost)
+
+
+def _going(making: Making) -> list[str]:
+    """Return the instance of each member that is to be replaced."""
+    goal = making.goal_for(making.progress.wanted)
+    return [member.instance for member in making.tasks.members if member.active and not keeps(member, goal)]
 
 
 def _stuck(making: Making, goal: Goal) -> None:

@@ -18,7 +18,7 @@ from cluster.records import Claim, InstanceStatus, Service, Task, TaskDefinition
 from cluster.records.shares import SERVICE, Hold, charge_of
 from cluster.state import ClusterState, ServiceView, TaskView
 from cluster.state.planned import PlannedState
-from cluster.storage.volumes import SHOWN, volumes_of, volumes_of_task
+from cluster.storage.volumes import SHOWN, as_service_runs, volumes_of, volumes_of_task
 from journal.offers import Offer
 
 
@@ -41,16 +41,18 @@ def why_no_quota(state: ClusterState, cluster: str, service: Service, definition
 def why_no_move(state: ClusterState, view: ServiceView, instance: str) -> str:
     """Return why a service's task stays on a draining instance, if that is for lack of another place."""
     service, tasks = view.service, state.service_tasks(view.cluster, view.name)
-    definition, own = (
-        state.definition(service.task_definition),
-        [task for task in tasks if task.instance == instance],
-    )
+    own = [task for task in tasks if task.instance == instance]
     is_moving = len(tasks) > service.desired_count or any(task.is_to_stop for task in tasks)
-    if definition is None or is_moving or not service.is_replica or volumes_of(definition.record):
+    if is_moving or not own or not service.is_replica:
         return ""
-    return why_no_successor(
-        state, view.cluster, service, definition.record, own, state.instance_ids(view.cluster)
-    )
+    reasons = []
+    # While a release has no place, the one before it follows.
+    for name in dict.fromkeys((service.task_definition, own[0].task.task_definition)):
+        if (definition := state.definition(name)) is None or volumes_of(definition.record):
+            return ""
+        instances = state.instance_ids(view.cluster)
+        reasons.append(why_no_successor(state, view.cluster, service, definition.record, own, instances))
+    return reasons[-1] if all(reasons) else ""
 
 
 def room_for_release(state: ClusterState, cluster: str, service: Service, definition: TaskDefinition) -> int:
@@ -98,6 +100,25 @@ def why_no_successor(
     return _shortfall(state, cluster, service, definition, leaving, instances, count)[1]
 
 
+def why_not_following(state: ClusterState, cluster: str, tasks: Iterable[TaskView], target: str) -> str:
+    """Return why a service could not start these tasks again on the instance that their volumes move to."""
+    planned = PlannedState(state, cluster)
+    for task in tasks:
+        view, definition = (
+            state.service(cluster, task.task.service),
+            state.definition(task.task.task_definition),
+        )
+        if view is None or definition is None:
+            continue
+        as_run = as_service_runs(state, cluster, view.service, definition.record)
+        if why := _shortfall(planned, cluster, view.service, as_run, [task], [target], 1, moves_volumes=True)[
+            1
+        ]:
+            return f"service {view.name} would not start again: {why}"
+        planned.take(target, task.task.claim, 1, task.task.group)
+    return ""
+
+
 def _shortfall(
     state: ClusterState,
     cluster: str,
@@ -106,17 +127,20 @@ def _shortfall(
     leaving: Collection[TaskView],
     instances: Iterable[str],
     count: int,
+    *,
+    moves_volumes: bool = False,
 ) -> tuple[int, str]:
     """Return how many of the tasks would have no place, and why."""
     planned, claim = _without(state, cluster, leaving), definition.claim(None)
     need = replace(need_of_service(service, definition), lost=frozenset(view.instance for view in leaving))
-    preemptible = preemptible_tasks(state, cluster, service, claim)
+    preemptible = preemptible_tasks(state, cluster, service, definition)
     try:
         judge = Judge(planned, need)
     except QueryInvalid as error:
         return count, str(error)
     if service.team and over_quota(planned, cluster, need, count - 1):
-        for task in (task for name in state.instance_ids(cluster) for task in preemptible(name)):
+        everywhere = state.instance_ids(cluster) if service.is_replica else ()
+        for task in (task for name in everywhere for task in preemptible(name)):
             planned.charge(task.team, task.claim, -1)
         if why := over_quota(planned, cluster, need, count - 1):
             return count, why
@@ -137,7 +161,7 @@ def _shortfall(
             if hold.only_waits or hold.offered_to or hold.claimant == SERVICE + service.service_name:
                 planned.take(name, hold.each, -hold.tasks)
         instance = planned.instance(cluster, name)
-        if instance is None or any(judge.whereabouts(cluster).elsewhere(instance)):
+        if instance is None or (not moves_volumes and any(judge.whereabouts(cluster).elsewhere(instance))):
             continue
         while not (
             refusal := next((each for each in judge.refusals(instance) if each.code not in skipped), None)
@@ -152,16 +176,20 @@ def _shortfall(
 
 
 def preemptible_tasks(
-    state: ClusterState, cluster: str, service: Service, claim: Claim
+    state: ClusterState, cluster: str, service: Service, definition: TaskDefinition
 ) -> Callable[[str], Iterator[Task]]:
     """Return a function that yields the jobs' tasks on an instance that a service may preempt.
 
-    It preempts only when it lacks a task, so their room must count before that.
+    It preempts only when it lacks a task, so their room must count before that. It never does for an older
+    release's tasks, nor as a daemon.
     """
-    teams = cache(partial(standings, state, cluster))
+    teams, claim = cache(partial(standings, state, cluster)), definition.claim(None)
+    preempts = service.is_replica and definition.name == service.task_definition
 
     def on_instance(instance: str) -> Iterator[Task]:
-        for task in (view.task for view in state.live_tasks(cluster, instance) if service.is_replica):
+        for task in (
+            view.task for view in state.live_tasks(cluster, instance) if preempts and not view.is_to_stop
+        ):
             if task.job is None or task.abandoned or task.claim_of:
                 continue
             job = state.job(cluster, task.job.job)
@@ -178,7 +206,7 @@ def preemptible_tasks(
 
 
 def _without(state: ClusterState, cluster: str, leaving: Iterable[TaskView]) -> PlannedState:
-    planned = PlannedState(state, cluster)
+    planned = PlannedState.on_top_of(state, cluster)
     for view in leaving:
         planned.take(view.instance, view.task.claim, -1, "" if view.is_to_stop else view.task.group)
         planned.free_ports(view.instance, view.task.claim)

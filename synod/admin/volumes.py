@@ -16,8 +16,9 @@ from agent.client.volumes import AgentFailed, Inspected, VolumeClient
 from agent.volumes.archive import Checksum
 from cluster import keys, offers
 from cluster.feed import ClusterFeed
+from cluster.offers.tasks import stopping
 from cluster.ops import ClusterError, TaskNotFound, near, stop_task
-from cluster.records import InstanceStatus, VolumeCopy, VolumeHome
+from cluster.records import InstanceStatus, StopCode, VolumeCopy, VolumeHome
 from cluster.records.definitions import PINNED
 from cluster.records.pins import Pinned
 from cluster.state import At, ClusterState, InstanceView, TaskView
@@ -37,9 +38,12 @@ from journal.client import Journal, OfferRejected
 from journal.lazy import dataclass
 from journal.offers import Offer, prefix_range
 from journal.types import Revision
+from schedulers.service.successors import holding_room, why_not_following
 
 OF_TASKS = "synod-"
 """Begins the names of tasks' containers, which a move stops by itself."""
+MOVE_HELD_S = 24 * 3_600.0
+"""How long room is held for a move that is slow, or was interrupted."""
 
 
 class VolumeRefused(ClusterError):
@@ -86,7 +90,7 @@ class Volumes:
             )
         # An earlier move may have left a copy on a third instance. Its agent knows whether that is whole.
         marks = [(replace(at.record, moving_to=target.id, moved_from=""), at.revision) for at in leaving]
-        revision = await self._put(marks) if marks else Revision(0)
+        revision = await self._begin_move(marks, target) if marks else Revision(0)
         for home, _ in marks:
             await self._stop_users(home.name, home.instance, f"Volume {home.name} is being moved")
         verified = {
@@ -101,6 +105,29 @@ class Volumes:
             await self._clean_up(name, target)
             await self._remove_partial_copies(name, target)
         return [Moved(name, target.id, verified.get(name)) for name in names]
+
+    async def _begin_move(
+        self, marks: Sequence[tuple[VolumeHome, Revision]], target: InstanceView
+    ) -> Revision:
+        """Mark the volumes. The same offer stops their services' tasks, and holds room at the target."""
+        state, now, parts = (
+            self._state,
+            time.time(),
+            [offers.put_volume(self.cluster, *mark) for mark in marks],
+        )
+        users = {
+            task.id: (task, f"Volume {home.name} is being moved")
+            for home, _ in marks
+            for task in tasks_using(state, self.cluster, home.name, home.instance)
+            if not task.is_to_stop
+        }
+        if why := why_not_following(state, self.cluster, [task for task, _ in users.values()], target.id):
+            raise VolumeRefused(f"{why}; to move its data all the same, scale it to 0")
+        for task, reason in users.values():
+            if stop := stopping(task, StopCode.USER_INITIATED, reason, now):
+                self.say(f"stopping task {task.id[:SHOWN]}")
+                parts += stop, holding_room(state, task, task.task.claim, now, MOVE_HELD_S, target.id)
+        return await self._offer(*parts)
 
     def _check_move(self, names: Sequence[str], target: InstanceView) -> None:
         if target.status is not InstanceStatus.ACTIVE:

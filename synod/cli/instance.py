@@ -79,6 +79,9 @@ def drain(target: Target, instances: tuple[str, ...], wait: bool, cluster_name: 
             warn(line)
         if wait:
             await _until_drained(session, cluster_name, ids)
+        else:
+            for line in (line for each in ids for line in _stuck(state, cluster_name, each)):
+                warn(line)
 
     _change(target, cluster_name, instances, act, forever=wait)
 
@@ -190,7 +193,6 @@ async def _until_drained(session: Session, cluster: str, ids: Sequence[str]) -> 
 
 def _progress(state: ClusterState, cluster: str, ids: Sequence[str]) -> Iterator[str]:
     from schedulers.service.placing import desired_count
-    from schedulers.service.successors import why_no_move
 
     for each in ids:
         tasks = [task for task in state.tasks(cluster, instance=each) if not task.stopped]
@@ -198,8 +200,17 @@ def _progress(state: ClusterState, cluster: str, ids: Sequence[str]) -> Iterator
         for name in sorted({task.task.service for task in tasks if task.task.service}):
             if view := state.service(cluster, name):  # its tasks stay until others have replaced them
                 yield service_progress(state, view, desired_count(state, view))
-                if why := why_no_move(state, view, each):
-                    yield f"{name} fits nowhere else: {why}. Add room, scale it down, or use `synod stop`."
+        yield from _stuck(state, cluster, each)
+
+
+def _stuck(state: ClusterState, cluster: str, instance: str) -> Iterator[str]:
+    from schedulers.service.successors import why_no_move
+
+    for name in sorted(
+        {task.task.service for task in state.live_tasks(cluster, instance) if task.task.service}
+    ):
+        if (view := state.service(cluster, name)) and (why := why_no_move(state, view, instance)):
+            yield f"{name} fits nowhere else: {why}. Add room, scale it down, or use `synod stop`."
 
 
 def _show(state: ClusterState, cluster: str, views: Sequence[InstanceView], as_json: bool) -> None:

@@ -9,6 +9,7 @@ import signal
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
+from journal.witness import is_same_history
 from synod.local.processes import Children, ProcessRef, wait_ended
 
 TERM_PATIENCE_S = 5.0
@@ -24,7 +25,7 @@ def instance_of(agent: Path) -> str | None:
 def has_registered(agent: Path, history: str) -> bool:
     """Say whether the agent with this folder has registered its instance in this history of the journal."""
     facts = _facts(agent)
-    return bool(facts.get("registered")) and facts.get("history") == history
+    return bool(facts.get("registered")) and is_same_history(str(facts.get("history")), history)
 
 
 def _facts(agent: Path) -> dict[str, object]:

@@ -10,6 +10,8 @@ iterate over sets of strings or of objects.
 from __future__ import annotations
 
 import gc
+import heapq
+import itertools
 import math
 import signal
 import traceback
@@ -26,6 +28,7 @@ T = TypeVar("T")
 
 CPU_S_MAX = 60
 """A run takes a second."""
+_ALARM_NUMBERS = itertools.count()
 
 
 def _clock() -> trio.testing.MockClock:
@@ -92,7 +95,9 @@ class Alarm:
             self.clear()
             self._registered_deadline = deadline
             if deadline < math.inf:
-                self._deadlines.add(deadline, self)
+                # Trio's ``add`` would order equal deadlines by where the alarms lie in memory.
+                heapq.heappush(self._deadlines._heap, (deadline, next(_ALARM_NUMBERS), self))
+                self._deadlines._active += 1
 
     def clear(self) -> None:
         if self._registered_deadline < math.inf:

@@ -3,6 +3,7 @@
 import gc
 import logging
 import random
+import re
 import time
 import traceback
 from collections import Counter
@@ -21,6 +22,8 @@ SETTLED_WITHIN_S = 1_200
 OLD_S, OLD_SHARE = 3.5 * 3_600, 0.05
 """Some runs are idle until the records of stopped tasks have expired."""
 BUGS = ("controller.bug", "controller.raised", "controller.shell")
+FOLDER = re.compile(r"/\S*synod-sim-\w+/")
+"""It has another name in each run."""
 
 
 @dataclass(frozen=True)
@@ -46,7 +49,7 @@ class Result:
 
     def tell(self, line):
         self.virtual_s = trio.current_time() - START
-        self.story.append(f"{self.virtual_s:9.2f} {line}")
+        self.story.append(f"{self.virtual_s:9.2f} {FOLDER.sub('', line)}")
 
     def violate(self, rule, what):
         if rule not in self.violations:

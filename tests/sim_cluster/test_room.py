@@ -1,5 +1,6 @@
 """Releases and drains on full clusters."""
 
+from dataclasses import replace
 from unittest.mock import Mock
 
 import pytest
@@ -13,6 +14,7 @@ from schedulers.job.controller import JobController
 from schedulers.job.services import awaits_successors
 from schedulers.losses import Absences
 from schedulers.pools.waiting import waiting
+from synod.admin.volumes import VolumeRefused, Volumes
 from synod.cli.instance import _progress
 from tests.sim_cluster.engine import Engine
 from tests.sim_cluster.scenario import NO_BREAKER, scenario
@@ -344,3 +346,81 @@ async def test_a_release_overtakes_a_waiting_gang_which_then_holds_all_its_room_
     await cluster.until(lambda: held() == 2, 100)
     await cluster.release("web", "new")
     await cluster.until(lambda: cluster.running("web", "new") and held() == 2, 60)
+
+
+@scenario(machines=2)
+async def test_a_move_asks_for_room_at_its_destination_and_keeps_it(cluster):
+    async def move():
+        home = state.volume("default", "data")
+        marks = [(replace(home.record, moving_to="m1"), home.revision)]
+        await volumes._begin_move(marks, state.instance("default", "m1"))
+
+    state = cluster.site.feed.state
+    volumes = Volumes(cluster._app.api.journal, cluster.site.feed, "default", None, print)
+    await cluster.set_status("m1", "DRAINING")
+    await cluster.create("db", cpu=600)
+    await cluster.set_status("m1", "ACTIVE")
+    await cluster.submit(1, 60, 600)
+    await trio.sleep(30)
+    with pytest.raises(VolumeRefused, match="service db would not start again: instance m1 needs 600 CPU"):
+        await move()
+    await trio.sleep(60)
+    assert cluster.running("db")
+    await move()
+    await cluster.submit(2, 3_000, 600)
+    await trio.sleep(700)
+    assert [len(machine.engine.running()) for machine in cluster.site.machines] == [1, 0]
+
+
+@pytest.mark.parametrize("is_releasing", [False, True])
+def test_a_drain_preempts_at_once_but_not_for_the_previous_release(is_releasing):
+    async def play(cluster):
+        await cluster.set_status("m1", "DRAINING")
+        await cluster.create("web", cpu=600)
+        await cluster.set_status("m1", "ACTIVE")
+        await cluster.submit(1, 3_000, 900, preemptible=True)
+        apart = {
+            "placementConstraints": [{"type": "memberOf", "expression": "not(task:group == service:web)"}]
+        }
+        await cluster.create("api", cpu=10, options=apart, extra={"stopTimeout": 120})
+        [slow] = cluster.running("api")
+        engine, end_in = cluster.site.machines[1].engine, Engine._end_in
+        assert slow in engine.running()
+        engine._end_in = lambda seconds, task, code: end_in(
+            engine, 120 if task is slow else seconds, task, code
+        )
+        await cluster.call("UpdateService", service="api", desiredCount=0)
+        if is_releasing:
+            await cluster.release("web", "new", cpu=2_000)
+        await cluster.set_status("m0", "DRAINING")
+        await trio.sleep(80)
+        [task] = cluster.running("web")
+        assert task in cluster.site.machines[0 if is_releasing else 1].engine.running()
+
+    scenario(machines=2)(play)()
+
+
+@scenario(machines=1)
+async def test_room_that_is_held_for_a_release_does_not_block_the_previous_one(cluster):
+    await cluster.create("web", cpu=300)
+    for run_s in (150, 3_000):
+        await cluster.submit(1, run_s, 350)
+    await trio.sleep(10)
+    await cluster.release("web", "new", cpu=700)
+    await cluster.call("UpdateService", service="web", desiredCount=2)
+    await cluster.until(lambda: len(cluster.running("web")) == 2, 200)
+
+
+@pytest.mark.parametrize(("name", "is_replaced"), [("web", True), ("db", False)])
+def test_the_previous_release_stands_in_for_a_barred_one_unless_that_had_its_volume(name, is_replaced):
+    async def play(cluster):
+        await cluster.create(name)
+        await cluster.release(name, "new", NO_BREAKER)
+        await cluster.until(lambda: cluster.running(name, "new"))
+        cluster.site.patch.setattr("schedulers.service.making.Making.is_barred", lambda *_: True)
+        await trio.sleep(10)
+        cluster.crash(name)
+        await trio.sleep(30)
+        assert bool(cluster.running(name, "old")) == is_replaced
+
+    scenario(machines=1)(play)()

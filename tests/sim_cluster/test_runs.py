@@ -34,7 +34,9 @@ def test_a_cluster_keeps_its_promises_through_faults(options):
 
 @pytest.mark.long
 def test_a_seed_repeats_its_run():
-    first, second = (simulated("--seed 2 --trace").splitlines()[:-1] for _ in range(2))
+    first, second = (
+        simulated("--seed 1 --work array --faults dead_disk --trace").splitlines()[:-1] for _ in range(2)
+    )
     assert first == second
 
 

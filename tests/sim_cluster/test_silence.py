@@ -3,6 +3,7 @@
 import pytest
 import trio
 
+from cluster.reports import sql
 from cluster.reports.metrics import metrics_of
 from cluster.status.volume_rows import volume_rows
 from tests.sim_cluster.scenario import baking, scenario
@@ -78,8 +79,6 @@ async def test_a_drain_leaves_a_pinned_task_whose_engine_hangs(cluster):
     await cluster.create("db")
     async with cluster.fault("hung_engine", cluster.site.machines[0]):
         await trio.sleep(100)
-        [instances] = (each for each in metrics_of(cluster.site.feed.state) if "instances" in each.name)
-        assert [sample.labels["state"] for sample in instances.samples] == ["not_ready"]
         assert [row.state for row in volume_rows(cluster.site.feed.state, "default")] == ["unavailable"]
         await cluster.set_status("m0", "DRAINING")
         await trio.sleep(200)
@@ -107,3 +106,19 @@ async def test_a_daemon_tries_no_second_machine_when_the_first_is_lost(cluster):
     next(machine for machine in cluster.site.machines if trial in machine.engine.running()).cut_power()
     await trio.sleep(150)
     assert len(cluster.running("web", "old")) == 2
+
+
+@pytest.mark.parametrize(("fault", "machine"), [("dead_engine", "not_ready"), ("cut_link", "away")])
+def test_no_report_counts_a_task_as_running_that_nobody_sees(fault, machine):
+    async def play(cluster):
+        await cluster.create("db")
+        async with cluster.fault(fault, cluster.site.machines[0]):
+            await trio.sleep(60)
+            state = cluster.site.feed.state
+            [service] = (await cluster.call("DescribeServices", services=["db"]))["services"]
+            assert service["runningCount"] == 0 == next(sql._services(state)).tasks.running
+            metrics = {metric.name: metric.samples for metric in metrics_of(state)}
+            for name, word in (("synod_tasks", "away"), ("synod_instances", machine)):
+                assert [sample.labels["state"] for sample in metrics[name] if sample.value] == [word]
+
+    scenario(machines=1)(play)()

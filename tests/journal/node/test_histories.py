@@ -17,6 +17,7 @@ from journal.witness import (
     Pin,
     Witness,
     find_witness,
+    is_same_history,
     new_mark,
     read_witness,
     witness_of,
@@ -167,3 +168,17 @@ def test_a_witness_is_read_as_it_was_written() -> None:
         assert find_witness(text) is None
         with pytest.raises(InvalidRequest, match="history: "):
             read_witness(text)
+
+
+@pytest.mark.parametrize(
+    ("other", "is_same"),
+    [
+        ("c/1.0000000a,4.0000000d", True),
+        ("c/1.0000000e,2.0000000f", False),
+        ("c/4.0000000d,6700000000.0000000e", False),
+        ("d/1.0000000a", False),
+        ("", False),
+    ],
+)
+def test_a_history_stays_the_same_when_members_are_replaced(other, is_same):
+    assert is_same_history("c/1.0000000a,2.0000000b", other) == is_same

@@ -204,10 +204,14 @@ def test_a_service_keeps_its_grace_until_it_is_given_another(operator, site):
     def grace_s():
         cluster = LocalCluster(site)
         with connect(cluster.endpoints, identity=cluster.identity()) as journal:
-            return Service.unpack(journal.get(keys.service("default", "patient")).value).lost_after_s
+            record = journal.get(keys.service("default", "patient"))
+            versions.append(record.version)
+            return Service.unpack(record.value).lost_after_s
 
+    versions = []
     created = operator("service", "create", "patient", "--image", IMAGE, "--count", "0", "--grace", "10m")
     assert created.code == 0 and grace_s() == 600
+    assert versions == [1], "a task could have started before a second commit"
     assert operator("service", "update", "patient", "--healthy-after", "1").code == 0 and grace_s() == 600
     assert operator("service", "update", "patient", "--grace", "0").code == 0 and grace_s() == 0
     assert operator("service", "rm", "patient", "--force", "--wait").code == 0
