@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 from cluster.records import InstanceStatus
 from cluster.records.instances import GRACE_S_DEFAULT as GRACE_S_DEFAULT
-from cluster.state import ClusterState
+from cluster.state import ClusterState, TaskView
 from journal.fleet import TERM_S_DEFAULT, Fleet, longest_backoff_s
 
 UNSEEN_S_MAX = 120.0
@@ -44,6 +44,10 @@ PUT_OFF_S, PUT_OFF_WINDOWS = 300.0, 3
 def recovery_s(state: ClusterState) -> float:
     """Return how long the agents may take to come back after they have overrun the nodes."""
     return PUT_OFF_WINDOWS * longest_backoff_s(_size(state))
+
+
+def why_lost(task: TaskView) -> str:
+    return f"Container instance {task.instance} {'cannot see it' if task.is_unseen else 'is gone'}"
 
 
 def _size(state: ClusterState) -> int:

@@ -19,7 +19,7 @@ from cluster.keys import PRIORITY_MAX
 from cluster.records.frameworks import FRAMEWORK
 from cluster.records.schedules import SOURCE
 from cluster.records.shares import SERVICE
-from cluster.state import ClusterState, JobView
+from cluster.state import ClusterState, JobView, TaskView
 from journal.lazy import dataclass
 from schedulers.job.appetite import Appetites
 from schedulers.job.collect import collecting
@@ -113,6 +113,11 @@ class Backlog:
         """Instances have changed."""
         self.changed.update(self._begun)
 
+    def touch_service_of(self, task: TaskView) -> None:
+        """Its status has changed, which matters only while one of the service's tasks is away."""
+        if task.task.service and (task.is_unseen or SERVICE + task.task.service in self._begun):
+            self.touch(SERVICE + task.task.service)
+
     def touch_all(self) -> None:
         self.changed.update(self._entries)
 
@@ -193,7 +198,8 @@ class Backlog:
             return RunDraft(state, self.cluster, name, run, now)
         if source.startswith(SERVICE) and (service := state.service(self.cluster, name)):
             before = self._entries.get(source, _Entry()).requests
-            return ServiceDraft(state, service, now, min(now, before[0][1].waiting_since) if before else now)
+            lacking_since = min(now, before[0][1].waiting_since) if before else now
+            return ServiceDraft(state, service, now, lacking_since, absences=absences)
         if source.startswith(FRAMEWORK) and self._appetites and name in self._appetites.of:
             return FrameworkDraft(state, self.cluster, name, self._appetites.of[name], now)
         view = state.job(self.cluster, name) if source.startswith(JOB) else None

@@ -81,7 +81,9 @@ class JobController(Controller):
             link = task.task.job if task else None
             if link is not None:
                 backlog.touch(JOB + link.job)
-            elif task is None and kind is Kind.TASK:
+            elif task is not None:
+                backlog.touch_service_of(task)
+            elif kind is Kind.TASK:
                 backlog.touch_task(changed.task)
             if not backlog.changed:
                 return []
@@ -96,6 +98,8 @@ class JobController(Controller):
             backlog.touch(SERVICE + changed.service)
         elif kind in _OF_INSTANCES:
             memory.has_instance_changed = True
+            services = {task.task.service for task in state.live_tasks(cluster, changed.instance)}
+            backlog.changed.update(SERVICE + name for name in services if name)
         elif not (
             backlog.queue_count or backlog.changed or kind is Kind.HOLD or state.resource_offers(cluster)
         ):

@@ -6,14 +6,19 @@ for them; the offer that places a task releases its hold. Within its team, a ser
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from dataclasses import replace
+
 from cluster import keys
 from cluster.fit.feasible import need_of_service
-from cluster.records import LastStatus, RolloutState, ServiceStatus
+from cluster.offers.tasks import abandoning
+from cluster.records import LastStatus, RolloutState, ServiceStatus, StopCode
 from cluster.records.shares import SERVICE
-from cluster.state import ClusterState, ServiceView
+from cluster.state import ClusterState, ServiceView, TaskView
 from cluster.status.lifecycle import has_way_back, progress_of, wanted_count
 from cluster.storage.volumes import as_service_runs
 from schedulers.job.pending import PendingRequest, Source, placed_by_pool
+from schedulers.losses import Absences, why_lost
 
 PATIENCE_S = 3.0
 """A missing task is usually placed within this time, and then nobody need be preempted."""
@@ -28,13 +33,17 @@ class ServiceDraft(Source):
         now: float,
         lacking_since: float,
         missing: int | None = None,
+        absences: Absences | None = None,
     ) -> None:
         """``missing``: how many tasks it lacks, if not all that it should have and does not."""
         super().__init__()
         service, primary = view.service, view.service.primary
         if missing is None:
             missing = wanted_count(view) - len(state.service_index(view.cluster, view.name))
-        if missing <= 0 or not service.is_replica or service.status is not ServiceStatus.ACTIVE:
+        if not service.is_replica or service.status is not ServiceStatus.ACTIVE:
+            return
+        self._now, self._lost = now, list(self._lost_tasks(state, view, now, absences)) if absences else []
+        if missing + len(self._lost) <= 0:
             return
         if service.starts_after and not progress_of(view).is_released:
             return
@@ -63,7 +72,33 @@ class ServiceDraft(Source):
             count=missing,
             patience_s=PATIENCE_S,
         )
-        self.requests.append(request)
+        if missing > 0:
+            self.requests.append(request)
+        if self._lost and not need.volumes:  # a pinned task has no other place
+            self.requests.append(replace(request, count=len(self._lost) + min(0, missing), replaces=True))
+
+    def _lost_tasks(
+        self, state: ClusterState, view: ServiceView, now: float, absences: Absences
+    ) -> Iterator[TaskView]:
+        """Yield those past their grace. The service scheduler keeps them until it has room for others."""
+
+        def is_watched(task: TaskView) -> bool:
+            return task.is_watched_by(state.instance(view.cluster, task.instance))
+
+        if all(is_watched(first) for first, _ in state.cohorts(view.cluster, view.service.group)):
+            return
+        self.has_begun = True
+        for task in state.service_tasks(view.cluster, view.name):
+            is_wanted = not (task.stopped or task.is_to_stop or state.is_set_aside(view.cluster, task.id))
+            if is_wanted and not is_watched(task) and (away_s := absences.away_s(task.instance)) is not None:
+                if (left_s := absences.grace_for(view.service.lost_after_s) - away_s) > 0:
+                    self.wake(now + left_s)
+                else:
+                    yield task
+
+    def give_up(self, request: PendingRequest) -> None:
+        task = self._lost.pop()
+        self.add(abandoning(task, StopCode.SERVICE_SCHEDULER_INITIATED, why_lost(task), self._now))
 
 
 def vacated_in_release(state: ClusterState, cluster: str, request: PendingRequest, now: float) -> set[str]:

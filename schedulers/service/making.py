@@ -131,8 +131,7 @@ class Making:
         """
         if self.progress.current.was_running and self._writes_volumes():
             return None
-        fallback = self.progress.fallback
-        return fallback if fallback and goal.fallback and self._was_serving(fallback) else None
+        return self.progress.fallback if goal.fallback and not self.awaits else None
 
     def _writes_volumes(self) -> bool:
         return any(volume.writes for volume in volumes_of_service(self.state, self.before))

@@ -35,6 +35,7 @@ from cluster.storage.volumes import Whereabouts, volumes_of_service, volumes_of_
 from journal.lazy import dataclass
 from journal.offers import Mutation, Offer
 from journal.types import Revision
+from schedulers.losses import why_lost
 from schedulers.service import alarms, before, events, holds, images, placing, preparing, staging
 from schedulers.service.bounds import HEALTHY_AFTER_S_DEFAULT, Deadline
 from schedulers.service.daemon import reconcile_daemon
@@ -273,8 +274,7 @@ def _abandon(making: Making) -> None:
     lost += away[: max(making.replaceable, len(away) - _missing(making))]
     for view in lost[:STOPS_MAX]:
         by_instance.setdefault(view.instance, []).append(view.id)
-        reason = f"Container instance {view.instance} {'cannot see it' if view.is_unseen else 'is gone'}"
-        making.abandoned.append(Stop(view, reason))
+        making.abandoned.append(Stop(view, why_lost(view)))
     for instance in sorted(by_instance):
         machine = making.state.instance(making.cluster, instance)
         is_connected = machine is not None and machine.connected

@@ -107,7 +107,10 @@ def state() -> ClusterState:
             "select revision, cpu, memory, json_extract(containers, '$[0].name') from task_definitions",
             [(2, 10, 64, "main")],
         ),
-        ("select name, desired, running, pending, strategy from services", [("web", 2, 1, 0, "REPLICA")]),
+        (
+            "select name, desired, running, pending, strategy from services",
+            [("web", 2, 0, 0, "REPLICA")],
+        ),  # away
         ("select datetime(max(started_at), 'unixepoch') from tasks", [("1970-01-01 00:00:06",)]),
         (
             "with recursive n(x) as (select 1 union all select x+1 from n where x<3) select sum(x) from n",

@@ -424,3 +424,35 @@ def test_the_previous_release_stands_in_for_a_barred_one_unless_that_had_its_vol
         assert bool(cluster.running(name, "old")) == is_replaced
 
     scenario(machines=1)(play)()
+
+
+@pytest.mark.parametrize(("fault", "team"), [("dead_engine", "blue"), ("power_cut", "red")])
+def test_a_service_preempts_for_its_lost_task(fault, team):
+    """Team red has no quota to spare."""
+
+    async def play(cluster):
+        await cluster.create_teams()
+        await cluster.set_status("m0", "DRAINING")
+        await cluster.submit(1, 3_000, 500, team="blue")
+        await cluster.submit(1, 3_000, 450, team=team, preemptible=True)
+        await trio.sleep(5)
+        await cluster.set_status("m0", "ACTIVE")
+        await cluster.create("web", cpu=400, options={"tags": [{"key": TEAM_TAG, "value": team}]})
+        async with cluster.fault(fault, cluster.site.machines[0]):
+            await trio.sleep(50)
+            assert not cluster.site.counts["signals"]
+            await cluster.until(
+                lambda: "web" in [task.work for task in cluster.site.machines[1].engine.running()], 250
+            )
+
+    scenario(machines=2)(play)()
+
+
+@scenario(machines=1)
+async def test_a_task_that_died_just_before_a_release_without_a_place_comes_back(cluster):
+    await cluster.create("db")
+    async with cluster.fault("dead_scheduler", cluster.site.schedulers[0]):
+        cluster.crash("db")
+        await trio.sleep(10)
+        await cluster.release("db", "new", cpu=2_000)
+    await cluster.until(lambda: cluster.running("db"), 100)
