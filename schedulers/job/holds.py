@@ -255,7 +255,8 @@ class Holds(Source):
 
     def may_wait(self, request: PendingRequest) -> bool:
         """Say whether a request could be given a hold without preempting."""
-        if not self.is_overdue(request) or self.of.get(request.claimant):
+        own = {(held.instance, held.name) for held in self.of.get(request.claimant, ())}
+        if not self.is_overdue(request) or own - self.unusable:
             return False
         if any(it.hold.claimant == request.claimant for it in self._new):
             return False
@@ -276,12 +277,7 @@ class Holds(Source):
     def wait(self, request: PendingRequest, source: Source) -> bool:
         """Hold room for a request until enough tasks have finished, if any instance can get that far."""
         yielding = list(self._outranked(request))
-        taken = {it.instance for it in self._all() if it not in yielding}  # two would wait for each other
-        if not request.is_service:
-            taken |= self.vacated
-        with Tentative(self._ledger, yielding):
-            views = [view for view in self._instances() if view.id not in taken]
-            room = awaiting(Judge(self._ledger.bare.state, request.need), request, views, self._now)
+        room = self._room_to_await(request, yielding)
         if room is None:
             return False
         self._check_untouched(room)
@@ -291,6 +287,20 @@ class Holds(Source):
         self.drop([it for it in yielding if it.hold.claimant in given_up])
         self._take(request, source, room, preempts=False)
         return True
+
+    def free_quota_to_wait(self, request: PendingRequest, source: Source) -> bool:
+        """Give a lost task up if its quota is all that keeps its replacement from holding room."""
+        if is_possible := self._room_to_await(request, list(self._outranked(request))) is not None:
+            source.give_up(request)
+        return is_possible
+
+    def _room_to_await(self, request: PendingRequest, yielding: list[Held]) -> Room | None:
+        taken = {it.instance for it in self._all() if it not in yielding}  # two would wait for each other
+        if not request.is_service:
+            taken |= self.vacated
+        with Tentative(self._ledger, yielding):
+            views = [view for view in self._instances() if view.id not in taken]
+            return awaiting(Judge(self._ledger.bare.state, request.need), request, views, self._now)
 
     def renew(self, expired: list[Held], request: PendingRequest, source: Source) -> None:
         """Release holds; take the same room again if there is a turn, so that what is free stays so."""

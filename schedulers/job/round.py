@@ -428,6 +428,10 @@ class Round:
                 and self._search(queue, holds.free_quota)
             ):
                 raise NextRound
+            # A job's unreachable task is given up in the end, but a service's only for a replacement.
+            may_wait = request.is_service and has_quota and holds.may_wait(request)
+            if may_wait and self._search(queue, holds.free_quota_to_wait):
+                raise NextRound
         elif holds.may_preempt(request) and self._search(queue, holds.preempt):
             self._await_victims(queue, turns)
         elif has_quota:

@@ -72,10 +72,13 @@ class ServiceDraft(Source):
             count=missing,
             patience_s=PATIENCE_S,
         )
-        if missing > 0:
-            self.requests.append(request)
-        if self._lost and not need.volumes:  # a pinned task has no other place
-            self.requests.append(replace(request, count=len(self._lost) + min(0, missing), replaces=True))
+        lost = [] if need.volumes else self._lost  # a pinned task has no other place
+        # Only a task of the same size gives back exactly the quota that its replacement needs.
+        self._lost = [task for task in lost if task.task.claim.numbers() == need.claim.numbers()]
+        replacing = min(missing + len(lost), len(self._lost))
+        for count, replaces in ((missing + len(lost) - replacing, False), (replacing, True)):
+            if count > 0:
+                self.requests.append(replace(request, count=count, replaces=replaces))
 
     def _lost_tasks(
         self, state: ClusterState, view: ServiceView, now: float, absences: Absences

@@ -6,7 +6,7 @@ Until the stopped task has ended, its hold takes the room a second time, which c
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from itertools import islice, product
 
 from cluster import keys
@@ -14,7 +14,7 @@ from cluster.fit.feasible import Judge, need_of_service
 from cluster.kinds import Kind
 from cluster.offers.shares import release_hold
 from cluster.query import QueryInvalid
-from cluster.records import InstanceStatus, LastStatus, ServiceStatus, Task, TaskDefinition
+from cluster.records import InstanceStatus, LastStatus, ServiceStatus, TaskDefinition
 from cluster.records.container_hooks import drain_step
 from cluster.records.shares import SERVICE, Hold
 from cluster.state import ClusterState, ServiceView, TaskView
@@ -23,7 +23,8 @@ from cluster.status.lifecycle import has_way_back, wanted_count
 from journal.offers import Offer
 from schedulers.service.making import Making, definition_of, service_for
 from schedulers.service.rolling import STOPS_MAX
-from schedulers.service.successors import holding_room, preemptible_tasks
+from schedulers.service.successors import holding_room
+from schedulers.service.victims import Victims
 
 HELD_S = 600.0
 """Beyond the time that the old task may take to end, and the backoff."""
@@ -74,8 +75,8 @@ def _new_holds(making: Making, definition: TaskDefinition, gone: list[TaskView])
         judge = Judge(planned, need_of_service(service_for(making, making.successor), definition))
     except QueryInvalid:
         return
-    preemptible = preemptible_tasks(making.state, making.cluster, making.service, definition)
-    elsewhere = _places(judge, planned, making.cluster, preemptible)
+    victims = Victims(making.state, making.cluster, making.service, definition, gone, len(gone))
+    elsewhere = _places(judge, planned, making.cluster, victims)
     for view in gone:
         instance = view.instance if _fits_at_home(judge, view) else ""
         if not instance and not view.stopped and making.service.is_replica:
@@ -134,18 +135,17 @@ def _fits_at_home(judge: Judge, view: TaskView) -> bool:
     return is_meant and not less(home.capacity.record, judge.need.claim).is_overdrawn
 
 
-def _places(
-    judge: Judge, planned: PlannedState, cluster: str, preemptible: Callable[[str], Iterator[Task]]
-) -> Iterator[str]:
-    """Yield each instance for as long as it has room, then again without the jobs that may be preempted.
+def _places(judge: Judge, planned: PlannedState, cluster: str, victims: Victims) -> Iterator[str]:
+    """Yield each instance for as long as it has room, then again for as long as preemption makes some.
 
     The caller takes that room from ``planned``, which is the judge's state.
     """
     for preempts, name in product((False, True), planned.instance_ids(cluster)):
-        for task in preemptible(name) if preempts else ():
-            planned.take(name, task.claim, -1)
-        while (view := planned.instance(cluster, name)) and judge.room(view):
-            yield name
+        while view := planned.instance(cluster, name):
+            if judge.room(view):
+                yield name
+            elif not (preempts and victims.make_room(judge, planned, view)):
+                break
 
 
 def _just_failed(making: Making) -> Iterator[TaskView]:

@@ -455,7 +455,8 @@ def _start(making: Making, deployment: Deployment, count: int) -> int:
     making.releases += holds.given_up_to_starts(making, overtaken)
     unplaced = count - len(chosen.instances)
     if unplaced and making.service.team and making.tasks.lost and not making.starts:
-        making.replaceable = max(making.replaceable, len(choose(_without_lost(making), count).instances))
+        chosen = choose(_without_lost(making), count)
+        making.replaceable = max(making.replaceable, len(chosen.instances))
     if unplaced and not making.replaceable:
         making.report_unable(chosen.why + _way_out(making, definition))
     return unplaced

@@ -5,21 +5,21 @@ The answer comes from placement's own filters, on a state without the tasks that
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable
 from dataclasses import replace
-from functools import cache, partial
+from functools import partial
 
-from cluster.batch.sharing import Contender, may_preempt, priority_of, standings
 from cluster.fit.feasible import MEMBER_OF, VOLUME, Judge, need_of_service, over_quota
 from cluster.keys import PRIORITY_MAX
 from cluster.offers.shares import take_hold
 from cluster.query import QueryInvalid
-from cluster.records import Claim, InstanceStatus, Service, Task, TaskDefinition
-from cluster.records.shares import SERVICE, Hold, charge_of
+from cluster.records import Claim, InstanceStatus, Service, TaskDefinition
+from cluster.records.shares import SERVICE, Hold
 from cluster.state import ClusterState, ServiceView, TaskView
 from cluster.state.planned import PlannedState
 from cluster.storage.volumes import SHOWN, as_service_runs, volumes_of, volumes_of_task
 from journal.offers import Offer
+from schedulers.service.victims import Victims
 
 
 def why_no_release(
@@ -101,19 +101,19 @@ def why_no_successor(
 
 
 def why_not_following(state: ClusterState, cluster: str, tasks: Iterable[TaskView], target: str) -> str:
-    """Return why a service could not start these tasks again on the instance that their volumes move to."""
+    """Return why a service could not start these tasks again on the instance that their volumes move to.
+
+    The room must be free: jobs would be preempted only after the copy, and the hold would block daemons.
+    """
     planned = PlannedState(state, cluster)
     for task in tasks:
-        view, definition = (
-            state.service(cluster, task.task.service),
-            state.definition(task.task.task_definition),
-        )
+        view = state.service(cluster, task.task.service)
+        definition = state.definition(task.task.task_definition)
         if view is None or definition is None:
             continue
         as_run = as_service_runs(state, cluster, view.service, definition.record)
-        if why := _shortfall(planned, cluster, view.service, as_run, [task], [target], 1, moves_volumes=True)[
-            1
-        ]:
+        _, why = _shortfall(planned, cluster, view.service, as_run, [task], [target], 1, moves_volumes=True)
+        if why:
             return f"service {view.name} would not start again: {why}"
         planned.take(target, task.task.claim, 1, task.task.group)
     return ""
@@ -133,15 +133,13 @@ def _shortfall(
     """Return how many of the tasks would have no place, and why."""
     planned, claim = _without(state, cluster, leaving), definition.claim(None)
     need = replace(need_of_service(service, definition), lost=frozenset(view.instance for view in leaving))
-    preemptible = preemptible_tasks(state, cluster, service, definition)
+    victims = Victims(state, cluster, service, definition, leaving, count)
     try:
         judge = Judge(planned, need)
     except QueryInvalid as error:
         return count, str(error)
     if service.team and over_quota(planned, cluster, need, count - 1):
-        everywhere = state.instance_ids(cluster) if service.is_replica else ()
-        for task in (task for name in everywhere for task in preemptible(name)):
-            planned.charge(task.team, task.claim, -1)
+        victims.free_quota(planned)
         if why := over_quota(planned, cluster, need, count - 1):
             return count, why
     # These filters would still see the tasks that leave.
@@ -152,8 +150,6 @@ def _shortfall(
     )
     reasons: dict[bool, str] = {}
     for name in dict.fromkeys(instances):
-        for task in preemptible(name):
-            planned.take(name, task.claim, -1)
         for view in state.live_tasks(cluster, name):
             if (claim.ports or claim.ports_udp) and _gives_up_ports(state, view):
                 planned.free_ports(name, view.task.claim)
@@ -163,46 +159,18 @@ def _shortfall(
         instance = planned.instance(cluster, name)
         if instance is None or (not moves_volumes and any(judge.whereabouts(cluster).elsewhere(instance))):
             continue
-        while not (
-            refusal := next((each for each in judge.refusals(instance) if each.code not in skipped), None)
-        ):
-            if not (count := count - 1):
-                return 0, ""
-            planned.take(name, claim, 1, service.group)
+        while True:
+            refusal = next((each for each in judge.refusals(instance) if each.code not in skipped), None)
+            if refusal is None:
+                if not (count := count - 1):
+                    return 0, ""
+                planned.take(name, claim, 1, service.group)
+            elif moves_volumes or not victims.make_room(judge, planned, instance):
+                break
             instance = planned.instance(cluster, name) or instance
         is_active = instance.status is InstanceStatus.ACTIVE
         reasons.setdefault(is_active, f"instance {name[:SHOWN]} {refusal.reason}")
     return count, reasons[max(reasons)] if reasons else "no instance has its volumes"
-
-
-def preemptible_tasks(
-    state: ClusterState, cluster: str, service: Service, definition: TaskDefinition
-) -> Callable[[str], Iterator[Task]]:
-    """Return a function that yields the jobs' tasks on an instance that a service may preempt.
-
-    It preempts only when it lacks a task, so their room must count before that. It never does for an older
-    release's tasks, nor as a daemon.
-    """
-    teams, claim = cache(partial(standings, state, cluster)), definition.claim(None)
-    preempts = service.is_replica and definition.name == service.task_definition
-
-    def on_instance(instance: str) -> Iterator[Task]:
-        for task in (
-            view.task for view in state.live_tasks(cluster, instance) if preempts and not view.is_to_stop
-        ):
-            if task.job is None or task.abandoned or task.claim_of:
-                continue
-            job = state.job(cluster, task.job.job)
-            step = job.job.step(task.job.step) if job else None
-            if job and step and step.preemptible and {task.team, service.team} <= teams().keys():
-                waiting = Contender(
-                    teams()[service.team].plus(charge_of(claim), -1), charge_of(claim), PRIORITY_MAX
-                )
-                running = Contender(teams()[task.team], charge_of(task.claim), priority_of(job.job, step))
-                if may_preempt(waiting, running, for_fairness=True):
-                    yield task
-
-    return on_instance
 
 
 def _without(state: ClusterState, cluster: str, leaving: Iterable[TaskView]) -> PlannedState:

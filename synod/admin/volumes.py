@@ -16,11 +16,13 @@ from agent.client.volumes import AgentFailed, Inspected, VolumeClient
 from agent.volumes.archive import Checksum
 from cluster import keys, offers
 from cluster.feed import ClusterFeed
+from cluster.offers.shares import release_hold
 from cluster.offers.tasks import stopping
 from cluster.ops import ClusterError, TaskNotFound, near, stop_task
 from cluster.records import InstanceStatus, StopCode, VolumeCopy, VolumeHome
 from cluster.records.definitions import PINNED
 from cluster.records.pins import Pinned
+from cluster.records.shares import SERVICE
 from cluster.state import At, ClusterState, InstanceView, TaskView
 from cluster.status.volume_rows import known_names, mounting_services, partial_copies
 from cluster.storage.volumes import (
@@ -220,7 +222,7 @@ class Volumes:
             await self._with_data(at.record)
             return
         if at.record.moving_to:
-            await self._put([(replace(at.record, moving_to="", moved_from=stale), at.revision)])
+            await self._cancel_move(at)
             at = self._home(name)
         view = self._state.instance(self.cluster, stale)
         if view is not None and view.status is not InstanceStatus.INACTIVE:
@@ -232,6 +234,17 @@ class Volumes:
                     f" {stale[:SHOWN]} is not deleted yet ({error}); run the command again"
                 ) from None
         await self._put([(replace(at.record, moved_from=""), at.revision)])
+
+    async def _cancel_move(self, at: At[VolumeHome]) -> None:
+        state, target = self._state, at.record.moving_to
+        claimants = {SERVICE + name for name in mounting_services(state, self.cluster, at.record.name)}
+        releases = (
+            release_hold(state, self.cluster, target, name)
+            for name, hold in state.holds_on(self.cluster, target).items()
+            if hold.record.claimant in claimants
+        )
+        cancelled = replace(at.record, moving_to="", moved_from=target)
+        await self._offer(offers.put_volume(self.cluster, cancelled, at.revision), *releases)
 
     async def _remove_partial_copies(self, name: str, home: InstanceView) -> None:
         """Delete what moves to other instances left, where that can be done now."""

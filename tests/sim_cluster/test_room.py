@@ -360,7 +360,7 @@ async def test_a_move_asks_for_room_at_its_destination_and_keeps_it(cluster):
     await cluster.set_status("m1", "DRAINING")
     await cluster.create("db", cpu=600)
     await cluster.set_status("m1", "ACTIVE")
-    await cluster.submit(1, 60, 600)
+    await cluster.submit(1, 60, 600, preemptible=True)
     await trio.sleep(30)
     with pytest.raises(VolumeRefused, match="service db would not start again: instance m1 needs 600 CPU"):
         await move()
@@ -370,6 +370,8 @@ async def test_a_move_asks_for_room_at_its_destination_and_keeps_it(cluster):
     await cluster.submit(2, 3_000, 600)
     await trio.sleep(700)
     assert [len(machine.engine.running()) for machine in cluster.site.machines] == [1, 0]
+    await volumes._cancel_move(state.volume("default", "data"))
+    assert not state.successor_holds("default")
 
 
 @pytest.mark.parametrize("is_releasing", [False, True])
@@ -456,3 +458,27 @@ async def test_a_task_that_died_just_before_a_release_without_a_place_comes_back
         await trio.sleep(10)
         await cluster.release("db", "new", cpu=2_000)
     await cluster.until(lambda: cluster.running("db"), 100)
+
+
+@scenario(machines=1)
+async def test_no_task_stops_for_more_preemptions_than_fairness_allows(cluster):
+    await cluster.create_teams()
+    await cluster.create("web", cpu=300, options={"tags": [{"key": TEAM_TAG, "value": "red"}]})
+    await cluster.submit(2, 3_000, 350, team="blue", preemptible=True)
+    await trio.sleep(20)
+    await cluster.release("web", "new", cpu=600)
+    await trio.sleep(60)
+    assert not cluster.site.counts["signals"]
+
+
+@scenario(machines=2)
+async def test_a_lost_task_of_a_team_without_spare_quota_holds_room(cluster):
+    await cluster.create_teams()
+    await cluster.set_status("m1", "DRAINING")
+    await cluster.create("web", cpu=600, options={"tags": [{"key": TEAM_TAG, "value": "red"}]})
+    await cluster.set_status("m1", "ACTIVE")
+    cluster.site.machines[0].cut_power()
+    for run_s in (100, 130, 170, 210):
+        await cluster.submit(1, run_s, 250, team="blue")
+    await cluster.submit(30, 150, 250, team="blue")
+    await cluster.until(lambda: cluster.running("web"), 400)
