@@ -303,9 +303,9 @@ def _missing(making: Making) -> int:
     stopping = {stop.view.id for stop in making.stops}
     kept = sum(keeps(member, goal) and member.id not in stopping for member in members)
     started = Counter(start.task.started_by for start in making.starts)
-    missing = max(
-        goal.desired - kept - started[goal.primary], lacking(members, goal) - started[goal.fallback]
-    )
+    # While the fallback stands in, what the primary lacks is no reason to keep a lost task.
+    of_primary = 0 if goal.fallback and goal.is_failing else goal.desired - kept - started[goal.primary]
+    missing = max(of_primary, lacking(members, goal) - started[goal.fallback])
     return max(0, min(missing, goal.maximum - len(members) - len(making.starts)))
 
 

@@ -482,3 +482,16 @@ async def test_a_lost_task_of_a_team_without_spare_quota_holds_room(cluster):
         await cluster.submit(1, run_s, 250, team="blue")
     await cluster.submit(30, 150, 250, team="blue")
     await cluster.until(lambda: cluster.running("web"), 400)
+
+
+@scenario(machines=2)
+async def test_a_lost_task_that_the_previous_release_has_replaced_is_given_up(cluster):
+    await cluster.set_status("m1", "DRAINING")
+    await cluster.create("web", 2, 100, 200)
+    await cluster.set_status("m1", "ACTIVE")
+    await cluster.release("web", "new", cpu=2_000)
+    async with cluster.fault("power_cut", cluster.site.machines[0]):
+        await trio.sleep(200)
+        assert (
+            len(cluster.site.feed.state.service_index("default", "web")) == len(cluster.running("web")) == 2
+        )
