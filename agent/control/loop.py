@@ -92,6 +92,8 @@ GATHER_FROM_TASKS, GATHER_S_A_TASK, GATHER_S_MAX = 16, 0.0001, 0.15
 """A round looks at every unsettled task. With many, news gathers between rounds, or starting n costs n²."""
 YOUNG_S = 0.1
 """A task that is not a service's is reported RUNNING only if it has not ended this long after its start."""
+CATCH_UP_S_MAX = 3.0
+"""How long an agent puts off connecting for its reports. It comes out of the machine's grace."""
 LOOK_AGAIN_S = 60.0
 """At least so often everything is looked at again: stopped tasks grow old without an event."""
 
@@ -136,6 +138,7 @@ class Agent:
             rng=rng,
             log=log,
             ttl_s=lease_ttl_s,
+            before_connecting=self._await_current_reports,
             measured=measured,
             on_engine_away=self._look_at_all,
         )
@@ -199,7 +202,7 @@ class Agent:
         self._surplus: set[str] = set()
         self._counted_at = float("-inf")
         self._deregistered = self._is_unwritable = False
-        self._empty = trio.Event()
+        self._empty, self._reports_current = trio.Event(), trio.Event()
         # What is under way: an offer or read is not made twice at once.
         self._busy: set[tuple[str, str]] = set()
         self._confirmed_at: dict[str, float] = {}
@@ -273,6 +276,18 @@ class Agent:
             await self._empty.wait()
             raise
 
+    async def _await_current_reports(self) -> None:
+        """Report what happened during an absence: schedulers believe every status of a connected agent."""
+        if self._local:
+            self._reports_current = trio.Event()
+            self._wake()
+            with trio.move_on_after(CATCH_UP_S_MAX):
+                await self._reports_current.wait()
+
+    def _are_reports_current(self) -> bool:
+        is_sent = self._records.desired is not None and self._reporter.is_idle
+        return is_sent and all(self.is_unclaimed(task) for task, _ in self.machine.unseen)
+
     # -- what to do ---------------------------------------------------------------------
 
     async def _act(self) -> None:
@@ -305,6 +320,8 @@ class Agent:
                 await trio.lowlevel.checkpoint()
                 continue
             self._came_round()
+            if not self._reports_current.is_set() and self._are_reports_current():
+                self._reports_current.set()
             deadline = min(
                 decision.wake_at if decision.wake_at is not None else float("inf"),
                 self._retry_at,

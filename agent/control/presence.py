@@ -8,7 +8,7 @@ deregistered instance does not come back.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from dataclasses import replace
 
@@ -87,6 +87,7 @@ class Presence:
     log: FilteringBoundLogger
     ttl_s: float
     """The least; see ``Fleet.term_s``."""
+    before_connecting: Callable[[], Awaitable[None]]
     measured: Collection[str] = ()
     """Has "cpu", "memory", or both, where nobody said how much there is: it was found so."""
     on_engine_away: Callable[[], None] = lambda: None
@@ -219,6 +220,7 @@ class Presence:
         while True:
             try:
                 registration = await self._register()
+                await self.before_connecting()
                 async with AsyncExitStack() as held:
                     lease = await held.enter_async_context(self._new_lease())
                     await self._connect(lease, registration)

@@ -45,6 +45,10 @@ class Reporter:
         self.due_at = float("inf")
         """When ``flush`` must be called at the latest."""
 
+    @property
+    def is_idle(self) -> bool:
+        return not self._under_way
+
     def add(self, reports: Sequence[Report]) -> list[Report]:
         """Queue those of tasks that have none under way, and return them."""
         fresh = [report for report in reports if report.task not in self._under_way]

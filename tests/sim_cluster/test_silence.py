@@ -3,6 +3,7 @@
 import pytest
 import trio
 
+from cluster import keys
 from cluster.reports import sql
 from cluster.reports.metrics import metrics_of
 from cluster.status.volume_rows import volume_rows
@@ -120,5 +121,23 @@ def test_no_report_counts_a_task_as_running_that_nobody_sees(fault, machine):
             metrics = {metric.name: metric.samples for metric in metrics_of(state)}
             for name, word in (("synod_tasks", "away"), ("synod_instances", machine)):
                 assert [sample.labels["state"] for sample in metrics[name] if sample.value] == [word]
+
+    scenario(machines=1)(play)()
+
+
+@pytest.mark.parametrize("fault", ["power_cut", "dead_agent", "cut_link"])
+def test_a_task_that_died_while_its_machine_was_away_never_counts_as_running_again(fault):
+    async def play(cluster):
+        await cluster.create("web", 3)
+        site = cluster.site
+        async with site.client() as journal:
+            async with cluster.fault(fault, site.machines[0]):
+                await trio.sleep(30)
+                site.machines[0].engine.lose_containers(1)
+                dead, revision = site.feed.state.service_tasks("default", "web"), site.feed.state.revision
+            await cluster.until(lambda: len(cluster.running("web")) == 3)
+            connected = await journal.get(keys.alive("default", "m0"))
+            for task in dead:
+                assert revision < site.feed.state.task("default", task.id).observed.revision < connected.mod
 
     scenario(machines=1)(play)()
