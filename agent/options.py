@@ -10,9 +10,9 @@ from enum import StrEnum
 from pathlib import Path
 
 from agent.decide import paths
-from agent.decide.reconcile import KEEP_STOPPED_S_DEFAULT
 from agent.decide.reserve import ReserveFor
 from agent.decide.subnets import AUTO, parse_subnet
+from agent.decide.view import KEEP_STOPPED_S_DEFAULT
 from agent.decide.volumes import Unfit
 from agent.dns.listening import parse_server
 from agent.docker import Pull

@@ -9,7 +9,7 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from agent.control.replica import InstanceReplica
-from agent.decide.reconcile import ForgetRecords
+from agent.decide.actions import ForgetRecords
 from cluster import offers
 from journal.client import Journal, OfferRejected
 from journal.errors import JournalError

@@ -35,15 +35,9 @@ from agent.control.presence import Deregistered, Presence
 from agent.control.replica import InstanceReplica
 from agent.control.reports import Reporter
 from agent.control.succession import take_in
-from agent.decide.admission import Room, waiting_ports
-from agent.decide.bursts import Bursts
-from agent.decide.machine_end import BootEnd, Boots, Shutdown
-from agent.decide.model import LEFT, NOTHING_GIVEN, ContainerState, Given, LocalTask
-from agent.decide.reconcile import (
-    KEEP_STOPPED_S_DEFAULT,
+from agent.decide.actions import (
     Action,
     Confirm,
-    Decision,
     Drain,
     FetchDefinition,
     FetchSecrets,
@@ -54,15 +48,18 @@ from agent.decide.reconcile import (
     Report,
     Start,
     Terminate,
-    View,
     WriteDown,
-    is_empty,
-    reconcile,
 )
+from agent.decide.admission import Room, waiting_ports
+from agent.decide.bursts import Bursts
+from agent.decide.machine_end import BootEnd, Boots, Shutdown
+from agent.decide.model import LEFT, NOTHING_GIVEN, ContainerState, Given, LocalTask
+from agent.decide.reconcile import Decision, is_empty, reconcile
 from agent.decide.relays import Relays
 from agent.decide.retention import KEEP_STOPPED_TASKS_MAX, surplus
 from agent.decide.stamps import Stamps
 from agent.decide.traffic import Traffic
+from agent.decide.view import KEEP_STOPPED_S_DEFAULT, View
 from agent.host.boots import read_ends
 from agent.host.folder import AgentFolder
 from agent.host.task_inputs import Giver

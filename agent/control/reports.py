@@ -8,7 +8,7 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from agent.control.replica import InstanceReplica
-from agent.decide.reconcile import Report
+from agent.decide.actions import Report
 from cluster import offers
 from cluster.state import At
 from journal.client import Journal, OfferRejected

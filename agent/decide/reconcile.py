@@ -40,224 +40,50 @@ The rules, in the order in which they are applied:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Set
+from collections.abc import Mapping, Set
 from dataclasses import field, replace
 from typing import get_args
 
-from agent.decide.admission import Host, Room, is_untouched
+from agent.decide.actions import (
+    Action,
+    Confirm,
+    Drain,
+    FetchDefinition,
+    FetchSecrets,
+    ForgetFolder,
+    ForgetRecords,
+    Inspect,
+    Kill,
+    Report,
+    Start,
+    Terminate,
+    WriteDown,
+)
+from agent.decide.admission import Host, is_untouched
 from agent.decide.idleness import task_idle
-from agent.decide.inspections import Inspections, confirmation_in_s
+from agent.decide.inspections import confirmation_in_s
 from agent.decide.lifecycle import End, Wait, essential_end, may_start, may_stop, restarts, states_of
-from agent.decide.machine_end import Boots, as_lost
-from agent.decide.model import LEFT, STOPPED_BEFORE_START, ContainerState, Given, LocalTask, Phase, Signalled
+from agent.decide.machine_end import as_lost
+from agent.decide.model import LEFT, STOPPED_BEFORE_START, ContainerState, LocalTask, Phase
 from agent.decide.statuses import is_news, never_there, noting_role, stopped_last, task_status
 from agent.decide.traffic import is_reachable, picks_port
+from agent.decide.view import View
 from cluster import offers
 from cluster.containers.confinement import Confinement, hazards_of
 from cluster.containers.runtimes import needs_container, runtime_for
-from cluster.records import DesiredStatus, LastStatus, StopCode, Task, TaskDefinition, TaskStatus
+from cluster.records import DesiredStatus, LastStatus, StopCode, Task, TaskStatus
 from cluster.records.container_hooks import DRAIN_LABEL
 from cluster.records.disk import EVICTED, is_eviction
 from cluster.records.pins import with_replaced_volumes
 from cluster.secrets.references import needs
 from cluster.state import At
 from journal.lazy import dataclass
-from journal.types import Revision
 
-KEEP_STOPPED_S_DEFAULT = 3 * 3600.0
 KILL_AGAIN_S = 5.0
 PORT_LOOK_S = 0.25
 """How often a task looks whether the port that another program holds is free: nothing tells it."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class View:
-    """Everything that is known."""
-
-    desired: Mapping[str, At[Task]] | None
-    """By task. None: the journal was not heard since this agent started."""
-    unreadable: frozenset[str] = frozenset()
-    """Tasks whose record in the journal breaks its form: left as they are."""
-    definitions: Mapping[str, TaskDefinition | None] = field(default_factory=dict)
-    """By ``family:revision``; None: it does not exist. Absent: not asked for yet."""
-    reported: Mapping[str, At[TaskStatus]] = field(default_factory=dict)
-    unreadable_reports: Mapping[str, Revision] = field(default_factory=dict)
-    """Tasks whose status in the journal cannot be decoded, with the revision of that."""
-    given: Mapping[str, Given] = field(default_factory=dict)
-    """By task: its secrets and environment files. Absent: not asked for yet."""
-    needs_preparing: Callable[[LocalTask], bool] = lambda _local: False
-    """Says whether a task waits for ``given`` even if it has neither."""
-    local: Mapping[str, LocalTask] = field(default_factory=dict)
-    containers: Mapping[tuple[str, str], ContainerState] = field(default_factory=dict)
-    """By (task, container); absent: CREATED."""
-    signalled: Mapping[tuple[str, str], Signalled] = field(default_factory=dict)
-    unseen: Collection[tuple[str, str]] = ()
-    """Containers from before the agent's start that were not looked at yet. They count as STARTING."""
-    inspections: Inspections = field(default_factory=Inspections)
-    is_engine_away: bool = False
-    is_unwritable: bool = False
-    drained: Set[tuple[str, str]] = frozenset()
-    """Containers whose drain step is over."""
-    idle: Mapping[tuple[str, str], bool] = field(default_factory=dict)
-    """What containers' idle probes have decided."""
-    refused: Mapping[str, str] = field(default_factory=dict)
-    """By task: why the machine does not start it, or say what there is of it."""
-    gone: frozenset[str] = frozenset()
-    """Tasks that a consistent read did not find in the journal."""
-    unsettled: Set[str] | None = None
-    """The tasks to look at; None: all. An earlier decision found the others settled or steady, and nothing
-    is new about them. They are many: every task of the last hours."""
-    steady: Collection[LocalTask] = ()
-    """Those of the others that start or run."""
-    young: Set[str] = frozenset()
-    """Tasks that have just been started, and may be short: only their end is reported."""
-    in_turn: Set[str] = frozenset()
-    resting: Set[str] = frozenset()
-    """The tasks of open relays."""
-    deregistered: bool = False
-    """Whether the instance was deregistered, so that the agent is never connected again."""
-    evicted: Mapping[str, str] = field(default_factory=dict)
-    """Tasks to kill for the disk space that they take, with the reason."""
-    unwritten_stops: Set[str] = frozenset()
-    """Tasks whose stop an earlier agent could not write down: they wait for the journal."""
-    draining: Mapping[str, float] = field(default_factory=dict)
-    """Tasks that are to stop and that a balancer still holds: until when to wait at most (monotonic)."""
-    starting: Mapping[str, float] = field(default_factory=dict)
-    """Services that have a container starting here: until when their stops wait at most (monotonic)."""
-    boots: Boots = field(default_factory=Boots)
-    kill_at: float = float("inf")
-    """In a shutdown, when all stop timeouts end (monotonic)."""
-    room: Room = field(default_factory=Room)
-    now: float = 0.0
-    wall: float = 0.0
-    keep_stopped_s: float = KEEP_STOPPED_S_DEFAULT
-    surplus: Set[str] = frozenset()
-    """Stopped tasks to forget before their time: ``agent.decide.retention``."""
-    confinement: Confinement | None = None
-    confines: str = ""
-    """The runtimes in which it can confine single tasks, separated by commas."""
-    runtimes: tuple[str, ...] = ("",)
-
-
-@dataclass(frozen=True, slots=True)
-class Drain:
-    """Run the container's drain step, unless that is under way."""
-
-    task: str
-    container: str
-
-
-@dataclass(frozen=True, slots=True)
-class Terminate:
-    """SIGTERM to the container."""
-
-    task: str
-    container: str
-
-
-@dataclass(frozen=True, slots=True)
-class Kill:
-    """SIGKILL to the container."""
-
-    task: str
-    container: str
-
-
-@dataclass(frozen=True, slots=True)
-class Report:
-    """Offer ``status`` in place of ``before``."""
-
-    task: str
-    desired: At[Task]
-    status: TaskStatus
-    before: At[TaskStatus] | None
-    unreadable_at: int = 0
-    """The revision of a status that is there though ``before`` is None."""
-
-
-@dataclass(frozen=True, slots=True)
-class WriteDown:
-    """Write the task into the folder, durably."""
-
-    local: LocalTask
-
-
-@dataclass(frozen=True, slots=True)
-class FetchDefinition:
-    """Read a task definition from the journal."""
-
-    name: str
-    at_least: Revision
-
-
-@dataclass(frozen=True, slots=True)
-class FetchSecrets:
-    """Get the secrets and environment files that a task refers to, and a job's inputs and checkpoint."""
-
-    local: LocalTask
-
-
-@dataclass(frozen=True, slots=True)
-class Confirm:
-    """Ask the journal by a consistent read whether it has this task."""
-
-    task: str
-
-
-@dataclass(frozen=True, slots=True)
-class Inspect:
-    """Ask the runtime about a task's containers: now, or after a while and in order to confirm the task."""
-
-    local: LocalTask
-    confirm_in_s: float | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class Start:
-    """Start a container. Each attempt starts once at most, however often this is asked for."""
-
-    local: LocalTask
-    container: str
-    attempt: int = 0
-
-    @property
-    def task(self) -> str:
-        return self.local.id
-
-
-@dataclass(frozen=True, slots=True)
-class ForgetRecords:
-    """Delete a task from the journal that stopped long ago, or one without a report that is handed back."""
-
-    task: str
-    desired: At[Task]
-    reported: At[TaskStatus] | None
-
-
-@dataclass(frozen=True, slots=True)
-class ForgetFolder:
-    """Delete the task's folder, logs and all."""
-
-    task: str
-
-
-Action = (
-    Drain
-    | Terminate
-    | Kill
-    | Report
-    | WriteDown
-    | FetchDefinition
-    | FetchSecrets
-    | Confirm
-    | Inspect
-    | Start
-    | ForgetRecords
-    | ForgetFolder
-)
 _NOT_BEGUN = TaskStatus(last_status=LastStatus.PENDING)
 _ORDER = get_args(Action)
-"""Actions are done in the order in which they are listed above."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,8 +15,8 @@ import trio
 from trio.testing import MockClock
 
 from agent.control.loop import Agent
+from agent.decide.actions import Action, Report
 from agent.decide.model import LocalTask, Phase
-from agent.decide.reconcile import Action, Report
 from agent.runtime import MemoryRuntime
 from cluster.ops import stop_task
 from cluster.records import ContainerDefinition

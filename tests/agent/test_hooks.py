@@ -17,9 +17,9 @@ import trio
 from trio.testing import MockClock
 
 from agent.control.hooks import PROBE_S_MAX, Hooks
+from agent.decide.actions import Drain, Terminate
 from agent.decide.idleness import Idleness
 from agent.decide.model import ContainerState, LocalTask, Phase
-from agent.decide.reconcile import Drain, Terminate
 from agent.sessions.command import CannotRun, Wanted
 from api.commands.service_edits import Edits, edited, empty_definition
 from api.commands.session import Misused

@@ -15,9 +15,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from agent.decide import lifecycle, reconcile
+from agent.decide.actions import Kill, Report, Start, Terminate, WriteDown
 from agent.decide.admission import Room
 from agent.decide.model import ContainerState, LocalTask, Phase, Signalled
-from agent.decide.reconcile import Decision, Kill, Report, Start, Terminate, View, WriteDown
+from agent.decide.reconcile import Decision
+from agent.decide.view import View
 from agent.runtime import MemoryRuntime
 from cluster.records import (
     ContainerDefinition,

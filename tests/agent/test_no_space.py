@@ -7,8 +7,10 @@ from unittest.mock import Mock
 import pytest
 import trio
 
+from agent.decide.actions import Start
 from agent.decide.model import ContainerState, Phase
-from agent.decide.reconcile import Start, View, reconcile
+from agent.decide.reconcile import reconcile
+from agent.decide.view import View
 from agent.host.folder import AgentFolder
 from agent.process import ProcessRuntime
 from agent.task_hooks import HookRunner, TaskHooks

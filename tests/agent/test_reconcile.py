@@ -7,13 +7,8 @@ from typing import Any
 
 import pytest
 
-from agent.decide.bursts import BURST_S_MAX, Bursts
-from agent.decide.machine_end import Boots
-from agent.decide.model import ContainerState, Given, LocalTask, Phase, Signalled
-from agent.decide.reconcile import (
-    KILL_AGAIN_S,
+from agent.decide.actions import (
     Confirm,
-    Decision,
     FetchDefinition,
     FetchSecrets,
     ForgetFolder,
@@ -22,11 +17,13 @@ from agent.decide.reconcile import (
     Report,
     Start,
     Terminate,
-    View,
     WriteDown,
-    is_empty,
-    reconcile,
 )
+from agent.decide.bursts import BURST_S_MAX, Bursts
+from agent.decide.machine_end import Boots
+from agent.decide.model import ContainerState, Given, LocalTask, Phase, Signalled
+from agent.decide.reconcile import KILL_AGAIN_S, Decision, is_empty, reconcile
+from agent.decide.view import View
 from cluster.records import (
     ContainerDefinition,
     DesiredStatus,

@@ -12,7 +12,7 @@ from trio.testing import MockClock
 
 from agent.control import loop, reports
 from agent.decide import reconcile
-from agent.decide.reconcile import Start
+from agent.decide.actions import Start
 from cluster.ops import stop_task
 from journal.types import Revision
 from tests.agent.world import CLUSTER, World, memory_runtime, world

@@ -8,11 +8,13 @@ from ipaddress import IPv4Network
 import pytest
 import trio
 
+from agent.decide.actions import Start
 from agent.decide.admission import Host, Room
 from agent.decide.model import ContainerState, Phase
 from agent.decide.network import Found, Network, pick
-from agent.decide.reconcile import Start, View, reconcile
+from agent.decide.reconcile import reconcile
 from agent.decide.traffic import MARGIN_S, Held, Traffic
+from agent.decide.view import View
 from agent.decide.volumes import Unfit
 from agent.docker.ports import pick_ports
 from agent.docker.spec import _port_bindings

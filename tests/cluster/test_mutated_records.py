@@ -16,8 +16,10 @@ import msgpack
 import pytest
 from structlog import ReturnLogger
 
+from agent.decide.actions import Report, WriteDown
 from agent.decide.model import ContainerState, LocalTask, Phase
-from agent.decide.reconcile import Report, View, WriteDown, reconcile
+from agent.decide.reconcile import reconcile
+from agent.decide.view import View
 from api.auth import replays
 from api.aws.arns import Arns
 from api.bundles.upkeep import BundleUpkeep

@@ -9,8 +9,10 @@ from typing import Any
 
 import pytest
 
+from agent.decide.actions import Start
 from agent.decide.model import LocalTask
-from agent.decide.reconcile import Start, View, reconcile
+from agent.decide.reconcile import reconcile
+from agent.decide.view import View
 from agent.host.folder import AgentFolder, FolderError
 from agent.runtimes import joined
 from cluster.containers.confinement import Confinement
