@@ -18,7 +18,7 @@ because the journal is away: without it they wait, and what runs goes on running
 from __future__ import annotations
 
 import random
-from collections.abc import Awaitable, Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
 from itertools import takewhile
@@ -90,7 +90,7 @@ GATHER_FROM_TASKS, GATHER_S_A_TASK, GATHER_S_MAX = 16, 0.0001, 0.15
 YOUNG_S = 0.1
 """A task that is not a service's is reported RUNNING only if it has not ended this long after its start."""
 CATCH_UP_S_MAX = 3.0
-"""How long an agent puts off connecting for its reports. It comes out of the machine's grace."""
+"""How long an agent waits for its reports before it connects. It comes out of the machine's grace."""
 LOOK_AGAIN_S = 60.0
 """At least so often everything is looked at again: stopped tasks grow old without an event."""
 
@@ -275,15 +275,27 @@ class Agent:
 
     async def _await_current_reports(self) -> None:
         """Report what happened during an absence: schedulers believe every status of a connected agent."""
-        if self._local:
-            self._reports_current = trio.Event()
-            self._wake()
-            with trio.move_on_after(CATCH_UP_S_MAX):
-                await self._reports_current.wait()
+        if self._local and not await self._catch_up() and (uninspected := set(self._uninspected())):
+            for task in sorted(uninspected):
+                self._inspector.results.unseen.add(task)
+                self.doubt(task)
+            await self._catch_up()
+
+    async def _catch_up(self) -> bool:
+        self._reports_current = trio.Event()
+        self._wake()
+        with trio.move_on_after(CATCH_UP_S_MAX):
+            await self._reports_current.wait()
+        return self._reports_current.is_set()
+
+    def _uninspected(self) -> Iterator[str]:
+        """Yield the tasks from before the agent's start whose old status would still be believed."""
+        unseen = self._inspector.results.unseen
+        return (task for task, _ in self.machine.unseen if task not in unseen and not self.is_unclaimed(task))
 
     def _are_reports_current(self) -> bool:
         is_sent = self._records.desired is not None and self._reporter.is_idle
-        return is_sent and all(self.is_unclaimed(task) for task, _ in self.machine.unseen)
+        return is_sent and not any(self._uninspected())
 
     # -- what to do ---------------------------------------------------------------------
 

@@ -66,7 +66,12 @@ def is_unstartable(state: ClusterState, view: ServiceView) -> bool:
 
 def ran_last(state: ClusterState, view: ServiceView) -> str:
     """Return ``Rollout.ran_last`` as it is now."""
-    tasks = state.tasks(view.cluster, group=view.service.group) if view.service.restart else ()
+    return last_to_run(state, view) if view.service.restart else view.rollout.ran_last
+
+
+def last_to_run(state: ClusterState, view: ServiceView) -> str:
+    """Return the deployment of the service's newest task that has started; "" if that is not known."""
+    tasks = state.tasks(view.cluster, group=view.service.group)
     ran = (it.task for it in tasks if it.status and it.status.started_at is not None)
     newest = max(ran, key=lambda task: task.created_at, default=None)
     return newest.started_by if newest else view.rollout.ran_last

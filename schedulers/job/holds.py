@@ -10,12 +10,12 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import field
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import chain, islice
 from math import inf
 
 from cluster import keys, offers
-from cluster.batch.sharing import Contender, may_preempt
+from cluster.batch.sharing import Contender, Standing, may_preempt
 from cluster.fit.feasible import Judge
 from cluster.offers.shares import exclusively
 from cluster.offers.tasks import stopping
@@ -31,18 +31,9 @@ from schedulers.job.loans import to_recall
 from schedulers.job.outcomes import STOPS
 from schedulers.job.peers import Peers, with_its_tasks
 from schedulers.job.pending import PendingRequest, Source
-from schedulers.job.room import (
-    VICTIM_BYTES_MAX,
-    VICTIMS_MAX,
-    Preemption,
-    Room,
-    Victim,
-    awaiting,
-    can_be_overtaken,
-    claimed_names,
-    has_some,
-)
-from schedulers.job.services import vacated_in_release
+from schedulers.job.room import Preemption, Room, awaiting, can_be_overtaken, claimed_names, has_some
+from schedulers.job.services import ServiceDraft, vacated_in_release
+from schedulers.preemption import VICTIM_BYTES_MAX, VICTIMS_MAX, Victim
 
 HOLD_AFTER_S = 60.0
 """Smaller tasks may overtake one that finds no room for this long. Then room is held for it."""
@@ -150,7 +141,7 @@ class Holds(Source):
             return True
         if not exposed.lowest_of_team.keys() - {request.team}:
             return False
-        mine = self._ledger.bare.standing(request.team)
+        mine = self._standing(request, request.team)
         priority = mine.priority(request.priority)
         if exposed.largest_share and (mine.covers(request.charge) or min(exposed.largest_share) < priority):
             return True
@@ -162,25 +153,41 @@ class Holds(Source):
         """Make room for a request's next task or gang, if that can be done."""
         yielding = self._yielding(request)
         room = self._victims_for(request, yielding)
-        if room is None:
-            return False
+        if room is not None:
+            self._seize(request, source, room, yielding)
+        return room is not None
+
+    def _seize(
+        self,
+        request: PendingRequest,
+        source: Source,
+        room: Room,
+        yielding: list[Held],
+        *,
+        keeps_quota: bool = False,
+    ) -> None:
         self._check_untouched(room)
         given_up = {it.hold.claimant for it in yielding if it.instance in room.tasks} | {request.claimant}
         self.drop([each for each in yielding if each.hold.claimant in given_up])
-        self._vacate(request, source, room)
-        return True
+        keeps_quota |= any(held.hold.is_for_successor for held in yielding)
+        self._vacate(request, source, room, is_for_successor=keeps_quota)
 
     def free_quota(self, request: PendingRequest, source: Source) -> bool:
         """Give an unreachable task up if its quota is all that keeps its replacement from preempting."""
         with self._ledger.bare.state.swapping(
             request.team, request.need.claim, request.unit - request.finished
         ):
-            is_possible = self._victims_for(request, self._yielding(request)) is not None
-        if is_possible and request.gang:
+            room = self._victims_for(request, yielding := self._yielding(request))
+        if room is None:
+            return False
+        if isinstance(source, ServiceDraft):  # in one offer, or another service could take the quota
+            self._seize(request, source, room, yielding, keeps_quota=True)
+            self.add(source.next_abandonment())
+        elif request.gang:
             self.regroup(request, source, ())
-        elif is_possible:
+        else:
             source.give_up(request)
-        return is_possible
+        return True
 
     def regroup(self, request: PendingRequest, source: Source, free: Sequence[str]) -> None:
         """Give a gang up. It starts again only when its other tasks have stopped, so the same offer holds
@@ -194,6 +201,13 @@ class Holds(Source):
         source.add(Offer((), reads=unchanged, at=self._state.revision))
         for instance in staying:
             self._clear(instance)
+
+    def _standing(self, request: PendingRequest, team: str) -> Standing:
+        """Return a team's standing without the hold that a request would exchange for a new one."""
+        standing = self._ledger.bare.standing(team)
+        for held in self.waiting_holds(request.claimant) if team == request.team else ():
+            standing = standing.plus(charge_of(held.hold.each), -held.hold.tasks * held.hold.preempts)
+        return standing
 
     def _yielding(self, request: PendingRequest) -> list[Held]:
         return [*self._outranked(request), *self.waiting_holds(request.claimant)]
@@ -214,7 +228,7 @@ class Holds(Source):
         return Preemption(
             judge=Judge(self._ledger.bare.state, request.need),
             request=request,
-            standing=self._ledger.bare.standing,
+            standing=partial(self._standing, request),
             victim=self._victim,
             candidates=self._candidates(request, for_fairness),
             coming=coming,
@@ -242,8 +256,10 @@ class Holds(Source):
         self._vacate(request, source, room)
         return True
 
-    def _vacate(self, request: PendingRequest, source: Source, room: Room) -> None:
-        self._take(request, source, room, preempts=True)
+    def _vacate(
+        self, request: PendingRequest, source: Source, room: Room, *, is_for_successor: bool = False
+    ) -> None:
+        self._take(request, source, room, preempts=True, is_for_successor=is_for_successor)
         code, reason = STOPS[Outcome.PREEMPTED]
         for task in (task for victim in room.victims for task in victim.tasks):
             is_own = task.task.team == request.team  # other teams' jobs are not for it to know
@@ -277,7 +293,12 @@ class Holds(Source):
     def wait(self, request: PendingRequest, source: Source) -> bool:
         """Hold room for a request until enough tasks have finished, if any instance can get that far."""
         yielding = list(self._outranked(request))
-        room = self._room_to_await(request, yielding)
+        taken = {it.instance for it in self._all() if it not in yielding}  # two would wait for each other
+        if not request.is_service:
+            taken |= self.vacated
+        with Tentative(self._ledger, yielding):
+            views = [view for view in self._instances() if view.id not in taken]
+            room = awaiting(Judge(self._ledger.bare.state, request.need), request, views, self._now)
         if room is None:
             return False
         self._check_untouched(room)
@@ -287,20 +308,6 @@ class Holds(Source):
         self.drop([it for it in yielding if it.hold.claimant in given_up])
         self._take(request, source, room, preempts=False)
         return True
-
-    def free_quota_to_wait(self, request: PendingRequest, source: Source) -> bool:
-        """Give a lost task up if its quota is all that keeps its replacement from holding room."""
-        if is_possible := self._room_to_await(request, list(self._outranked(request))) is not None:
-            source.give_up(request)
-        return is_possible
-
-    def _room_to_await(self, request: PendingRequest, yielding: list[Held]) -> Room | None:
-        taken = {it.instance for it in self._all() if it not in yielding}  # two would wait for each other
-        if not request.is_service:
-            taken |= self.vacated
-        with Tentative(self._ledger, yielding):
-            views = [view for view in self._instances() if view.id not in taken]
-            return awaiting(Judge(self._ledger.bare.state, request.need), request, views, self._now)
 
     def renew(self, expired: list[Held], request: PendingRequest, source: Source) -> None:
         """Release holds; take the same room again if there is a turn, so that what is free stays so."""
@@ -336,6 +343,7 @@ class Holds(Source):
         *,
         preempts: bool,
         renewed: bool = False,
+        is_for_successor: bool = False,
         into: Source | None = None,
     ) -> None:
         lasts_s = max(HELD_FOR_S, self._now - request.waiting_since) if renewed else HELD_FOR_S
@@ -351,6 +359,7 @@ class Holds(Source):
                 resources=claim.resources,
                 preempts=preempts,
                 renewed=renewed,
+                is_for_successor=is_for_successor,
                 taken_at=self._now,
                 held_until=self._now + lasts_s,
             )
@@ -394,7 +403,7 @@ class Holds(Source):
 
     def _candidates(self, request: PendingRequest, for_fairness: bool) -> dict[str, list[Peers]]:
         """Return, by instance, the tasks that would have to give way if they were the only victim."""
-        standing, found = self._ledger.bare.standing, dict[str, list[Peers]]()
+        standing, found = partial(self._standing, request), dict[str, list[Peers]]()
         waiting = Contender(standing(request.team), request.charge, request.priority)
         for team, priority in sorted(self._backlog.preemptible):
             smallest = Contender(standing(team), {}, priority)

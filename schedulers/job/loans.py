@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from cluster.records.shares import Amounts, Quota
-from schedulers.job.room import Victim, fit_one_offer
+from schedulers.preemption import Victim, fit_one_offer
 
 
 def to_recall(loans: Sequence[Victim], quota: Quota, charge: Amounts) -> list[Victim] | None:

@@ -15,8 +15,6 @@ from cluster.records import ContainerStatus, StopCode, TaskDefinition, TaskStatu
 from cluster.records.jobs import ATTEMPT_NUMBERS, Attempt, Outcome, RetryRule, Step
 from cluster.records.tasks import INTERRUPTED
 
-PREEMPTIONS_MAX = 10
-"""A task that has been preempted this often is left to finish."""
 LOSSES_MAX = 10
 """A task whose attempts were lost this often fails: it may be what brings machines down."""
 AVOIDED_MAX = 3

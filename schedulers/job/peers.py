@@ -9,7 +9,7 @@ from dataclasses import field
 from cluster.records.shares import Amounts, charge_of
 from cluster.state import ClusterState, JobView, TaskView
 from journal.lazy import dataclass
-from schedulers.job.outcomes import PREEMPTIONS_MAX
+from schedulers.preemption import PREEMPTIONS_MAX
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import field, replace
-from functools import cached_property
 from itertools import islice
 
 from cluster.batch.sharing import Contender, Standing, may_preempt
@@ -20,37 +19,10 @@ from cluster.state import ClusterState, InstanceView, TaskView
 from journal.lazy import dataclass
 from schedulers.job.peers import Peers
 from schedulers.job.pending import PendingRequest
+from schedulers.preemption import Victim, added, cost_of, fit_one_offer
 
 CHOICES_MAX = 16
 """Instances that would do, of which the best is taken."""
-VICTIMS_MAX = 200
-VICTIM_BYTES_MAX = 400_000
-"""For one task or gang: they are stopped in one offer."""
-
-
-@dataclass(frozen=True, eq=False)
-class Victim:
-    """A task that may be interrupted; with all its gang, if it has one."""
-
-    tasks: Sequence[TaskView]
-    priority: int
-
-    @property
-    def team(self) -> str:
-        return self.tasks[0].task.team
-
-    @cached_property
-    def charge(self) -> Amounts:
-        return _sum(charge_of(task.task.claim) for task in self.tasks)
-
-    @cached_property
-    def cost(self) -> tuple[int, int, float]:
-        return _cost([self])
-
-    def frees(self, instance: str) -> Amounts:
-        if len(self.tasks) == 1:
-            return self.charge if self.tasks[0].instance == instance else {}
-        return _sum(charge_of(task.task.claim) for task in self.tasks if task.instance == instance)
 
 
 @dataclass(slots=True)
@@ -62,17 +34,12 @@ class Room:
     victims: list[Victim] = field(default_factory=list)
 
 
-def fit_one_offer(victims: Iterable[Victim]) -> bool:
-    tasks = [task.task for each in victims for task in each.tasks]
-    return len(tasks) <= VICTIMS_MAX and sum(len(task.pack()) for task in tasks) <= VICTIM_BYTES_MAX
-
-
 def can_make_room(judge: Judge, view: InstanceView, taken: int = 0) -> bool:
     """Say whether an instance would take one more task once all but its services' tasks have finished."""
     if not _lacks_only_amounts(judge, view, taken):
         return False
     lasting = [task for task in judge.state.live_tasks(view.cluster, view.id) if task.task.service]
-    room = _sum([view.record.capacity().numbers(), _scaled(_claimed(lasting), -1)])
+    room = added([view.record.capacity().numbers(), _scaled(_claimed(lasting), -1)])
     return not _lacking(room, _scaled(judge.need.claim.numbers(), taken + 1))
 
 
@@ -147,7 +114,7 @@ def _wait_s(judge: Judge, view: InstanceView, tasks: int, now: float) -> float:
     for task in sorted(others, key=lambda task: -task.created_at):
         if not _lacking(left, wanted):
             break
-        left, age_s = _sum([left, task.claim.numbers()]), max(0.0, now - task.created_at)
+        left, age_s = added([left, task.claim.numbers()]), max(0.0, now - task.created_at)
     return float("inf") if _lacking(left, wanted) else age_s
 
 
@@ -179,7 +146,7 @@ class Preemption:
         for _ in range(self.request.unit):
             found = ((view.id, self._victims(view, room)) for view in views)
             choices = islice(((it, victims) for it, victims in found if victims is not None), CHOICES_MAX)
-            best = min(choices, default=None, key=lambda choice: _cost(choice[1]))
+            best = min(choices, default=None, key=lambda choice: cost_of(choice[1]))
             if best is None:
                 return None
             room.tasks[best[0]] = room.tasks.get(best[0], 0) + 1
@@ -193,7 +160,7 @@ class Preemption:
             return None
         if not _lacks_only_amounts(self.judge, view, taken):
             return None
-        left = _sum([view.capacity.record.numbers(), *self.coming.get(view.id, ())])
+        left = added([view.capacity.record.numbers(), *self.coming.get(view.id, ())])
         groups = (self._in_turn(peers, view.id, room) for peers in self.candidates.get(view.id, ()))
         candidates = {first: rest for rest in groups if (first := next(rest, None))}
         chosen: list[Victim] = []
@@ -238,12 +205,12 @@ class Preemption:
         """Return what is missing, by whether it is missing from the quota, and name."""
         victims, claim = [*room.victims, *chosen], self.request.need.claim
         wanted = _scaled(claim.numbers(), room.tasks.get(instance, 0) + 1)
-        short = _lacking(_sum([left, *(each.frees(instance) for each in victims)]), wanted)
+        short = _lacking(added([left, *(each.frees(instance) for each in victims)]), wanted)
         lacking = {(False, name): value for name, value in short.items()}
         if self.quota is not None:
             charge = _scaled(charge_of(claim), sum(room.tasks.values()) + 1)
             own = (each.charge for each in victims if each.team == self.request.team)
-            short = _lacking(_sum([{name: self.quota.left(name) for name in charge}, *own]), charge)
+            short = _lacking(added([{name: self.quota.left(name) for name in charge}, *own]), charge)
             lacking.update(((True, name), value) for name, value in short.items())
         return lacking
 
@@ -257,18 +224,11 @@ class Preemption:
 
     def _may_stop(self, victim: Victim, before: Iterable[Victim]) -> bool:
         theirs = self.standing(victim.team).plus(
-            _sum(it.charge for it in before if it.team == victim.team), -1
+            added(it.charge for it in before if it.team == victim.team), -1
         )
         waiting = Contender(self.standing(self.request.team), self.request.charge, self.request.priority)
         running = Contender(theirs, victim.charge, victim.priority)
         return may_preempt(waiting, running, for_fairness=self.for_fairness)
-
-
-def _cost(victims: Sequence[Victim]) -> tuple[int, int, float]:
-    """The fewest tasks; then the least important; then those that lose the least work."""
-    tasks = [task for each in victims for task in each.tasks]
-    oldest = min((task.task.created_at for task in tasks), default=0.0)
-    return len(tasks), max((each.priority for each in victims), default=0), -oldest
 
 
 def _lacks_only_amounts(judge: Judge, view: InstanceView, taken: int) -> bool:
@@ -276,15 +236,7 @@ def _lacks_only_amounts(judge: Judge, view: InstanceView, taken: int) -> bool:
 
 
 def _claimed(tasks: Iterable[TaskView]) -> Amounts:
-    return _sum(task.task.claim.numbers() for task in tasks)
-
-
-def _sum(parts: Iterable[Amounts]) -> dict[str, int]:
-    total: dict[str, int] = {}
-    for part in parts:
-        for name, value in part.items():
-            total[name] = total.get(name, 0) + value
-    return total
+    return added(task.task.claim.numbers() for task in tasks)
 
 
 def _scaled(amounts: Amounts, times: int) -> Amounts:

@@ -420,7 +420,7 @@ class Round:
             for instance in vacated_in_release(state, self._ledger.cluster, request, self._now):
                 self._ledger.state.take(instance, request.need.claim)
         if request.replaces and not self._ledger.bare.has_spare_quota(request):
-            # Its quota is the unreachable task's, so it can neither hold room nor keep others from the quota.
+            # Its quota is the unreachable task's, so it keeps nobody else from the quota.
             may_try = has_quota and holds.may_preempt(request)
             if (
                 may_try
@@ -429,9 +429,8 @@ class Round:
             ):
                 raise NextRound
             # A job's unreachable task is given up in the end, but a service's only for a replacement.
-            may_wait = request.is_service and has_quota and holds.may_wait(request)
-            if may_wait and self._search(queue, holds.free_quota_to_wait):
-                raise NextRound
+            if request.is_service and has_quota and holds.may_wait(request):
+                self._search(queue, holds.wait)
         elif holds.may_preempt(request) and self._search(queue, holds.preempt):
             self._await_victims(queue, turns)
         elif has_quota:

@@ -6,17 +6,21 @@ for them; the offer that places a task releases its hold. Within its team, a ser
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import replace
 
 from cluster import keys
+from cluster.deployments.fallback import Trust, best_fallback
 from cluster.fit.feasible import need_of_service
 from cluster.offers.tasks import abandoning
-from cluster.records import LastStatus, RolloutState, ServiceStatus, StopCode
-from cluster.records.shares import SERVICE
+from cluster.records import Deployment, DeploymentRollout, LastStatus, RolloutState, ServiceStatus, StopCode
+from cluster.records.shares import SERVICE, charge_of
 from cluster.state import ClusterState, ServiceView, TaskView
+from cluster.state.stages import is_apart, present_step
 from cluster.status.lifecycle import has_way_back, progress_of, wanted_count
 from cluster.storage.volumes import as_service_runs
+from journal.offers import Offer
 from schedulers.job.pending import PendingRequest, Source, placed_by_pool
 from schedulers.losses import Absences, why_lost
 
@@ -37,19 +41,24 @@ class ServiceDraft(Source):
     ) -> None:
         """``missing``: how many tasks it lacks, if not all that it should have and does not."""
         super().__init__()
-        service, primary = view.service, view.service.primary
-        if missing is None:
-            missing = wanted_count(view) - len(state.service_index(view.cluster, view.name))
+        service = view.service
         if not service.is_replica or service.status is not ServiceStatus.ACTIVE:
             return
         self._now, self._lost = now, list(self._lost_tasks(state, view, now, absences)) if absences else []
-        if missing + len(self._lost) <= 0:
+        if missing is None:
+            missing = self._count_missing(state, view)
+        if missing + len(self._lost) <= 0 or (service.starts_after and not progress_of(view).is_released):
             return
-        if service.starts_after and not progress_of(view).is_released:
-            return
-        rollout = view.rollout.deployment(primary.id) if primary else None
+        rollout: DeploymentRollout | None = progress_of(view)
         definition = state.definition(service.task_definition)
-        if definition is None or (rollout and rollout.rollout_state is RolloutState.FAILED):
+        if rollout and rollout.rollout_state is RolloutState.FAILED:
+            if (fallback := _sure_fallback(view)) is None:
+                return
+            rollout, definition = (
+                view.rollout.deployment(fallback.id),
+                state.definition(fallback.task_definition),
+            )
+        if definition is None:
             return
         if rollout and now < rollout.next_attempt_at:  # its tasks keep failing
             self.wake(rollout.next_attempt_at)
@@ -73,12 +82,20 @@ class ServiceDraft(Source):
             patience_s=PATIENCE_S,
         )
         lost = [] if need.volumes else self._lost  # a pinned task has no other place
-        # Only a task of the same size gives back exactly the quota that its replacement needs.
-        self._lost = [task for task in lost if task.task.claim.numbers() == need.claim.numbers()]
+        self._lost = list(_refunding_enough(state, request, lost))
         replacing = min(missing + len(lost), len(self._lost))
         for count, replaces in ((missing + len(lost) - replacing, False), (replacing, True)):
             if count > 0:
                 self.requests.append(replace(request, count=count, replaces=replaces))
+
+    def _count_missing(self, state: ClusterState, view: ServiceView) -> int:
+        """While a staged release takes requests, the old one's tasks do not make up for it, lost or not."""
+        step, primary = present_step(view), view.service.primary
+        if not (step and step.is_tested and primary and is_apart(primary, progress_of(view))):
+            return wanted_count(view) - len(state.service_index(view.cluster, view.name))
+        self._lost = [task for task in self._lost if task.task.started_by == primary.id]
+        tasks = state.service_tasks(view.cluster, view.name)
+        return wanted_count(view) - sum(task.task.started_by == primary.id for task in tasks)
 
     def _lost_tasks(
         self, state: ClusterState, view: ServiceView, now: float, absences: Absences
@@ -99,9 +116,27 @@ class ServiceDraft(Source):
                 else:
                     yield task
 
-    def give_up(self, request: PendingRequest) -> None:
+    def next_abandonment(self) -> Offer:
         task = self._lost.pop()
-        self.add(abandoning(task, StopCode.SERVICE_SCHEDULER_INITIATED, why_lost(task), self._now))
+        return abandoning(task, StopCode.SERVICE_SCHEDULER_INITIATED, why_lost(task), self._now)
+
+
+def _sure_fallback(view: ServiceView) -> Deployment | None:
+    """Return the deployment that is sure to get the tasks of a primary which has failed."""
+    older = [(each, view.rollout.deployment(each.id)) for each in view.service.deployments[1:]]
+    return None if view.service.restart else best_fallback(older, view.service.desired_count, Trust.GOOD)
+
+
+def _refunding_enough(
+    state: ClusterState, request: PendingRequest, lost: list[TaskView]
+) -> Iterator[TaskView]:
+    """Yield the lost tasks whose quota, with what the team has left, pays for a replacement each."""
+    quota, growth = state.quota(lost[0].cluster, request.team) if lost else None, Counter[str]()
+    for task in lost:
+        extra = Counter(request.charge) - Counter(charge_of(task.task.claim))
+        if quota is None or all(growth[name] + extra[name] <= quota.record.left(name) for name in extra):
+            growth += extra
+            yield task
 
 
 def vacated_in_release(state: ClusterState, cluster: str, request: PendingRequest, now: float) -> set[str]:

@@ -15,7 +15,7 @@ from cluster.records.instances import workload_name
 from cluster.records.preparations import Preparation
 from cluster.state import At, ClusterState, ServiceView, TaskView
 from cluster.status.health import why_unplaced
-from cluster.status.lifecycle import is_unstartable
+from cluster.status.lifecycle import is_unstartable, last_to_run
 from cluster.storage.image_volumes import keeping_project
 from cluster.storage.volumes import as_service_runs, replaced_volumes, volumes_of_service
 from journal.lazy import dataclass
@@ -52,8 +52,8 @@ class Making:
     volumes: list[Offer] = field(default_factory=list)
     releases: list[Offer] = field(default_factory=list)
     rescinds: list[Offer] = field(default_factory=list)
-    replaceable: int = 0
-    """How many of its lost tasks could be replaced but for the quota that they tie up."""
+    refunded: int = 0
+    """How many lost tasks must be given up because ``starts`` use their quota."""
     wake_at: float | None = None
     why: str = ""
     stand_in: Deployment | None = None
@@ -127,11 +127,16 @@ class Making:
     def usable_fallback(self, goal: Goal) -> Deployment | None:
         """Return the deployment that could stand in for a primary without a place.
 
-        None once the primary has had a volume: it has not failed, and may have migrated the data.
+        None once a later one has had a volume: it has not failed, and may have migrated the data.
         """
-        if self.progress.current.was_running and self._writes_volumes():
+        fallback = self.progress.fallback
+        if fallback is None or not goal.fallback or self.awaits:
             return None
-        return self.progress.fallback if goal.fallback and not self.awaits else None
+        if self._writes_volumes() and (
+            self.progress.current.was_running or last_to_run(self.state, self.before) != fallback.id
+        ):
+            return None
+        return fallback
 
     def _writes_volumes(self) -> bool:
         return any(volume.writes for volume in volumes_of_service(self.state, self.before))

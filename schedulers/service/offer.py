@@ -21,6 +21,10 @@ def offer_of(step: Step) -> Offer:
     cluster, name = step.cluster, step.before.name
     assert step.before.desired is not None
     parts = [*step.releases, *step.jobs]
+    parts += [  # before the placements, which may need their quota
+        abandoning(stop.view, StopCode.SERVICE_SCHEDULER_INITIATED, stop.reason, step.now)
+        for stop in step.abandoned
+    ]
     parts += [
         offers.place(
             cluster, start.instance, start.task_id, start.task, at=step.at, by=name, alone=start.alone
@@ -30,10 +34,6 @@ def offer_of(step: Step) -> Offer:
     parts += step.holds  # after the placements, which an overdrawn instance would refuse
     parts += step.volumes
     parts += [_stop(step, stop) for stop in step.stops]
-    parts += [
-        abandoning(stop.view, StopCode.SERVICE_SCHEDULER_INITIATED, stop.reason, step.now)
-        for stop in step.abandoned
-    ]
     parts.append(
         Offer(step.preparations, ranges=(prefix_range(keys.service_tasks_of(cluster, name)),), at=step.at)
     )

@@ -9,11 +9,13 @@ from __future__ import annotations
 
 import random
 from collections import Counter
+from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
 from operator import add
 
 from cluster.deployments.service_warnings import warnings_of
+from cluster.fit.feasible import allowance, need_of_service
 from cluster.network.targets import health_of, judged_groups
 from cluster.offers import Placing
 from cluster.records import (
@@ -266,12 +268,9 @@ def _abandon(making: Making) -> None:
     the instances that were gone, but the way to them.
     """
     by_instance: dict[str, list[str]] = {}
-    lost = [view for view in making.tasks.lost if not _may_serve(making, view)]
-    away = sorted(
-        (view for view in making.tasks.lost if _may_serve(making, view)),
-        key=lambda view: (view.task.started_by == making.progress.primary.id, view.task.created_at, view.id),
-    )
-    lost += away[: max(making.replaceable, len(away) - _missing(making))]
+    lost = _least_useful_first(making)
+    kept = min(_missing(making), sum(_may_serve(making, view) for view in lost))
+    del lost[max(making.refunded, len(lost) - kept) :]
     for view in lost[:STOPS_MAX]:
         by_instance.setdefault(view.instance, []).append(view.id)
         making.abandoned.append(Stop(view, why_lost(view)))
@@ -279,6 +278,14 @@ def _abandon(making: Making) -> None:
         machine = making.state.instance(making.cluster, instance)
         is_connected = machine is not None and machine.connected
         making.progress.tell(events.lost(making.name, instance, by_instance[instance], is_connected))
+
+
+def _least_useful_first(making: Making) -> list[TaskView]:
+    def rank(view: TaskView) -> tuple[bool, bool, float, str]:
+        is_of_primary = view.task.started_by == making.progress.primary.id
+        return _may_serve(making, view), is_of_primary, view.task.created_at, view.id
+
+    return sorted(making.tasks.lost, key=rank)
 
 
 def _may_serve(making: Making, view: TaskView) -> bool:
@@ -442,6 +449,11 @@ def _start(making: Making, deployment: Deployment, count: int) -> int:
     overtaken = [] if chosen.instances or making.starts else holds.waiting(making, held)
     if overtaken and (replaced := count if making.stand_in else min(count, len(_going(making)))):
         chosen = replace(choose(holds.without(state, making.cluster, overtaken), replaced), why=chosen.why)
+    # The offer that uses lost tasks' quota also gives them up. Between two offers, others could take it.
+    needs_refund = making.service.team and making.tasks.lost and not (chosen.instances or making.starts)
+    refunds = list(_refunds(making, state)) if needs_refund else []
+    if refunds:
+        chosen = choose(refunds[-1], count)
     for instance in chosen.instances:
         if making.awaits_first_task(deployment, definition, instance):
             break
@@ -453,11 +465,11 @@ def _start(making: Making, deployment: Deployment, count: int) -> int:
                 making.state, making.cluster, instance, held[instance], definition
             )
     making.releases += holds.given_up_to_starts(making, overtaken)
-    unplaced = count - len(chosen.instances)
-    if unplaced and making.service.team and making.tasks.lost and not making.starts:
-        chosen = choose(_without_lost(making), count)
-        making.replaceable = max(making.replaceable, len(chosen.instances))
-    if unplaced and not making.replaceable:
+    if refunds and making.starts:
+        need = need_of_service(making.service, definition)
+        allowances = (allowance(refund, making.cluster, need) for refund in refunds)
+        making.refunded = 1 + sum(allowed < len(making.starts) for allowed in allowances)
+    if unplaced := count - len(chosen.instances):
         making.report_unable(chosen.why + _way_out(making, definition))
     return unplaced
 
@@ -476,12 +488,12 @@ def _trusted(making: Making, deployment: Deployment) -> list[str]:
     return [name for name in state.instance_ids(making.cluster) if name not in suspects] if suspects else []
 
 
-def _without_lost(making: Making) -> ClusterState:
-    """Return the state in which the service's team has the quota of its lost tasks back."""
-    planned = PlannedState(making.state, making.cluster)
-    for view in making.tasks.lost:
-        planned.charge(view.task.team, view.task.claim, -1)
-    return planned
+def _refunds(making: Making, state: ClusterState) -> Iterator[ClusterState]:
+    """Yield the states in which the team has the quota of one, two and more of the lost tasks back."""
+    for view in _least_useful_first(making)[:STOPS_MAX]:
+        state = planned = PlannedState.on_top_of(state, making.cluster)
+        planned.charge(view.task.team, view.task.claim, -view.task.is_charged)
+        yield planned
 
 
 def _way_out(making: Making, definition: TaskDefinition) -> str:

@@ -138,10 +138,9 @@ def _shortfall(
         judge = Judge(planned, need)
     except QueryInvalid as error:
         return count, str(error)
-    if service.team and over_quota(planned, cluster, need, count - 1):
-        victims.free_quota(planned)
-        if why := over_quota(planned, cluster, need, count - 1):
-            return count, why
+    if (why := over_quota(planned, cluster, need, count - 1)) and not victims.may_free_quota():
+        return count, why
+    placed = 0
     # These filters would still see the tasks that leave.
     skipped = (
         (VOLUME, MEMBER_OF)
@@ -160,22 +159,27 @@ def _shortfall(
         if instance is None or (not moves_volumes and any(judge.whereabouts(cluster).elsewhere(instance))):
             continue
         while True:
-            refusal = next((each for each in judge.refusals(instance) if each.code not in skipped), None)
-            if refusal is None:
-                if not (count := count - 1):
+            refusals = [refusal for refusal in judge.refusals(instance) if refusal.code not in skipped]
+            if not (refusals or over_quota(planned, cluster, need, placed)):
+                if (placed := placed + 1) == count:
                     return 0, ""
                 planned.take(name, claim, 1, service.group)
-            elif moves_volumes or not victims.make_room(judge, planned, instance):
-                break
+            else:
+                may_preempt = not moves_volumes and all(refusal.short for refusal in refusals)
+                if not (may_preempt and victims.make_room(judge, planned, instance, placed + 1)):
+                    break
             instance = planned.instance(cluster, name) or instance
-        is_active = instance.status is InstanceStatus.ACTIVE
-        reasons.setdefault(is_active, f"instance {name[:SHOWN]} {refusal.reason}")
-    return count, reasons[max(reasons)] if reasons else "no instance has its volumes"
+        if refusals:
+            is_active = instance.status is InstanceStatus.ACTIVE
+            reasons.setdefault(is_active, f"instance {name[:SHOWN]} {refusals[0].reason}")
+    if why := over_quota(planned, cluster, need, placed):
+        return count, why
+    return count - placed, reasons[max(reasons)] if reasons else "no instance has its volumes"
 
 
 def _without(state: ClusterState, cluster: str, leaving: Iterable[TaskView]) -> PlannedState:
     planned = PlannedState.on_top_of(state, cluster)
-    for view in leaving:
+    for view in (view for view in leaving if not view.stopped):
         planned.take(view.instance, view.task.claim, -1, "" if view.is_to_stop else view.task.group)
         planned.free_ports(view.instance, view.task.claim)
         if view.task.is_charged:

@@ -11,12 +11,13 @@ from collections.abc import Iterable, Iterator
 from functools import cached_property
 
 from cluster.batch.sharing import Contender, Standing, may_preempt, priority_of, standing_of, total_of
-from cluster.fit.feasible import Judge
+from cluster.fit.feasible import Judge, allowance
 from cluster.keys import PRIORITY_MAX
 from cluster.records import InstanceStatus, Service, TaskDefinition
 from cluster.records.shares import Amounts, charge_of
 from cluster.state import ClusterState, InstanceView, TaskView
 from cluster.state.planned import PlannedState, less
+from schedulers.preemption import PREEMPTIONS_MAX, Victim, fit_one_offer
 
 
 class Victims:
@@ -39,57 +40,80 @@ class Victims:
         self._may_preempt = service.is_replica and definition.name == service.task_definition
         self._chosen: set[str] = set()
         self._changes: defaultdict[str, Counter[str]] = defaultdict(Counter)
-        """Of what each team uses. The service's is as before its last task, when it has the least right."""
+        """The change in each team's usage, counting all successors but the last."""
         for view in leaving:
             if not view.stopped:
                 self._changes[self._team].subtract(charge_of(view.task.claim))
         self._changes[self._team].update(_times(charge_of(self._claim), count - 1))
 
-    def free_quota(self, planned: PlannedState) -> None:
-        """Refund all of the team's own. Each goes after the service."""
-        for instance in planned.instance_ids(self._cluster) if self._may_preempt else ():
-            for view, _, _ in self._on(instance):
-                if view.task.team == self._team:
-                    planned.charge(self._team, view.task.claim, -1)
+    def may_free_quota(self) -> bool:
+        """Say whether the team has a task that the service could preempt."""
+        instances = self._state.instance_ids(self._cluster) if self._may_preempt else ()
+        return any(victim.team == self._team for instance in instances for victim in self._on(instance))
 
-    def make_room(self, judge: Judge, planned: PlannedState, instance: InstanceView) -> bool:
-        """Take as many off an instance as leave the amounts for one more task. False: nothing has changed."""
+    def make_room(
+        self, judge: Judge, planned: PlannedState, instance: InstanceView, quota_for: int = 0
+    ) -> bool:
+        """Remove victims from an instance until one more task fits, and the quota allows ``quota_for``.
+
+        False: that is not possible, and nothing has changed.
+        """
         is_usable = instance.connected and instance.status is InstanceStatus.ACTIVE
         if not (self._may_preempt and is_usable and instance.capacity):
             return False
-        left = less(instance.capacity.record, self._claim)
-        if not left.is_overdrawn or not (judge.looks_at_tasks or judge.belongs(instance) is None):
+        if not (judge.looks_at_tasks or judge.belongs(instance) is None):
             return False
-        chosen, changes = [], defaultdict[str, Counter[str]](Counter)
-        for view, charge, priority in self._on(instance.id):
-            team = view.task.team
+        left, refunded = less(instance.capacity.record, self._claim), planned.copy()
+        chosen, changes = list[Victim](), defaultdict[str, Counter[str]](Counter)
+
+        def lacks_quota() -> bool:
+            return allowance(refunded, self._cluster, judge.need) < quota_for
+
+        for victim in self._on(instance.id):
+            team, claim = victim.team, victim.tasks[0].task.claim
+            frees_room = any(free < 0 < claim.numbers().get(name, 0) for name, free in left.numbers().items())
+            if not (frees_room or (team == self._team and lacks_quota())):
+                continue
             waiting = Contender(self._standing(self._team), charge_of(self._claim), PRIORITY_MAX)
-            running = Contender(self._standing(team).plus(changes[team], -1), charge, priority)
-            if left.is_overdrawn and may_preempt(waiting, running, for_fairness=True):
-                chosen.append(view)
-                changes[team].update(charge)
-                left = less(left, view.task.claim, -1)
-        if left.is_overdrawn:
+            running = Contender(self._standing(team).plus(changes[team], -1), victim.charge, victim.priority)
+            if may_preempt(waiting, running, for_fairness=True):
+                chosen.append(victim)
+                changes[team].update(victim.charge)
+                left = less(left, claim, -sum(view.instance == instance.id for view in victim.tasks))
+                refunded.charge(team, claim, -len(victim.tasks))
+        if not chosen or left.is_overdrawn or lacks_quota() or not fit_one_offer(chosen):
             return False
-        for view in chosen:
+        for view in (view for victim in chosen for view in victim.tasks):
             self._chosen.add(view.id)
-            planned.take(instance.id, view.task.claim, -1)
-        for team, charge in changes.items():
-            self._changes[team].subtract(charge)
+            self._changes[view.task.team].subtract(charge_of(view.task.claim))
+            planned.take(view.instance, view.task.claim, -1)
+            planned.charge(view.task.team, view.task.claim, -1)
         return True
 
-    def _on(self, instance: str) -> Iterator[tuple[TaskView, Amounts, int]]:
-        """Yield the preemptible tasks, the largest first, each with what its team loses, and its priority."""
-        views = self._state.live_tasks(self._cluster, instance)
+    def _on(self, instance: str) -> Iterator[Victim]:
+        """Yield the preemptible tasks, the largest first, each with all of its gang."""
+        state, cluster, gangs = self._state, self._cluster, set()
+        views = state.live_tasks(cluster, instance)
         for view in sorted(views, key=lambda view: (-view.task.cpu, -view.task.memory)):
-            task = view.task
-            if task.job is None or task.abandoned or task.claim_of or view.is_to_stop:
+            link = view.task.job
+            job = state.job(cluster, link.job) if link and self._is_staying(view) else None
+            step = job.job.step(link.step) if job and link else None
+            if not (job and step and step.preemptible) or (job.id, step.name) in gangs:
                 continue
-            job = self._state.job(self._cluster, task.job.job)
-            step = job.job.step(task.job.step) if job else None
-            if job and step and step.preemptible and view.id not in self._chosen:
-                lost = _times(charge_of(task.claim), step.count if step.gang else 1)
-                yield view, lost, priority_of(job.job, step)
+            attempt = job.open.get(view.id)
+            if attempt is None or attempt.record.preemptions >= PREEMPTIONS_MAX:
+                continue
+            tasks = [view]
+            if step.gang:
+                gangs.add((job.id, step.name))
+                ids = (at.record.task for at in job.open.values() if at.record.step == step.name)
+                members = filter(None, (state.task(cluster, task) for task in ids))
+                tasks = list(filter(self._is_staying, members))
+            yield Victim(tasks, priority_of(job.job, step))
+
+    def _is_staying(self, view: TaskView) -> bool:
+        is_leaving = view.stopped or view.is_to_stop or view.task.abandoned or view.id in self._chosen
+        return not (is_leaving or view.task.claim_of)
 
     @cached_property
     def _total(self) -> Amounts:

@@ -123,13 +123,28 @@ class Volumes:
             for task in tasks_using(state, self.cluster, home.name, home.instance)
             if not task.is_to_stop
         }
-        if why := why_not_following(state, self.cluster, [task for task, _ in users.values()], target.id):
+        # An interrupted move to another instance has stopped the tasks already. Their holds follow this one.
+        earlier = {where for home, _ in marks for where in self._holds_of(home.name) if where[0] != target.id}
+        stopped = [task for _, name in sorted(earlier) if (task := state.task(self.cluster, name))]
+        followers = {task.id: task for task in (*stopped, *(task for task, _ in users.values()))}
+        if why := why_not_following(state, self.cluster, followers.values(), target.id):
             raise VolumeRefused(f"{why}; to move its data all the same, scale it to 0")
         for task, reason in users.values():
             if stop := stopping(task, StopCode.USER_INITIATED, reason, now):
                 self.say(f"stopping task {task.id[:SHOWN]}")
-                parts += stop, holding_room(state, task, task.task.claim, now, MOVE_HELD_S, target.id)
+                parts.append(stop)
+        parts += (release_hold(state, self.cluster, *where) for where in sorted(earlier))
+        parts += (
+            holding_room(state, task, task.task.claim, now, MOVE_HELD_S, target.id)
+            for task in followers.values()
+        )
         return await self._offer(*parts)
+
+    def _holds_of(self, name: str) -> list[tuple[str, str]]:
+        """Return the instance and the name of each hold for the services that mount a volume."""
+        claimants = {SERVICE + service for service in mounting_services(self._state, self.cluster, name)}
+        holds = self._state.successor_holds(self.cluster)
+        return [where for where, hold in holds.items() if hold.claimant in claimants]
 
     def _check_move(self, names: Sequence[str], target: InstanceView) -> None:
         if target.status is not InstanceStatus.ACTIVE:
@@ -237,12 +252,8 @@ class Volumes:
 
     async def _cancel_move(self, at: At[VolumeHome]) -> None:
         state, target = self._state, at.record.moving_to
-        claimants = {SERVICE + name for name in mounting_services(state, self.cluster, at.record.name)}
-        releases = (
-            release_hold(state, self.cluster, target, name)
-            for name, hold in state.holds_on(self.cluster, target).items()
-            if hold.record.claimant in claimants
-        )
+        holds = (where for where in self._holds_of(at.record.name) if where[0] == target)
+        releases = (release_hold(state, self.cluster, *where) for where in holds)
         cancelled = replace(at.record, moving_to="", moved_from=target)
         await self._offer(offers.put_volume(self.cluster, cancelled, at.revision), *releases)
 

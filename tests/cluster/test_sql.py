@@ -110,7 +110,7 @@ def state() -> ClusterState:
         (
             "select name, desired, running, pending, strategy from services",
             [("web", 2, 0, 0, "REPLICA")],
-        ),  # away
+        ),  # their agent is not connected, so none counts as running
         ("select datetime(max(started_at), 'unixepoch') from tasks", [("1970-01-01 00:00:06",)]),
         (
             "with recursive n(x) as (select 1 union all select x+1 from n where x<3) select sum(x) from n",

@@ -232,3 +232,8 @@ def a_release_without_a_place_blocks_repairs(patch):
 @bug("started-twice", "--first 1 --work array --faults")
 def a_finished_task_counts_as_lost(patch):
     patch.setattr("schedulers.job.outcomes._outcome", lambda *_: Outcome.LOST)
+
+
+@bug("unexplained", "--first 1 --work scale --faults power_cut")
+def a_lost_volume_is_called_ok(patch):
+    patch.setattr("cluster.storage.volumes.Whereabouts.blocked", lambda _whereabouts: "")

@@ -6,9 +6,10 @@ import trio
 
 from cluster.autoscaling import built_in
 from cluster.status.health import State, running_count, service_health
+from cluster.status.volume_rows import volume_rows
 from tests.agent.world import CLUSTER
 from tests.sim.determinism import sleep
-from tests.sim_cluster.work import DATABASE, SCHEDULE
+from tests.sim_cluster.work import DATABASE, SCHEDULE, VOLUME
 
 REPORTED_WITHIN_S = 180
 """Of what has happened on a machine."""
@@ -92,6 +93,18 @@ class Reports:
             self._forbid(
                 "false-report", f"{name} is said to run more tasks", running < running_count(state, view)
             )
+        self._forbid(
+            "unexplained", f"{DATABASE} waits for its machine, and nothing says so", self._waits_silently()
+        )
+
+    def _waits_silently(self):
+        homes = [machine for machine in self._site.machines if VOLUME in machine.engine.data]
+        if not homes or self._running(DATABASE) or any(home.is_in_touch for home in homes):
+            return False
+        return not any(
+            "is on instance" in row.reason or row.state == "missing"
+            for row in volume_rows(self._site.feed.state, CLUSTER)
+        )
 
     def _check_alarms(self):
         site, state, now = self._site, self._site.feed.state, trio.current_time()

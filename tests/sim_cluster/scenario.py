@@ -50,6 +50,12 @@ class Scenario(Work):
         )
         await trio.sleep(100)
 
+    async def create_on_first(self, *arguments, **options):
+        others = [machine.name for machine in self.site.machines[1:]]
+        await self.call("UpdateContainerInstancesState", containerInstances=others, status="DRAINING")
+        await self.create(*arguments, **options)
+        await self.call("UpdateContainerInstancesState", containerInstances=others, status="ACTIVE")
+
     def running(self, name, release=""):
         containers = (container for machine in self.site.machines for container in machine.engine.running())
         own = (container for container in containers if container.work == name)

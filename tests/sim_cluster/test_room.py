@@ -495,3 +495,35 @@ async def test_a_lost_task_that_the_previous_release_has_replaced_is_given_up(cl
         assert (
             len(cluster.site.feed.state.service_index("default", "web")) == len(cluster.running("web")) == 2
         )
+
+
+@scenario(machines=3)
+async def test_a_redirected_move_asks_for_room_again_and_takes_its_hold_along(cluster):
+    async def move(target):
+        home = state.volume("default", "data")
+        marks = [(replace(home.record, moving_to=target), home.revision)]
+        await volumes._begin_move(marks, state.instance("default", target))
+
+    state = cluster.site.feed.state
+    volumes = Volumes(cluster._app.api.journal, cluster.site.feed, "default", None, print)
+    await cluster.create_on_first("db", cpu=600)
+    await move("m1")
+    await cluster.submit(2, 60, 600)
+    await trio.sleep(45)
+    with pytest.raises(VolumeRefused, match="instance m2 needs 600 CPU"):
+        await move("m2")
+    await trio.sleep(100)
+    await move("m2")
+    assert [instance for instance, _ in state.successor_holds("default")] == ["m2"]
+
+
+@scenario(machines=1)
+async def test_no_old_release_stands_in_on_data_that_an_unfinished_one_has_had(cluster):
+    await cluster.create("db")
+    await cluster.release("db", "migrating")
+    await cluster.until(lambda: cluster.running("db", "migrating"))
+    await cluster.release("db", "oversized", cpu=2_000)
+    await trio.sleep(5)
+    cluster.crash("db")
+    await trio.sleep(100)
+    assert not cluster.running("db", "old")

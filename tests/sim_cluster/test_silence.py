@@ -141,3 +141,32 @@ def test_a_task_that_died_while_its_machine_was_away_never_counts_as_running_aga
                 assert revision < site.feed.state.task("default", task.id).observed.revision < connected.mod
 
     scenario(machines=1)(play)()
+
+
+@scenario(machines=2)
+async def test_no_good_task_stops_for_a_dead_one_that_cannot_be_inspected_after_a_boot(cluster):
+    await cluster.create_on_first("web", 1, 100, 200, cpu=600)
+    await cluster.release("web", "new", cpu=600)
+    await cluster.until(lambda: cluster.running("web", "new"))
+    for scheduler in cluster.site.schedulers:
+        scheduler.process.kill()
+    await trio.sleep(90)
+    (machine := cluster.site.machines[1]).cut_power()
+    await trio.sleep(20)
+    scheduler.start()
+    machine.engine.stuck_calls = {"inspect", "containers"}
+    machine.boot()
+    await trio.sleep(25)
+    assert cluster.site.feed.state.instance("default", "m1").connected and not cluster.site.counts["signals"]
+
+
+@scenario(machines=1)
+async def test_a_running_task_that_is_inspected_late_counts_again(cluster):
+    await cluster.create("web")
+    [machine], state = cluster.site.machines, cluster.site.feed.state
+    async with cluster.fault("dead_agent", machine):
+        machine.engine.stuck_calls = {"inspect", "containers"}
+    await cluster.until(lambda: state.unseen_tasks("default", "m0"), 10)
+    machine.engine.stuck_calls = set()
+    await cluster.until(lambda: not state.unseen_tasks("default", "m0"), 100)
+    assert not cluster.site.counts["signals"]

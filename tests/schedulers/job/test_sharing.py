@@ -11,8 +11,8 @@ from cluster.offers.tasks import abandoning
 from cluster.records import Cluster, Deployment, QueuedRun, Service, StopCode, task_of
 from journal.offers import Delete, Offer, Put
 from schedulers.job.holds import HELD_FOR_S, HOLD_AFTER_S
-from schedulers.job.outcomes import PREEMPTIONS_MAX
 from schedulers.job.why import waiting
+from schedulers.preemption import PREEMPTIONS_MAX
 from schedulers.service.controller import ServiceController
 from tests.support.schedulers.jobs import SLOT, C, Copy, World
 

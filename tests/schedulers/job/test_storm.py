@@ -7,7 +7,8 @@ import pytest
 
 from cluster.records.jobs import Outcome, When
 from cluster.syntax.index_sets import below
-from schedulers.job.outcomes import FAILURES, PREEMPTIONS_MAX
+from schedulers.job.outcomes import FAILURES
+from schedulers.preemption import PREEMPTIONS_MAX
 from tests.harness.sets import in_ci
 from tests.support.schedulers.jobs import C, Copy
 from tests.support.schedulers.storm import TEAMS, disturb, stormy_world, submit
