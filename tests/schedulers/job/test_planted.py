@@ -8,6 +8,7 @@ import pytest
 
 from cluster.batch import sharing
 from cluster.offers import resource_offers, shares, tasks
+from schedulers import preemption
 from schedulers.job import (
     appetite,
     avoid,
@@ -84,7 +85,7 @@ BUGS = {
         teams.test_a_team_preempts_no_more_than_its_share_while_victims_are_stopping),
     "more victims than needed": (room.Preemption._victims, "-part / len(each.tasks)", "part",
         teams.test_one_large_victim_is_better_than_two_small_ones),
-    "important tasks go first": (room._cost, "each.priority", "-each.priority",
+    "important tasks go first": (preemption.cost_of, "each.priority", "-each.priority",
         teams.test_the_fewest_and_least_important_tasks_are_preempted),
     "a task is preempted without end": (peers.peers_of, ">= PREEMPTIONS_MAX", ">= 99",
         teams.test_a_task_that_was_preempted_often_is_left_to_finish),
@@ -92,9 +93,9 @@ BUGS = {
         known.test_a_stream_of_small_tasks_delays_a_large_one_only_so_long),
     "a hold never outlasts a task": (holds.Holds._take, "self._now - request.waiting_since", "0",
         large.test_long_tasks_do_not_starve_a_large_one),
-    "holds share a machine": (holds.Holds._room_to_await, "view.id not in taken", "True",
+    "holds share a machine": (holds.Holds.wait, "view.id not in taken", "True",
         large.test_two_holds_do_not_wait_for_each_other),
-    "a hold blocks a preemption": (holds.Holds._room_to_await, "view.id not in taken", "True",
+    "a hold blocks a preemption": (holds.Holds.wait, "view.id not in taken", "True",
         large.test_room_that_a_task_has_preempted_for_is_not_held_for_another),
     "later work takes quota that is awaited": (Round._keep_quota, "request.unit, is_used", "0, is_used",
         large.test_a_task_that_waits_for_its_teams_gpu_keeps_back_only_what_it_needs),
