@@ -370,7 +370,7 @@ class Rollout(Record):
     outcomes: tuple[DeploymentOutcome, ...] = ()
     """Of the last few deployments that ceased to be PRIMARY, the newest first."""
     ran_last: str = ""
-    """Under a restart rule, the deployment of the newest task that has run. It outlasts the task."""
+    """The deployment of the newest task that has run: under a restart rule, or in releases with volumes."""
     moves: Mapping[str, str] = empty_map()
     """By a new task, the one in another zone whose place it takes."""
     unmoved_until: float | None = None

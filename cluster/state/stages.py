@@ -88,6 +88,14 @@ def is_apart(deployment: Deployment, known: DeploymentRollout | None) -> bool:
     return deployment.staging is not None and not (is_complete or position_of(known).is_cleaning_up)
 
 
+def serving_apart(view: ServiceView) -> str:
+    """Return the id of a staged primary that gets requests, or "". Old tasks do not make up for its own."""
+    step, primary = present_step(view), view.service.primary
+    if step and step.is_tested and primary and is_apart(primary, view.rollout.deployment(primary.id)):
+        return primary.id
+    return ""
+
+
 def is_on_trial(view: ServiceView | None, deployment: str) -> bool:
     """Say whether names must not lead to a deployment yet: they cannot give it just a share of callers."""
     primary = view.service.primary if view else None

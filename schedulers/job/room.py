@@ -138,13 +138,15 @@ class Preemption:
     def search(self, views: Sequence[InstanceView]) -> Room | None:
         """None: no victims would make enough room, so nobody is stopped."""
         room = Room()
-        if self.quota is not None and self.request.unit == 1 and not self.quota.allows(self.request.charge):
+        lacks_quota = self.quota is not None and not self.quota.allows(self.request.charge)
+        for_quota = self._own_peers() if lacks_quota and self.request.is_service else []
+        if lacks_quota and self.request.unit == 1 and not for_quota:
             own = {
                 at for at, there in self.candidates.items() for it in there if it.team == self.request.team
             }
             views = [view for view in views if view.id in own]  # only its own tasks give quota back
         for _ in range(self.request.unit):
-            found = ((view.id, self._victims(view, room)) for view in views)
+            found = ((view.id, self._victims(view, room, for_quota)) for view in views)
             choices = islice(((it, victims) for it, victims in found if victims is not None), CHOICES_MAX)
             best = min(choices, default=None, key=lambda choice: cost_of(choice[1]))
             if best is None:
@@ -153,15 +155,30 @@ class Preemption:
             room.victims += best[1]
         return room if fit_one_offer(room.victims) else None
 
-    def _victims(self, view: InstanceView, room: Room) -> list[Victim] | None:
-        """Return who must stop for one more task on an instance."""
+    def _own_peers(self) -> list[Peers]:
+        """Return the team's own candidates, if together they have the quota that is missing."""
+        assert self.quota is not None
+        everywhere = (peers for there in self.candidates.values() for peers in there)
+        own = list({id(peers): peers for peers in everywhere if peers.team == self.request.team}.values())
+        refunds = (_scaled(peers.charge, sum(map(len, peers.tasks.values()))) for peers in own)
+        left = {name: self.quota.left(name) for name in self.request.charge}
+        return [] if _lacking(added([left, *refunds]), self.request.charge) else own
+
+    def _victims(self, view: InstanceView, room: Room, for_quota: list[Peers]) -> list[Victim] | None:
+        """Return who must stop for one more task on an instance.
+
+        ``for_quota`` may stop on other instances: a service's task may be unable to go where they run.
+        """
         taken = room.tasks.get(view.id, 0)
         if view.capacity is None or not self._could_suffice(view.id, view.capacity.record, taken):
             return None
         if not _lacks_only_amounts(self.judge, view, taken):
             return None
         left = added([view.capacity.record.numbers(), *self.coming.get(view.id, ())])
-        groups = (self._in_turn(peers, view.id, room) for peers in self.candidates.get(view.id, ()))
+        groups = [self._in_turn(peers, [view.id], room) for peers in self.candidates.get(view.id, ())]
+        groups += (
+            self._in_turn(peers, (at for at in peers.tasks if at != view.id), room) for peers in for_quota
+        )
         candidates = {first: rest for rest in groups if (first := next(rest, None))}
         chosen: list[Victim] = []
         while lacking := self._still_lacking(view.id, left, room, chosen):
@@ -184,8 +201,10 @@ class Preemption:
                 chosen = rest
         return chosen
 
-    def _in_turn(self, peers: Peers, instance: str, room: Room) -> Iterator[Victim]:
-        found = (self.victim(task, peers.priority) for task in peers.tasks[instance])
+    def _in_turn(self, peers: Peers, instances: Iterable[str], room: Room) -> Iterator[Victim]:
+        found = (
+            self.victim(task, peers.priority) for instance in instances for task in peers.tasks[instance]
+        )
         return (each for each in found if each and each not in room.victims)
 
     def _could_suffice(self, instance: str, left: Capacity, taken: int) -> bool:

@@ -17,7 +17,7 @@ from cluster.offers.tasks import abandoning
 from cluster.records import Deployment, DeploymentRollout, LastStatus, RolloutState, ServiceStatus, StopCode
 from cluster.records.shares import SERVICE, charge_of
 from cluster.state import ClusterState, ServiceView, TaskView
-from cluster.state.stages import is_apart, present_step
+from cluster.state.stages import serving_apart
 from cluster.status.lifecycle import has_way_back, progress_of, wanted_count
 from cluster.storage.volumes import as_service_runs
 from journal.offers import Offer
@@ -89,13 +89,11 @@ class ServiceDraft(Source):
                 self.requests.append(replace(request, count=count, replaces=replaces))
 
     def _count_missing(self, state: ClusterState, view: ServiceView) -> int:
-        """While a staged release takes requests, the old one's tasks do not make up for it, lost or not."""
-        step, primary = present_step(view), view.service.primary
-        if not (step and step.is_tested and primary and is_apart(primary, progress_of(view))):
+        if not (staged := serving_apart(view)):
             return wanted_count(view) - len(state.service_index(view.cluster, view.name))
-        self._lost = [task for task in self._lost if task.task.started_by == primary.id]
+        self._lost = [task for task in self._lost if task.task.started_by == staged]
         tasks = state.service_tasks(view.cluster, view.name)
-        return wanted_count(view) - sum(task.task.started_by == primary.id for task in tasks)
+        return wanted_count(view) - sum(task.task.started_by == staged for task in tasks)
 
     def _lost_tasks(
         self, state: ClusterState, view: ServiceView, now: float, absences: Absences
@@ -158,5 +156,6 @@ def awaits_successors(state: ClusterState, cluster: str, claimant: str) -> bool:
     view = state.service(cluster, claimant.removeprefix(SERVICE))
     if view is None or view.service.status is not ServiceStatus.ACTIVE:
         return False
-    staying = sum(not (task.stopped or task.is_to_stop) for task in state.service_tasks(cluster, view.name))
-    return staying < wanted_count(view)
+    staged, tasks = serving_apart(view), state.service_tasks(cluster, view.name)
+    staying = (task for task in tasks if not (task.stopped or task.is_to_stop))
+    return sum(staged in ("", task.task.started_by) for task in staying) < wanted_count(view)

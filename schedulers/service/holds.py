@@ -6,6 +6,7 @@ Until the stopped task has ended, its hold takes the room a second time, which c
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Mapping
 from itertools import islice, product
 
@@ -19,6 +20,7 @@ from cluster.records.container_hooks import drain_step
 from cluster.records.shares import SERVICE, Hold
 from cluster.state import ClusterState, ServiceView, TaskView
 from cluster.state.planned import PlannedState, less
+from cluster.state.stages import serving_apart
 from cluster.status.lifecycle import has_way_back, wanted_count
 from journal.offers import Offer
 from schedulers.service.making import Making, definition_of, service_for
@@ -44,8 +46,7 @@ def changes(making: Making) -> list[Offer]:
     is_releasing = len(making.service.deployments) > 1
     if not (kept or making.stops or is_releasing):
         return []
-    active = sum(member.active for member in members) + len(making.starts) - len(making.stops)
-    missing = max(0, making.progress.wanted - active)
+    missing = max(0, making.progress.wanted - _active_after_step(making))
     if missing <= len(kept):
         surplus = () if making.starts or making.stops else sorted(kept)[missing:][:STOPS_MAX]
         return [release_hold(state, cluster, *where) for where in surplus]
@@ -56,6 +57,14 @@ def changes(making: Making) -> list[Offer]:
     if not gone or definition is None:
         return []
     return list(islice(_new_holds(making, definition, gone), min(missing - len(kept), STOPS_MAX)))
+
+
+def _active_after_step(making: Making) -> int:
+    counts = Counter(member.deployment for member in making.tasks.members if member.active)
+    counts.update(start.task.started_by for start in making.starts)
+    counts.subtract(stop.view.task.started_by for stop in making.stops)
+    staged = serving_apart(making.before)
+    return counts[staged] if staged == making.progress.primary.id else counts.total()
 
 
 def _released(making: Making) -> set[bytes]:

@@ -15,7 +15,7 @@ from cluster.records.instances import workload_name
 from cluster.records.preparations import Preparation
 from cluster.state import At, ClusterState, ServiceView, TaskView
 from cluster.status.health import why_unplaced
-from cluster.status.lifecycle import is_unstartable, last_to_run
+from cluster.status.lifecycle import is_unstartable
 from cluster.storage.image_volumes import keeping_project
 from cluster.storage.volumes import as_service_runs, replaced_volumes, volumes_of_service
 from journal.lazy import dataclass
@@ -133,7 +133,7 @@ class Making:
         if fallback is None or not goal.fallback or self.awaits:
             return None
         if self._writes_volumes() and (
-            self.progress.current.was_running or last_to_run(self.state, self.before) != fallback.id
+            self.progress.current.was_running or self.progress.ran_last not in ("", fallback.id)
         ):
             return None
         return fallback

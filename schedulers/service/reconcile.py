@@ -31,8 +31,8 @@ from cluster.records import (
 )
 from cluster.state import ClusterState, ServiceView, TaskView
 from cluster.state.planned import PlannedState
-from cluster.state.stages import is_apart
-from cluster.status.lifecycle import WAITS, awaited, ran_last
+from cluster.state.stages import is_apart, serving_apart
+from cluster.status.lifecycle import WAITS, awaited, last_to_run, ran_last
 from cluster.storage.volumes import Whereabouts, volumes_of_service, volumes_of_task
 from journal.lazy import dataclass
 from journal.offers import Mutation, Offer
@@ -144,7 +144,8 @@ def reconcile(
     # Ends and digests come first: they decide which tasks count as healthy, and which run the wrong image.
     if view.service.status is ServiceStatus.ACTIVE:
         _count_ends(state, cluster, progress, healthy_after_s)
-        progress.ran_last = ran_last(state, view)
+        may_migrate = len(view.service.deployments) > 1 and volumes_of_service(state, view)
+        progress.ran_last = (last_to_run if may_migrate else ran_last)(state, view)
         asked = preparing.take_answers(state, view, progress)
         images.pin(state, cluster, progress)
     tasks = tasks_of(
@@ -435,7 +436,10 @@ def _start(making: Making, deployment: Deployment, count: int) -> int:
         return 0  # they are not in the team's quota yet
     waiting, count = count, min(count, making.batch - len(making.starts))
     asked = making.cluster, service_for(making, deployment), definition
-    state, held = (making.state, {}) if making.starts else placing.held_room(making.state, *asked)
+    is_held_for_other = serving_apart(making.before) == making.progress.primary.id != deployment.id
+    state, held = (
+        (making.state, {}) if making.starts or is_held_for_other else placing.held_room(making.state, *asked)
+    )
     state = holds.without_room_of_others(state, making)
     lost = frozenset(view.instance for view in making.tasks.lost)
     turns = placed_by_pool(making, deployment), waiting, making.prepared or _trusted(making, deployment)

@@ -5,7 +5,7 @@ The answer comes from placement's own filters, on a state without the tasks that
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import replace
 from functools import partial
 
@@ -131,16 +131,18 @@ def _shortfall(
     moves_volumes: bool = False,
 ) -> tuple[int, str]:
     """Return how many of the tasks would have no place, and why."""
-    planned, claim = _without(state, cluster, leaving), definition.claim(None)
+    gone = [*leaving, *(() if moves_volumes else _stopping_jobs(state, cluster))]
+    planned, claim = _without(state, cluster, gone), definition.claim(None)
     need = replace(need_of_service(service, definition), lost=frozenset(view.instance for view in leaving))
     victims = Victims(state, cluster, service, definition, leaving, count)
     try:
         judge = Judge(planned, need)
     except QueryInvalid as error:
         return count, str(error)
-    if (why := over_quota(planned, cluster, need, count - 1)) and not victims.may_free_quota():
-        return count, why
-    placed = 0
+    if service.team and over_quota(planned, cluster, need, count - 1):
+        victims.free_quota(planned, need, count)
+        if why := over_quota(planned, cluster, need, count - 1):
+            return count, why
     # These filters would still see the tasks that leave.
     skipped = (
         (VOLUME, MEMBER_OF)
@@ -160,21 +162,25 @@ def _shortfall(
             continue
         while True:
             refusals = [refusal for refusal in judge.refusals(instance) if refusal.code not in skipped]
-            if not (refusals or over_quota(planned, cluster, need, placed)):
-                if (placed := placed + 1) == count:
+            may_preempt = not moves_volumes and all(refusal.short for refusal in refusals)
+            if not refusals:
+                if not (count := count - 1):
                     return 0, ""
                 planned.take(name, claim, 1, service.group)
-            else:
-                may_preempt = not moves_volumes and all(refusal.short for refusal in refusals)
-                if not (may_preempt and victims.make_room(judge, planned, instance, placed + 1)):
-                    break
+            elif not (may_preempt and victims.make_room(judge, planned, instance)):
+                break
             instance = planned.instance(cluster, name) or instance
-        if refusals:
-            is_active = instance.status is InstanceStatus.ACTIVE
-            reasons.setdefault(is_active, f"instance {name[:SHOWN]} {refusals[0].reason}")
-    if why := over_quota(planned, cluster, need, placed):
-        return count, why
-    return count - placed, reasons[max(reasons)] if reasons else "no instance has its volumes"
+        is_active = instance.status is InstanceStatus.ACTIVE
+        reasons.setdefault(is_active, f"instance {name[:SHOWN]} {refusals[0].reason}")
+    return count, reasons[max(reasons)] if reasons else "no instance has its volumes"
+
+
+def _stopping_jobs(state: ClusterState, cluster: str) -> Iterator[TaskView]:
+    """Yield jobs' tasks that are about to free their room. A release must not give up on its own victims."""
+    for view in state.stopping_tasks(cluster):
+        has_claim = view.task.job and not (view.task.abandoned or view.task.claim_of)
+        if has_claim and view.is_watched_by(state.instance(cluster, view.instance)):
+            yield view
 
 
 def _without(state: ClusterState, cluster: str, leaving: Iterable[TaskView]) -> PlannedState:

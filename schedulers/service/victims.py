@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from functools import cached_property
 
 from cluster.batch.sharing import Contender, Standing, may_preempt, priority_of, standing_of, total_of
-from cluster.fit.feasible import Judge, allowance
+from cluster.fit.feasible import Judge, Need, allowance
 from cluster.keys import PRIORITY_MAX
 from cluster.records import InstanceStatus, Service, TaskDefinition
 from cluster.records.shares import Amounts, charge_of
@@ -46,33 +46,36 @@ class Victims:
                 self._changes[self._team].subtract(charge_of(view.task.claim))
         self._changes[self._team].update(_times(charge_of(self._claim), count - 1))
 
-    def may_free_quota(self) -> bool:
-        """Say whether the team has a task that the service could preempt."""
-        instances = self._state.instance_ids(self._cluster) if self._may_preempt else ()
-        return any(victim.team == self._team for instance in instances for victim in self._on(instance))
+    def free_quota(self, planned: PlannedState, need: Need, count: int) -> None:
+        """Refund the team's own preemptible tasks, wherever they run, if that allows ``count`` tasks."""
+        instances = planned.instance_ids(self._cluster) if self._may_preempt else ()
+        own = {
+            victim.tasks[0].id: victim  # a gang is on several
+            for instance in instances
+            for victim in self._on(instance)
+            if victim.team == self._team
+        }
+        refunded, chosen = planned.copy(), list[Victim]()
+        for victim in own.values():
+            if allowance(refunded, self._cluster, need) < count:
+                chosen.append(victim)
+                refunded.charge(self._team, victim.tasks[0].task.claim, -len(victim.tasks))
+        for victim in chosen if fit_one_offer(chosen) else ():
+            planned.charge(self._team, victim.tasks[0].task.claim, -len(victim.tasks))
 
-    def make_room(
-        self, judge: Judge, planned: PlannedState, instance: InstanceView, quota_for: int = 0
-    ) -> bool:
-        """Remove victims from an instance until one more task fits, and the quota allows ``quota_for``.
-
-        False: that is not possible, and nothing has changed.
-        """
+    def make_room(self, judge: Judge, planned: PlannedState, instance: InstanceView) -> bool:
+        """Remove victims from an instance until one more task fits. False: nothing has changed."""
         is_usable = instance.connected and instance.status is InstanceStatus.ACTIVE
         if not (self._may_preempt and is_usable and instance.capacity):
             return False
         if not (judge.looks_at_tasks or judge.belongs(instance) is None):
             return False
-        left, refunded = less(instance.capacity.record, self._claim), planned.copy()
+        left = less(instance.capacity.record, self._claim)
         chosen, changes = list[Victim](), defaultdict[str, Counter[str]](Counter)
-
-        def lacks_quota() -> bool:
-            return allowance(refunded, self._cluster, judge.need) < quota_for
-
         for victim in self._on(instance.id):
             team, claim = victim.team, victim.tasks[0].task.claim
             frees_room = any(free < 0 < claim.numbers().get(name, 0) for name, free in left.numbers().items())
-            if not (frees_room or (team == self._team and lacks_quota())):
+            if not frees_room:
                 continue
             waiting = Contender(self._standing(self._team), charge_of(self._claim), PRIORITY_MAX)
             running = Contender(self._standing(team).plus(changes[team], -1), victim.charge, victim.priority)
@@ -80,14 +83,12 @@ class Victims:
                 chosen.append(victim)
                 changes[team].update(victim.charge)
                 left = less(left, claim, -sum(view.instance == instance.id for view in victim.tasks))
-                refunded.charge(team, claim, -len(victim.tasks))
-        if not chosen or left.is_overdrawn or lacks_quota() or not fit_one_offer(chosen):
+        if not chosen or left.is_overdrawn or not fit_one_offer(chosen):
             return False
         for view in (view for victim in chosen for view in victim.tasks):
             self._chosen.add(view.id)
             self._changes[view.task.team].subtract(charge_of(view.task.claim))
             planned.take(view.instance, view.task.claim, -1)
-            planned.charge(view.task.team, view.task.claim, -1)
         return True
 
     def _on(self, instance: str) -> Iterator[Victim]:

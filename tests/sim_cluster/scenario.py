@@ -23,7 +23,10 @@ def scenario(machines, seed=1):
             async with running_site(seed, random.Random(seed), print, **shape) as (site, app):
                 await play(Scenario(site, app, site.rng))
 
-        return lambda: determinism.run(seed, main)
+        def test():
+            determinism.run(seed, main)
+
+        return test
 
     return decorate
 

@@ -4,12 +4,14 @@ import pytest
 import trio
 
 from api.auth.policy.charging import TEAM_TAG
+from schedulers.service.successors import why_no_release
 from tests.sim_cluster.scenario import BAKE, scenario
 
 pytestmark = pytest.mark.slow
 
 RED = {"tags": [{"key": TEAM_TAG, "value": "red"}]}
 DAY_S = 86_400
+LONG_BAKE = BAKE | {"bakeTimeInMinutes": 60}
 
 
 async def is_left_running(cluster, name, cpu):
@@ -31,14 +33,15 @@ async def test_a_release_gets_the_victims_that_it_counted_on(cluster):
 
 
 @scenario(machines=2)
-async def test_a_pinned_release_does_not_count_on_the_quota_of_jobs_elsewhere(cluster):
+async def test_a_pinned_release_gets_the_quota_of_jobs_elsewhere(cluster):
     await cluster.create_teams()
     await cluster.create_on_first("db", cpu=400, options=RED)
     await cluster.set_status("m0", "DRAINING")
     await cluster.submit(1, DAY_S, 500, team="red", preemptible=True)
     await trio.sleep(5)
     await cluster.set_status("m0", "ACTIVE")
-    assert await is_left_running(cluster, "db", 500)
+    await cluster.release("db", "new", cpu=500)
+    await cluster.until(lambda: cluster.running("db", "new"), 100)
 
 
 @pytest.mark.parametrize(
@@ -98,15 +101,47 @@ async def test_one_offer_gives_a_lost_task_up_and_uses_its_quota(cluster):
     assert given_up.desired.revision == new.desired.revision
 
 
+@scenario(machines=2)
+async def test_the_release_that_has_the_requests_gets_the_room_that_is_preempted_during_a_bake(cluster):
+    await cluster.set_status("m1", "DRAINING")
+    await cluster.create("web", 1, 100, 200, cpu=400)
+    await cluster.release("web", "new", LONG_BAKE, cpu=400)
+    await trio.sleep(90)
+    await cluster.set_status("m1", "ACTIVE")
+    for preemptible in (False, True):
+        await cluster.submit(1, DAY_S, 500, preemptible=preemptible)
+    cluster.site.machines[0].cut_power()
+    await cluster.until(lambda: cluster.running("web", "new"), 200)
+
+
 @scenario(machines=3)
-async def test_a_new_task_that_is_lost_during_a_bake_preempts(cluster):
-    await cluster.create_on_first("web", 1, 100, 200, cpu=600)
-    await cluster.submit(1, DAY_S, 1_000, preemptible=True)
-    await cluster.release("web", "new", BAKE | {"bakeTimeInMinutes": 60}, cpu=600)
-    await trio.sleep(120)
+async def test_a_task_that_is_lost_during_a_bake_keeps_its_quota(cluster):
+    await cluster.create_teams()
+    await cluster.create_on_first("web", 1, 100, 200, cpu=350, options=RED)
+    await cluster.release("web", "new", LONG_BAKE, cpu=550)
+    await trio.sleep(90)
     [task] = cluster.running("web", "new")
     next(machine for machine in cluster.site.machines if task in machine.engine.running()).cut_power()
+    await trio.sleep(20)
+    for count, cpu in ((1, 700), (2, 300)):
+        await cluster.submit(count, DAY_S, cpu, team="blue", preemptible=cpu > 300)
+    await cluster.submit(1, DAY_S, 300, team="blue")
+    await cluster.create("api", cpu=20, options=RED)
     await cluster.until(lambda: cluster.running("web", "new"), 200)
+
+
+@scenario(machines=1)
+async def test_a_release_waits_for_a_victim_that_is_slow_to_stop(cluster):
+    await cluster.create("web", cpu=100)
+    await cluster.submit(1, DAY_S, 800, preemptible=True)
+    await trio.sleep(30)
+    await cluster.release("web", "new", cpu=300)
+    state = await cluster.site.feed.until(
+        lambda state: any(task.task.job for task in state.stopping_tasks("default"))
+    )
+    service = state.service("default", "web").service
+    assert not why_no_release(state, "default", service, state.definition(service.task_definition).record)
+    await cluster.until(lambda: cluster.running("web", "new"), 100)
 
 
 @scenario(machines=2)

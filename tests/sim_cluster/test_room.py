@@ -527,3 +527,15 @@ async def test_no_old_release_stands_in_on_data_that_an_unfinished_one_has_had(c
     cluster.crash("db")
     await trio.sleep(100)
     assert not cluster.running("db", "old")
+
+
+@pytest.mark.long
+@scenario(machines=1)
+async def test_the_old_release_stands_in_after_its_tasks_records_have_expired(cluster):
+    await cluster.create("db")
+    await cluster.release("db", "oversized", cpu=2_000)
+    await cluster.set_status("m0", "DRAINING")
+    cluster.crash("db")
+    await trio.sleep(11_500)
+    await cluster.set_status("m0", "ACTIVE")
+    await cluster.until(lambda: cluster.running("db", "old"), 100)
