@@ -144,6 +144,12 @@ def is_same_history(one: str, other: str) -> bool:
     return True
 
 
+def without_members(history: str) -> str:
+    """Return the part of ``Journal.history`` that stays when members change: cluster id and mark."""
+    witness = find_witness(history)
+    return str(witness._replace(folders={})).removesuffix("/") if witness else history
+
+
 def read_witness(text: str) -> Witness:
     """Return the witness whose text this is. Raises ``InvalidRequest``."""
     found = find_witness(text)

@@ -1,6 +1,8 @@
 """Backups of this machine's volumes, and restores to it (``cluster.storage.backups``).
 
 * ``orders``: follows this instance's runs in the journal, and reports on each;
-* ``work``: one run: a backup, a restore, or a listing;
+* ``saving`` and ``restoring``: one run; ``work`` has what they share;
+* ``staging``: where a restore unpacks while the old data is in use;
+* ``compression``: tells an empty dump although it is compressed;
 * ``restic``: the program, and what it may be given.
 """

@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 
 import trio
 
+from agent.backups import staging
 from agent.backups.restic import Restic, variables_of
-from agent.backups.work import Order, Site, Work, through_outages
+from agent.backups.restoring import Restore
+from agent.backups.saving import Backup
+from agent.backups.work import Listing, Order, Site, Work, through_outages
 from agent.repeat import repeat
 from agent.sessions.command import CannotRun
 from agent.volumes.store import VolumeError
 from cluster.codec import RecordInvalid
 from cluster.keys import Kind
-from cluster.records.backups import BackupRun, Step
+from cluster.records.backups import Action, BackupRun, Step
 from cluster.secrets import store
 from cluster.secrets.policies import BACKUP, why_denied
 from cluster.secrets.references import FAILED, SecretMissing, find, parse, text_of
@@ -29,6 +33,7 @@ FOLLOW_AGAIN_S = 10.0
 CACHE = "restic-cache"
 """In the agent's directory."""
 EXPECTED = (VolumeError, BackupRefused, SecretMissing, CannotRun, JournalError, OSError, RecordInvalid)
+WORK: dict[Action, type[Work]] = {Action.BACKUP: Backup, Action.RESTORE: Restore, Action.LIST: Listing}
 
 
 @dataclass
@@ -39,12 +44,32 @@ class Orders:
         self._keeper = self.site.keeper
         self._prefix = Kind.BACKUP_RUN.key(self._keeper.cluster, self._keeper.instance)
         self._orders: dict[bytes, tuple[Order, trio.CancelScope]] = {}
+        self._working: set[bytes] = set()
+        """The report keys of the runs whose tasks have not returned, even if they were cancelled."""
+        self._must_clean = trio.Event()
 
     async def run(self) -> None:
         """Nodes of an earlier release refuse the tail, so it is tried again until they are upgraded."""
         async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._clean)
             log = partial(self._keeper.log.info, "backups.not_followed")
             await repeat(partial(self._follow, nursery), FOLLOW_AGAIN_S, JournalError, log)
+
+    async def _clean(self) -> None:
+        """Delete what runs have staged. The first time is when the unfinished runs are known."""
+
+        async def step() -> None:
+            while True:
+                await self._must_clean.wait()
+                self._must_clean = trio.Event()
+                try:
+                    await staging.remove_unused(self._keeper, self._working)
+                except (VolumeError, OSError):
+                    self._must_clean.set()
+                    raise
+
+        log = partial(self._keeper.log.warning, "restore.staging_not_removed")
+        await repeat(step, FOLLOW_AGAIN_S, (VolumeError, OSError), log)
 
     async def _follow(self, nursery: trio.Nursery) -> None:
         values: dict[bytes, bytes | None] = {}
@@ -55,6 +80,7 @@ class Orders:
                     values |= {key: record.value for key, record in message.items}
                     if not message.last:
                         continue
+                    self._must_clean.set()
                 else:
                     values = {change.key: change.value for it in message.commits for change in it.changes}
                 for key, value in values.items():
@@ -73,26 +99,33 @@ class Orders:
             report_key = Kind.BACKUP_REPORT.key(self._keeper.cluster, self._keeper.instance)
             order = Order(self._keeper.journal, report_key + key.removeprefix(self._prefix), run)
             self._orders[key] = order, trio.CancelScope()
-            nursery.start_soon(self._carry_out, key, *self._orders[key])
+            self._working.add(order.report_key)
+            nursery.start_soon(self._run, key, *self._orders[key])
 
-    async def _carry_out(self, key: bytes, order: Order, scope: trio.CancelScope) -> None:
+    async def _run(self, key: bytes, order: Order, scope: trio.CancelScope) -> None:
+        with scope:
+            await self._carry_out(key, order)
+        self._working.discard(order.report_key)
+        self._must_clean.set()
+
+    async def _carry_out(self, key: bytes, order: Order) -> None:
         run, error = order.run, ""
         log = self._keeper.log.bind(volume=run.plan.volume, action=str(run.action))
-        with scope:
-            try:
-                await through_outages(order.begin)
-                if order.report.step is Step.DONE:
-                    return None
-                await Work(self.site, order, await through_outages(partial(self._restic, key, run))).do()
-            except Exception as raised:  # whatever a repository or a task's command does, the agent goes on
-                cause = leaves(raised)[0] if isinstance(raised, ExceptionGroup) else raised
-                error = str(cause).removeprefix(FAILED)[:800] or type(cause).__name__
-                log.warning("backup.failed", reason=error, exc_info=not isinstance(cause, EXPECTED))
-            order.note(error=error)
-            while True:
-                with suppress(JournalError):
-                    return await order.tell(Step.DONE)
-                await trio.sleep(RETRY_S)
+        try:
+            await through_outages(order.begin)
+            if order.report.step is Step.DONE:
+                return None
+            restic = await through_outages(partial(self._restic, key, run))
+            await WORK[run.action](self.site, order, restic).do()
+        except Exception as raised:  # whatever a repository or a task's command does, the agent goes on
+            cause = leaves(raised)[0] if isinstance(raised, ExceptionGroup) else raised
+            error = str(cause).removeprefix(FAILED)[:800] or type(cause).__name__
+            log.warning("backup.failed", reason=error, exc_info=not isinstance(cause, EXPECTED))
+        order.note(error=error)
+        while True:
+            with suppress(JournalError):
+                return await order.tell(Step.DONE)
+            await trio.sleep(RETRY_S)
 
     async def _restic(self, key: bytes, run: BackupRun) -> Restic:
         journal, name = self._keeper.journal, run.plan.secret
@@ -104,4 +137,5 @@ class Orders:
         if value is None:
             raise VolumeError(f"there is no secret {name}")
         variables = variables_of(text_of(name, value), name)
-        return Restic(self._keeper.cluster, run.plan, variables, self._keeper.folder / CACHE)
+        plan = replace(run.plan, volume=run.source or run.plan.volume)
+        return Restic(self._keeper.cluster, plan, variables, self._keeper.folder / CACHE)

@@ -13,14 +13,17 @@ import re
 import shutil
 import signal
 import subprocess
-from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
-from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import ExitStack, asynccontextmanager, suppress
+from dataclasses import replace
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import IO, Any
+from typing import IO, Any, TypeVar
 from urllib.parse import quote
 
+import psutil
 import trio
 
 from agent.volumes.archive import piped
@@ -28,15 +31,18 @@ from agent.volumes.store import Export, Receive, Send, VolumeError
 from cluster.records.backups import SNAPSHOT_ID, BackupPlan, Snapshot
 from journal.lazy import dataclass
 
+T = TypeVar("T")
+
 INSTALL = "sudo apt-get install restic"
-STALL_S = 120.0
-"""How long restic may neither take nor give a byte."""
+STALL_S, STALL_LOOKS = 120.0, 12
+"""How long restic may neither take nor give a byte, unless it transfers ``PROGRESS_BYTES`` itself."""
+PROGRESS_BYTES = 256 * 1024
+"""More than its status lines and retries amount to in that time."""
 OPENING_S, OPENING_FAILURES_MAX, LOOK_S = 60.0, 3, 0.5
 OPENING_FAILED = re.compile(r"(Stat\(<config|Save\(<lock)/\w*>\) returned error")
 """restic 0.18 retries these for 15 minutes, even for wrong credentials or a bucket that does not exist."""
 OOM_SCORE_ADJ = 1000
 """When memory runs out, restic is killed before any task. It would inherit the agent's protection."""
-LOCKED_PAUSE_S = 5.0
 UNLOCKED_READS_MAX = 2
 """That may fail at the same byte. Then the snapshot is taken to be damaged."""
 IN_MEMORY = "/dev/shm"
@@ -117,6 +123,31 @@ class _Call:
             if is_opening and len(OPENING_FAILED.findall(_end_of(self.errors))) >= OPENING_FAILURES_MAX:
                 raise _NotOpened
 
+    async def send(self, piece: bytes) -> None:
+        rest = memoryview(piece)
+        while rest:
+            await self.unless_stalled(partial(trio.lowlevel.wait_writable, self.input))
+            try:
+                rest = rest[os.write(self.input.fileno(), rest) :]
+            except BrokenPipeError:
+                raise trio.BrokenResourceError from None
+
+    async def unless_stalled(self, wait: Callable[[], Awaitable[T]]) -> T:
+        """Wait for restic while it makes progress. ``wait`` must be safe to cancel and repeat.
+
+        It transfers five packs of 16 MiB at once, and on a slow link leaves its pipes alone for minutes.
+        """
+        idle_looks = counted_bytes = 0
+        while idle_looks < STALL_LOOKS:
+            with trio.move_on_after(STALL_S / STALL_LOOKS):
+                return await wait()
+            idle_looks += 1
+            with suppress(psutil.Error, AttributeError):  # a kernel may lack I/O accounting
+                counters = psutil.Process(self.process.pid).io_counters()
+                if (total := counters.read_chars + counters.write_chars) >= counted_bytes + PROGRESS_BYTES:
+                    idle_looks, counted_bytes = 0, total
+        raise VolumeError(f"the repository has not responded for {STALL_S:g} s")
+
     async def end_input(self) -> None:
         assert self.guard.stdin is not None
         await self.input.aclose()
@@ -155,34 +186,40 @@ class Restic:
     cache: Path
 
     async def create(self) -> None:
-        with _unless_stalled():
-            await self._output("init")
+        await self._output("init")
 
     async def snapshots(self) -> dict[Snapshot, Origin]:
         """Return the volume's snapshots, the oldest first. A lost machine's lock is not in the way."""
-        with _unless_stalled():
-            output = await self._output("snapshots", "--json", "--no-lock", "--tag", ",".join(self._tags))
+        output = await self._output("snapshots", *self._listing)
         try:
             return dict(sorted(map(_parsed, json.loads(output) or ()), key=lambda pair: pair[0].created_at))
         except (ValueError, KeyError, TypeError, AttributeError):
             raise VolumeError("restic's list of snapshots cannot be read") from None
 
-    async def save(self, export: Export, copy: str, origin: Origin) -> str:
+    async def with_sizes(self, snapshots: Collection[Snapshot]) -> list[Snapshot]:
+        """Look their files up: only from 0.17 on does restic note a size in the snapshot itself."""
+        if not snapshots:
+            return []
+        output = await self._output("find", *self._listing, f"/{ARCHIVE}", f"/{DUMP}")
+        try:
+            sizes = {hit["snapshot"]: int(hit["matches"][0].get("size", 0)) for hit in json.loads(output)}
+        except (ValueError, LookupError, TypeError, AttributeError):
+            raise VolumeError("restic's list of files cannot be read") from None
+        return [replace(snapshot, size=sizes.get(snapshot.id)) for snapshot in snapshots]
+
+    async def save(self, export: Export, copy: str, origin: Origin, baseline: int = 0) -> str:
         """Save a stream, all of it or nothing, and return the beginning of the snapshot's id.
 
         ``export`` is called only when restic has opened and locked the repository.
         """
         labels = base64.urlsafe_b64encode(json.dumps(origin.labels).encode()).decode()
         tags = (*self._tags, f"series={self.plan.series}", f"copy={copy}", f"runtime={origin.runtime}")
+        tags += (f"labels={labels}", f"baseline={baseline}")
         name = DUMP if self.plan.load else ARCHIVE
-        options = ("--stdin", "--stdin-filename", name, "--tag", ",".join((*tags, f"labels={labels}")))
-
-        async def send(piece: bytes) -> None:
-            with _unless_stalled():
-                await call.input.send_all(piece)
+        options = ("--stdin", "--stdin-filename", name, "--tag", ",".join(tags))
 
         async def feed(_send: Send) -> None:
-            await export(send)
+            await export(call.send)
             await call.end_input()
 
         async def last_lines(_receive: Receive) -> bytes:
@@ -195,9 +232,8 @@ class Restic:
 
         output = b""
         async with self._running("backup", "--json", *options) as call:
-            with _unless_stalled():
-                while b'"status"' not in output and (piece := await call.read()):
-                    output = output[-100:] + piece
+            while b'"status"' not in output and (piece := await call.unless_stalled(call.read)):
+                output = output[-100:] + piece
             if b'"status"' in output:
                 output = await piped(feed, last_lines)
         if not (saved := re.search(rb'"snapshot_id": ?"([0-9a-f]+)"', output)):
@@ -232,29 +268,32 @@ class Restic:
         reading.restart()
         name = DUMP if snapshot.is_dump else ARCHIVE
         async with self._running("dump", *options, snapshot.id, f"/{name}") as call:
-            while True:
-                with _unless_stalled():
-                    piece = await call.read()
-                if not piece:
-                    return
+            while piece := await call.unless_stalled(call.read):
                 await reading.take(piece)
 
     async def forget(self, snapshots: Sequence[Snapshot]) -> None:
-        await self._output("forget", "--prune", "--quiet", *(snapshot.id for snapshot in snapshots))
+        """The caller limits its time: deleting many packs transfers almost nothing."""
+        ids = (snapshot.id for snapshot in snapshots)
+        async with self._running("forget", "--prune", "--quiet", *ids) as call:
+            while await call.read():
+                pass
 
     async def unlock(self) -> None:
         """Remove the locks of processes that are gone."""
-        with _unless_stalled():
-            await self._output("unlock")
+        await self._output("unlock")
 
     @property
     def _tags(self) -> tuple[str, ...]:
         return "synod", f"cluster={self.cluster}", f"volume={self.plan.volume}"
 
+    @property
+    def _listing(self) -> tuple[str, ...]:
+        return "--json", "--no-lock", "--tag", ",".join(self._tags)
+
     async def _output(self, *arguments: str) -> bytes:
         output = bytearray()
         async with self._running(*arguments) as call:
-            while piece := await call.read():
+            while piece := await call.unless_stalled(call.read):
                 output += piece
                 if len(output) > OUTPUT_BYTES_MAX:
                     raise VolumeError(f"restic {arguments[0]} printed over {OUTPUT_BYTES_MAX} bytes")
@@ -289,13 +328,12 @@ class Restic:
                 started.append(process)
                 source.close()
                 _expose_to_oom_killer(process.pid)
-                is_cut_off = True
+                call, is_cut_off = _Call(process, guard, sink, errors, trio.current_time()), True
                 with suppress(trio.BrokenResourceError):  # it has ended, and says why
-                    yield _Call(process, guard, sink, errors, trio.current_time())
+                    yield call
                     is_cut_off = False
-                with _unless_stalled():
-                    if await process.wait() or is_cut_off:
-                        raise self._failure(arguments[0], process.returncode, errors)
+                if await call.unless_stalled(process.wait) or is_cut_off:
+                    raise self._failure(arguments[0], process.returncode, errors)
             except _NotOpened:
                 raise self._failure(arguments[0], None, errors) from None
             finally:
@@ -350,14 +388,6 @@ def _expose_to_oom_killer(pid: int) -> None:
         Path(f"/proc/{pid}/oom_score_adj").write_text(str(OOM_SCORE_ADJ))
 
 
-@contextmanager
-def _unless_stalled() -> Iterator[None]:
-    with trio.move_on_after(STALL_S):
-        yield
-        return
-    raise VolumeError(f"the repository has not responded for {STALL_S:g} s")
-
-
 def _parsed(listed: Mapping[str, Any]) -> tuple[Snapshot, Origin]:
     tags = dict(tag.partition("=")[::2] for tag in listed["tags"])
     if not SNAPSHOT_ID.fullmatch(listed["id"]):
@@ -368,6 +398,7 @@ def _parsed(listed: Mapping[str, Any]) -> tuple[Snapshot, Origin]:
         series=tags.get("series", "")[:64],
         copy=tags.get("copy", "")[:64],
         is_dump=listed["paths"] == [f"/{DUMP}"],
+        baseline=int(tags.get("baseline", "0")[:18]),
     )
     labels = json.loads(base64.urlsafe_b64decode(tags.get("labels", "")) or "{}")
     return snapshot, Origin(runtime=tags.get("runtime", ""), labels={**labels})

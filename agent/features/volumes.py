@@ -22,6 +22,7 @@ from agent.volumes.keeper import RETRY_S, VolumeKeeper
 from agent.volumes.serve import PATH, VolumeServer
 from agent.volumes.store import VolumeError
 from cluster.records import LastStatus
+from cluster.records.backups import BACKUPS_2
 from cluster.records.pins import shared_volumes
 from journal.errors import JournalError
 
@@ -98,6 +99,9 @@ class Volumes(Feature):
             with suppress(DockerError):  # the runtime reports an engine that is away
                 await engine.events(filters, lambda _event: changed.set())
             await trio.sleep(RETRY_S)
+
+    def attributes(self) -> Mapping[str, str]:
+        return {BACKUPS_2: ""}
 
     def routes(self) -> Mapping[str, Route]:
         context = self.context

@@ -13,6 +13,7 @@ import stat
 import tarfile
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import IO, Any, NamedTuple, TypeVar, cast
 
@@ -141,6 +142,16 @@ async def require_whole(receive: Receive) -> None:
         tar.require_end()
 
     await _in_thread(run)
+
+
+async def verified(export: Export, send: Send) -> None:
+    """Pass a stream on; raise ``Damaged`` unless it was all of one archive."""
+
+    async def send_twice(check: Send, piece: bytes) -> None:
+        await send(piece)
+        await check(piece)
+
+    await piped(lambda check: export(partial(send_twice, check)), require_whole)
 
 
 def has_files(whole: bytes) -> bool:

@@ -49,6 +49,8 @@ PARTIAL_VOLUMES_MAX = 100
 """Partial copies that an instance reports."""
 SEEDING = "seeding"
 """In the agent's directory: a file for each volume that is being filled, and is not known to be whole yet."""
+STAGING = "synod-restore-"
+"""With 32 more characters, the name of a volume of ``agent.backups.staging``."""
 
 
 @dataclass
@@ -145,7 +147,11 @@ class VolumeKeeper:
         return (self._seeding / name).exists()
 
     def _partial(self) -> tuple[str, ...]:
-        return tuple(sorted(each.name for each in self._seeding.glob("*"))[:PARTIAL_VOLUMES_MAX])
+        names = {mark.name for mark in self._seeding.glob("*")} - self.staging_volumes()
+        return tuple(sorted(names)[:PARTIAL_VOLUMES_MAX])
+
+    def staging_volumes(self) -> set[str]:
+        return {mark.name for mark in self._seeding.glob(STAGING + "[0-9a-f]" * 32)}
 
     async def _claim_used(self) -> None:
         """Claim the volumes of tasks that an agent of an earlier release started."""

@@ -64,10 +64,8 @@ OPERATIONS = {
         "quotas": ("ListQuotas", "ListUsage", "PutQuota", "DeleteQuota"),
         "pools": ("ListPools", "DescribePool", "CreatePool", "ScalePool", "DeletePool", "ReleaseFromPool"),
         "frameworks": ("ListFrameworks", "TearDownFramework"),
-        "backups": (
-            *("ListBackups", "BackUpVolume", "StopBackups", "FindSnapshots", "RestoreVolume"),
-            "WaitBackup",
-        ),
+        "restores": ("FindSnapshots", "RestoreVolume"),
+        "backups": ("ListBackups", "BackUpVolume", "StopBackups", "WaitBackup"),
         "volumes": ("ListVolumes",),
         "alarms": ("ListAlarms",),
         "events": ("ListEvents",),

@@ -1,4 +1,4 @@
-"""The operations of ``synod volume backup``, ``backups``, ``snapshots`` and ``restore``.
+"""The operations of ``synod volume backup`` and ``backups``, and waiting for any run.
 
 A repository can name any path of a machine, so changing anything here is an administrator's permission.
 """
@@ -17,12 +17,13 @@ from api.commands.session import Failed, Json, Misused, Rejected, Session, valid
 from api.commands.waiting import wait_showing
 from cluster import keys, offers
 from cluster.offers.common import delete_if
-from cluster.ops import find_cluster, find_instance, near
-from cluster.records import InstanceStatus
-from cluster.records.backups import SNAPSHOT_ID, Action, BackupPlan, BackupRun, Step
-from cluster.state import At, ClusterState, InstanceView
+from cluster.ops import find_cluster, near
+from cluster.records.backups import KEEP_MAX, Action, BackupPlan, Step
+from cluster.state import At, ClusterState
+from cluster.status.volume_rows import wanted_volumes
 from cluster.storage import backups
 from cluster.storage.backups import BackupRefused, RunView
+from cluster.storage.snapshots import shrinkage
 from cluster.storage.volumes import SHOWN, volumes_of_service, why_out_of_reach
 from cluster.update import change
 from journal.offers import Offer
@@ -37,6 +38,9 @@ SETTINGS = (
     "schedule",
     "timezone",
     "keep",
+    "keep_daily",
+    "keep_weekly",
+    "keep_monthly",
     "time_limit_s",
     "dump",
     "load",
@@ -51,10 +55,19 @@ async def list_backups(session: Session, *, cluster: str) -> Json:
     await session.permissions.require_all([LIST])
     state = (await session.feed()).state
     find_cluster(state, cluster)
+    return {
+        "cluster": cluster,
+        "revision": state.revision,
+        "backups": backup_rows(state, cluster, session.wall()),
+        "not_backed_up": sorted(wanted_volumes(state, cluster).keys() - backups.plans(state, cluster).keys()),
+    }
+
+
+def backup_rows(state: ClusterState, cluster: str, now: float) -> list[Json]:
     views, rows = backups.runs(state, cluster), []
     for _, at in sorted(backups.plans(state, cluster).items()):
         past = backups.history(plan := at.record, views)
-        problem, _ = trouble(state, cluster, plan, views, session.wall())
+        problem, _ = trouble(state, cluster, plan, views, now)
         next_at, report = inf, past.success and past.success.report
         with suppress(ValueError):
             next_at = due_at(plan, past)
@@ -63,10 +76,11 @@ async def list_backups(session: Session, *, cluster: str) -> Json:
             "reason": problem
             or (f"volume {plan.volume}: {report.warning}" if report and report.warning else ""),
             "last_backup_at": past.success and past.success.run.created_at,
+            "size": report.snapshots[-1].size if report and report.snapshots else None,
             "due_at": next_at if next_at < inf else None,
         }
         rows.append({name: getattr(plan, name) for name in ("volume", *SETTINGS)} | observed)
-    return {"cluster": cluster, "revision": state.revision, "backups": rows}
+    return rows
 
 
 async def back_up_volume(
@@ -83,6 +97,10 @@ async def back_up_volume(
     dump: tuple[str, ...] | None = None,
     load: tuple[str, ...] | None = None,
     container: str | None = None,
+    keep_daily: int | None = None,
+    keep_weekly: int | None = None,
+    keep_monthly: int | None = None,
+    accept: bool = False,
 ) -> Json:
     """Change the settings that are given, back the volume up, and wait for that."""
     await session.permissions.require_all([MANAGE])
@@ -92,6 +110,9 @@ async def back_up_volume(
         schedule and normalized(schedule),
         timezone,
         keep,
+        keep_daily,
+        keep_weekly,
+        keep_monthly,
         time_limit_s,
         dump,
         load,
@@ -123,7 +144,7 @@ async def back_up_volume(
             return parts[0] if parts else None, f"volume {name} cannot be backed up now: {refused}{saved}"
         if old and parts and backups.history(old.record, backups.runs(state, cluster)).success:
             working, tried = old.record, plan
-        place = instance, _new_id()
+        place, run = (instance, new_id()), replace(run, accepts_size=accept)
         return offers.together(backups.order(state, cluster, *place, run), *parts), place
 
     def undo(state: ClusterState) -> tuple[Offer | None, bool]:
@@ -133,7 +154,7 @@ async def back_up_volume(
         return backups.put_plan(cluster, working, saved.revision), True
 
     try:
-        return await _carry_out(session, cluster, decide)
+        return await carry_out(session, cluster, decide)
     except Failed as failure:  # a mistyped option must not end backups that work
         if working is not None and await change(session.journal, await session.feed(), undo):
             failure.hint = "Its earlier settings stay."
@@ -152,7 +173,7 @@ def _new_plan(state: ClusterState, cluster: str, name: str, changes: Json) -> Ba
         raise Misused(f"volume {name} has no backups yet: give --repository and --secret")
     if len(backups.plans(state, cluster)) >= PLANS_MAX:
         raise Rejected(f"cluster {cluster} backs up {PLANS_MAX} volumes, which is the limit")
-    return BackupPlan(volume=name, repository="/unset", secret="", series=_new_id())
+    return BackupPlan(volume=name, repository="/unset", secret="", series=new_id())
 
 
 def _changed(old: BackupPlan, changes: Json, now: float) -> BackupPlan:
@@ -164,6 +185,8 @@ def _changed(old: BackupPlan, changes: Json, now: float) -> BackupPlan:
         plan = replace(plan, changed_at=now) if is_due_anew or not old.changed_at else plan
         if problem := plan.problem():
             raise Misused(problem)
+        if plan.keep + sum(plan.kept_periods) > KEEP_MAX:
+            raise Misused(f"the --keep options add up to more than {KEEP_MAX} snapshots, which is the limit")
         if (first := due_after(plan, now)) == inf or due_after(plan, first) == inf:
             raise Misused(f"the schedule {plan.schedule} does not repeat")
     return plan
@@ -180,95 +203,15 @@ async def stop_backups(session: Session, *, cluster: str, name: str) -> Json:
 
     def decide(state: ClusterState) -> tuple[Offer, None]:
         plan = delete_if(
-            keys.backup_plan(cluster, name), _plan(state, cluster, name).revision, f"no backups of {name}"
+            keys.backup_plan(cluster, name),
+            require_plan(state, cluster, name).revision,
+            f"no backups of {name}",
         )
-        running = [view for view in _busy(state, cluster, name) if view.run.action is Action.BACKUP]
+        running = [view for view in busy_runs(state, cluster, name) if view.run.action is Action.BACKUP]
         return offers.together(plan, *map(backups.deletion, running)), None
 
     await change(session.journal, await session.feed(), decide)
     return {"cluster": cluster, "volume": name}
-
-
-async def find_snapshots(session: Session, *, cluster: str, name: str, instance: str = "") -> Json:
-    """Have an agent list a volume's snapshots: by default its home, or else any."""
-    await session.permissions.require_all([MANAGE])
-    await _require_right_to_secret(session, cluster, name)
-
-    def decide(state: ClusterState) -> tuple[Offer, Place]:
-        plan, home = _plan(state, cluster, name).record, state.volume(cluster, name)
-        connected = [view.id for view in state.instances(cluster) if view.connected]
-        if instance:
-            connected = [_target(state, cluster, instance).id]
-        if not connected:
-            raise Rejected(f"no agent of cluster {cluster} is connected")
-        place = (
-            home.record.instance if home and home.record.instance in connected else connected[0],
-            _new_id(),
-        )
-        run = BackupRun(action=Action.LIST, plan=plan, created_at=session.wall())
-        return backups.order(state, cluster, *place, run), place
-
-    return await _carry_out(session, cluster, decide)
-
-
-async def restore_volume(
-    session: Session, *, cluster: str, name: str, to: str = "", snapshot: str = "", overwrite: bool = False
-) -> Json:
-    """Restore a volume, and wait for that. It cancels a backup; with ``overwrite``, another restore too."""
-    await session.permissions.require_all([MANAGE])
-    await _require_right_to_secret(session, cluster, name)
-    if snapshot and not SNAPSHOT_ID.fullmatch(snapshot):
-        raise Misused(f"--snapshot: expected at least 8 hexadecimal digits of an id, got {snapshot[:70]!r}")
-
-    def decide(state: ClusterState) -> tuple[Offer | None, Place]:
-        plan, target = _plan(state, cluster, name).record, _destination(state, cluster, name, to)
-        run = BackupRun(
-            action=Action.RESTORE,
-            plan=plan,
-            created_at=session.wall(),
-            snapshot=snapshot,
-            overwrite=overwrite,
-            history=session.journal.history,
-        )
-        with suppress(BackupRefused):  # only a dump needs one, and the agent says so
-            task, container = backups.workplace(state, cluster, plan, target)
-            run = replace(run, task=task, container=container)
-        busy = _busy(state, cluster, name)
-        for view in busy:
-            asked = view.run.action, view.instance, view.run.snapshot, view.run.overwrite
-            if asked == (Action.RESTORE, target, snapshot, overwrite):
-                return None, (target, view.id)
-            if view.run.action is Action.RESTORE and not overwrite:
-                raise Rejected(f"another restore of volume {name} is in progress", "--overwrite replaces it.")
-        place = target, _new_id()
-        return offers.together(
-            backups.order(state, cluster, *place, run), *map(backups.deletion, busy)
-        ), place
-
-    return await _carry_out(session, cluster, decide)
-
-
-def _destination(state: ClusterState, cluster: str, name: str, to: str) -> str:
-    home = state.volume(cluster, name)
-    view = state.instance(cluster, home.record.instance) if home else None
-    if not to and not (view and view.connected):
-        raise Rejected(f"volume {name} has no instance that is connected: name another with --to")
-    target = _target(state, cluster, view.id if view and not to else to)
-    if home and home.record.removing:
-        raise Rejected(f"volume {name} is being removed: run `synod volume rm` again")
-    if target.status is not InstanceStatus.ACTIVE:
-        raise Rejected(f"instance {target.id[:SHOWN]} is {target.status}: no task would run there")
-    if other := backups.has_data_elsewhere(state, cluster, name, target.id):
-        if trouble := why_out_of_reach(state, cluster, other, name):
-            raise Rejected(
-                f"volume {name} is on instance {other[:SHOWN]}, where it may still be in use: {trouble}",
-                "Repair that machine, or shut it down and restore again.",
-            )
-        raise Rejected(
-            f"volume {name} has its data on instance {other[:SHOWN]}, which is connected:"
-            " restore it there, or use `synod volume move`"
-        )
-    return target.id
 
 
 async def wait_backup(session: Session, *, cluster: str, instance: str, run: str) -> Json:
@@ -294,24 +237,39 @@ async def wait_backup(session: Session, *, cluster: str, instance: str, run: str
     view = backups.run_of(state, cluster, instance, run)
     if view is None:
         raise Failed("another command cancelled this one")
+    name = view.run.plan.volume
     if view.run.error or view.report is None:
-        name = view.run.plan.volume
-        is_broken = why_out_of_reach(state, cluster, instance, name)
-        hint = f"Instance {instance[:SHOWN]} is not ready: repair it, or shut it down and restore with --to."
-        raise Failed(
-            f"the {view.run.action} of volume {name} failed: {view.run.error}", hint * bool(is_broken)
-        )
+        raise Failed(f"the {view.run.action} of volume {name} failed: {view.run.error}", _hint(state, view))
     if view.report.warning:
         session.note(f"synod: {view.report.warning}")
     snapshots = [
         {"id": it.id, "created_at": it.created_at, "is_dump": it.is_dump, "copy": it.copy}
-        | {"is_own": it.series == view.run.plan.series}
+        | {"is_own": it.series == view.run.plan.series, "size": it.size, "has_shrunk": it.has_shrunk}
         for it in view.report.snapshots
     ]
-    return {"cluster": cluster, "volume": view.run.plan.volume, "instance": instance, "snapshots": snapshots}
+    if view.run.action is Action.BACKUP and (shrank := shrinkage(name, view.report)):
+        session.note(f"synod: the backup of volume {name} {shrank}")
+    if (
+        view.run.action is Action.RESTORE
+        and not view.run.source
+        and name not in backups.plans(state, cluster)
+    ):
+        session.note(f"synod: volume {name} is not backed up in this cluster yet: see `synod volume backup`")
+    return {"cluster": cluster, "volume": name, "instance": instance, "snapshots": snapshots}
 
 
-async def _carry_out(
+def _hint(state: ClusterState, view: RunView) -> str:
+    if why_out_of_reach(state, view.cluster, view.instance, view.run.plan.volume):
+        elsewhere = ", or shut it down and restore with --to" if view.run.action is Action.RESTORE else ""
+        return f"Instance {view.instance[:SHOWN]} is not ready: repair it{elsewhere}."
+    if view.run.error.startswith("the load command ended"):
+        return (
+            "The snapshot is unchanged. `restore --load` takes another command, such as for a new database."
+        )
+    return ""
+
+
+async def carry_out(
     session: Session, cluster: str, decide: Callable[[ClusterState], tuple[Offer | None, Place | str]]
 ) -> Json:
     """Commit what ``decide`` returns. With it comes the run to wait for, or why there is none."""
@@ -322,25 +280,19 @@ async def _carry_out(
     return await wait_backup(session, cluster=cluster, instance=outcome[0], run=outcome[1])
 
 
-def _plan(state: ClusterState, cluster: str, name: str) -> At[BackupPlan]:
+def require_plan(state: ClusterState, cluster: str, name: str, hint: str = "") -> At[BackupPlan]:
     find_cluster(state, cluster)
     if name not in (plans := backups.plans(state, cluster)):
         raise Rejected(
             f"cluster {cluster} has no backups of a volume {name[:255]!r}{near(name[:255], plans)}",
-            "Name their repository with `synod volume backup`.",
+            hint,
         )
     return plans[name]
 
 
-def _busy(state: ClusterState, cluster: str, name: str) -> list[RunView]:
+def busy_runs(state: ClusterState, cluster: str, name: str) -> list[RunView]:
     return [view for view in backups.runs(state, cluster) if view.is_busy and view.run.plan.volume == name]
 
 
-def _target(state: ClusterState, cluster: str, text: str) -> InstanceView:
-    if not (view := find_instance(state, cluster, text)).connected:
-        raise Rejected(f"the agent of instance {view.id[:SHOWN]} is not connected")
-    return view
-
-
-def _new_id() -> str:
+def new_id() -> str:
     return uuid.uuid4().hex[:16]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import asdict
 
-from api.commands.backups import LIST
+from api.commands.backups import LIST, backup_rows
 from api.commands.session import Json, Session
 from cluster.ops import find_cluster
 from cluster.status.volume_rows import volume_rows
@@ -15,4 +15,10 @@ async def list_volumes(session: Session, *, cluster: str, everything: bool = Fal
     state = (await session.feed()).state
     find_cluster(state, cluster)
     rows = volume_rows(state, cluster, everything=everything)
-    return {"cluster": cluster, "revision": state.revision, "volumes": [*map(asdict, rows)]}
+    return {
+        "cluster": cluster,
+        "revision": state.revision,
+        "volumes": [*map(asdict, rows)],
+        # Not in the rows: released commands reject a row with a field that they do not know.
+        "backups": {row["volume"]: row["state"] for row in backup_rows(state, cluster, session.wall())},
+    }

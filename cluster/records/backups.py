@@ -9,6 +9,8 @@ from cluster.codec import Record
 from cluster.records.definitions import VOLUME_NAME
 from journal.lazy import dataclass
 
+BACKUPS_2 = "synod.backups-2"
+"""The attribute of an instance whose agent knows sizes, retention by period, and ``BackupRun.source``."""
 KEEP_MAX = 500
 TIME_LIMIT_S_MAX = 86_400
 TEXT_CHARACTERS_MAX = 2_000
@@ -28,11 +30,16 @@ class BackupPlan(Record):
     secret: str
     """A ``valueFrom``: the repository's password, or a JSON object of variables."""
     series: str
-    """Drawn with the plan. It tells its snapshots from those of a namesake in another installation."""
+    """Drawn with the plan. It tells its snapshots from those of a namesake in another installation.
+    Empty: the plan is not stored, and only says where a restore or a listing finds the repository."""
     schedule: str = "@daily"
     timezone: str = "UTC"
     keep: int = 14
     """0: all."""
+    keep_daily: int = 0
+    keep_weekly: int = 0
+    keep_monthly: int = 0
+    """Also keep the last snapshot of this many periods that have one, in ``timezone``."""
     time_limit_s: int = 3_600
     dump: tuple[str, ...] = ()
     """A command whose output is saved. Empty: the writers are stopped, and the volume itself is saved."""
@@ -41,6 +48,10 @@ class BackupPlan(Record):
     container: str = ""
     """Where these run. Empty: in the only one that writes to the volume."""
     changed_at: float = 0.0
+
+    @property
+    def kept_periods(self) -> tuple[int, int, int]:
+        return self.keep_daily, self.keep_weekly, self.keep_monthly
 
     def problem(self) -> str | None:
         texts = (self.repository, self.secret, self.container, " ".join(self.dump), " ".join(self.load))
@@ -52,7 +63,7 @@ class BackupPlan(Record):
             return "the repository must be an absolute path, or a restic URL such as s3:HOST/BUCKET"
         if _WITH_PASSWORD.search(self.repository):
             return "the repository's URL has a password: put it into the secret, as RESTIC_REST_PASSWORD"
-        if not 0 <= self.keep <= KEEP_MAX:
+        if not all(0 <= count <= KEEP_MAX for count in (self.keep, *self.kept_periods)):
             return f"keep must be 0 to {KEEP_MAX}"
         if not 1 <= self.time_limit_s <= TIME_LIMIT_S_MAX:
             return f"the time limit must be 1 to {TIME_LIMIT_S_MAX} seconds"
@@ -77,6 +88,12 @@ class BackupRun(Record):
     attempt: int = 1
     may_create: bool = False
     """No backup of the plan is known to be in the repository, so it may not exist yet."""
+    accepts_size: bool = False
+    """The backup becomes the new baseline, however small it is."""
+    lock_wait_s: float = 0.0
+    """How long removing old snapshots may wait for other users of the repository."""
+    source: str = ""
+    """The volume whose snapshot is restored, if that is not the plan's."""
     task: str = ""
     container: str = ""
     """Where the dump or load command runs."""
@@ -101,6 +118,14 @@ class Snapshot(Record):
     """The ``VolumeCopy.id`` of what was saved: another one for a volume that was replaced."""
     is_dump: bool = False
     """It is for a load command, and is no archive of files."""
+    size: int | None = None
+    """In bytes, before restic compresses it. None: unknown."""
+    baseline: int = 0
+    """The size of the last snapshot before it that had not shrunk. 0: none, or its own was accepted."""
+
+    @property
+    def has_shrunk(self) -> bool:
+        return self.size is not None and 2 * self.size < self.baseline
 
 
 class Step(StrEnum):
@@ -125,3 +150,5 @@ class BackupReport(Record):
     """The id of the volume that a restore has written."""
     error: str = ""
     warning: str = ""
+    dump_errors: str = ""
+    """What the dump command printed to standard error, if its snapshot has shrunk."""

@@ -28,6 +28,8 @@ class VolumeHome(Record):
     """It is created with the data of such a volume on ``instance``, or not at all."""
     starts_from: str = ""
     """Or with that of this anonymous volume of Docker Compose's, likewise."""
+    awaits_restore: bool | None = None
+    """A restore created this record, so no task may create the volume empty."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

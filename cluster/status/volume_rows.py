@@ -5,6 +5,7 @@ from __future__ import annotations
 from cluster.records.pins import Pinned, shared_volumes
 from cluster.state import ClusterState, TaskView
 from cluster.storage.volumes import (
+    NAMED_MAX,
     SHOWN,
     Whereabouts,
     as_service_runs,
@@ -106,9 +107,7 @@ def _row(state: ClusterState, cluster: str, volume: Pinned, is_pinned: bool) -> 
         word = "unavailable" if reason else "ok" if instance in found else "new"
     others += [each for each in partial_copies(state, cluster, name) if each != instance]
     if others and is_pinned and not reason:
-        reason = (
-            f"volume {name} has an unused copy on {named(others)}; `synod volume rm {name} --on` deletes it"
-        )
+        reason = _unused_copies(state, cluster, name, others)
     view = state.instance(cluster, instance)
     return VolumeRow(
         name=name,
@@ -118,6 +117,16 @@ def _row(state: ClusterState, cluster: str, volume: Pinned, is_pinned: bool) -> 
         reason=reason,
         services=tuple(mounting_services(state, cluster, name)),
         other_copies=tuple(others),
+    )
+
+
+def _unused_copies(state: ClusterState, cluster: str, name: str, instances: list[str]) -> str:
+    views = filter(None, (state.instance(cluster, instance) for instance in instances))
+    is_reachable = all(view.connected for view in views)
+    options = " ".join(f"--on {instance[:SHOWN]}" for instance in instances[:NAMED_MAX])
+    return (
+        f"volume {name} has an unused copy on {named(instances)}; `synod volume rm {name} {options}` deletes"
+        f" it{'' if is_reachable else ' if that agent returns'}"
     )
 
 

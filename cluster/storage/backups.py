@@ -1,4 +1,4 @@
-"""The rules of volumes' backups: when a run can start, and which snapshots are restored and kept. PURE.
+"""The rules of volumes' backups: when a run can start, and which tasks it stops or uses. PURE.
 
 A command or ``schedulers.schedule.backups`` writes a run, the agent (``agent.backups``) carries it out and
 reports, and that controller ends it. So nothing depends on the command, or on the API, staying alive.
@@ -7,13 +7,14 @@ reports, and that controller ends it. So nothing depends on the command, or on t
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from typing import NamedTuple
 
 from cluster import keys
 from cluster.keys import Kind
 from cluster.offers.common import label_of, put_if
 from cluster.records import ContainerDefinition, DesiredStatus, InstanceStatus, LastStatus, ServiceStatus
-from cluster.records.backups import Action, BackupPlan, BackupReport, BackupRun, Snapshot
+from cluster.records.backups import BACKUPS_2, Action, BackupPlan, BackupReport, BackupRun
 from cluster.records.pins import Pinned
 from cluster.state import At, ClusterState, TaskView
 from cluster.storage.volumes import SHOWN, copies, locate, tasks_using, volumes_of_task
@@ -120,6 +121,8 @@ def next_backup(
         task, container = workplace(state, cluster, plan, home)
     else:
         to_stop(state, cluster, plan.volume, home, Action.BACKUP)
+    if any(plan.kept_periods) and not has_current_agent(state, cluster, home):
+        plan = replace(plan, keep=0)  # it would delete the snapshots of those periods
     return home, BackupRun(
         action=Action.BACKUP,
         plan=plan,
@@ -128,6 +131,11 @@ def next_backup(
         task=task,
         container=container,
     )
+
+
+def has_current_agent(state: ClusterState, cluster: str, instance: str) -> bool:
+    view = state.instance(cluster, instance)
+    return view is not None and BACKUPS_2 in view.attributes
 
 
 def live_home(state: ClusterState, cluster: str, name: str) -> str:
@@ -207,42 +215,3 @@ def _require_successor(state: ClusterState, view: TaskView, action: Action) -> N
         raise BackupRefused(f"its instance is not ACTIVE, so service {service.name} would not start again")
     if action is Action.BACKUP and len(service.service.deployments) > 1:  # a restore may be what it lacks
         raise BackupRefused(f"service {service.name} is being deployed, and might not start again")
-
-
-# -- snapshots --------------------------------------------------------------------------
-
-
-def to_restore(snapshots: Sequence[Snapshot], run: BackupRun, copy: str | None) -> Snapshot:
-    """Choose among a volume's snapshots, the oldest first. Raises ``BackupRefused``.
-
-    ``copy``: the id of the volume on the target, if it has one. A volume that was started empty after a loss
-    is backed up too, and its latest snapshot is then hardly the one that is wanted.
-    """
-    see = f"see `synod volume snapshots {run.plan.volume}`"
-    if run.snapshot:
-        matching = [snapshot for snapshot in snapshots if snapshot.id.startswith(run.snapshot)]
-        if len(matching) != 1:
-            raise BackupRefused(f"it has {len(matching) or 'no'} snapshots with the id {run.snapshot}; {see}")
-        return matching[0]
-    own = [snapshot for snapshot in snapshots if snapshot.series == run.plan.series]
-    if not own:
-        raise BackupRefused(f"this cluster has no snapshot of it: name another's with --snapshot; {see}")
-    earlier = [
-        snapshot for snapshot in snapshots if (snapshot.series, snapshot.copy) != (own[-1].series, copy)
-    ]
-    if own[-1].copy == copy and earlier:
-        raise BackupRefused(
-            f"choose with --snapshot: {own[-1].id[:SHOWN]} is the latest of its present data, and"
-            f" {earlier[-1].id[:SHOWN]} the latest of other data; {see}"
-        )
-    return own[-1]
-
-
-def expired(snapshots: Sequence[Snapshot], newest: Snapshot, keep: int) -> list[Snapshot]:
-    """Return what a new snapshot pushes out: only those of the same plan and of the same copy."""
-    alike = [
-        snapshot
-        for snapshot in snapshots
-        if (snapshot.series, snapshot.copy) == (newest.series, newest.copy) and snapshot.id != newest.id
-    ]
-    return alike[: max(len(alike) + 1 - keep, 0)] if keep else []

@@ -383,6 +383,8 @@ def _home_problem(state: ClusterState, cluster: str, home: VolumeHome) -> str:
     copy = inventory.record.volumes.get(name) if inventory else None
     if copy is not None and copy.missing:
         return vanished(name, home.instance, _other_copies(state, cluster, name, home.instance))
+    if copy is None and home.awaits_restore:
+        return "is being restored; if `synod volume restore` has failed, run it again"
     return ""
 
 

@@ -9,7 +9,7 @@ from cluster import keys
 from cluster.pools.new_machines import sample_of
 from cluster.records import InstanceStatus
 from cluster.records.pools import Act, Machine, MachineState
-from journal.witness import find_witness, mark_of, marked_at
+from journal.witness import is_same_history, mark_of, marked_at, without_members
 from schedulers.pools.changes import Changes
 from schedulers.pools.members import Census, Member
 
@@ -34,10 +34,8 @@ class Upkeep:
 
     def run(self, history: str) -> None:
         changes, pool, status = self._changes, self._pool, self._pool.status
-        if witness := find_witness(history):  # without its nodes, which come and go
-            history = str(witness._replace(folders={})).removesuffix("/")
-        if status.history != history:
-            self._distrust(history)
+        if not is_same_history(status.history, history):
+            self._distrust(without_members(history))
             return
         if status.retry_at is not None and self._is_due(status.retry_at):
             changes.status = replace(changes.status, retry_at=None)

@@ -22,7 +22,8 @@ from cluster.records.backups import Action, BackupPlan, BackupReport, Step
 from cluster.state import ClusterState, TaskView
 from cluster.storage import backups
 from cluster.storage.backups import BackupRefused, History, RunView
-from cluster.storage.volumes import SHOWN, as_service_runs, tasks_using
+from cluster.storage.snapshots import shrinkage
+from cluster.storage.volumes import SHOWN, as_service_runs, copies, tasks_using
 from journal.offers import Offer, prefix_range
 from journal.types import Revision
 from schedulers.job.holds import HELD_FOR_S
@@ -70,9 +71,8 @@ class BackupController(Controller):
                 if start_at <= now:
                     instance, run = backups.next_backup(state, cluster, at.record, views, now)
                     run_id = f"{context.rng.getrandbits(64):016x}"
-                    parts[name] = backups.order(
-                        state, cluster, instance, run_id, replace(run, attempt=attempt)
-                    )
+                    run = replace(run, attempt=attempt, lock_wait_s=_lock_wait_s(at.record, now))
+                    parts[name] = backups.order(state, cluster, instance, run_id, run)
             except (BackupRefused, ExpressionInvalid):
                 continue  # the alarm says why
         for view in views:
@@ -117,6 +117,11 @@ def due_at(plan: BackupPlan, past: History) -> float:
     return due_after(plan, max(past.success.run.ended_at or 0.0, plan.changed_at))
 
 
+def _lock_wait_s(plan: BackupPlan, now: float) -> float:
+    """A lost machine's lock lasts for half an hour, and waiting for it must not cost the next backup."""
+    return min(float(plan.time_limit_s), (due_after(plan, now) - now) / 2)
+
+
 def _next_start(plan: BackupPlan, past: History) -> tuple[float, int]:
     """Return when to begin, and which attempt that is. One that has cost an outage is not repeated."""
     failed = past.latest.run if past.latest and past.latest.run.error else None
@@ -142,7 +147,8 @@ def trouble(
     if past.busy and past.busy.run.action is Action.BACKUP and past.busy.run.created_at <= missed_at:
         missed_at += plan.time_limit_s
     if now < missed_at:
-        return "", missed_at
+        shrank = shrinkage(plan.volume, past.success.report if past.success else None)
+        return shrank and f"{what} {shrank}", missed_at
     try:
         backups.next_backup(state, cluster, plan, views, now)
         why = "no scheduler of this release has started it"
@@ -204,7 +210,15 @@ def _clearing(state: ClusterState, view: RunView, now: float) -> Offer:
     offer = put_if(view.key, view.revision, cleared, reason)._replace(reads=(report_key,), at=state.revision)
     held_s = run.plan.time_limit_s + HELD_FOR_S  # no successor is placed while a restore writes the volume
     holds = (holding_room(state, task, task.task.claim, now, held_s) for task in tasks if not task.is_to_stop)
-    return offers.together(offer, *_stops(tasks, reason, now), *holds)
+    return offers.together(offer, *_stops(tasks, reason, now), *holds, *_first_home(state, view))
+
+
+def _first_home(state: ClusterState, view: RunView) -> Iterator[Offer]:
+    """Pin a volume that a restore creates, so that a service which is created meanwhile waits for it."""
+    name = view.run.plan.volume
+    if state.volume(view.cluster, name) is None and not copies(state, view.cluster, name):
+        home = VolumeHome(name=name, instance=view.instance, awaits_restore=True)
+        yield offers.put_volume(view.cluster, home, Revision(0))
 
 
 def _require_placeable(state: ClusterState, task: TaskView) -> None:
@@ -240,7 +254,9 @@ def _rehoming(state: ClusterState, view: RunView, report: BackupReport, now: flo
             f" instead: synod volume pin {name} {target[:SHOWN]}"
         )
     old = at.record if at else VolumeHome(name=name, instance=target)
-    home = replace(old, instance=target, moving_to="", moved_from="", has_predecessor=False)
+    home = replace(
+        old, instance=target, moving_to="", moved_from="", has_predecessor=False, awaits_restore=None
+    )
     unchanged = Offer(mutations=(), reads=(keys.inventory(cluster, target),), at=state.revision)
     left_behind: list[TaskView] = []
     if old.instance != target and state.instance(cluster, old.instance):

@@ -301,6 +301,8 @@ class Volumes:
                 else f"instance {target.id[:SHOWN]} has no volume {name}: `synod volume move` copies it"
                 " there, and --empty starts without its data"
             )
+        if empty:
+            self._require_together(name, target)
         using = tasks_using(self._state, self.cluster, name)
         elsewhere = [
             view
@@ -317,6 +319,20 @@ class Volumes:
         await self._stop(elsewhere, f"Volume {name} was pinned to another instance")
         if tasks := set(taken_in_writers(self._state, self.cluster, name)) - {view.id for view in elsewhere}:
             self.say(f"volume {name} {in_use(tasks)}")
+
+    def _require_together(self, name: str, target: InstanceView) -> None:
+        """Refuse a home where a service's other volumes are not, unless they are lost or may yet follow."""
+        state, own = self._state, self._state.volume(self.cluster, name)
+        allowed = {target.id, own.record.instance if own else ""}
+        for view in state.services(self.cluster):
+            together = {volume.name for volume in volumes_of_service(state, view)}
+            for other in sorted(together) if name in together else ():
+                home = at.record.instance if (at := state.volume(self.cluster, other)) else target.id
+                if home not in allowed and self._is_connected(home):
+                    raise VolumeRefused(
+                        f"service {view.name} also mounts {other}, which is on instance {home[:SHOWN]}:"
+                        f" pin {name} there"
+                    )
 
     async def _listing(self, instance: str, name: str, copy: VolumeCopy | None) -> list[Offer]:
         """Return the offer that corrects a volume's entry in an instance's inventory, if it has one."""

@@ -19,11 +19,12 @@ from agent.store.transfer import Changed, copy_checked
 from api.files.json_text import InputInvalid
 from cluster.batch.submission import Submission
 from cluster.records.bundles import FilesUse, JobFiles
+from cluster.syntax.sizes import size
 from journal.text import printable
 from synod.cli.api_client import KeyTarget
 from synod.cli.client import AnyTarget, call
 from synod.cli.failures import FAILED, UNAVAILABLE, CommandFailed, code_of, misuse, unwrap
-from synod.cli.output import progress, size, warn
+from synod.cli.output import progress, warn
 from synod.jobs.files import Choice, TooMany
 
 READINGS_MAX = 3

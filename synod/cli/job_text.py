@@ -9,9 +9,10 @@ from contextlib import ExitStack, suppress
 
 import click
 
+from cluster.syntax.sizes import size
 from journal.text import printable
 from synod.cli.client import Json
-from synod.cli.output import clock, next_table, progress, size
+from synod.cli.output import clock, next_table, progress
 
 JOB_COLUMNS = ("job", "state", "team", "owner", "priority", "tasks", "submitted", "time")
 STEP_COLUMNS = ("step", "after", "state", "tasks", "time", "reason")

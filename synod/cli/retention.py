@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import click
 
+from cluster.syntax.sizes import size
 from journal.client import Journal
 from journal.retention import DISK_PERCENT, HOURS, KEY, Retention
 from journal.status import NodeStatus
 from synod.cli.common import Target, target_options, with_journal
 from synod.cli.failures import CommandFailed, misuse, unavailable
 from synod.cli.options import Duration, Number, examples, option
-from synod.cli.output import emit, emit_table, size
+from synod.cli.output import emit, emit_table
 from synod.cli.status_warnings import retention_warnings
 
 

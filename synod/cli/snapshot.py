@@ -11,6 +11,7 @@ from typing import Any
 import click
 import trio
 
+from cluster.syntax.sizes import size
 from journal.client import Journal
 from journal.security.identity import identity
 from journal.security.registrar import Registrar
@@ -38,7 +39,7 @@ from synod.cli.options import (
     members_option,
     option,
 )
-from synod.cli.output import emit, progress, size, warn
+from synod.cli.output import emit, progress, warn
 from synod.cli.survivors import (
     from_folder_option,
     gathered,

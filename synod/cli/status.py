@@ -11,6 +11,7 @@ from typing import Any
 
 import click
 
+from cluster.syntax.sizes import size
 from journal.once import statuses
 from journal.security.access import Access, find_access
 from journal.status import Alarm
@@ -25,7 +26,7 @@ from synod.cli.options import (
     option,
     timeout_option,
 )
-from synod.cli.output import emit_json, next_table, progress, size, table, warn
+from synod.cli.output import emit_json, next_table, progress, table, warn
 from synod.cli.status_warnings import (
     agent_warnings,
     is_agent,

@@ -11,13 +11,14 @@ from typing import Any
 
 import trio
 
+from cluster.syntax.sizes import size
 from journal.snapshots.format import Header
 from journal.snapshots.offline import Salvage, save_folders
 from synod.admin.words import named_nodes
 from synod.cli.common import shown_path
 from synod.cli.failures import CommandFailed, misuse
 from synod.cli.options import EXISTING_DIRECTORY, option
-from synod.cli.output import emit, progress, size
+from synod.cli.output import emit, progress
 
 from_folder_option = option(
     "--from-folder",

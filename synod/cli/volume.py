@@ -57,6 +57,7 @@ def list_(target: AnyTarget, everything: bool, cluster_name: str) -> None:
     """List pinned volumes, with their location and problems."""
     document = call(target, "synod", "ListVolumes", {"cluster": cluster_name, "everything": everything})
     rows = [VolumeRow(**row) for row in document["volumes"]]
+    backups = document.get("backups")  # an earlier API does not say
     cells = [
         (
             row.name,
@@ -65,12 +66,14 @@ def list_(target: AnyTarget, everything: bool, cluster_name: str) -> None:
             row.state,
             " ".join(row.services) or "-",
             " ".join(each[:SHOWN_INSTANCE] for each in row.other_copies) or "-",
+            backups.get(row.name, "not backed up")
+            if backups is not None and row.state != "unpinned"
+            else "-",
         )
         for row in rows
     ]
-    emit_table(
-        target.as_json, document, ("volume", "instance", "host", "state", "services", "other copies"), cells
-    )
+    headings = "volume", "instance", "host", "state", "services", "other copies", "backup"
+    emit_table(target.as_json, document, headings, cells)
     for row in rows:
         if row.reason and not target.as_json:
             warn(row.reason)

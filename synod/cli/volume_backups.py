@@ -9,13 +9,17 @@ import click
 
 from cluster.records.backups import KEEP_MAX, TIME_LIMIT_S_MAX
 from cluster.storage.volumes import SHOWN
+from cluster.syntax.sizes import size
 from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call
-from synod.cli.failures import misuse
+from synod.cli.failures import CommandFailed, misuse
 from synod.cli.options import WholeDuration, examples, option
 from synod.cli.output import clock, emit, emit_table, shortened, warn
 
 SHELL_WORDS = frozenset({"|", "||", "&&", ";", "<", ">", ">>"})
+COUNT = click.IntRange(0, KEEP_MAX)
+repository_option = option("--repository", metavar="URL", help="Read this one, as after losing the cluster.")
+secret_option = option("--secret", metavar="NAME", help="Secret with the password of --repository.")
 
 
 @click.command(
@@ -32,7 +36,10 @@ SHELL_WORDS = frozenset({"|", "||", "&&", ";", "<", ">", ">>"})
 @option("--secret", metavar="NAME", help="Secret with its password, or with a JSON object of variables.")
 @option("--schedule", metavar="EXPRESSION", help="When, as for `synod cron add`.  [default: @daily]")
 @option("--timezone", metavar="ZONE", help="Time zone of the schedule.  [default: UTC]")
-@option("--keep", type=click.IntRange(0, KEEP_MAX), help="Snapshots to keep; 0 keeps all.  [default: 14]")
+@option("--keep", type=COUNT, help="Snapshots to keep; 0 keeps all.  [default: 14]")
+@option("--keep-daily", type=COUNT, help="Also keep the last snapshot of this many days.")
+@option("--keep-weekly", type=COUNT, help="Also keep the last snapshot of this many weeks.")
+@option("--keep-monthly", type=COUNT, help="Also keep the last snapshot of this many months.")
 @option(
     "--time-limit",
     "time_limit_s",
@@ -42,17 +49,21 @@ SHELL_WORDS = frozenset({"|", "||", "&&", ";", "<", ">", ">>"})
 @option("--dump", metavar="COMMAND", help="Save this command's output instead of stopping the writer.")
 @option("--load", metavar="COMMAND", help="Command that reads the dump, unless it is a tar of the volume.")
 @option("--container", metavar="NAME", help="Where these run.  [default: the one that writes to the volume]")
+@option("--accept", is_flag=True, help="Accept this backup's size, even if it has shrunk sharply.")
 @option("--off", is_flag=True, help="Make no more backups. The snapshots stay.")
-def backup(target: AnyTarget, name: str, off: bool, cluster_name: str, **settings: Any) -> None:
+def backup(target: AnyTarget, name: str, off: bool, accept: bool, cluster_name: str, **settings: Any) -> None:
     """Back a volume up, now and on a schedule.
 
     Without --dump, the tasks that write to it are stopped while it is saved. Settings that are not given
     stay as they are. If the command is interrupted, the backup goes on.
+
+    A backup of less than half the last one's size raises the alarm, and removes no snapshot. The exit code is
+    then 1, unless --dump was given.
     """
     given = {key: value for key, value in settings.items() if value is not None}
     given |= {key: _words(key, given[key]) for key in ("dump", "load") if key in given}
-    params = {"cluster": cluster_name, "name": name, **given}
-    if off and given:
+    params = {"cluster": cluster_name, "name": name, **given, **_given(accept=accept)}
+    if off and (given or accept):
         raise misuse("--off cannot be combined with settings")
     if off:
         emit(
@@ -62,9 +73,21 @@ def backup(target: AnyTarget, name: str, off: bool, cluster_name: str, **setting
         )
         return
     result = call(target, "synod", "BackUpVolume", params, waits=True)
+    # Another kind of dump may well be much smaller, and scripts that set one up must go on working.
+    if "dump" not in given and any(snapshot.get("has_shrunk") for snapshot in result["snapshots"]):
+        raise CommandFailed(f"the backup of volume {name} may be incomplete{_named(result['snapshots'][0])}")
     emit(target.as_json, result, f"volume {name} is backed up{''.join(map(_named, result['snapshots']))}")
     if given.get("repository", "").startswith(("/", "local:")):
         warn("the repository is a path: unless every machine mounts it, it is lost with this one")
+
+
+def _given(**options: object) -> Json:
+    """An API of an earlier release refuses a parameter that it does not know, even an empty one."""
+    return {name: value for name, value in options.items() if value}
+
+
+def _size(row: Json) -> str:
+    return "-" if row.get("size") is None else size(row["size"])
 
 
 def _words(key: str, command: str) -> list[str]:
@@ -80,7 +103,7 @@ def _words(key: str, command: str) -> list[str]:
 @click.command(epilog=examples("synod volume backups"))
 @workload_options
 def backups(target: AnyTarget, cluster_name: str) -> None:
-    """List the volumes that are backed up, and how that went."""
+    """List the state of each pinned volume's backups."""
     result = call(target, "synod", "ListBackups", {"cluster": cluster_name})
     cells = [
         (
@@ -89,10 +112,13 @@ def backups(target: AnyTarget, cluster_name: str) -> None:
             *(clock(row[key]) if row[key] else "-" for key in ("last_backup_at", "due_at")),
             "dump" if row["dump"] else "stop",
             shortened(row["repository"]),
+            _size(row),
         )
         for row in result["backups"]
     ]
-    emit_table(target.as_json, result, ("volume", "state", "last backup", "due", "mode", "repository"), cells)
+    cells += [(name, "not backed up", *"-----") for name in result.get("not_backed_up", ())]
+    headings = "volume", "state", "last backup", "due", "mode", "repository", "size"
+    emit_table(target.as_json, result, headings, cells)
     for row in result["backups"]:
         if row["reason"] and not target.as_json:
             warn(row["reason"])
@@ -102,12 +128,14 @@ def backups(target: AnyTarget, cluster_name: str) -> None:
 @workload_options
 @click.argument("name", metavar="VOLUME")
 @option("--on", default="", metavar="INSTANCE", help="Instance that reads the repository.")
-def snapshots(target: AnyTarget, name: str, on: str, cluster_name: str) -> None:
+@repository_option
+@secret_option
+def snapshots(target: AnyTarget, name: str, on: str, cluster_name: str, **source: str | None) -> None:
     """List a volume's snapshots in its repository.
 
     COPY changes when the volume is moved, restored or started empty.
     """
-    params = {"cluster": cluster_name, "name": name, "instance": on}
+    params = {"cluster": cluster_name, "name": name, "instance": on, **_given(**source)}
     result = call(target, "synod", "FindSnapshots", params, waits=True)
     cells = [
         (
@@ -116,16 +144,18 @@ def snapshots(target: AnyTarget, name: str, on: str, cluster_name: str) -> None:
             "dump" if row["is_dump"] else "files",
             row["copy"][:SHOWN] or "-",
             "these settings" if row["is_own"] else "others",
+            _size(row) + (" (shrunk)" if row.get("has_shrunk") else ""),
         )
         for row in result["snapshots"]
     ]
-    emit_table(target.as_json, result, ("snapshot", "time", "content", "copy", "made by"), cells)
+    emit_table(target.as_json, result, ("snapshot", "time", "content", "copy", "made by", "size"), cells)
 
 
 @click.command(
     epilog=examples(
         "synod volume restore shop_data --to 77b0        its machine is gone",
         "synod volume restore shop_data --snapshot 4f1c09aa --overwrite",
+        "synod volume restore shop_data --into trial     to test the backup",
     )
 )
 @workload_options
@@ -133,20 +163,28 @@ def snapshots(target: AnyTarget, name: str, on: str, cluster_name: str) -> None:
 @option("--to", default="", metavar="INSTANCE", help="Its new instance, if its own is gone or has lost it.")
 @option("--snapshot", default="", metavar="ID", help="Snapshot to restore.  [default: the latest]")
 @option("--overwrite", is_flag=True, help="Replace the data that the instance has.")
+@option("--into", metavar="VOLUME", help="Restore into this other volume, which may be new.")
+@repository_option
+@secret_option
+@option("--load", metavar="COMMAND", help="Command that reads a dump.  [default: that of the backups]")
+@option("--container", metavar="NAME", help="Where it runs.  [default: the one that writes to the volume]")
 def restore(target: AnyTarget, name: str, cluster_name: str, **how: Any) -> None:
     """Restore a volume from a backup.
 
     Its services start on it when it is complete. If the command is interrupted, the restore goes on.
     """
-    result = call(
-        target, "synod", "RestoreVolume", {"cluster": cluster_name, "name": name, **how}, waits=True
-    )
+    if "" in (how["into"], how["repository"]):  # an unset variable must not redirect a restore
+        raise misuse("--into and --repository cannot be empty")
+    how["load"] = _words("load", how["load"] or "")
+    params = {"cluster": cluster_name, "name": name, **_given(**how)}
+    result = call(target, "synod", "RestoreVolume", params, waits=True)
     where = f"on instance {result['instance'][:SHOWN]}{''.join(map(_named, result['snapshots']))}"
-    emit(target.as_json, result, f"volume {name} is restored {where}")
+    emit(target.as_json, result, f"volume {result['volume']} is restored {where}")
 
 
 def _named(snapshot: Json) -> str:
-    return f": snapshot {snapshot['id'][:SHOWN]} of {clock(snapshot['created_at'])}"
+    sized = f", {_size(snapshot)}" if snapshot.get("size") else ""
+    return f": snapshot {snapshot['id'][:SHOWN]} of {clock(snapshot['created_at'])}{sized}"
 
 
 COMMANDS = (backup, backups, snapshots, restore)

@@ -116,6 +116,7 @@ def hide_host(patch, seed):
         "agent.volumes.engine.mount_points": list,
         "agent.volumes.engine.id_at": lambda own_id, *_: own_id,
         "agent.volumes.archive.require_whole": _require_whole,
+        "agent.backups.staging._disk_usage": lambda _directory: HOST.get().room_to_restore(),
         "agent.volumes.engine.flush": _flush,
         "agent.volumes.keeper.flush": _flush,
         "agent.docker.ports.pick_port": lambda _protocol, taken: HOST.get().engine.pick_port(taken),

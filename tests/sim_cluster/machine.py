@@ -94,6 +94,10 @@ class Machine(Host):
         is_short = self.is_disk_short and gauge.resource.is_bytes
         return 700 << 20 if is_short else DISK_BYTES // 2, DISK_BYTES
 
+    def room_to_restore(self):
+        """Every other machine has no room for a second copy of a volume."""
+        return DISK_BYTES // 2 if int(self.name[1:]) % 2 == 0 else 700 << 20, DISK_BYTES
+
     def boot(self):
         self.has_power = True
         self.boots, self.booted_at, self.is_shutting_down = self.boots + 1, trio.current_time(), False

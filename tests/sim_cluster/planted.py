@@ -162,7 +162,7 @@ def a_dead_disk_goes_unnoticed(patch):
 
 @bug("broken-restore", "--first 3 --work restore --faults outage")
 def a_restore_gives_up_in_an_outage(patch):
-    patch.setattr("agent.backups.work.through_outages", lambda call: call())
+    patch.setattr("agent.backups.restoring.through_outages", lambda call: call())
 
 
 @bug("wrong-data", "--first 6 --work restore --faults dead_agent")

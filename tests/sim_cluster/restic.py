@@ -1,5 +1,7 @@
 """A model of restic, for ``agent.backups.restic.Restic``."""
 
+from dataclasses import replace
+
 import trio
 
 from cluster.records.backups import Snapshot
@@ -17,7 +19,7 @@ class Repository:
         self._series, self.opened_at = plan.series, trio.current_time()
         return self
 
-    async def save(self, export, copy, origin):
+    async def save(self, export, copy, origin, baseline):
         pieces = []
 
         async def send(piece):
@@ -27,9 +29,10 @@ class Repository:
         await export(send)
         name = f"{self._rng.getrandbits(256):064x}"
         self.archives[name] = b"".join(pieces)
-        self._snapshots[Snapshot(id=name, created_at=trio.current_time(), series=self._series, copy=copy)] = (
-            origin
+        snapshot = Snapshot(
+            id=name, created_at=trio.current_time(), series=self._series, copy=copy, baseline=baseline
         )
+        self._snapshots[snapshot] = origin
         self.saved += 1
         return name
 
@@ -43,7 +46,10 @@ class Repository:
         await trio.sleep(1)
         return dict(self._snapshots)
 
+    async def with_sizes(self, snapshots):
+        return [replace(snapshot, size=len(self.archives[snapshot.id])) for snapshot in snapshots]
+
     async def forget(self, snapshots):
         await trio.sleep(1)
         for snapshot in snapshots:
-            del self._snapshots[snapshot]
+            del self._snapshots[replace(snapshot, size=None)]

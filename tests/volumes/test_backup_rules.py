@@ -8,6 +8,7 @@ import random
 import tarfile
 from dataclasses import replace
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
@@ -39,17 +40,20 @@ from cluster.records import (
     VolumeCopy,
     VolumeHome,
     VolumeInventory,
+    attributes,
     resources,
     task_of,
 )
-from cluster.records.backups import Action, BackupPlan, BackupReport, BackupRun, Snapshot, Step
+from cluster.records.backups import BACKUPS_2, Action, BackupPlan, BackupReport, BackupRun, Snapshot, Step
+from cluster.records.pins import Pinned
 from cluster.records.secrets import SecretVersion, StoredSecret
 from cluster.secrets.access import why_not
 from cluster.state import ClusterState
 from cluster.storage import backups
-from cluster.storage.backups import BackupRefused, expired, to_restore
+from cluster.storage.volumes import locate
 from journal.offers import Adjust, Put
 from schedulers.schedule.backups import ANSWER_S, LATE_S, RETRY_S, BackupController, trouble
+from synod.admin.volumes import VolumeRefused, Volumes
 from tests.support.api.tenants import Refused, shared_cluster
 
 DAY = 86_400
@@ -283,26 +287,34 @@ def test_a_restored_copy_becomes_the_volume_unless_its_home_is_back(is_back, cop
     assert (home, world.stopping()) == (("a", []) if error else ("b", ["db"]))
 
 
-def snapshots(*names):
-    """Each is its series, its copy, and a number."""
-    return [Snapshot(id=name, created_at=0, series=name.split()[0], copy=name.split()[1]) for name in names]
+def test_a_shrunken_backup_is_an_alarm_until_the_next_one_and_is_not_retried():
+    world, hollow = World(), Snapshot(id="1", created_at=0, size=20, baseline=4096)
+    world.step(0)
+    world.report(1, snapshots=(hollow,), dump_errors="no such table")
+    assert "shrank from 4.0 KiB to 20 B (the dump command printed: no such table)" in world.trouble(2)
+    assert not world.step(DAY - 1) and world.step(DAY) and world.trouble(DAY)
+    world.report(DAY, snapshots=(replace(hollow, size=2048),))
+    assert not world.trouble(DAY)
 
 
-def test_a_snapshot_pushes_out_only_those_of_its_own_plan_and_copy():
-    listed = snapshots("ours lost 1", "theirs new 2", "ours new 3", "ours new 4", "ours new 5")
-    assert expired(listed, listed[-1], 2) == [listed[2]]
-    assert expired(listed, listed[2], 1) == listed[3:], "whatever the clocks said, the new one stays"
-    assert expired(listed, listed[-1], 0) == expired(listed, listed[-1], 4) == []
+@pytest.mark.parametrize(("known", "keep"), [({}, 0), ({BACKUPS_2: ""}, 14)])
+def test_an_agent_that_knows_no_periods_prunes_nothing(known, keep):
+    world = World(replace(PLAN, keep_monthly=3))
+    world.records[keys.instance("c", "a")] = replace(MACHINE, attributes=attributes(known))
+    assert world.step(0)[0].run.plan.keep == keep
 
 
-def test_the_latest_is_restored_unless_it_is_anothers_or_of_data_that_replaced_a_loss():
-    listed = snapshots("ours lost 1", "ours new 2", "theirs x 3")
-    run = BackupRun(action=Action.RESTORE, plan=PLAN, created_at=0)
-    assert to_restore(listed, run, None) == to_restore(listed[1:2], run, "new") == listed[1]
-    assert to_restore(listed, replace(run, snapshot="theirs"), "new") == listed[2]
-    for among, asked in ((listed[:2], ""), (listed[2:], ""), (listed, "ours"), (listed, "none")):
-        with pytest.raises(BackupRefused, match="synod volume snapshots data"):
-            to_restore(among, replace(run, snapshot=asked), "new")
+@pytest.mark.parametrize(("schedule", "wait_s"), [("@daily", 3_600), ("rate(5 minutes)", 150)])
+def test_waiting_for_a_lock_does_not_cost_the_next_backup(schedule, wait_s):
+    assert World(replace(PLAN, schedule=schedule)).step(0)[0].run.lock_wait_s == wait_s
+
+
+def test_a_new_volume_is_not_started_empty_during_its_restore_or_after_that_has_failed():
+    world, run = World(), BackupRun(action=Action.RESTORE, plan=replace(PLAN, volume="new"), created_at=0)
+    world.records |= {Kind.BACKUP_RUN.key("c", "b", "r"): run, keys.backup_plan("c", "data"): None}
+    for step in (Step.HOLDING, Step.DONE):
+        world.report(1, step, error="no route")
+        assert "is being restored" in locate(world.state, "c", Pinned(name="new")).problem
 
 
 def test_an_agent_opens_the_repositorys_secret_only_during_a_run_of_its_own():
@@ -389,3 +401,19 @@ async def test_a_dump_that_could_not_be_restored_is_no_backup(names):
 
     with pytest.raises(archive.Damaged):
         await archive.piped(lambda send: send(dump), partial(archive.put_below, tarfile.TarInfo(), discard))
+
+
+def test_two_volumes_of_a_service_are_not_started_empty_on_different_instances():
+    world, writer = World(), definition("db")
+    volumes = (*writer.volumes, replace(writer.volumes[0], name="logs"))
+    world.records[keys.task_definition("db:1")] = replace(writer, volumes=volumes)
+
+    def pin_logs(instance):
+        commands = Volumes(None, SimpleNamespace(state=world.state), "c", None, print)
+        commands._require_together("logs", world.state.instance("c", instance))
+
+    pin_logs("a")
+    with pytest.raises(VolumeRefused, match="db also mounts data, which is on instance a"):
+        pin_logs("b")
+    world.records[keys.alive("c", "a")] = None
+    pin_logs("b")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shlex
 import shutil
 import signal
@@ -237,6 +238,54 @@ def test_only_a_whole_dump_is_a_backup_and_pushes_out_an_old_one(site: Machines,
     site.must("volume", "restore", "dumped", "--overwrite")
     assert second != first and loaded.read_text().split() == [str(n + 1) for n in range(100000)]
 
+    assert fails(dump("cat /absent | gzip"), "the dump is empty; its command printed: cat: /absent")
+    script.write_text("echo header; echo no such table >&2")
+    assert fails(site.synod("volume", "backup", "dumped"), "shrank from 575.1 KiB to 7 B")
+    assert "no such table" in dump(script.read_text()).err
+    until(lambda: "shrank" in site.alarm("dumped")[1])
+    assert site.must("volume", "snapshots", "dumped").out.count("7 B (shrunk)") == 2
+    assert fails(site.synod("volume", "restore", "dumped", "--overwrite"), f"half the size of {second[:8]}")
+    noisy = "--snapshot", second, "--load", "sh -c 'cat >/dev/null; (echo ERROR; seq 900) >&2; exit 1'"
+    assert fails(site.synod("volume", "restore", "dumped", "--overwrite", *noisy), "exit code 1: ERROR 1 2")
+    site.must("volume", "backup", "dumped", "--accept")
+    until(lambda: site.alarm("dumped")[0] == "OK")
+    assert len(site.saved("dumped")) == 1 and "7 B" in site.must("volume", "backups").out
+
+
+def test_a_snapshot_is_tried_in_another_volume_and_restored_before_a_first_start(site: Machines) -> None:
+    script = "trap exit TERM; echo start >> /data/rows; sleep 3600 & wait"
+    db = {"image": IMAGE, "command": ["sh", "-c", script], "network_mode": "none", "volumes": ["data:/data"]}
+    site.apply(project := {"name": "wiki", "services": {"db": db}, "volumes": {"data": None}})
+    home = site.until_state("wiki_data", "ok")["instance"]
+    until(lambda: rows(site.data(home, "wiki_data")))
+    site.until_steady("wiki-db")
+    for listing in ("list", "backups"):
+        assert re.search("wiki_data .*not backed up", site.must("volume", listing).out)
+    assert site.back_up("wiki_data", "--dump", "busybox tar -C /data -c .", "--keep-weekly", "4").code == 0
+
+    for options in ((), ("--overwrite",)):
+        site.must("volume", "restore", "wiki_data", "--into", "trial", *options)
+        assert rows(site.data(home, "trial")) == rows(site.data(home, "wiki_data")) == ["start"]
+    assert fails(site.synod("volume", "restore", "wiki_data", "--into", "trial"), "add --overwrite")
+    assert fails(site.synod("volume", "restore", "wiki_data", "--into", "", "--overwrite"), "cannot be empty")
+    assert fails(site.synod("volume", "restore", "wiki_data", "--into", "../x"), "not a volume's name")
+    trial = site.engines[site.number(home) - 1].call(lambda api: api.volume("trial"))
+    assert "wiki" not in trial["Labels"].values()
+    until(lambda: not any(site.data(home, "trial").parents[1].glob("synod-restore-*")))
+
+    site.stop_service("wiki-db")
+    site.must("volume", "backup", "wiki_data", "--off")
+    site.must("volume", "rm", "wiki_data")
+    source, other = (
+        ("--repository", site.repository, "--secret", "restic"),
+        site.instances[2 - site.number(home)],
+    )
+    assert len(site.must("volume", "snapshots", "wiki_data", *source, "--json").json["snapshots"]) == 1
+    assert fails(site.synod("volume", "restore", "wiki_data", *source), "--to")
+    assert "not backed up" in site.must("volume", "restore", "wiki_data", *source, "--to", other).err
+    site.apply(project)
+    until(lambda: rows(site.data(other, "wiki_data")) == ["start", "start"])
+
 
 def test_a_tasks_dump_makes_no_set_id_program(site: Machines) -> None:
     data = site.serve("tarred")
@@ -327,6 +376,7 @@ def test_a_lost_machines_volume_is_restored_on_another_and_never_mounted_half(si
     )
     row = site.until_state("shop_data", "ok")
     assert (row["instance"], row["other_copies"], len(rows(old))) == (other, [home], 2)
+    assert f"`synod volume rm shop_data --on {home[:8]}`" in row["reason"]
 
     earlier = ("volume", "restore", "shop_data", "--snapshot", stopped[:8], "--overwrite")
     engine, host = site.engines[site.number(other) - 1], {"NetworkMode": "none", "Binds": ["shop_data:/data"]}

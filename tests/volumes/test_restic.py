@@ -4,9 +4,11 @@ import os
 import shutil
 import socket
 import subprocess
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
 
+import psutil
 import pytest
 import trio
 
@@ -136,3 +138,32 @@ async def test_restic_is_killed_before_tasks_when_memory_runs_out(saved, install
     install("restic", """echo '"status"'; cat >/dev/null; cat /proc/$$/oom_score_adj >&2; exit 1""")
     with pytest.raises(VolumeError, match="backup: 1000"):
         await save(saved[0])
+
+
+async def test_a_snapshots_size_is_that_of_its_stream(saved):
+    restic, snapshot = saved
+    assert [each.size for each in await restic.with_sizes([snapshot])] == [len(DATA)]
+
+
+@pytest.mark.parametrize("is_uploading", [True, False])
+async def test_restic_may_leave_its_input_unread_only_while_it_uploads(
+    original, install, monkeypatch, is_uploading
+):
+    """The stand-in transfers a burst for each look at it, so the machine's speed does not matter."""
+    burst = f"printf %{300_000 if is_uploading else 100}s >/dev/null"
+    ending = """cat >/dev/null; echo '"snapshot_id":"ab"'"""
+    install("restic", f"""echo '"status"'; for n in $(seq 30); do kill -STOP $$; {burst}; done; {ending}""")
+    counters, bursts = psutil.Process.io_counters, iter(range(1, 31))
+
+    def after_a_burst(process):
+        until(lambda: process.status() == psutil.STATUS_STOPPED)
+        if next(bursts) == 30:
+            monkeypatch.setattr("agent.backups.restic.STALL_S", 1_000)
+        counted = counters(process)
+        process.resume()
+        return counted
+
+    monkeypatch.setattr(psutil.Process, "io_counters", after_a_burst)
+    monkeypatch.setattr("agent.backups.restic.STALL_S", 0.1)
+    with nullcontext() if is_uploading else pytest.raises(VolumeError, match="has not responded"):
+        await save(original[0])

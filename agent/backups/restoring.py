@@ -1,0 +1,227 @@
+"""A restore: loads a dump into a running service, or replaces a volume with a snapshot's files.
+
+While a volume is written it is marked as partial, so it is not mounted, reported or pinned.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from functools import partial
+
+import trio
+
+from agent.backups.restic import Origin
+from agent.backups.staging import Staging
+from agent.backups.work import INTERRUPTED, Work, through_outages
+from agent.host.folder import volume_directory
+from agent.volumes import archive
+from agent.volumes.archive import piped
+from agent.volumes.engine import ID
+from agent.volumes.keeper import RETRY_S
+from agent.volumes.mounts import ID_CHARACTERS, mount_points
+from agent.volumes.store import Export, Found, Receive, StoreUnavailable, VolumeError
+from cluster import keys
+from cluster.containers.runtimes import DOCKER, PROCESS
+from cluster.records import DockerVolume, VolumeInventory
+from cluster.records.backups import Snapshot, Step
+from cluster.records.definitions import PINNED
+from cluster.storage.snapshots import to_restore
+from cluster.storage.volumes import SHOWN
+from cluster.update import Table
+from journal.witness import is_same_history
+
+
+class Restore(Work):
+    async def do(self) -> None:
+        step = self._order.report.step
+        if not is_same_history(self._order.run.history, self._keeper.journal.history):
+            raise VolumeError("it was asked for before the journal was restored, and may be long done")
+        if step is Step.LOADING:
+            raise VolumeError(f"{INTERRUPTED}: the load command may have read only a part of the dump")
+        if step is Step.STARTED:
+            await self._begin()
+        elif step in (Step.FILLING, Step.FILLED):
+            async with self._keeper.lock(self._name):
+                await (self._resume() if step is Step.FILLING else self._accept())
+        else:
+            raise VolumeError(INTERRUPTED)
+
+    @property
+    def _staging(self) -> Staging:
+        return Staging(self._keeper, self._order.report_key)
+
+    async def _begin(self) -> None:
+        origins, present = await self._restic.snapshots(), await self._present()
+        snapshot = to_restore(await self._sized(origins), self._order.run, present.id if present else None)
+        self._order.note(snapshots=(snapshot,))
+        if snapshot.is_dump:
+            self._require_loadable(snapshot)
+        if present is not None:
+            self._require_replaceable(present, snapshot)
+        read, origin = partial(self._restic.read, snapshot), self._origin(origins, snapshot, present)
+        if snapshot.is_dump:
+            await self._load(read)
+        elif present is not None and await self._stage(snapshot, origin, present):
+            async with self._replacing(present):
+                await self._fill_from_staging(origin)
+        else:
+            await piped(read, partial(self._fill_from_repository, present, origin))
+
+    def _origin(self, origins: dict[Snapshot, Origin], snapshot: Snapshot, present: Found | None) -> Origin:
+        origin = next((origin for each, origin in origins.items() if each.id == snapshot.id), None)
+        if origin is None:
+            raise VolumeError(f"snapshot {snapshot.id[:SHOWN]} is no longer in the repository")
+        if not self._order.run.source:
+            return origin
+        # With the source's labels, its project would take this volume for its own.
+        if present is None:
+            return replace(origin, labels={PINNED: "true"})
+        return Origin(runtime=self._runtime, labels=present.labels)
+
+    async def _load(self, read: Export) -> None:
+        await read(_discard)  # nothing is given up for a damaged snapshot
+        await self._order.tell(Step.LOADING)
+        with trio.move_on_after(self._plan.time_limit_s):
+            await self._command("load", self._plan.load, read, _discard)
+            return
+        raise VolumeError(f"the load command did not end within {self._plan.time_limit_s} s (--time-limit)")
+
+    async def _stage(self, snapshot: Snapshot, origin: Origin, present: Found) -> bool:
+        """Unpack the snapshot beside the present data. If that has no room, only verify it; return False."""
+        if self._runtime == DOCKER and (holders := await self._site.outside_holders(self._name)):
+            raise VolumeError(
+                f"it is in use by container {holders[0]}, and Docker cannot replace it until that is"
+                f" removed: `docker rm {' '.join(holders)}`"
+            )
+        read = partial(self._restic.read, snapshot)
+        if await self._staging.unpack(read, snapshot.size or 0, origin, present):
+            return True
+        await piped(read, archive.require_whole)
+        self._order.note(warning="the disk had no room for two copies, so the old data was deleted first")
+        return False
+
+    @asynccontextmanager
+    async def _replacing(self, present: Found | None) -> AsyncIterator[None]:
+        async with self._alone():
+            if await self._present() != present:
+                raise VolumeError("it was created or replaced meanwhile")
+            await self._keeper.require_idle(self._name)
+            yield
+
+    async def _fill_from_repository(self, present: Found | None, origin: Origin, receive: Receive) -> None:
+        """Nothing is stopped or deleted before the first piece: from then on restic has its lock."""
+        first = [await receive()]
+
+        async def from_the_start() -> bytes:
+            return first.pop() if first else await receive()
+
+        async with self._replacing(present):
+            await self._fill(origin, partial(self._unpack, from_the_start))
+
+    async def _fill_from_staging(self, origin: Origin) -> None:
+        """The old data may be gone already, so an engine that is away is waited for."""
+        copy = partial(piped, self._staging.export, self._unpack)
+        deadline = trio.current_time() + self._plan.time_limit_s
+        while True:
+            try:
+                if self._order.report.step is Step.FILLED:
+                    return await self._accept()
+                return await self._fill(origin, copy)
+            except StoreUnavailable:
+                if trio.current_time() >= deadline:
+                    raise
+            await trio.sleep(RETRY_S)
+
+    async def _resume(self) -> None:
+        if not self._keeper.is_partial(self._name):
+            raise VolumeError(INTERRUPTED)
+        if origin := await self._staging.origin():
+            return await self._fill_from_staging(origin)
+        [snapshot] = self._order.report.snapshots
+        origin = self._origin(await self._restic.snapshots(), snapshot, None)
+        return await self._fill(origin, partial(piped, partial(self._restic.read, snapshot), self._unpack))
+
+    async def _present(self) -> Found | None:
+        return None if self._keeper.is_partial(self._name) else await self._keeper.find(self._name)
+
+    def _require_loadable(self, snapshot: Snapshot) -> None:
+        what, here = f"snapshot {snapshot.id[:SHOWN]} is a dump", self._keeper.instance[:SHOWN]
+        if not self._plan.load:
+            raise VolumeError(f"{what}: give the command that reads it with --load")
+        if not self._order.run.task:
+            how = f"If the volume is lost, run `synod volume pin {self._name} {here} --empty`"
+            if self._order.run.source or not self._plan.series:
+                how = f"Start one that writes to volume {self._name}, but not its clients"
+            raise VolumeError(
+                f"{what}, which is loaded into the running service. {how}; when the service is up, restore"
+                " with --overwrite"
+            )
+
+    def _require_replaceable(self, present: Found, snapshot: Snapshot) -> None:
+        if not self._order.run.overwrite:
+            raise VolumeError(f"instance {self._keeper.instance[:SHOWN]} has data of it: add --overwrite")
+        data = volume_directory(self._keeper.folder, self._name)
+        if self._runtime == PROCESS:
+            is_own_disk = data.is_symlink() or any(it.is_relative_to(data.resolve()) for it in mount_points())
+        else:
+            is_own_disk = not present.portable or present.id != present.labels.get(ID, "")[:ID_CHARACTERS]
+        if is_own_disk and not snapshot.is_dump:
+            raise VolumeError("its data is on a disk or a driver of its own, which a restore cannot replace")
+
+    async def _unpack(self, receive: Receive) -> None:
+        await self._keeper.store.fill(self._name, receive)
+        while await receive():  # the stream ends only when its source has succeeded
+            pass
+
+    async def _fill(self, origin: Origin, write: Callable[[], Awaitable[None]]) -> None:
+        keeper, name = self._keeper, self._name
+        for task in sorted(await keeper.store.holders(name)):
+            if not await keeper.release(task):
+                raise VolumeError(f"task {task[:SHOWN]} still holds it")
+        was_partial = keeper.is_partial(name)
+        if not (was_partial and self._order.report.step is Step.FILLING):
+            await self._order.tell(Step.FILLING)
+        await keeper.mark(name)
+        try:
+            await keeper.store.remove(name)
+        except VolumeError as error:
+            if "volume is in use" in str(error) and not was_partial:  # by a stopped container of another's
+                await self._adopt()
+            raise
+        await through_outages(keeper.report)
+        await keeper.store.create(name, DockerVolume(labels=origin.labels), origin.runtime)
+        await write()
+        await keeper.require_idle(name)  # a container from outside may have started meanwhile
+        filled = await keeper.find(name)
+        self._order.note(copy=filled.id if filled else "")
+        await through_outages(partial(self._order.tell, Step.FILLED))
+        await self._accept()
+
+    async def _accept(self) -> None:
+        filled = await self._keeper.find(self._name)
+        if filled is None or filled.id != self._order.report.copy:
+            raise VolumeError("it was removed while it was restored")
+        await self._adopt()
+
+    async def _adopt(self) -> None:
+        """Let the copy that is here count, in place of any that the inventory misses."""
+        keeper = self._keeper
+
+        def unlisted(inventory: VolumeInventory | None) -> VolumeInventory | None:
+            volumes = inventory.volumes if inventory else {}
+            others = {name: copy for name, copy in volumes.items() if name != self._name}
+            return inventory and replace(inventory, volumes=others)
+
+        await keeper.unmark(self._name)
+        inventories = Table(VolumeInventory, partial(keys.inventory, keeper.cluster), b"")
+        label = f"restored {self._name}"
+        await through_outages(
+            partial(inventories.update, keeper.journal, keeper.instance, unlisted, label=label)
+        )
+        await through_outages(keeper.report)
+
+
+async def _discard(_piece: bytes) -> None:
+    await trio.lowlevel.checkpoint()

@@ -1,0 +1,176 @@
+"""A backup: saves a volume or its dump as a snapshot, then removes the snapshots that have expired."""
+
+from __future__ import annotations
+
+import os
+import random
+from collections.abc import Awaitable, Callable, Set
+from contextlib import suppress
+from dataclasses import replace
+from datetime import UTC
+from functools import partial
+from math import inf
+from pathlib import Path
+from typing import TypeVar
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+
+import trio
+
+from agent.backups.compression import is_empty_stream
+from agent.backups.restic import Locked, NoRepository, Origin
+from agent.backups.work import INTERRUPTED, Work
+from agent.decide.volumes import start_problem
+from agent.volumes import archive
+from agent.volumes.archive import piped
+from agent.volumes.store import Found, Send, VolumeError
+from cluster.containers.runtimes import PROCESS
+from cluster.records.backups import Snapshot, Step
+from cluster.storage.snapshots import expired, next_baseline
+from journal.errors import JournalError
+
+T = TypeVar("T")
+
+LOCKED_PAUSE_S, LOCKED_PAUSE_S_MAX = 5.0, 30.0
+LOCKED_TRIES_MIN = 3
+SMALL_BYTES = 256 * 1024
+"""A longer archive is taken to have a file in it."""
+NOT_PRUNED = "old snapshots were not removed"
+
+
+class Backup(Work):
+    _size, _dump_errors = 0, ""
+
+    async def do(self) -> None:
+        order, limit_s, began_at = self._order, self._plan.time_limit_s, trio.current_time()
+        if order.report.snapshots:  # an earlier agent process saved it
+            order.note(warning=f"{NOT_PRUNED}: {INTERRUPTED}")
+            return
+        if order.report.step is not Step.STARTED:
+            raise VolumeError(INTERRUPTED)
+        async with self._site.turn:
+            with trio.move_on_after(limit_s) as saving:
+                earlier = await self._earlier_snapshots()
+                baseline = 0 if order.run.accepts_size else next_baseline(earlier, self._plan.series)
+                saved = await self._when_unlocked(partial(self._save, baseline), inf)
+        if saving.cancelled_caught:
+            raise VolumeError(f"it did not end within {limit_s} s (--time-limit)")
+        order.note(snapshots=(saved,), dump_errors=self._dump_errors if saved.has_shrunk else "")
+        try:
+            with trio.fail_at(saving.deadline):
+                await self._prune(earlier, saved, began_at + order.run.lock_wait_s)
+        except (VolumeError, trio.TooSlowError) as error:
+            order.note(warning=f"{NOT_PRUNED}: {str(error) or 'the time was up'}")
+
+    async def _earlier_snapshots(self) -> list[Snapshot]:
+        try:
+            return await self._sized(await self._restic.snapshots())
+        except NoRepository:
+            if not self._order.run.may_create:  # a disk that is not mounted must not get a new one
+                raise
+        await self._restic.create()
+        return []
+
+    async def _save(self, baseline: int) -> Snapshot:
+        volume = await self._whole_volume()
+        origin = Origin(runtime=self._runtime, labels=volume.labels)
+        return Snapshot(
+            id=await self._restic.save(partial(self._export, volume), volume.id, origin, baseline),
+            created_at=self._order.run.created_at,
+            series=self._plan.series,
+            copy=volume.id,
+            is_dump=bool(self._plan.load),
+            size=self._size,
+            baseline=baseline,
+        )
+
+    async def _prune(self, earlier: list[Snapshot], saved: Snapshot, wait_until: float) -> None:
+        for snapshot in await self._restic.snapshots():
+            if snapshot.id.startswith(saved.id):  # now with its whole id, and restic's time
+                self._order.note(snapshots=(saved := replace(snapshot, size=saved.size),))
+        try:
+            zone = ZoneInfo(self._plan.timezone) if any(self._plan.kept_periods) else UTC
+        except (ZoneInfoNotFoundError, ValueError):
+            raise VolumeError(f"this machine does not know the time zone {self._plan.timezone}") from None
+        if old := expired(earlier, saved, self._plan, zone):
+            with suppress(JournalError):
+                await self._order.tell(Step.SAVING)
+            await self._when_unlocked(partial(self._restic.forget, old), wait_until)
+
+    async def _when_unlocked(self, call: Callable[[], Awaitable[T]], wait_until: float) -> T:
+        """Two that take a lock at once both give it up, so the pauses are random."""
+        tries = 1
+        while tries < LOCKED_TRIES_MIN or trio.current_time() < wait_until:
+            with suppress(Locked):
+                return await call()
+            await trio.sleep(min((tries - 1) * LOCKED_PAUSE_S, LOCKED_PAUSE_S_MAX) * random.uniform(0.7, 1))
+            await self._restic.unlock()
+            tries += 1
+        return await call()
+
+    async def _whole_volume(self) -> Found:
+        keeper, name = self._keeper, self._name
+        inventory, home = await keeper.report(), await keeper.home(name)
+        if problem := start_problem(name, keeper.instance, home.record if home else None, inventory):
+            raise VolumeError(f"it {problem}")
+        volume = await keeper.find(name)
+        if volume is None or keeper.is_partial(name):
+            raise VolumeError("it has no data")
+        return volume
+
+    async def _export(self, volume: Found, send: Send) -> None:
+        """Send what is to be saved. If this raises, even after the last byte, there is no snapshot."""
+        beginning, self._size = bytearray(), 0
+
+        async def watch(piece: bytes) -> None:
+            beginning.extend(piece[: SMALL_BYTES - len(beginning)])
+            self._size += len(piece)
+            await send(piece)
+
+        if self._plan.dump:
+            await self._order.tell(Step.SAVING)
+            await self._dump(volume, watch)
+        else:
+            async with self._alone():
+                await self._order.tell(Step.SAVING)
+                await archive.verified(partial(self._keeper.store.export, self._name), watch)
+                await self._require_no_writer()
+        after = await self._keeper.find(self._name)
+        if after is None or after.id != volume.id:
+            raise VolumeError("it vanished while it was saved")
+        is_small_archive = not self._plan.load and len(beginning) < SMALL_BYTES
+        if is_empty_stream(bytes(beginning)) or (
+            is_small_archive and not archive.has_files(bytes(beginning))
+        ):
+            printed = self._dump_errors and f"; its command printed: {self._dump_errors}"
+            raise VolumeError(f"the dump is empty{printed}" if self._plan.dump else "it is empty")
+
+    async def _dump(self, volume: Found, send: Send) -> None:
+        async def dump(output: Send) -> None:
+            self._dump_errors = await self._command("dump", self._plan.dump, None, output)
+
+        if self._plan.load:
+            await dump(send)
+            return
+        if self._runtime == PROCESS:
+            top = archive.top_at(Path(volume.directory))
+        else:
+            async with self._keeper.lock(self._name):  # an engine exports a volume to one reader at a time
+                top = await archive.top_of(partial(self._keeper.store.export, self._name))
+        try:
+            names = await piped(dump, partial(archive.put_below, top, send))
+        except archive.Damaged as error:
+            raise VolumeError(
+                f"without --load, the dump command must print a tar archive of the volume's files; {error}"
+            ) from None
+        if names and not await trio.to_thread.run_sync(_may_have_any, volume.directory, names):
+            raise VolumeError(
+                f"the dump would not restore it: it has {min(names)[:60]!r} at its top, and none of the"
+                " volume's files. Give a --load command, or name the files from the top of the volume"
+            )
+
+
+def _may_have_any(directory: str, names: Set[str]) -> bool:
+    """An agent that cannot look into a volume has to trust the dump."""
+    if not os.access(directory, os.X_OK):
+        return True
+    return any(os.path.lexists(Path(directory, name)) for name in names)
