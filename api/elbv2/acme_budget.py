@@ -1,7 +1,8 @@
-"""Shares the CA's limit on orders between teams, who all use one account. PURE."""
+"""Shares the CA's limits on orders between teams, who all use one account. PURE."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from dataclasses import replace
 
@@ -17,6 +18,10 @@ ORDERS_MAX = 300
 """In that time, as Let's Encrypt allows an account."""
 FIRST_ORDERS_MAX = 200
 """The rest is kept for renewals."""
+WEEK_S, NEW_HOSTS_MAX = 7 * 86_400.0, 50
+"""Let's Encrypt's limit for a registered domain. Renewals are exempt."""
+_DOMAIN = re.compile(r"[^.]+\.((ac|co|com|edu|gov|ne|net|or|org)\.[a-z]{2}|[^.]+)$")
+"""It approximates the Public Suffix List. A suffix that it misses only makes more hosts share one limit."""
 
 
 class OverBudget(Exception):
@@ -45,7 +50,8 @@ def charge(state: ClusterState, certificate: Certificate, team: str, now: float)
     if why := share_refusal(team, payers, limit, f"orders in {WINDOW_S / 3_600:g} hours"):
         raise OverBudget(why)
     placed = (*counted(certificate, now), PlacedOrder(placed_at=now, team=team))
-    charged = replace(certificate, placed=placed, deferred_at=0.0)
+    first_order = certificate.first_order if certificate.expires_at else placed[-1]
+    charged = replace(certificate, placed=placed, first_order=first_order, deferred_at=0.0)
     put, label = (
         Put(Kind.CERTIFICATE.key(certificate.host), charged.pack()),
         "count an order for a certificate",
@@ -53,3 +59,29 @@ def charge(state: ClusterState, certificate: Certificate, team: str, now: float)
     return Offer(
         (put,), ranges=(prefix_range(Kind.CERTIFICATE.key()),), at=state.revision, label=label
     ), charged
+
+
+def require_share_of_domain(state: ClusterState, certificate: Certificate, team: str, now: float) -> None:
+    """Raise ``OverBudget`` if a team's new host would take too much of a domain that others use too."""
+    domain, records = (
+        _domain_of(certificate.host),
+        (at.record for at in state.records(Kind.CERTIFICATE).values()),
+    )
+    others = [
+        other for other in records if other.host != certificate.host and _domain_of(other.host) == domain
+    ]
+    # Those that are issued, or about to be. One from an earlier release counts as the operator's.
+    orders = [
+        other.first_order or PlacedOrder(placed_at=0.0)
+        for other in others
+        if other.expires_at or (other.first_order and other.failed_at < other.first_order.placed_at)
+    ]
+    if certificate.expires_at or not team or all(order.team == team for order in orders):
+        return
+    payers = (order.team for order in orders if now - WEEK_S < order.placed_at <= now + CLOCK_SLACK_S)
+    if why := share_refusal(team, payers, NEW_HOSTS_MAX, f"new certificates a week in {domain}"):
+        raise OverBudget(why)
+
+
+def _domain_of(host: str) -> str:
+    return match[0] if (match := _DOMAIN.search(host)) else host

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from base64 import urlsafe_b64encode
+
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -40,3 +42,16 @@ def validity_of(chain: bytes, key: bytes, host: str) -> tuple[float, float]:
     if leaf is None or leaf.public_key() != private_key(key).public_key():
         raise OrderFailed("the CA's certificate is not for this host and its key", ends_order=True)
     return leaf.not_valid_before_utc.timestamp(), leaf.not_valid_after_utc.timestamp()
+
+
+def certificate_id(chain: bytes) -> str:
+    """Return the name that ARI has for a chain's first certificate; "" if it has none."""
+    try:
+        leaf = x509.load_pem_x509_certificate(chain)
+        issuer = leaf.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value.key_identifier
+    except (ValueError, x509.ExtensionNotFound):
+        return ""
+    serial = leaf.serial_number.to_bytes(leaf.serial_number.bit_length() // 8 + 1, signed=True)  # as in DER
+    return (
+        ".".join(urlsafe_b64encode(part).decode().rstrip("=") for part in (issuer, serial)) if issuer else ""
+    )

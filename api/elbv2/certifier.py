@@ -20,8 +20,8 @@ from typing import TYPE_CHECKING
 import trio
 
 from api.core.calls import Api
-from api.elbv2.acme_budget import OverBudget, charge, counted_until, payer_of
-from api.elbv2.acme_keys import OrderFailed, new_key, private_key, validity_of
+from api.elbv2.acme_budget import OverBudget, charge, counted_until, payer_of, require_share_of_domain
+from api.elbv2.acme_keys import OrderFailed, certificate_id, new_key, private_key, validity_of
 from cluster import keys
 from cluster.autoscaling import built_in
 from cluster.controller import Context, Key, Result
@@ -122,12 +122,24 @@ class Certifier(Calling):
 
     async def _keep(self, key: Key) -> float | None:
         (host,), api = key, self._api
+        locked = partial(
+            lock, api.journal, Kind.ORDER_LOCK.key(host).removesuffix(b"/line/"), ttl_s=LOCK_TTL_S
+        )
         if (wait_s := await self._wait_s(host)) == 0:
-            async with lock(api.journal, Kind.ORDER_LOCK.key(host).removesuffix(b"/line/"), ttl_s=LOCK_TTL_S):
+            async with locked():
                 if await self._wait_s(host) == 0 and (at := https.certificate_of(api.live.state, host)):
                     return await _Attempt(api, at).run()
         await self._retire_superseded(host)
+        if wait_s and self._due_for_check(api.live.state, host):
+            async with locked():
+                if at := self._due_for_check(await api.live.latest(), host):
+                    await _Attempt(api, at).check()
+            return 0.0
         return wait_s
+
+    def _due_for_check(self, state: ClusterState, host: str) -> At[Certificate] | None:
+        at, now = https.certificate_of(state, host), self._api.wall()
+        return at if at and now >= https.check_at(at.record, https.settings_of(state), now) else None
 
     async def _retire_superseded(self, host: str) -> None:
         """Take a supplied certificate off a host's listeners, once all its hosts have one from ACME."""
@@ -235,6 +247,33 @@ class _Attempt:
             await self._fail(OrderFailed(f"the nodes cannot keep its key: {error}"), ())
         return 0.0
 
+    async def check(self) -> None:
+        """Ask the CA when to renew. If that fails, its earlier advice stands."""
+        await _in_thread(import_module, "api.elbv2.acme_client")
+        from api.elbv2.acme_client import RenewalInfo
+
+        api, directory, advised_at = self._api, directory_of(self._settings), self._certificate.advised_at
+        info = RenewalInfo(replace(self._settings, directory=directory), self._host)
+        try:
+            if directory and (name := await self._present_id()):
+                in_s = await _in_thread(info.renewal_in_s, name, api.wall())
+                advised_at = 0.0 if in_s is None else min(api.wall() + in_s, self._certificate.expires_at)
+        except OrderFailed as failure:
+            api.log.warning("certificate.not_checked", host=self._host, reason=str(failure))
+        await self._save(
+            replace(
+                self._certificate,
+                checked_at=api.wall(),
+                check_after_s=info.retry_after_s,
+                advised_at=advised_at,
+            )
+        )
+
+    async def _present_id(self) -> str:
+        """Return the id of the host's certificate, if the present CA has issued it."""
+        is_same_ca = self._certificate.expires_at and self._certificate.directory == self._settings.directory
+        return certificate_id(await _value_of(self._api, SECRETS + self._host)) if is_same_ca else ""
+
     async def _await_balancers(self) -> dict[str, str]:
         """Return those that do not answer, and why. One that reports a trouble at the port is not awaited."""
         live = self._api.live
@@ -265,12 +304,15 @@ class _Attempt:
         def charged(state: ClusterState) -> tuple[Offer, Certificate]:
             at = https.certificate_of(state, self._host)
             present = self._unchanged(at.record if at else None)
-            return charge(state, present, payer_of(state, self._host, api.teams.owner), api.wall())
+            team = payer_of(state, self._host, api.teams.owner)
+            if directory_of(self._settings) == LETS_ENCRYPT:
+                require_share_of_domain(state, present, team, api.wall())
+            return charge(state, present, team, api.wall())
 
         charged(await api.live.latest())
         await _in_thread(order.log_in)
         self._certificate = await change(api.journal, api.live, charged)
-        return await _in_thread(order.place)
+        return await _in_thread(order.place, await self._present_id())
 
     def _unchanged(self, present: Certificate | None) -> Certificate:
         """Return the host's present record. Raises ``Contended`` if another attempt has written it."""
@@ -288,6 +330,7 @@ class _Attempt:
             expires_at=expires_at,
             obtained_at=self._api.wall(),
             placed=self._certificate.placed,
+            first_order=self._certificate.first_order,
         )
         name = SECRETS + self._host
         await self._save(issued, {name: chain.rstrip() + b"\n" + key, name + NEXT_KEY: None})

@@ -26,6 +26,8 @@ DEFERRED_S = 600.0
 """The pause after the budget had no order for a host."""
 LATE_S = 3_600.0
 """After a renewal is due, whatever keeps it from being tried."""
+CHECK_S, CHECK_S_RANGE = 6 * 3_600.0, (60.0, 12 * 3_600.0)
+"""Between two requests for renewal information: by default, and what a CA may ask for."""
 CLOCK_SLACK_S = 300.0
 """A recorded time that is further in the future was read from a wrong clock, and delays nothing."""
 
@@ -94,6 +96,21 @@ def as_asked(settings: AcmeSettings) -> AcmeSettings:
 
 
 def renewal_at(certificate: Certificate, now: float) -> float:
+    """The CA's advice can bring a renewal forward, as before a revocation, but cannot put it off."""
+    return min(certificate.advised_at or inf, _last_third_at(certificate, now))
+
+
+def check_at(certificate: Certificate, settings: AcmeSettings, now: float) -> float:
+    """Return when to ask the CA whether a certificate should be renewed early."""
+    if certificate.directory != settings.directory or now >= certificate.expires_at:
+        return inf
+    last_at, (least_s, most_s) = certificate.checked_at or certificate.obtained_at, CHECK_S_RANGE
+    if last_at > now + most_s:  # by a wrong clock
+        return now
+    return last_at + min(max(certificate.check_after_s or CHECK_S, least_s), most_s)
+
+
+def _last_third_at(certificate: Certificate, now: float) -> float:
     """Return when a third of the lifetime is left, by the certificate's dates or by our clock's count.
 
     So a clock that is behind does not let it expire, and one that is ahead does not order again at once.

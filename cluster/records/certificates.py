@@ -58,6 +58,11 @@ class Certificate(Record):
     expires_at: float = 0.0
     """0: there is no certificate yet."""
     obtained_at: float = 0.0
+    checked_at: float = 0.0
+    check_after_s: float = 0.0
+    """When the CA was last asked for renewal information (ARI, RFC 9773), and the pause after that."""
+    advised_at: float = 0.0
+    """When the CA wants it renewed. 0: it has not said."""
     redirects: bool = False
     """Whether every balancer has served it, so that plain requests can be sent to HTTPS."""
     order: str = ""
@@ -71,6 +76,8 @@ class Certificate(Record):
     """How long the CA has asked to be left alone after that."""
     placed: tuple[PlacedOrder, ...] = ()
     """Its recent orders, whether or not they succeeded."""
+    first_order: PlacedOrder | None = None
+    """The order for its first certificate, which counts against the limit of its domain."""
     deferred_at: float = 0.0
     """When the budget last had no order for it."""
     cause: str = ""

@@ -113,7 +113,9 @@ def list_(target: AnyTarget) -> None:
     type=click.File("rb"),
     help="PEM certificate by which to trust that --directory.  [default: the public CAs]",
 )
-@option("--contact", metavar="EMAIL", help="Address at which the CA can reach you.")
+@option(
+    "--contact", metavar="EMAIL", help="For CAs that want one. Let's Encrypt sends no mail: watch the alarm."
+)
 @option("--http-port", type=PORT, help="Port at which the CA's challenges arrive; at first 80.")
 def acme(target: AnyTarget, root: IO[bytes] | None, **given: Any) -> None:
     """Show the certificates of --https, and set their CA.

@@ -10,7 +10,7 @@ import pytest
 
 from api.commands import expose
 from api.compose.https import Site, sites_in
-from api.elbv2.acme_budget import WINDOW_S, OverBudget, charge, payer_of
+from api.elbv2.acme_budget import WINDOW_S, OverBudget, charge, payer_of, require_share_of_domain
 from api.elbv2.acme_client import RETRY_AFTER_S_MAX, retry_after_s
 from api.elbv2.certifier import Certifier, directory_of
 from balancer.https import with_redirects, without_unissued
@@ -238,3 +238,39 @@ async def test_balancers_that_cannot_confirm_a_route_are_named(journal):
     port = state.listeners["secure"].record.port
     assert await expose._explain_lag(port, state) == ["balancer stuck has not applied the route yet"]
     assert await expose._explain_lag(port, NaiveJournal().state()) == [expose.NO_BALANCER]
+
+
+def test_the_cas_advice_brings_a_renewal_forward_and_never_puts_it_off():
+    assert due_in_s(replace(ISSUED, advised_at=NOW + DAY_S)) == DAY_S
+    assert due_in_s(replace(ISSUED, advised_at=NOW + 89 * DAY_S)) == 60 * DAY_S
+
+
+@pytest.mark.parametrize(
+    ("fields", "hours"),
+    [
+        ({}, 6),
+        ({"check_after_s": 1}, 1 / 60),
+        ({"check_after_s": 7 * DAY_S}, 12),
+        ({"checked_at": NOW + 365 * DAY_S}, 0),
+        ({"expires_at": NOW}, float("inf")),
+        ({"directory": "https://other.example"}, float("inf")),
+    ],
+)
+def test_the_issuer_of_a_valid_certificate_is_asked_at_least_twice_a_day(fields, hours):
+    assert https.check_at(replace(ISSUED, **fields), AcmeSettings(), NOW) == NOW + hours * 3_600
+
+
+def test_a_teams_previews_leave_others_new_hosts_in_a_shared_domain(journal):
+    def order(host, team, now=NOW, **fields):
+        certificate, state = Certificate(host=host, **fields), journal.state()
+        require_share_of_domain(state, certificate, team, now)
+        journal.offer(charge(state, certificate, team, now)[0])
+
+    for number in range(26):
+        order(f"pr{number}.preview.shop.co.uk", "web")
+    order("shop.co.uk", "data")
+    with pytest.raises(OverBudget, match=r"Team web has used its share of the 50 .* in shop\.co\.uk"):
+        order("more.shop.co.uk", "web")
+    order("renewed.shop.co.uk", "web", expires_at=NOW + DAY_S)
+    order("blog.co.uk", "web")
+    order("more.shop.co.uk", "web", NOW + 7 * DAY_S)
