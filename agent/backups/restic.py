@@ -49,6 +49,7 @@ IN_MEMORY = "/dev/shm"
 """For files without a name. Portable builds of Python cannot make them without a file system."""
 OUTPUT_BYTES_MAX = 64 * 1024 * 1024
 ERRORS_READ_BYTES, ERROR_CHARACTERS_MAX = 16_384, 400
+FILE_HIT = re.compile(r'"size": ?(\d{1,18})\b.*"snapshot": ?"(\w+)"', re.DOTALL)
 ARCHIVE, DUMP = "volume.tar", "dump"
 PASSWORD, GOOGLE_KEY = "RESTIC_PASSWORD", "GOOGLE_APPLICATION_CREDENTIALS"
 VARIABLES = re.compile(
@@ -201,20 +202,19 @@ class Restic:
         if not snapshots:
             return []
         output = await self._output("find", *self._listing, f"/{ARCHIVE}", f"/{DUMP}")
-        try:
-            sizes = {hit["snapshot"]: int(hit["matches"][0].get("size", 0)) for hit in json.loads(output)}
-        except (ValueError, LookupError, TypeError, AttributeError):
-            raise VolumeError("restic's list of files cannot be read") from None
+        # This is not always JSON: restic prints its complaints about a damaged snapshot into the middle.
+        hits = filter(None, map(FILE_HIT.search, output.decode(errors="replace").split('"matches"')))
+        sizes = {hit[2]: int(hit[1]) for hit in hits}
         return [replace(snapshot, size=sizes.get(snapshot.id)) for snapshot in snapshots]
 
-    async def save(self, export: Export, copy: str, origin: Origin, baseline: int = 0) -> str:
+    async def save(self, export: Export, copy: str, origin: Origin, baseline: int | None = None) -> str:
         """Save a stream, all of it or nothing, and return the beginning of the snapshot's id.
 
         ``export`` is called only when restic has opened and locked the repository.
         """
         labels = base64.urlsafe_b64encode(json.dumps(origin.labels).encode()).decode()
         tags = (*self._tags, f"series={self.plan.series}", f"copy={copy}", f"runtime={origin.runtime}")
-        tags += (f"labels={labels}", f"baseline={baseline}")
+        tags += (f"labels={labels}", *([] if baseline is None else [f"baseline={baseline}"]))
         name = DUMP if self.plan.load else ARCHIVE
         options = ("--stdin", "--stdin-filename", name, "--tag", ",".join(tags))
 
@@ -267,7 +267,8 @@ class Restic:
     async def _dump(self, snapshot: Snapshot, reading: _Reading, *options: str) -> None:
         reading.restart()
         name = DUMP if snapshot.is_dump else ARCHIVE
-        async with self._running("dump", *options, snapshot.id, f"/{name}") as call:
+        # Without --quiet, restic 0.18 writes its notice of a lock into the data.
+        async with self._running("dump", "--quiet", *options, snapshot.id, f"/{name}") as call:
             while piece := await call.unless_stalled(call.read):
                 await reading.take(piece)
 
@@ -398,7 +399,7 @@ def _parsed(listed: Mapping[str, Any]) -> tuple[Snapshot, Origin]:
         series=tags.get("series", "")[:64],
         copy=tags.get("copy", "")[:64],
         is_dump=listed["paths"] == [f"/{DUMP}"],
-        baseline=int(tags.get("baseline", "0")[:18]),
+        baseline=int(tags["baseline"][:18]) if "baseline" in tags else None,
     )
     labels = json.loads(base64.urlsafe_b64decode(tags.get("labels", "")) or "{}")
     return snapshot, Origin(runtime=tags.get("runtime", ""), labels={**labels})

@@ -13,7 +13,7 @@ from functools import partial
 import trio
 
 from agent.backups.restic import Origin
-from agent.backups.staging import Staging
+from agent.backups.staging import Staging, require_room_in_place
 from agent.backups.work import INTERRUPTED, Work, through_outages
 from agent.host.folder import volume_directory
 from agent.volumes import archive
@@ -98,7 +98,8 @@ class Restore(Work):
         read = partial(self._restic.read, snapshot)
         if await self._staging.unpack(read, snapshot.size or 0, origin, present):
             return True
-        await piped(read, archive.require_whole)
+        needed_bytes = await piped(read, archive.require_whole)
+        await require_room_in_place(present, partial(self._keeper.store.export, self._name), needed_bytes)
         self._order.note(warning="the disk had no room for two copies, so the old data was deleted first")
         return False
 

@@ -70,7 +70,7 @@ class Backup(Work):
         await self._restic.create()
         return []
 
-    async def _save(self, baseline: int) -> Snapshot:
+    async def _save(self, baseline: int | None) -> Snapshot:
         volume = await self._whole_volume()
         origin = Origin(runtime=self._runtime, labels=volume.labels)
         return Snapshot(

@@ -19,6 +19,7 @@ import trio
 
 from agent.backups.restic import Origin
 from agent.directories.room import NoRoom, spare_bytes
+from agent.volumes import archive
 from agent.volumes.archive import PIECE_BYTES, piped, verified
 from agent.volumes.keeper import STAGING, VolumeKeeper
 from agent.volumes.store import Export, Found, Send, VolumeError
@@ -35,18 +36,11 @@ class Staging:
         self._keeper, self._name = keeper, _name_of(report_key)
 
     async def unpack(self, read: Export, snapshot_bytes: int, origin: Origin, present: Found) -> bool:
-        """Return False, and leave nothing, if the disk has no room for this beside ``present``.
-
-        Raises ``VolumeError`` if it would not even fit in its place.
-        """
+        """Return False, and leave nothing, if the disk has no room for this beside ``present``."""
         await _remove(self._keeper, self._name)  # an earlier agent process may have begun
         usage = partial(trio.to_thread.run_sync, _disk_usage, present.directory)
         old_bytes = await trio.to_thread.run_sync(_tree_bytes, present.directory, abandon_on_cancel=True)
         free, capacity = await usage()
-        if old_bytes is not None and snapshot_bytes > free + old_bytes:
-            raise VolumeError(
-                f"the snapshot has {size(snapshot_bytes)}, and its disk has room for {size(free + old_bytes)}"
-            )
         # Each byte is written twice, the second time in place of the old data.
         spare = spare_bytes(free, capacity)
         allowed = min(spare, (spare + (old_bytes or 0)) // 2)
@@ -84,6 +78,19 @@ class Staging:
 
     async def export(self, send: Send) -> None:
         await verified(partial(self._keeper.store.export, self._name), send)
+
+
+async def require_room_in_place(present: Found, export: Export, needed_bytes: int) -> None:
+    """Raise ``VolumeError`` if a snapshot would not fit even once the present data is deleted."""
+    room, _ = await trio.to_thread.run_sync(_disk_usage, present.directory)
+    if needed_bytes > room:
+        old_bytes = await trio.to_thread.run_sync(_tree_bytes, present.directory, abandon_on_cancel=True)
+        room += await piped(export, archive.require_whole) if old_bytes is None else old_bytes
+    if needed_bytes > room:
+        raise VolumeError(
+            f"the snapshot needs {size(needed_bytes)}, and its disk has room for {size(room)}. Free some, or"
+            " if the file system compresses, remove the volume first"
+        )
 
 
 async def remove_unused(keeper: VolumeKeeper, report_keys: Collection[bytes]) -> None:

@@ -24,7 +24,7 @@ from agent.volumes.store import Export, Receive, Send, VolumeError
 from cluster.containers.runtimes import DOCKER, PROCESS
 from cluster.records.backups import Action, BackupReport, BackupRun, Snapshot, Step
 from cluster.records.pins import pinned_volumes
-from cluster.storage.snapshots import listed
+from cluster.storage.snapshots import listed, with_baselines
 from cluster.storage.volumes import SHOWN
 from journal.client import Journal, OfferUnknown
 from journal.errors import Overloaded, Unavailable
@@ -95,7 +95,7 @@ class Work:
     async def _sized(self, snapshots: Collection[Snapshot]) -> list[Snapshot]:
         """Add their sizes if possible: one damaged snapshot must not keep the others out of reach."""
         try:
-            return await self._restic.with_sizes(snapshots)
+            return with_baselines(await self._restic.with_sizes(snapshots))
         except VolumeError as error:
             self._order.note(warning=f"the sizes of its snapshots are unknown: {error}")
             return list(snapshots)

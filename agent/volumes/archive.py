@@ -32,6 +32,7 @@ PIECE_BYTES = 1024 * 1024
 """What passes between trio and the thread at a time: each passage waits for both to be scheduled."""
 TAR_BUFFER_BYTES = 32 * 1024
 """Small, because ``tarfile`` copies its whole buffer at every write."""
+BLOCK_BYTES = 4096
 DEPTH_MAX = 256
 """Directories within one another. Each takes an open file while it is packed."""
 
@@ -133,15 +134,16 @@ async def checksum(receive: Receive) -> Checksum:
     return await _in_thread(run)
 
 
-async def require_whole(receive: Receive) -> None:
-    """Read a stream to its end; raise ``Damaged`` unless it is all of one archive."""
+async def require_whole(receive: Receive) -> int:
+    """Return about how much disk a stream takes unpacked. Raises ``Damaged`` unless it is one archive."""
 
-    def run() -> None:
-        for _member in (tar := TarReader(Reader(receive))):
-            pass
+    def run() -> int:
+        tar = TarReader(Reader(receive))
+        blocks = sum(-(-member.size // BLOCK_BYTES) + member.isdir() for member in tar)
         tar.require_end()
+        return blocks * BLOCK_BYTES
 
-    await _in_thread(run)
+    return await _in_thread(run)
 
 
 async def verified(export: Export, send: Send) -> None:

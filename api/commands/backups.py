@@ -20,7 +20,7 @@ from cluster.offers.common import delete_if
 from cluster.ops import find_cluster, near
 from cluster.records.backups import KEEP_MAX, Action, BackupPlan, Step
 from cluster.state import At, ClusterState
-from cluster.status.volume_rows import wanted_volumes
+from cluster.status.volume_rows import partial_copies, wanted_volumes
 from cluster.storage import backups
 from cluster.storage.backups import BackupRefused, RunView
 from cluster.storage.snapshots import shrinkage
@@ -137,14 +137,24 @@ async def back_up_volume(
             if old and old.record == plan
             else [backups.put_plan(cluster, plan, old.revision if old else 0)]
         )
+        pruning = [view for view in busy_runs(state, cluster, name) if view.is_pruning]
+        others = [view for view in backups.runs(state, cluster) if view not in pruning]
         try:
-            instance, run = backups.next_backup(state, cluster, plan, backups.runs(state, cluster), now)
+            instance, run = backups.next_backup(state, cluster, plan, others, now)
         except BackupRefused as refused:
             saved = "; its settings are saved" if changes else ""
             return parts[0] if parts else None, f"volume {name} cannot be backed up now: {refused}{saved}"
         if old and parts and backups.history(old.record, backups.runs(state, cluster)).success:
             working, tried = old.record, plan
-        place, run = (instance, new_id()), replace(run, accepts_size=accept)
+        if (keep_daily or keep_weekly or keep_monthly) and not backups.has_current_agent(
+            state, cluster, instance
+        ):
+            raise Rejected(
+                f"the agent of instance {instance[:SHOWN]} is too old to keep days, weeks or months"
+            )
+        has_new_dump = old is not None and old.record.dump != plan.dump
+        place, run = (instance, new_id()), replace(run, accepts_size=accept, has_new_dump=has_new_dump)
+        parts += (backups.ending(view, now) for view in pruning)
         return offers.together(backups.order(state, cluster, *place, run), *parts), place
 
     def undo(state: ClusterState) -> tuple[Offer | None, bool]:
@@ -248,6 +258,8 @@ async def wait_backup(session: Session, *, cluster: str, instance: str, run: str
         for it in view.report.snapshots
     ]
     if view.run.action is Action.BACKUP and (shrank := shrinkage(name, view.report)):
+        if not view.run.has_new_dump:
+            raise Failed(f"the backup of volume {name} {shrank}")
         session.note(f"synod: the backup of volume {name} {shrank}")
     if (
         view.run.action is Action.RESTORE
@@ -262,6 +274,8 @@ def _hint(state: ClusterState, view: RunView) -> str:
     if why_out_of_reach(state, view.cluster, view.instance, view.run.plan.volume):
         elsewhere = ", or shut it down and restore with --to" if view.run.action is Action.RESTORE else ""
         return f"Instance {view.instance[:SHOWN]} is not ready: repair it{elsewhere}."
+    if view.instance in partial_copies(state, view.cluster, view.run.plan.volume):
+        return f"Instance {view.instance[:SHOWN]} has no whole copy of it now: restore it again."
     if view.run.error.startswith("the load command ended"):
         return (
             "The snapshot is unchanged. `restore --load` takes another command, such as for a new database."

@@ -62,7 +62,7 @@ async def restore_volume(
         plan,
         volume=into or name,
         dump=plan.dump or load,  # it is not run, but a plan that lacks one may have no load command
-        load=load or plan.load,
+        load=load or (() if source else plan.load),  # the source's may name the source's server
         container=container or ("" if source else plan.container),
     )
     if problem := plan.problem():

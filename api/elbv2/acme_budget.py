@@ -61,8 +61,12 @@ def charge(state: ClusterState, certificate: Certificate, team: str, now: float)
     ), charged
 
 
-def require_share_of_domain(state: ClusterState, certificate: Certificate, team: str, now: float) -> None:
+def require_share_of_domain(
+    state: ClusterState, certificate: Certificate, payer: Callable[[str], str], now: float
+) -> None:
     """Raise ``OverBudget`` if a team's new host would take too much of a domain that others use too."""
+    if certificate.expires_at or not (team := payer(certificate.host)):
+        return
     domain, records = (
         _domain_of(certificate.host),
         (at.record for at in state.records(Kind.CERTIFICATE).values()),
@@ -70,13 +74,13 @@ def require_share_of_domain(state: ClusterState, certificate: Certificate, team:
     others = [
         other for other in records if other.host != certificate.host and _domain_of(other.host) == domain
     ]
-    # Those that are issued, or about to be. One from an earlier release counts as the operator's.
+    # Those that are issued, or about to be. Earlier releases did not record the first order.
     orders = [
-        other.first_order or PlacedOrder(placed_at=0.0)
+        other.first_order or PlacedOrder(placed_at=0.0, team=payer(other.host))
         for other in others
         if other.expires_at or (other.first_order and other.failed_at < other.first_order.placed_at)
     ]
-    if certificate.expires_at or not team or all(order.team == team for order in orders):
+    if all(order.team == team for order in orders):
         return
     payers = (order.team for order in orders if now - WEEK_S < order.placed_at <= now + CLOCK_SLACK_S)
     if why := share_refusal(team, payers, NEW_HOSTS_MAX, f"new certificates a week in {domain}"):

@@ -304,10 +304,10 @@ class _Attempt:
         def charged(state: ClusterState) -> tuple[Offer, Certificate]:
             at = https.certificate_of(state, self._host)
             present = self._unchanged(at.record if at else None)
-            team = payer_of(state, self._host, api.teams.owner)
+            payer = partial(payer_of, state, owner_of=api.teams.owner)
             if directory_of(self._settings) == LETS_ENCRYPT:
-                require_share_of_domain(state, present, team, api.wall())
-            return charge(state, present, team, api.wall())
+                require_share_of_domain(state, present, payer, api.wall())
+            return charge(state, present, payer(self._host), api.wall())
 
         charged(await api.live.latest())
         await _in_thread(order.log_in)

@@ -90,6 +90,8 @@ class BackupRun(Record):
     """No backup of the plan is known to be in the repository, so it may not exist yet."""
     accepts_size: bool = False
     """The backup becomes the new baseline, however small it is."""
+    has_new_dump: bool = False
+    """Its command has changed the plan's dump, which may well be much smaller: that is only a warning."""
     lock_wait_s: float = 0.0
     """How long removing old snapshots may wait for other users of the repository."""
     source: str = ""
@@ -120,12 +122,13 @@ class Snapshot(Record):
     """It is for a load command, and is no archive of files."""
     size: int | None = None
     """In bytes, before restic compresses it. None: unknown."""
-    baseline: int = 0
-    """The size of the last snapshot before it that had not shrunk. 0: none, or its own was accepted."""
+    baseline: int | None = None
+    """The size of the last snapshot before it that had not shrunk. 0: none, or its own was accepted.
+    None: its agent did not know."""
 
     @property
     def has_shrunk(self) -> bool:
-        return self.size is not None and 2 * self.size < self.baseline
+        return self.size is not None and 2 * self.size < (self.baseline or 0)
 
 
 class Step(StrEnum):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from cluster.records import InstanceStatus
 from cluster.records.pins import Pinned, shared_volumes
 from cluster.state import ClusterState, TaskView
 from cluster.storage.volumes import (
@@ -121,13 +122,12 @@ def _row(state: ClusterState, cluster: str, volume: Pinned, is_pinned: bool) -> 
 
 
 def _unused_copies(state: ClusterState, cluster: str, name: str, instances: list[str]) -> str:
+    """Those of removed instances are not mentioned: no command could delete them."""
     views = filter(None, (state.instance(cluster, instance) for instance in instances))
-    is_reachable = all(view.connected for view in views)
+    instances = [view.id for view in views if view.status is not InstanceStatus.INACTIVE]
     options = " ".join(f"--on {instance[:SHOWN]}" for instance in instances[:NAMED_MAX])
-    return (
-        f"volume {name} has an unused copy on {named(instances)}; `synod volume rm {name} {options}` deletes"
-        f" it{'' if is_reachable else ' if that agent returns'}"
-    )
+    command = f"synod volume rm {name} {options}"
+    return options and f"volume {name} has an unused copy on {named(instances)}; `{command}` deletes it"
 
 
 def pinned_tasks(state: ClusterState, cluster: str, instance: str) -> list[TaskView]:

@@ -42,6 +42,13 @@ class RunView(NamedTuple):
         """Whether it may be using its volume."""
         return self.run.ended_at is None and self.run.action is not Action.LIST
 
+    @property
+    def is_pruning(self) -> bool:
+        """Whether it is a backup that has its snapshot, and may wait long to remove the old ones."""
+        return (
+            self.is_busy and self.run.action is Action.BACKUP and bool(self.report and self.report.snapshots)
+        )
+
 
 class History(NamedTuple):
     """The runs of one plan that count."""
@@ -93,6 +100,11 @@ def order(state: ClusterState, cluster: str, instance: str, run_id: str, run: Ba
     return put_if(key, 0, run, f"{run.action} of {run.plan.volume}")._replace(
         ranges=ranges, at=state.revision
     )
+
+
+def ending(view: RunView, now: float, error: str = "") -> Offer:
+    label = f"{view.run.action} of {view.run.plan.volume} {'failed' if error else 'ended'}"
+    return put_if(view.key, view.revision, replace(view.run, ended_at=now, error=error), label)
 
 
 def deletion(view: RunView) -> Offer:

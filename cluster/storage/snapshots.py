@@ -7,6 +7,7 @@ shrunk, also after their predecessors were pruned or the cluster was lost.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from datetime import datetime, tzinfo
 
 from cluster.records.backups import KEEP_MAX, BackupPlan, BackupReport, BackupRun, Snapshot
@@ -18,12 +19,25 @@ _PERIODS = ("%F", "%G-%V", "%Y-%m")
 """The formats that name a day, an ISO week and a month."""
 
 
-def next_baseline(snapshots: Sequence[Snapshot], series: str) -> int:
-    """Return the size that a plan's next snapshot is compared with."""
-    for snapshot in reversed(snapshots):
-        if snapshot.series == series:
-            return snapshot.baseline if snapshot.size is None or snapshot.has_shrunk else snapshot.size
-    return 0
+def with_baselines(snapshots: Sequence[Snapshot]) -> list[Snapshot]:
+    """Fill in the baselines that were not known at the time, as to agents of 1.0.0."""
+    baselines: dict[tuple[str, str], int | None] = {}
+    filled = []
+    for snapshot in snapshots:
+        alike = snapshot.series, snapshot.copy
+        filled.append(
+            replace(snapshot, baseline=baselines.get(alike)) if snapshot.baseline is None else snapshot
+        )
+        baselines[alike] = next_baseline(filled, snapshot.series)
+    return filled
+
+
+def next_baseline(snapshots: Sequence[Snapshot], series: str) -> int | None:
+    """Return the size that a plan's next snapshot is compared with; None if that is not known."""
+    last = next((snapshot for snapshot in reversed(snapshots) if snapshot.series == series), None)
+    if last is None:
+        return 0
+    return (last.baseline or None) if last.size is None or last.has_shrunk else last.size
 
 
 def shrinkage(volume: str, report: BackupReport | None) -> str:
@@ -32,8 +46,8 @@ def shrinkage(volume: str, report: BackupReport | None) -> str:
         return ""
     printed = report.dump_errors and f" (the dump command printed: {report.dump_errors})"
     return (
-        f"shrank from {size(saved.baseline)} to {size(saved.size or 0)}{printed}, so no snapshot is removed."
-        f" If that size is right, run `synod volume backup {volume} --accept`"
+        f"shrank from {size(saved.baseline or 0)} to {size(saved.size or 0)}{printed}, so no snapshot is"
+        f" removed. If that size is right, run `synod volume backup {volume} --accept`"
     )
 
 
@@ -52,8 +66,7 @@ def expired(
     ]
     alike.append(newest)  # whatever the clocks said
     good = [snapshot for snapshot in alike if snapshot.size and not snapshot.has_shrunk]
-    # With no size of an earlier one, nobody knows whether the new one has shrunk.
-    if newest.has_shrunk or not plan.keep or len(good) < max(plan.keep, 2):
+    if newest.has_shrunk or newest.baseline is None or not plan.keep or len(good) < plan.keep:
         return []
     kept = set(alike[alike.index(good[-plan.keep]) :])
     for period, count in zip(_PERIODS, plan.kept_periods, strict=True):
@@ -107,6 +120,8 @@ def _latest(snapshots: Sequence[Snapshot], series: str, copy: str | None) -> Sna
         raise BackupRefused(
             f"{choose} of its present data, and {earlier[-1].id[:SHOWN]} the latest of other data"
         )
+    if latest.size is None and latest.baseline:
+        raise BackupRefused(f"{choose}, but its size cannot be read")
     if latest.has_shrunk and good:
         raise BackupRefused(f"{choose}, but has less than half the size of {good[-1].id[:SHOWN]}")
     return latest

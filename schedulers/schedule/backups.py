@@ -165,19 +165,14 @@ def _advance(context: Context, view: RunView) -> Offer | None:
     try:
         if report and report.step is Step.DONE:
             if report.error or not report.copy or run.action is not Action.RESTORE:
-                return _end(view, now, report.error)
-            return offers.together(_end(view, now), *_rehoming(state, view, report, now))
+                return backups.ending(view, now, report.error)
+            return offers.together(backups.ending(view, now), *_rehoming(state, view, report, now))
         _require_agent(context, view)
         if report and report.step is Step.HOLDING and view.is_busy and not run.is_cleared:
             return _clearing(state, view, now)
     except BackupRefused as refused:
-        return _end(view, now, str(refused))
+        return backups.ending(view, now, str(refused))
     return None
-
-
-def _end(view: RunView, now: float, error: str = "") -> Offer:
-    label = f"{view.run.action} of {view.run.plan.volume} {'failed' if error else 'ended'}"
-    return put_if(view.key, view.revision, replace(view.run, ended_at=now, error=error), label)
 
 
 def _require_agent(context: Context, view: RunView) -> None:

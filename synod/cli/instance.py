@@ -200,6 +200,10 @@ def _progress(state: ClusterState, cluster: str, ids: Sequence[str]) -> Iterator
         for name in sorted({task.task.service for task in tasks if task.task.service}):
             if view := state.service(cluster, name):  # its tasks stay until others have replaced them
                 yield service_progress(state, view, desired_count(state, view))
+            others = (task for task in state.service_tasks(cluster, name) if task.instance != each)
+            unproven = (task for task in others if task.status and task.status.is_confirmed is False)
+            if wait_s := max((task.task.confirm_after_s or 0 for task in unproven), default=0):
+                yield f"{name}: its new tasks count as healthy once they have run for {wait_s:.0f} s"
         yield from _stuck(state, cluster, each)
 
 

@@ -12,13 +12,13 @@ from cluster.storage.volumes import SHOWN
 from cluster.syntax.sizes import size
 from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call
-from synod.cli.failures import CommandFailed, misuse
+from synod.cli.failures import misuse
 from synod.cli.options import WholeDuration, examples, option
 from synod.cli.output import clock, emit, emit_table, shortened, warn
 
 SHELL_WORDS = frozenset({"|", "||", "&&", ";", "<", ">", ">>"})
 COUNT = click.IntRange(0, KEEP_MAX)
-repository_option = option("--repository", metavar="URL", help="Read this one, as after losing the cluster.")
+repository_option = option("--repository", metavar="URL", help="Repository to read, as in a new cluster.")
 secret_option = option("--secret", metavar="NAME", help="Secret with the password of --repository.")
 
 
@@ -37,9 +37,9 @@ secret_option = option("--secret", metavar="NAME", help="Secret with the passwor
 @option("--schedule", metavar="EXPRESSION", help="When, as for `synod cron add`.  [default: @daily]")
 @option("--timezone", metavar="ZONE", help="Time zone of the schedule.  [default: UTC]")
 @option("--keep", type=COUNT, help="Snapshots to keep; 0 keeps all.  [default: 14]")
-@option("--keep-daily", type=COUNT, help="Also keep the last snapshot of this many days.")
-@option("--keep-weekly", type=COUNT, help="Also keep the last snapshot of this many weeks.")
-@option("--keep-monthly", type=COUNT, help="Also keep the last snapshot of this many months.")
+@option("--keep-daily", type=COUNT, help="Also keep one snapshot a day, for this many days.")
+@option("--keep-weekly", type=COUNT, help="Also keep one a week.")
+@option("--keep-monthly", type=COUNT, help="Also keep one a month.")
 @option(
     "--time-limit",
     "time_limit_s",
@@ -58,7 +58,7 @@ def backup(target: AnyTarget, name: str, off: bool, accept: bool, cluster_name: 
     stay as they are. If the command is interrupted, the backup goes on.
 
     A backup of less than half the last one's size raises the alarm, and removes no snapshot. The exit code is
-    then 1, unless --dump was given.
+    then 1, unless --dump has just changed.
     """
     given = {key: value for key, value in settings.items() if value is not None}
     given |= {key: _words(key, given[key]) for key in ("dump", "load") if key in given}
@@ -73,9 +73,6 @@ def backup(target: AnyTarget, name: str, off: bool, accept: bool, cluster_name: 
         )
         return
     result = call(target, "synod", "BackUpVolume", params, waits=True)
-    # Another kind of dump may well be much smaller, and scripts that set one up must go on working.
-    if "dump" not in given and any(snapshot.get("has_shrunk") for snapshot in result["snapshots"]):
-        raise CommandFailed(f"the backup of volume {name} may be incomplete{_named(result['snapshots'][0])}")
     emit(target.as_json, result, f"volume {name} is backed up{''.join(map(_named, result['snapshots']))}")
     if given.get("repository", "").startswith(("/", "local:")):
         warn("the repository is a path: unless every machine mounts it, it is lost with this one")
@@ -166,7 +163,7 @@ def snapshots(target: AnyTarget, name: str, on: str, cluster_name: str, **source
 @option("--into", metavar="VOLUME", help="Restore into this other volume, which may be new.")
 @repository_option
 @secret_option
-@option("--load", metavar="COMMAND", help="Command that reads a dump.  [default: that of the backups]")
+@option("--load", metavar="COMMAND", help="Command that reads a dump. Required for a dump with --into.")
 @option("--container", metavar="NAME", help="Where it runs.  [default: the one that writes to the volume]")
 def restore(target: AnyTarget, name: str, cluster_name: str, **how: Any) -> None:
     """Restore a volume from a backup.

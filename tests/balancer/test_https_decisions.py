@@ -263,9 +263,10 @@ def test_the_issuer_of_a_valid_certificate_is_asked_at_least_twice_a_day(fields,
 def test_a_teams_previews_leave_others_new_hosts_in_a_shared_domain(journal):
     def order(host, team, now=NOW, **fields):
         certificate, state = Certificate(host=host, **fields), journal.state()
-        require_share_of_domain(state, certificate, team, now)
+        require_share_of_domain(state, certificate, lambda _host: team, now)
         journal.offer(charge(state, certificate, team, now)[0])
 
+    put(journal, Kind.CERTIFICATE.key("old.shop.co.uk"), replace(ISSUED, host="old.shop.co.uk"))
     for number in range(26):
         order(f"pr{number}.preview.shop.co.uk", "web")
     order("shop.co.uk", "data")

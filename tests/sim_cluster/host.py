@@ -96,6 +96,7 @@ async def _require_whole(receive):
         archive += piece
     list(tar := TarReader(io.BytesIO(archive)))
     tar.require_end()
+    return len(archive)
 
 
 def hide_host(patch, seed):

@@ -106,7 +106,7 @@ def test_pruning_waits_for_another_machines_backup(is_restarted):
 
         repository.forget, repository.unlock = locked, trio.lowlevel.checkpoint
         await cluster.until(lambda: len(refusals) == 5 and last_run(cluster).is_busy, 1_900)
-        assert cluster.running("db") and refusals[-1] < refusals[0] + 60
+        assert cluster.running("db") and last_run(cluster).is_pruning and refusals[-1] < refusals[0] + 60
         if is_restarted:
             async with cluster.fault("dead_agent", cluster.site.machines[0]):
                 pass

@@ -539,3 +539,19 @@ async def test_the_old_release_stands_in_after_its_tasks_records_have_expired(cl
     await trio.sleep(11_500)
     await cluster.set_status("m0", "ACTIVE")
     await cluster.until(lambda: cluster.running("db", "old"), 100)
+
+
+@scenario(machines=2)
+async def test_a_drain_says_that_it_waits_for_replacements_to_outlast_an_earlier_crash(cluster):
+    await cluster.create_on_first("web", 1, 100, 200)
+    await cluster.release("web", "oversized", cpu=2_000)
+    await trio.sleep(100)
+    cluster.crash("web")
+    await trio.sleep(400)
+    home = next(machine for machine in cluster.site.machines if machine.engine.running())
+    await cluster.set_status(home.name, "DRAINING")
+    await trio.sleep(100)
+    assert "once they have run for 300 s" in " ".join(
+        _progress(cluster.site.feed.state, "default", [home.name])
+    )
+    await cluster.until(lambda: not home.engine.running(), 300)

@@ -118,6 +118,7 @@ def test_no_report_counts_a_task_as_running_that_nobody_sees(fault, machine):
             state = cluster.site.feed.state
             [service] = (await cluster.call("DescribeServices", services=["db"]))["services"]
             assert service["runningCount"] == 0 == next(sql._services(state)).tasks.running
+            assert (await cluster.call("DescribeClusters"))["clusters"][0]["runningTasksCount"] == 0
             metrics = {metric.name: metric.samples for metric in metrics_of(state)}
             for name, word in (("synod_tasks", "away"), ("synod_instances", machine)):
                 assert [sample.labels["state"] for sample in metrics[name] if sample.value] == [word]
@@ -170,3 +171,14 @@ async def test_a_running_task_that_is_inspected_late_counts_again(cluster):
     machine.engine.stuck_calls = set()
     await cluster.until(lambda: not state.unseen_tasks("default", "m0"), 100)
     assert not cluster.site.counts["signals"]
+
+
+@pytest.mark.parametrize("fault", ["dead_engine", "power_cut"])
+def test_a_cluster_counts_a_replaced_task_once(fault):
+    async def play(cluster):
+        await cluster.create_on_first("web")
+        async with cluster.fault(fault, cluster.site.machines[0]):
+            await trio.sleep(300)
+            assert (await cluster.call("DescribeClusters"))["clusters"][0]["runningTasksCount"] == 1
+
+    scenario(machines=2)(play)()

@@ -49,6 +49,7 @@ from cluster.records.pins import Pinned
 from cluster.records.secrets import SecretVersion, StoredSecret
 from cluster.secrets.access import why_not
 from cluster.state import ClusterState
+from cluster.status.volume_rows import volume_rows
 from cluster.storage import backups
 from cluster.storage.volumes import locate
 from journal.offers import Adjust, Put
@@ -417,3 +418,14 @@ def test_two_volumes_of_a_service_are_not_started_empty_on_different_instances()
         pin_logs("b")
     world.records[keys.alive("c", "a")] = None
     pin_logs("b")
+
+
+@pytest.mark.parametrize("status", [InstanceStatus.ACTIVE, InstanceStatus.INACTIVE])
+def test_an_unused_copy_is_mentioned_while_it_could_be_deleted(status):
+    world = World()
+    world.records |= {
+        keys.instance("c", "b"): replace(MACHINE, status=status),
+        keys.inventory("c", "b"): VolumeInventory(store="b", volumes={"data": VolumeCopy(id="two")}),
+    }
+    [row] = volume_rows(world.state, "c")
+    assert "rm data --on b`" in row.reason if status is InstanceStatus.ACTIVE else not row.reason

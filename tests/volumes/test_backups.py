@@ -240,8 +240,12 @@ def test_only_a_whole_dump_is_a_backup_and_pushes_out_an_old_one(site: Machines,
 
     assert fails(dump("cat /absent | gzip"), "the dump is empty; its command printed: cat: /absent")
     script.write_text("echo header; echo no such table >&2")
-    assert fails(site.synod("volume", "backup", "dumped"), "shrank from 575.1 KiB to 7 B")
-    assert "no such table" in dump(script.read_text()).err
+    assert fails(dump(script.read_text()), "shrank from 575.1 KiB to 7 B")
+    changed = site.must("volume", "backup", "dumped", "--dump", f"sh -e {script}")
+    assert "no such table" in changed.err
+    assert fails(
+        site.synod("volume", "restore", "dumped", "--snapshot", second, "--into", "x"), "with --load"
+    )
     until(lambda: "shrank" in site.alarm("dumped")[1])
     assert site.must("volume", "snapshots", "dumped").out.count("7 B (shrunk)") == 2
     assert fails(site.synod("volume", "restore", "dumped", "--overwrite"), f"half the size of {second[:8]}")

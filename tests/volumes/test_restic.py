@@ -85,7 +85,8 @@ async def test_anothers_lock_does_not_block_a_read_and_one_that_is_overtaken_is_
     restic, snapshot = saved
     real, cut, locks = shutil.which("restic"), tmp_path / "cut", Path(restic.plan.repository, "locks")
     overtaken = f'[ -e {cut} ] || {{ touch {cut}; {real} "$@" | head -c 100001; exit 1; }}'
-    install("restic", f'case "$*" in *--no-lock*) {overtaken};; esac; exec {real} "$@"')
+    chatty = "*--quiet*) ;; *) echo repo already locked"  # as 0.18 is
+    install("restic", f'case "$*" in *--no-lock*) {overtaken};; {chatty};; esac; exec {real} "$@"')
     # It locks the repository as a prune does, and then waits for a new password.
     command = [real, "--no-cache", "-r", restic.plan.repository, "key", "passwd"]
     holder = await trio.lowlevel.open_process(command, env=restic.variables, stdin=subprocess.PIPE)
@@ -140,9 +141,12 @@ async def test_restic_is_killed_before_tasks_when_memory_runs_out(saved, install
         await save(saved[0])
 
 
-async def test_a_snapshots_size_is_that_of_its_stream(saved):
-    restic, snapshot = saved
-    assert [each.size for each in await restic.with_sizes([snapshot])] == [len(DATA)]
+async def test_a_damaged_snapshot_does_not_hide_the_size_of_another(saved):
+    restic, _ = saved
+    [index] = await trio.Path(restic.plan.repository, "index").iterdir()
+    await save(restic)
+    await index.unlink()
+    assert [each.size for each in await restic.with_sizes(await restic.snapshots())] == [None, len(DATA)]
 
 
 @pytest.mark.parametrize("is_uploading", [True, False])

@@ -13,7 +13,7 @@ import pytest
 from agent.backups.compression import is_empty_stream
 from cluster.records.backups import KEEP_MAX, Action, BackupPlan, BackupRun, Snapshot
 from cluster.storage.backups import BackupRefused
-from cluster.storage.snapshots import expired, listed, next_baseline, to_restore
+from cluster.storage.snapshots import expired, listed, next_baseline, to_restore, with_baselines
 
 PLAN = BackupPlan(volume="data", repository="/r", secret="restic", series="ours", keep=2)
 RESTORE = BackupRun(action=Action.RESTORE, plan=PLAN, created_at=0)
@@ -22,7 +22,7 @@ RESTORE = BackupRun(action=Action.RESTORE, plan=PLAN, created_at=0)
 def snapshots(*names):
     """Each name is a series, a copy, and a number."""
     return [
-        Snapshot(id=name, created_at=0, series=name.split()[0], copy=name.split()[1], size=1)
+        Snapshot(id=name, created_at=0, series=name.split()[0], copy=name.split()[1], size=1, baseline=0)
         for name in names
     ]
 
@@ -65,6 +65,17 @@ def test_a_shrunken_snapshot_takes_no_good_ones_place(sizes, left):
 
 def test_nothing_is_pruned_while_no_earlier_size_is_known():
     assert len(after_hourly_backups([None, 20], keep=1)) == 2
+
+
+def test_hollow_snapshots_from_before_an_upgrade_are_recognized():
+    untagged = [replace(snapshot, baseline=None) for snapshot in after_hourly_backups([100, 1, 1])]
+    assert [snapshot.has_shrunk for snapshot in with_baselines(untagged)] == [False, True, True]
+    assert next_baseline(with_baselines(untagged), "ours") == 100
+
+
+def test_a_snapshot_of_unknown_size_is_restored_only_by_name():
+    with pytest.raises(BackupRefused, match="its size cannot be read"):
+        to_restore(after_hourly_backups([100, None]), RESTORE, None)
 
 
 def test_the_last_snapshots_of_days_weeks_and_months_are_kept_in_the_plans_zone():

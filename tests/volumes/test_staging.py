@@ -10,7 +10,7 @@ from agent.backups.restic import Origin
 from agent.volumes import archive
 from agent.volumes.directories import DirectoryStore
 from agent.volumes.keeper import VolumeKeeper
-from agent.volumes.store import Found
+from agent.volumes.store import Found, VolumeError
 
 MIB = 1 << 20
 ORIGIN = Origin(runtime="process", labels={})
@@ -38,3 +38,19 @@ async def test_a_snapshot_is_staged_only_if_its_second_copy_will_fit_too(
     assert await stage.origin() == (ORIGIN if fits else None)
     await staging.remove_unused(keeper, [])
     assert not any(folder.glob("*/*"))
+
+
+@pytest.mark.parametrize("is_readable", [True, False])
+async def test_small_files_count_by_their_blocks_before_old_data_is_deleted(
+    tmp_path, monkeypatch, is_readable
+):
+    for number in range(100):
+        (tmp_path / str(number)).write_text("x")
+    export = partial(archive.pack, tmp_path)
+    needed = await archive.piped(export, archive.require_whole)
+    assert needed == 101 * 4096
+    monkeypatch.setattr(staging, "_disk_usage", lambda _directory: (1, 0))
+    monkeypatch.setattr(staging, "_tree_bytes", lambda _directory: needed if is_readable else None)
+    await staging.require_room_in_place(Found(), export, needed + 1)
+    with pytest.raises(VolumeError, match="has room for"):
+        await staging.require_room_in_place(Found(), export, needed + 2)
