@@ -212,7 +212,7 @@ def running_count(state: ClusterState, view: ServiceView) -> int:
 def unwatched_count(state: ClusterState, cluster: str) -> int:
     """Return how many tasks were last reported as running or stopping, and are not seen now."""
     return sum(
-        task.phase in (Phase.RUNNING, Phase.STOPPING) and not task.task.abandoned
+        task.phase in (Phase.RUNNING, Phase.STOPPING)
         for view in state.instances(cluster)
         for task in (state.unseen_tasks if view.connected else state.live_tasks)(cluster, view.id)
     )

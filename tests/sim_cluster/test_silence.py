@@ -3,6 +3,7 @@
 import pytest
 import trio
 
+from api.auth.policy.charging import TEAM_TAG
 from cluster import keys
 from cluster.reports import sql
 from cluster.reports.metrics import metrics_of
@@ -176,7 +177,8 @@ async def test_a_running_task_that_is_inspected_late_counts_again(cluster):
 @pytest.mark.parametrize("fault", ["dead_engine", "power_cut"])
 def test_a_cluster_counts_a_replaced_task_once(fault):
     async def play(cluster):
-        await cluster.create_on_first("web")
+        await cluster.create_teams()
+        await cluster.create_on_first("web", options={"tags": [{"key": TEAM_TAG, "value": "red"}]})
         async with cluster.fault(fault, cluster.site.machines[0]):
             await trio.sleep(300)
             assert (await cluster.call("DescribeClusters"))["clusters"][0]["runningTasksCount"] == 1
