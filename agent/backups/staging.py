@@ -18,7 +18,7 @@ from pathlib import Path
 import trio
 
 from agent.backups.restic import Origin
-from agent.directories.room import NoRoom, spare_bytes
+from agent.host.room import NoRoom, spare_bytes
 from agent.volumes import archive
 from agent.volumes.archive import PIECE_BYTES, piped, verified
 from agent.volumes.keeper import STAGING, VolumeKeeper

@@ -17,8 +17,8 @@ from structlog.typing import FilteringBoundLogger
 from agent.client.bulk import Remote
 from agent.directories.collector import Collector
 from agent.directories.model import Archive, ArchiveRequest, Source, is_output_of
-from agent.directories.room import NEARLY_FULL
 from agent.directories.store import Full, LocalStore
+from agent.host.room import NEARLY_FULL
 from agent.sessions.frames import Kind, numbered
 from agent.store import transfer
 from agent.store.blobs import Owner, hashed

@@ -16,8 +16,8 @@ from agent.client.reach import AgentAway
 from agent.directories.archives import Invalid, Use, unpack
 from agent.directories.client import Take, download
 from agent.directories.model import Source, batches
-from agent.directories.room import check_room
 from agent.directories.store import Store
+from agent.host.room import check_room
 from agent.host.trees import remove
 from cluster import keys
 from cluster.codec import RecordInvalid

@@ -13,9 +13,9 @@ import trio
 
 from agent.decide.model import LocalTask
 from agent.decide.volumes import Unfit
-from agent.directories.room import NoRoom, check_room
 from agent.directories.sources import JobGone, remember
 from agent.host.job_directories import FILES
+from agent.host.room import NoRoom, check_room
 from agent.process.accounts import FIRST, family_id
 from agent.process.spec import resolve_user
 from agent.store.keeper import BundleKeeper

@@ -28,7 +28,6 @@ from agent.directories.copies import CopySender
 from agent.directories.fetcher import Fetcher, Lost
 from agent.directories.files import FileProvider
 from agent.directories.model import Archive, Content, Source
-from agent.directories.room import NEARLY_FULL, NoRoom, check_room, room_in
 from agent.directories.running import RunningCheckpoints
 from agent.directories.shared import SharedStore
 from agent.directories.sources import JobGone, Sources
@@ -45,6 +44,7 @@ from agent.host.job_directories import (
     home_of,
     is_of_this_boot,
 )
+from agent.host.room import NEARLY_FULL, NoRoom, check_room, room_in
 from agent.host.trees import remove
 from agent.store.blobs import OverQuota, Owner
 from agent.store.manifest import StoreError

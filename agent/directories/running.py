@@ -20,8 +20,8 @@ from structlog.typing import FilteringBoundLogger
 
 from agent.decide.model import LocalTask
 from agent.directories.archives import Invalid, Use, pack, unpack
-from agent.directories.room import NEARLY_FULL, check_room
 from agent.host.job_directories import CHECKPOINT, home_of
+from agent.host.room import NEARLY_FULL, check_room
 from agent.store.blobs import hashed
 from agent.store.keeper import BundleKeeper
 from agent.store.manifest import ENTRIES_MAX, Entry, Manifest, StoreError, on_disk

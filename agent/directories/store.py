@@ -20,7 +20,7 @@ import trio
 
 from agent.directories.archives import MIB, is_intact
 from agent.directories.model import Archive, Content
-from agent.directories.room import NEARLY_FULL, growth_max, spare_bytes
+from agent.host.room import NEARLY_FULL, growth_max, spare_bytes
 from agent.host.trees import remove
 from agent.store.blobs import Blobs, Owner
 from agent.volumes.archive import PIECE_BYTES

@@ -18,7 +18,6 @@ from cluster.records import ContainerStatus, LastStatus, NetworkMode, Resource, 
 from cluster.records.pools import POOL_ATTRIBUTE
 from cluster.records.tasks import NOWHERE
 from cluster.state import At, ClusterState, InstanceView, TaskView
-from cluster.status.health import unwatched_count
 
 ZONE = "ecs.availability-zone"
 ASKED = "asked"
@@ -87,7 +86,7 @@ def cluster(call: Call, record: records.Cluster, *, everything: bool = False) ->
         "clusterName": name,
         "status": record.status,
         "registeredContainerInstancesCount": state.instance_count(name),
-        "runningTasksCount": counts.running + counts.stopping - unwatched_count(state, name),
+        "runningTasksCount": counts.running + counts.stopping - state.unwatched_count(name),
         "pendingTasksCount": counts.pending,
         "activeServicesCount": state.service_count(name),
         "capacityProviders": list(record.capacity_providers),

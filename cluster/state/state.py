@@ -48,7 +48,7 @@ from cluster.state.indexes import Label, Page, page_of
 from cluster.state.jobs import JobView
 from cluster.state.names import NameTable
 from cluster.state.tables import ABSENT, ALL, ERASED, LIVE, ClusterTables, Tables
-from cluster.state.views import At, Counts, InstanceView, ScheduleView, ServiceView, TaskView
+from cluster.state.views import At, Counts, InstanceView, Phase, ScheduleView, ServiceView, TaskView
 from journal.types import Revision
 
 _NO_TABLES = ClusterTables()
@@ -702,6 +702,16 @@ class ClusterState:
     def live_tasks(self, cluster: str, instance: str) -> list[TaskView]:
         """Return the tasks of an instance that have not stopped, in no particular order."""
         return list(self._of(cluster).live.get(instance, {}).values())
+
+    def unwatched_count(self, cluster: str) -> int:
+        """Return how many of the running and stopping tasks no agent can report on."""
+        tables = self._of(cluster)
+        absent = set(tables.instance_index.members(ABSENT))
+        counts = (self.counts(cluster, instance=instance) for instance in absent)
+        unseen = (tables.tasks[member] for member in tables.task_index.members(("unseen",)))
+        return sum(count.running + count.stopping for count in counts) + sum(
+            task.instance not in absent and task.phase is not Phase.PENDING for task in unseen
+        )
 
     def unseen_tasks(self, cluster: str, instance: str) -> list[TaskView]:
         """Return the tasks that the agent of an instance cannot inspect."""

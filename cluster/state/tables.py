@@ -479,7 +479,7 @@ def _task_labels(view: TaskView | None) -> list[Label]:
         ("desired", view.desired_status),
         ("last", view.last_status),
         ("launchType", task.launch_type),
-        *([("unseen", view.instance)] if view.is_unseen else ()),
+        *([("unseen",), ("unseen", view.instance)] if view.is_unseen else ()),
     ]
 
 

@@ -209,15 +209,6 @@ def running_count(state: ClusterState, view: ServiceView) -> int:
     return sum(size for first, size in cohorts if is_seen_running(state, first))
 
 
-def unwatched_count(state: ClusterState, cluster: str) -> int:
-    """Return how many tasks were last reported as running or stopping, and are not seen now."""
-    return sum(
-        task.phase in (Phase.RUNNING, Phase.STOPPING)
-        for view in state.instances(cluster)
-        for task in (state.unseen_tasks if view.connected else state.live_tasks)(cluster, view.id)
-    )
-
-
 def last_failed(state: ClusterState, view: ServiceView) -> TaskView | None:
     """Return the newest failed task of a service's primary deployment, if its record is still there.
 

@@ -36,7 +36,7 @@ def test_the_load_command_undoes_a_migration_and_a_damaged_dump_costs_nothing(ru
 
     dump, load = (
         shlex.split(re.search(pattern, GUIDE.read_text())[1])
-        for pattern in ("--dump '(pg_dump[^']*)'", "--load '([^']*)'")
+        for pattern in ("--dump '(pg_dump[^']*)'", "load='([^']*)'")
     )
     run("createdb", "-U", "postgres", "shop")
     query("create table orders (n int primary key); insert into orders select generate_series(1, 100)")

@@ -20,12 +20,12 @@ from agent.directories.copies import CopyServer
 from agent.directories.fetcher import Fetcher
 from agent.directories.keeper import DirectoryKeeper
 from agent.directories.model import Archive, ArchiveRequest, Content, Source
-from agent.directories.room import spare_bytes
 from agent.directories.serve import ArchiveServer
 from agent.directories.shared import THREADS, SharedStore
 from agent.directories.sources import Sources
 from agent.directories.store import Full
 from agent.host import job_directories
+from agent.host.room import spare_bytes
 from agent.store.blobs import OverQuota, Owner
 from agent.store.client import Away
 from agent.store.keeper import SHUNNED_S, BundleKeeper

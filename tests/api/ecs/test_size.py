@@ -21,6 +21,7 @@ from api.ecs.arns import EcsArns
 from api.ecs.calls import Call
 from cluster import keys
 from cluster.records import (
+    Alive,
     Attribute,
     Cluster,
     ContainerDefinition,
@@ -63,6 +64,7 @@ def state_of(instances: int, tasks_each: int) -> ClusterState:
             )
             yield keys.instance("c", instance), host.pack(), Revision(2)
             yield keys.capacity("c", instance), host.capacity().pack(), Revision(2)
+            yield keys.alive("c", instance), Alive(incarnation="x").pack(), Revision(2)
             for each in range(tasks_each):
                 task_id = f"{each:04d}{number:028d}"
                 task = task_of(definition, created_at=1.0, started_by=f"{number % 7}")

@@ -22,7 +22,7 @@ SIZES = re.compile(r"bytes|[kmg]ib|size|memory|disk space")
 OTHERS = {
     *("limits", "guaranteed"),  # these have a unit for each name
     *("size", "second", "revisions", "log_slots_retained", "timezone", "join_token", "service", "strategy"),
-    *("maximum", "requests", "unit", "user_requests_per_s", "retain_revisions", "reserve_for"),
+    *("maximum", "requests", "unit", "user_requests_per_s", "retain_revisions", "reserve_for", "keep_daily"),
 }
 """Parameters that only read like one."""
 

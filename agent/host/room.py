@@ -1,4 +1,4 @@
-"""Keeps the agent's own copies of jobs' data out of the journal's reserve."""
+"""Keeps the agent's own copies of jobs' data and of volumes out of the journal's reserve."""
 
 from __future__ import annotations
 
