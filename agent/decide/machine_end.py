@@ -34,7 +34,7 @@ SIGTERM_SKEW_S = 0.1
 
 EXIT_UNKNOWN = 255
 """What a Docker engine that comes back says of a container whose end it has missed."""
-_SIGNALLED = (137, 143)
+SIGNALLED = (137, 143)
 
 Containers = Mapping[tuple[str, str], ContainerState]
 
@@ -57,7 +57,7 @@ class BootEnd:
         since_sigterm = state.stopped_at - self.sigterm_at.get(runtime, float("inf"))
         if -SIGTERM_SKEW_S <= since_sigterm <= SHUTDOWN_S_MAX:
             return False
-        return state.reason is not None or state.exit_code not in _SIGNALLED
+        return state.reason is not None or state.exit_code not in SIGNALLED
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -7,6 +7,7 @@ miss an exit code, and one before version 23 never takes up health checks again.
 from __future__ import annotations
 
 import math
+import time
 from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -16,7 +17,7 @@ from typing import Any
 import trio
 from structlog.typing import FilteringBoundLogger
 
-from agent.decide.machine_end import EXIT_UNKNOWN
+from agent.decide.machine_end import EXIT_UNKNOWN, SIGNALLED
 from agent.decide.model import ContainerState, Phase
 from agent.docker import spec
 from agent.docker.answers import parse_time
@@ -61,6 +62,9 @@ class Restarts:
         self._outlived = math.inf
         """Up to when ends are known to be older than any shutdown of the engine. Infinity: all are."""
         self._forgets_checks = trio.Event()
+        self._is_exposed: dict[tuple[str, str], bool] = {}
+        """By running container: whether an engine without live-restore has left since it was last seen."""
+        self._began_at = self.wall()
 
     def on_connected(self, info: Mapping[str, Any]) -> None:
         """The stream has begun. ``info``: what its engine says of itself."""
@@ -76,6 +80,8 @@ class Restarts:
         """The stream has ended, or did not begin."""
         if not self._absences or self._absences[-1].until < math.inf:
             self._absences.append(_Absence(self.wall(), self._outlived))
+        if self._outlived < math.inf:
+            self._is_exposed = dict.fromkeys(self._is_exposed, True)
         self._outlived = math.inf
 
     async def judged(self, task: str, container: str, state: ContainerState) -> ContainerState:
@@ -83,7 +89,9 @@ class Restarts:
 
         It is noted for later agents. Raises ``DockerError`` while the engine is shutting down.
         """
-        ended_at = state.stopped_at
+        ended_at, where = state.stopped_at, (task, container)
+        if state.phase is Phase.RUNNING:
+            self._is_exposed[where] = False
         if state.phase is not Phase.STOPPED or state.failed_to_start or ended_at is None:
             return state
         note = self.notes.read(task, container)
@@ -92,7 +100,11 @@ class Restarts:
             if ended_at > self._outlived:
                 await self.api.ping()
                 self._outlived = max(self._outlived, ended_at)
-            if (key := self._cause(state, ended_at)) is None:
+            key = self._cause(state, ended_at)
+            if key is None and await self._was_signalled_by_engine(where, state, ended_at):
+                key = "endWithEngine"
+            self._is_exposed.pop(where, None)
+            if key is None:
                 return state
             with suppress(OSError):  # a full disk must not keep a task from stopping
                 self.notes.write(task, container, **{key: ended_at})
@@ -106,6 +118,23 @@ class Restarts:
             if state.exit_code == EXIT_UNKNOWN and absence.since <= ended_at <= absence.until:
                 return "missedEnd"
         return None
+
+    async def _was_signalled_by_engine(
+        self, where: tuple[str, str], state: ContainerState, ended_at: float
+    ) -> bool:
+        """Cover what the times of absences miss: the clock was set meanwhile, or no agent was running."""
+        if state.exit_code not in (*SIGNALLED, EXIT_UNKNOWN) or state.reason is not None:
+            return False
+        if where in self._is_exposed:
+            return self._is_exposed[where]
+        # The ends of an earlier boot are judged by ``agent.decide.machine_end``.
+        if not self.wall() - _uptime_s() < ended_at < self._began_at:
+            return False
+        # An engine creates its default bridge again at each start, unless containers have outlived it.
+        bridge = await self.api.network("bridge")
+        if bridge is None or (parse_time(bridge["Created"]) or 0.0) < ended_at:
+            return False
+        return not (await self.api.info()).get("LiveRestoreEnabled")
 
     async def run(self) -> None:
         """Have an old engine check its containers again, for as long as the agent lives."""
@@ -140,6 +169,10 @@ class Restarts:
                     await self.api.set_paused(container, True)
                 await self.api.set_paused(container, False)
             self.log.info("docker.checks_resumed", container=before["Name"].lstrip("/"))
+
+
+def _uptime_s() -> float:
+    return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
 def _last_check(inspected: Mapping[str, Any]) -> float | None:

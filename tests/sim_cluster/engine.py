@@ -118,6 +118,7 @@ class Engine:
         self.name, self.rng, self.observe, self.wall = name, rng, observe, wall
         self._picked_at = {}
         self.stuck_calls = set()
+        self.started_at = 0
         self.has_live_restore = rng.random() < 0.5
         self.state = "up"
         self.changed = trio.Event()
@@ -137,6 +138,8 @@ class Engine:
 
     def become(self, state):
         """``state``: up, hung or down. Containers do not notice."""
+        if self.state == "down":
+            self.started_at = self.wall()
         self.state = state
         self.changed.set()
         self.changed = trio.Event()
@@ -266,6 +269,9 @@ class Engine:
                 self.kill(name, "SIGKILL")
             del self.by_id[container.id]
             self._announce("destroy", container)
+
+    def network(self, name):
+        return {"Created": _date(self.started_at)} if name == "bridge" else None
 
     def create_volume(self, config):
         self.data.setdefault(config["Name"], Volume(config.get("Labels", {})))

@@ -105,6 +105,7 @@ def hide_host(patch, seed):
     replacements = {
         "time.time": _wall,
         "journal.program.clock._uptime": trio.current_time,
+        "agent.docker.restarts._uptime_s": lambda: trio.current_time() - HOST.get().booted_at,
         "socket.gethostname": lambda: "host",
         "os.open": _open,
         "trio.to_thread.run_sync": _run_inline,

@@ -1,5 +1,7 @@
 """Machines and engines that cannot report, or half work."""
 
+from contextlib import nullcontext
+
 import pytest
 import trio
 
@@ -184,3 +186,24 @@ def test_a_cluster_counts_a_replaced_task_once(fault):
             assert (await cluster.call("DescribeClusters"))["clusters"][0]["runningTasksCount"] == 1
 
     scenario(machines=2)(play)()
+
+
+@pytest.mark.parametrize(
+    "meanwhile", ["the clock is set back", "the agent is down", "only the agent is down"]
+)
+def test_an_engines_death_uses_up_no_attempt_but_another_signal_does(meanwhile):
+    async def play(cluster):
+        [machine], name = cluster.site.machines, await cluster.submit(1, 3_000, 100)
+        machine.engine.has_live_restore = False
+        await trio.sleep(60)
+        machine.skew_s = -20_000 * ("clock" in meanwhile)
+        async with (
+            nullcontext() if machine.skew_s else cluster.fault("dead_agent", machine),
+            nullcontext() if "only" in meanwhile else cluster.fault("dead_engine", machine),
+        ):
+            machine.engine.lose_containers(143)
+            await trio.sleep(20)
+        await trio.sleep(120)
+        assert bool(cluster.running(name)) == ("only" not in meanwhile)
+
+    scenario(machines=1)(play)()
