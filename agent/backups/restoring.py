@@ -21,7 +21,7 @@ from agent.volumes.archive import piped
 from agent.volumes.engine import ID
 from agent.volumes.keeper import RETRY_S
 from agent.volumes.mounts import ID_CHARACTERS, mount_points
-from agent.volumes.store import Export, Found, Receive, StoreUnavailable, VolumeError
+from agent.volumes.store import Export, Found, Receive, Send, StoreUnavailable, VolumeError
 from cluster import keys
 from cluster.containers.runtimes import DOCKER, PROCESS
 from cluster.records import DockerVolume, VolumeInventory
@@ -99,9 +99,13 @@ class Restore(Work):
         if await self._staging.unpack(read, snapshot.size or 0, origin, present):
             return True
         needed_bytes = await piped(read, archive.require_whole)
-        await require_room_in_place(present, partial(self._keeper.store.export, self._name), needed_bytes)
+        await require_room_in_place(present, self._export_present, needed_bytes)
         self._order.note(warning="the disk had no room for two copies, so the old data was deleted first")
         return False
+
+    async def _export_present(self, send: Send) -> None:
+        async with self._keeper.lock(self._name):  # an engine exports a volume to one reader at a time
+            await self._keeper.store.export(self._name, send)
 
     @asynccontextmanager
     async def _replacing(self, present: Found | None) -> AsyncIterator[None]:

@@ -85,7 +85,12 @@ async def require_room_in_place(present: Found, export: Export, needed_bytes: in
     room, _ = await trio.to_thread.run_sync(_disk_usage, present.directory)
     if needed_bytes > room:
         old_bytes = await trio.to_thread.run_sync(_tree_bytes, present.directory, abandon_on_cancel=True)
-        room += await piped(export, archive.require_whole) if old_bytes is None else old_bytes
+        try:
+            room += await piped(export, archive.require_whole) if old_bytes is None else old_bytes
+        except archive.Damaged:
+            raise VolumeError(
+                "its data changed while it was measured: scale its services to 0 first"
+            ) from None
     if needed_bytes > room:
         raise VolumeError(
             f"the snapshot needs {size(needed_bytes)}, and its disk has room for {size(room)}. Free some, or"

@@ -159,6 +159,9 @@ async def back_up_volume(
 
     def undo(state: ClusterState) -> tuple[Offer | None, bool]:
         saved = backups.plans(state, cluster).get(name)
+        success = tried and backups.history(tried, backups.runs(state, cluster)).success
+        if success and success.run.plan == tried:  # they work, and the backup has only shrunk
+            return None, False
         if not (saved and working and saved.record == tried):
             return None, False
         return backups.put_plan(cluster, working, saved.revision), True

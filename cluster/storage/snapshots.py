@@ -64,6 +64,8 @@ def expired(
         for snapshot in snapshots
         if (snapshot.series, snapshot.copy) == (newest.series, newest.copy) and snapshot.id != newest.id
     ]
+    if alike and alike[-1].size is None:  # nobody knows whether the new one has shrunk
+        return []
     alike.append(newest)  # whatever the clocks said
     good = [snapshot for snapshot in alike if snapshot.size and not snapshot.has_shrunk]
     if newest.has_shrunk or newest.baseline is None or not plan.keep or len(good) < plan.keep:

@@ -240,7 +240,9 @@ def test_only_a_whole_dump_is_a_backup_and_pushes_out_an_old_one(site: Machines,
 
     assert fails(dump("cat /absent | gzip"), "the dump is empty; its command printed: cat: /absent")
     script.write_text("echo header; echo no such table >&2")
-    assert fails(dump(script.read_text()), "shrank from 575.1 KiB to 7 B")
+    shrunk = site.back_up("dumped", "--dump", f"sh {script}", "--time-limit", "777")
+    assert fails(shrunk, "shrank from 575.1 KiB to 7 B")
+    assert 777 in [row["time_limit_s"] for row in site.must("volume", "backups", "--json").json["backups"]]
     changed = site.must("volume", "backup", "dumped", "--dump", f"sh -e {script}")
     assert "no such table" in changed.err
     assert fails(

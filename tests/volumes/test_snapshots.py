@@ -65,6 +65,7 @@ def test_a_shrunken_snapshot_takes_no_good_ones_place(sizes, left):
 
 def test_nothing_is_pruned_while_no_earlier_size_is_known():
     assert len(after_hourly_backups([None, 20], keep=1)) == 2
+    assert None in [snapshot.size for snapshot in after_hourly_backups([20, None, 20], keep=1)]
 
 
 def test_hollow_snapshots_from_before_an_upgrade_are_recognized():
