@@ -123,7 +123,7 @@ def a_writer_is_replaced_like_any_task(patch):
     patch.setattr(view, "maximum_live", lambda desired, _percent: 2 * desired)
 
 
-@bug("wrong-data", "--first 18 --work good_release --faults")
+@bug("wrong-data", "--first 2 --work drain --faults power_cut")
 def no_volume_is_pinned(patch):
     # Also in the agent, which would refuse the task.
     patch.setattr(pinned_volumes, "__code__", (lambda *_, **__: ()).__code__)

@@ -104,9 +104,9 @@ class Killed(BaseException):
         long(Volumes, "_stop_users", 0),
         long(VolumeClient, "copy", 0),
         long(VolumeClient, "checksum", 0),
-        (Volumes, "_put", 1),
+        (Volumes, "_offer", 1),
         (VolumeClient, "remove", 0),
-        long(Volumes, "_put", 2),
+        long(Volumes, "_offer", 2),
     ],
 )
 def test_a_move_that_is_killed_loses_nothing_and_can_be_run_again(
