@@ -16,10 +16,10 @@ from urllib.parse import unquote_to_bytes
 
 from cluster.records import Condition
 
-_AMPERSAND, _PERCENT = "\x01", "\x02"
-"""Placeholders for an encoded ``&``, which separates no parameters, and for a ``%`` that begins no escape,
-on which HAProxy's decoder would give up."""
-_IN_PATH = {"%": f"[%{_PERCENT}]"}
+_AMPERSAND, _PERCENT, _NUL = "\x01", "\x02", "\x03"
+"""Placeholders for an encoded ``&``, which separates no parameters, and for what HAProxy's decoder would
+give up on: a ``%`` that begins no escape and, in newer versions, ``%00``."""
+_IN_PATH = {"%": f"[%{_PERCENT}]", "\0": _NUL}
 _IN_QUERY = {**_IN_PATH, "&": f"[&{_AMPERSAND}]", "+": "[+ ]"}
 
 _HOST = r"^([a-z0-9_.-]*(?<!\.\.)|\[[0-9a-f:.]+\])(:[0-9]*)?$"
@@ -34,7 +34,7 @@ def canonical_forms(fields: Set[str]) -> Iterator[str]:
     """Yield the rules that set ``txn.host``, ``txn.path`` and ``txn.query`` for conditions on ``fields``."""
     refuse = "http-request deny deny_status 400"
     host = f"req.fhdr(host),{regsub(':[0-9]*$', '')},{regsub('[.]$', '')}"
-    stray_percent = regsub("%(?![0-9a-f]{2})", _PERCENT)
+    decodable = f"{regsub('%(?![0-9a-f]{2})', _PERCENT)},{regsub('%00', _NUL)}"
     yield f"http-request set-var(txn.host) {quoted(host)}"
     if "host-header" in fields:
         yield f"{refuse} if {{ req.fhdr(host) -m found }} !{{ req.fhdr(host) -i -m reg {quoted(_HOST)} }}"
@@ -52,12 +52,14 @@ def canonical_forms(fields: Set[str]) -> Iterator[str]:
         yield "http-request set-path %[path]/ if { path -m end /.. }"
         yield "http-request normalize-uri path-strip-dot if has_dots"
         yield "http-request normalize-uri path-strip-dotdot full if has_dots"
-        yield "http-request set-var(txn.path) str(/)"
-        yield "http-request set-var(txn.path) " + quoted(f"path,{stray_percent},url_dec,{regsub('//+', '/')}")
+        yield "http-request set-var(txn.path) str(/) if !{ path -m reg . }"
+        yield "http-request set-var(txn.path) " + quoted(f"path,{decodable},url_dec,{regsub('//+', '/')}")
+        yield f"{refuse} if !{{ var(txn.path) -m found }}"  # what cannot be decoded would match no rule
         yield f"{refuse} if {{ var(txn.path) -m reg {quoted(_HIDDEN_DOT_SEGMENT)} }}"
     if "query-string" in fields:
-        query = f"query,{regsub('%26', _AMPERSAND)},{stray_percent},url_dec(1)"
+        query = f"query,{regsub('%26', _AMPERSAND)},{decodable},url_dec(1)"
         yield f"http-request set-var(txn.query) {quoted(query)}"
+        yield f"{refuse} if {{ query -m reg . }} !{{ var(txn.query) -m found }}"
 
 
 def acl_of(condition: Condition) -> str:

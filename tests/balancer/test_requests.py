@@ -78,7 +78,7 @@ TARGETS = {
     """,
     200: """
         / /admin /Admin/x /administrator/x /%2561dmin/x /exact%0A /exact%3Fx /a/..b/admin/x /100% http://h
-        /?next=%2F%3Fa%3D1%26debug%3Don /?debug=on%0A /?q=100% /?x=/../admin/x
+        /?next=%2F%3Fa%3D1%26debug%3Don /?debug=on%0A /?q=100% /?x=/../admin/x /? /a%00?%00
     """,
 }
 
@@ -172,7 +172,7 @@ def test_headers_may_be_as_large_as_at_an_alb(guarded):
     large = [f"X-{number}: {'x' * 16_350}" for number in range(4)]
     assert send(port, "/headers", *large)[2].count("x" * 16_350) == 4
     assert len(received(port, "X-Forwarded-For", f"X-Forwarded-For: {'x' * 16_350}", *large[1:])[0]) > 16_350
-    assert send(port, "/", *large, large[0])[0] == 400
+    assert send(port, "/", *large, large[0])[0] in (400, 431)  # newer HAProxies say 431
     assert len(send(port, "/large")[1]["X-Large"]) == 32 * 1024
 
 
