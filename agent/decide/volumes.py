@@ -21,6 +21,7 @@ from cluster.records import (
     VolumeInventory,
 )
 from cluster.records.pins import (
+    BORROWS_FROM,
     COMPOSE_PROJECT,
     IMAGE_VOLUME_OF,
     anonymous_name,
@@ -120,6 +121,11 @@ def of_images(labels: Mapping[str, Mapping[str, str]]) -> dict[str, tuple[str, .
     return {family: tuple(names) for family, names in families.items()}
 
 
+def image_project(local: LocalTask, container: ContainerDefinition) -> str:
+    """Return the project whose volumes a container gets at its image's ``VOLUME``; "" if it has its own."""
+    return local.task.image_volumes_of or container.docker_labels.get(BORROWS_FROM, "")
+
+
 def image_mounts(local: LocalTask, container: ContainerDefinition, paths: Iterable[str]) -> dict[str, str]:
     """Return, by name, the paths of an image's ``VOLUME`` that get a pinned volume.
 
@@ -127,16 +133,22 @@ def image_mounts(local: LocalTask, container: ContainerDefinition, paths: Iterab
     """
     inherited = (posixpath.normpath(mount.container_path) for mount in mounts_of(local, container))
     free = {posixpath.normpath(path) for path in paths} - {*container.mounted_paths(), *inherited}
-    return {
-        anonymous_name(local.task.image_volumes_of, container.name, path): path
+    mounts = {
+        anonymous_name(image_project(local, container), container.name, path): path
         for path in sorted(free)
         if path.startswith("/") and ":" not in path
     }
+    if local.task.confined and not local.task.image_volumes_of:
+        # A tenant can write any label. Only the names of a definition's volumes are checked to be its own.
+        listed = {volume.name for volume in local.definition.volumes}
+        return {name: path for name, path in mounts.items() if name in listed}
+    return mounts
 
 
 def with_image_mounts(local: LocalTask, container: str, mounts: Mapping[str, str]) -> LocalTask:
     """Return a task with one container that also has these ``image_mounts``."""
-    definition = with_image_volumes(local.definition, local.task.image_volumes_of, container, mounts)
+    project = image_project(local, local.container(container))
+    definition = with_image_volumes(local.definition, project, container, mounts)
     points = tuple(MountPoint(source_volume=name, container_path=path) for name, path in mounts.items())
     containers = tuple(
         replace(each, mount_points=(*each.mount_points, *points)) if each.name == container else each

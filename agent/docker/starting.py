@@ -17,7 +17,7 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from agent.decide.model import STOPPED_BEFORE_START, LocalTask
-from agent.decide.volumes import Unfit, image_mounts, with_image_mounts
+from agent.decide.volumes import Unfit, image_mounts, image_project, with_image_mounts
 from agent.docker import options, outsiders, spec
 from agent.docker.answers import digest_of, image_volumes
 from agent.docker.api import BAD_REQUEST, DockerApi, DockerAway, DockerRefused, DockerTimeout
@@ -153,7 +153,7 @@ class Starter:
         container = local.container(name)
         found = await self.api.inspect(spec.container_name(local.id, name))
         image = await self.pulls.provide(local, container, held) if found is None else ""
-        if found is None and local.task.image_volumes_of:
+        if found is None and image_project(local, container):
             local = await self._with_image_volumes(local, name, image)
         await held.enter_async_context(self.pauses.hold(local))
         if local.task.security_groups and fetching.has_downloads(local):

@@ -283,15 +283,17 @@ class VolumeKeeper:
     async def provide_for_image(self, local: LocalTask, names: Set[str]) -> str:
         """The same for those of a task's volumes that are for an image's ``VOLUME``, and for it alone.
 
-        Until such a volume is reported, a scheduler may place a second task beside the first.
+        Until such a volume is reported, a scheduler may place a second task beside the first. The command
+        before a release only borrows it, beside the old task.
         """
+        exclusive = names if local.task.image_volumes_of else frozenset()
         while True:
             try:
                 if problem := await self.provide(local, names):
                     return problem
-                for name in sorted(names):
+                for name in sorted(exclusive):
                     await self.require_idle(name)  # agents may share an engine
-                holders = {name: await self.store.holders(name) for name in names}
+                holders = {name: await self.store.holders(name) for name in exclusive}
                 break
             except JournalError as error:
                 self.log.warning("volumes.not_reported", reason=str(error))
@@ -301,11 +303,11 @@ class VolumeKeeper:
                 return f"CannotCreateVolumeError: volume {', '.join(sorted(names))}: {error}"
             await trio.sleep(RETRY_S)
         self._promised = {name: task for name, task in self._promised.items() if task in self.tasks}
-        for name in sorted(names):
+        for name in sorted(exclusive):
             for task in sorted({*holders[name], self._promised.get(name, local.id)} - {local.id}):
                 if task in self.tasks and not self.has_stopped(task):
                     return f"CannotCreateVolumeError: volume {name}: task {task[:SHOWN]} still mounts it"
-        self._promised |= dict.fromkeys(names, local.id)
+        self._promised |= dict.fromkeys(exclusive, local.id)
         return ""
 
     async def _provide(self, volume: Pinned, configuration: DockerVolume, runtime: str) -> None:

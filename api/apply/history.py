@@ -53,6 +53,7 @@ def earlier_after_change(state: ClusterState, cluster: str, project: Project) ->
             task_definition=primary.task_definition,
             image_digests=primary.image_digests,
             project_files=primary.project_files,
+            before=primary.before,
         )
         members.append(replace(member, release=release))
     return tuple(members)

@@ -8,7 +8,6 @@ from functools import cached_property
 from typing import Any
 
 from api.apply import adoption, steps
-from api.apply.before import definition_before
 from api.apply.difference import Change, changes
 from api.apply.parameters import parameters_of
 from api.apply.plan import Draft
@@ -18,6 +17,7 @@ from api.compose.project import Member
 from api.compose.translate.section import listed
 from api.ecs.amended import as_release, is_deployed
 from cluster import keys, offers
+from cluster.deployments.before import definition_before, project_command, unshared_paths
 from cluster.deployments.projects import is_active
 from cluster.deployments.revisions import digests_by_image, kept_digests, resumed, with_primary
 from cluster.offers.tasks import stopping
@@ -125,7 +125,13 @@ class MemberPlanning:
                 pulls and present.image_digests and new.task_definition != before.task_definition
             )
             new = await self._deploying(new, member, digests, present.id if asks else "")
-            if not (pulls or new.takes_over or self._draft.deployed.keys() & member.restarts_with):
+            is_new_command = member.before and member.before != project_command(self._state, view)
+            if not (
+                pulls
+                or is_new_command
+                or new.takes_over
+                or self._draft.deployed.keys() & member.restarts_with
+            ):
                 new = resumed(self._state, view, new)
             found += changes(self._sources(before), self._sources(new))
         new = self._without(self._as_member(new, member, moves), moves)
@@ -171,14 +177,22 @@ class MemberPlanning:
             )
         if release := self._draft.wishes.releases.get(name):
             return as_release(service, release)
-        job = await self._definition_before(member) if member.before else ""
+        job = await self._definition_before(member, service) if member.before else ""
         files = self._files(member)
         service = replace(service, deployments=tuple(_beside(files, it) for it in service.deployments))
         service = with_primary(service, image_digests=digests, project_files=files)
         return with_primary(service, refreshes=refreshes, before=job)
 
-    async def _definition_before(self, member: Member) -> str:
-        params = definition_before(member.definition, member.before)
+    async def _definition_before(self, member: Member, service: Service) -> str:
+        service = replace(service, project=self._draft.spec.name)
+        try:
+            params = definition_before(self._state, self._cluster, service, member.definition, member.before)
+        except ValueError as error:
+            raise PlanInvalid(f"{member.name}: {error}") from None
+        for path in unshared_paths(service, self._draft.wanted[service.service_name]):
+            self._draft.plan.notes.append(
+                f"{member.name}: each task has its own {path}, and the command before a release runs once"
+            )
         there = await self._do.describe_definition(params["family"])
         if params["family"] in self._draft.members:
             raise PlanInvalid(f"{member.name}: its command needs the family of service {params['family']}")
@@ -210,6 +224,8 @@ class MemberPlanning:
             return "it ran another image"
         if primary.before and progress_of(view).rollout_state is RolloutState.FAILED:
             return "the command before it failed"
+        if member.before and not release and member.before != project_command(self._state, view):
+            return "the command before it has changed"
         had, has = primary.project_files, self._files(member)
         if has and _differ(had, has) and not self._is_of_earlier_release:
             return "its files have changed"

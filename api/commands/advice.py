@@ -15,11 +15,11 @@ from api.commands.session import Json, Session
 from api.console.viewer import Viewer
 from api.ecs.arns import EcsArns
 from cluster.deployments.rollback import NothingEarlier, previous_release
-from cluster.records import LastStatus
+from cluster.records import LastStatus, RolloutState
 from cluster.records.preparations import NOT_PREPARED
 from cluster.state import ClusterState, ServiceView, TaskView
 from cluster.status.health import last_failed
-from cluster.status.lifecycle import progress_of
+from cluster.status.lifecycle import job_before, progress_of, rolled_back_from
 from cluster.status.progress import Cause, cause_in, cause_of
 
 _LOGS = "See `synod logs --service {name}`"
@@ -36,8 +36,24 @@ _HINTS = {
 }
 
 
+async def command_log(session: Session, state: ClusterState, view: ServiceView) -> list[str] | None:
+    """Return the last lines of the command before a release; None unless the release has failed for it."""
+    is_given_up = progress_of(view).rollout_state is RolloutState.FAILED
+    failed = view.service.primary if is_given_up else rolled_back_from(view)
+    job = state.job(view.cluster, job_before(view.name, failed)) if failed and failed.before else None
+    if failed is None or job is None or not job.state.has_ended:
+        return None
+    of_family = state.tasks(view.cluster, family=failed.before.partition(":")[0])
+    attempts = (task for task in of_family if task.task.job and task.task.job.job == job.id)
+    last = max(attempts, key=lambda task: task.task.created_at, default=None)
+    return await _last_lines(session, state, last) if last else []
+
+
 async def advise(session: Session, state: ClusterState, view: ServiceView) -> Json:
     """Return the ``hint`` for a service whose deployment has failed, and the ``log`` of a failed task."""
+    if (log := await command_log(session, state, view)) is not None:
+        is_back = view.service.primary and view.service.primary.rolls_back
+        return {"hint": f"It is back at {view.service.task_definition}." if is_back else "", "log": log}
     primary = view.service.primary.id if view.service.primary else ""
     ended = state.tasks(view.cluster, started_by=primary, last=LastStatus.STOPPED)
     task = last_failed(state, view) or next(reversed(ended), None)  # exit code 0 ends a service's task too

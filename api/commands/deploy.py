@@ -12,7 +12,6 @@ from dataclasses import replace
 from functools import partial
 from typing import Annotated
 
-from api.apply.before import definition_before
 from api.auth.policy.charging import stored_payer
 from api.aws import model, shapes
 from api.commands.expose import PORTS
@@ -28,7 +27,7 @@ from api.ecs.definitions import checked_definition, register
 from api.ecs.rights import RIGHTS
 from api.ecs.services import COUNT_MAX
 from api.ecs.staging import check_stageable, has_old_release, share_of
-from cluster.deployments.projects import command_before
+from cluster.deployments.before import definition_before, standing_command
 from cluster.deployments.revisions import kept_digests, resumed, with_primary
 from cluster.keys import check_name
 from cluster.ops import find_definition, find_service
@@ -182,12 +181,13 @@ async def edit_service(
     if (staging or before) and not request.keys() & {"taskDefinition", "forceNewDeployment"}:
         raise Misused("--canary and --before need a new release: give an option such as --image, or --force")
     job = ""
-    if not before and (before := command_before(state, view, record.name)):
-        container = None  # the label is the first one's
-    if before:
-        job = await _register(
-            session, definition_before(await _parameters(session, record), before, container)
-        )
+    if request.keys() & {"taskDefinition", "forceNewDeployment"}:
+        command, runs_in = (before, container) if before else standing_command(state, view, record)
+        if command:
+            params = await _parameters(session, record)
+            with validating():
+                params = definition_before(state, cluster, view.service, params, command, runs_in)
+            job = await _register(session, params)
     is_pulled_again = force or (edits is not None and edits.image is not None)
     digests = {} if is_pulled_again else kept_digests(state, view.service, record)
 

@@ -250,7 +250,10 @@ async def list_projects(session: Session, *, cluster: str, name: str = "") -> Js
 
 
 async def wait_project(session: Session, *, cluster: str, name: str) -> Json:
-    """Return a ``project`` once it is up, or as soon as it has a ``failure``."""
+    """Return a ``project`` once it is up, or as soon as it has a ``failure``.
+
+    If that is of the command before a release, ``log`` has its last lines.
+    """
     await list_projects(session, cluster=cluster, name=name)
     await session.send({"resume": ("WaitProject", {"cluster": cluster, "name": name})})
     row: Json = {}
@@ -263,8 +266,14 @@ async def wait_project(session: Session, *, cluster: str, name: str) -> Json:
     def lines(state: ClusterState) -> list[str]:
         return progress_lines(state, cluster, (each["service"] for each in row["members"]))
 
-    await wait_showing(session, is_settled, lines)
-    return {"cluster": cluster, "project": row, "failure": row["failure"]}
+    state = await wait_showing(session, is_settled, lines)
+    result = {"cluster": cluster, "project": row, "failure": row["failure"]}
+    if row["failed_service"] and (view := state.service(cluster, row["failed_service"])):
+        from api.commands.advice import command_log
+
+        if (log := await command_log(session, state, view)) is not None:
+            result["log"] = log
+    return result
 
 
 async def delete_project(session: Session, *, cluster: str, name: str, wait: bool = False) -> Json:

@@ -13,6 +13,7 @@ from api.ecs.balancing import following
 from api.ecs.rights import RIGHTS, checking_logs
 from api.ecs.services import Amend, create_service, update_service
 from cluster.deployments import steering
+from cluster.deployments.before import project_command
 from cluster.deployments.revisions import resumed, with_primary
 from cluster.records import Deployment, Service
 from cluster.state import ServiceView
@@ -30,7 +31,7 @@ async def create_amended(
 
 
 async def update_amended(
-    call: Call[Any], view: ServiceView, params: Mapping[str, Any], amend: Amend, require: Require
+    call: Call[Any], view: ServiceView, params: Mapping[str, Any], amend: Amend | None, require: Require
 ) -> None:
     call = replace(call, operation=UPDATE, params={**params, "cluster": view.cluster, "service": view.name})
     await require(RIGHTS[UPDATE](call))
@@ -40,7 +41,8 @@ async def update_amended(
 async def redeploy(call: Call[Any], view: ServiceView, release: Deployment, require: Require) -> None:
     """Deploy what an earlier deployment ran: its digests, not its tags.
 
-    If that still runs beside a staged release, it only gets its requests back.
+    If that still runs beside a staged release, it only gets its requests back. A definition that has never
+    run is no way around the command before a release.
     """
     if any(it.id == release.id for it in view.service.deployments) and steering.give_up(view, call.now()):
         await require(
@@ -54,9 +56,19 @@ async def redeploy(call: Call[Any], view: ServiceView, release: Deployment, requ
         return
 
     def amend(_before: Service, new: Service) -> Service:
-        return resumed(call.state, view, as_release(new, release))
+        owed = release.before if release.id else new.deployments[0].before
+        return resumed(call.state, view, as_release(new, replace(release, before=owed)))
 
-    await update_amended(call, view, to_redeploy(call, view, release), amend, require)
+    is_new = not release.id and not _precedes(release.task_definition, view.service.task_definition)
+    needs_command = is_new and project_command(call.state, view)
+    await update_amended(
+        call, view, to_redeploy(call, view, release), None if needs_command else amend, require
+    )
+
+
+def _precedes(definition: str, other: str) -> bool:
+    (family, revision), (other_family, other_revision) = definition.split(":"), other.split(":")
+    return family == other_family and int(revision) < int(other_revision)
 
 
 def to_redeploy(call: Call[Any], view: ServiceView, release: Deployment) -> dict[str, Any]:
@@ -72,7 +84,7 @@ def as_release(service: Service, release: Deployment) -> Service:
     present, files = service.deployments[0].project_files, release.project_files
     files = present if files and present and files.content == present.content else files and files.outdated()
     return with_primary(
-        service, image_digests=release.image_digests, project_files=files, staging=None, before=""
+        service, image_digests=release.image_digests, project_files=files, staging=None, before=release.before
     )
 
 

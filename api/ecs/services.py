@@ -11,6 +11,7 @@ from api.aws.errors import translate
 from api.aws.parameters import acts_on
 from api.ecs import present_services as present
 from api.ecs.balancing import check_groups
+from api.ecs.before import with_command
 from api.ecs.calls import Call
 from api.ecs.definitions import without_nulls
 from api.ecs.errors import ApiError, invalid, service_not_found, unsupported
@@ -34,7 +35,7 @@ from api.ecs.staging import check_given, check_stageable, has_old_release, requi
 from api.ecs.strategies import check_strategy
 from cluster import offers
 from cluster.codec import RecordInvalid
-from cluster.deployments.projects import command_before
+from cluster.deployments.before import unfinished_command
 from cluster.fit.strategies import allowed_pools
 from cluster.keys import NameInvalid, check_name
 from cluster.records import (
@@ -240,21 +241,9 @@ def _deployment(call: Call, service: Service, deployment: str) -> Deployment:
         capacity_provider_strategy=service.capacity_provider_strategy,
         load_balancers=service.load_balancers,
         project_files=service.primary.project_files if service.primary else None,
-        before=_still_before(call.state, service),
         membership=membership,
         extra={name: fields[name] for name in BROUGHT if fields.get(name)},
     )
-
-
-def _still_before(state: ClusterState, service: Service) -> str:
-    """Return the command that the last release has yet to run, if the next has that image too."""
-
-    def images(name: str) -> set[str]:
-        at = state.definition(name)
-        return {container.image for container in at.record.container_definitions} if at else set()
-
-    pending = service.primary.before if service.primary else ""
-    return pending if pending and images(pending) <= images(service.task_definition) else ""
 
 
 def _is_same(before: Service, wanted: Service) -> bool:
@@ -282,18 +271,13 @@ async def update_service(call: Call, *, amend: Amend | None = None) -> Mapping[s
         if now.desired is None or now.service.status is not ServiceStatus.ACTIVE:
             raise ApiError("ServiceNotActiveException", "Service was not ACTIVE.")
         new = updated(call, state, now, deployment)
-        if amend:
-            new = amend(now.service, new)
-        elif command_before(state, now, new.task_definition):
-            raise invalid(
-                "The service's Compose file has a command before each release, which this call would skip."
-                " Change the image with `synod apply` or `synod service update --image`."
-            )
+        new, registered = (amend(now.service, new), []) if amend else with_command(state, now, new)
         if why := takes_back(state, now, new.task_definition):
             raise invalid(f"Task definition {new.task_definition} {why}. Change the Compose file instead.")
         if new == now.service:
             return None
-        return offers.change_service(cluster, now.service, new, now.desired.revision)
+        changed = offers.change_service(cluster, now.service, new, now.desired.revision)
+        return offers.together(changed, *registered) if registered else changed
 
     await call.commit(decide)
     return _shown(call, cluster, view.name)
@@ -343,7 +327,7 @@ def _changed(call: Call, state: ClusterState, view: ServiceView, deployment: str
     if new.deployment_configuration.is_staged and (is_deployed or call.get("deploymentConfiguration")):
         check_stageable(state, view.cluster, new)
     if is_deployed:
-        latest = _deployment(call, new, deployment)
+        latest = replace(_deployment(call, new, deployment), before=unfinished_command(state, view, name))
         # A group that the old tasks are not in would have none for its share of the requests.
         if has_old_release(state, view) and _groups(new) <= _groups(before):
             latest = replace(latest, staging=staging_of(new) or _on_trial(view))

@@ -29,19 +29,6 @@ def services_of(state: ClusterState, cluster: str, project: str) -> list[Service
     return [view for view in state.services(cluster) if view.service.project == project]
 
 
-def command_before(state: ClusterState, view: ServiceView, definition: str) -> tuple[str, ...]:
-    """Return what a service's Compose file runs before a release, if a definition has other images."""
-
-    def images(name: str) -> set[str]:
-        at = state.definition(name)
-        return {container.image for container in at.record.container_definitions} if at else set()
-
-    project = projects_of(state, view.cluster).get(view.service.project)
-    if project is None or images(definition) == images(view.service.task_definition):
-        return ()
-    return next((member.before for member in project.record.members if member.service == view.name), ())
-
-
 def is_active(view: ServiceView) -> bool:
     return view.service.status is ServiceStatus.ACTIVE
 

@@ -28,6 +28,10 @@ REPLACES = "io.synod.replaces"
 """Names the task-scoped volume, of earlier revisions of the family, whose data a pinned one starts with."""
 IMAGE_VOLUME_OF = "io.synod.image-volume-of"
 """Has the ``own_family`` of the container for whose image's ``VOLUME`` an agent has created a volume."""
+BORROWS_FROM = "io.synod.borrows-from"
+"""The label of the command before a release: the project whose volumes it gets at its image's ``VOLUME``."""
+BEFORE_SUFFIX = "-before"
+"""After a service's family, it gives the family of that command."""
 COMPOSE_PROJECT, COMPOSE_VOLUME = "com.docker.compose.project", "com.docker.compose.volume"
 SHARES_DATA = "io.synod.shares-data"
 """The label of a container, Synod's or not, whose data one of the other kind may write at the same time."""
@@ -80,7 +84,7 @@ def pinned_volumes(definition: TaskDefinition, *, daemon: bool = False) -> tuple
             owner = "" if REPLACES in docker.labels else docker.labels.get(IMAGE_VOLUME_OF, "")
             pinned = Pinned(
                 name=volume.name,
-                family=owner or definition.family,
+                family=owner or _owning_family(definition, volume.name, docker),
                 writes=volume.name in written or IMAGE_VOLUME_OF in docker.labels,
                 exclusive=mode == EXCLUSIVE,
                 autoprovision=bool(docker.autoprovision),
@@ -90,6 +94,17 @@ def pinned_volumes(definition: TaskDefinition, *, daemon: bool = False) -> tuple
             )
             found.append(pinned)
     return tuple(found)
+
+
+def _owning_family(definition: TaskDefinition, name: str, docker: DockerVolume) -> str:
+    """A volume that the command before a release is the first to mount belongs to its service.
+
+    The names must show one project, or a tenant could get at the data of another team's family.
+    """
+    project, container = docker.labels.get(COMPOSE_PROJECT, ""), definition.container_definitions[0].name
+    service = own_family(project, container)
+    is_borrowed = definition.family == service + BEFORE_SUFFIX and name.startswith(project_prefix(project))
+    return service if is_borrowed else definition.family
 
 
 def shared_volumes(definition: TaskDefinition) -> list[Volume]:
@@ -140,7 +155,9 @@ def with_image_volumes(
     """Return a definition that also has these volumes, for the ``VOLUME`` of a container's image."""
     labels = {PINNED: EXCLUSIVE, IMAGE_VOLUME_OF: own_family(project, container), COMPOSE_PROJECT: project}
     configuration = DockerVolume(scope="shared", autoprovision=True, labels=labels)
-    added = tuple(Volume(name=name, docker_volume_configuration=configuration) for name in names)
+    listed = {volume.name for volume in definition.volumes}
+    new = (name for name in names if name not in listed)
+    added = tuple(Volume(name=name, docker_volume_configuration=configuration) for name in new)
     return replace(definition, volumes=(*definition.volumes, *added)) if added else definition
 
 

@@ -28,7 +28,7 @@ from synod.apply.files import Described, describe, together
 from synod.apply.plan import There, needed, plan
 from synod.cli import compose
 from synod.cli.api_client import KeyTarget, api_client, api_target
-from synod.cli.apply_report import UNCHANGED, Report
+from synod.cli.apply_report import UNCHANGED, Report, show_log
 from synod.cli.client import call
 from synod.cli.common import DEFAULT_TIMEOUT_S, read_input
 from synod.cli.failures import DONE, FAILED, UNAVAILABLE, CommandFailed, validating
@@ -352,7 +352,9 @@ def _failures(
         name = project.spec.name
         result = call(target, SERVICE, "WaitProject", {"cluster": cluster, "name": name}, waits=True)
         if result["failure"]:
-            yield f"project {name} is not up: {result['failure']}", result["project"]["failed_service"]
+            show_log(result, target.as_json)
+            service = "" if "log" in result else result["project"]["failed_service"]
+            yield f"project {name} is not up: {result['failure']}", service
         elif not target.as_json:
             click.echo(f"project {name}: up")
     for service in described.services:

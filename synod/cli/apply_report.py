@@ -12,7 +12,7 @@ from api.apply.difference import Change
 from api.apply.steps import CREATE, KEEP, REGISTER, REMOVE, UPDATE, Step
 from journal.text import printable
 from synod.cli.failures import UNAVAILABLE, CommandFailed
-from synod.cli.output import emit
+from synod.cli.output import emit, warn
 
 UNCHANGED = "Nothing was changed."
 _DONE = {REGISTER: "registered", CREATE: "created", UPDATE: "updated", KEEP: "unchanged", REMOVE: "removed"}
@@ -25,6 +25,16 @@ def steps_in(result: Mapping[str, Any], source: str) -> list[Step]:
         for step in result["steps"]
         for changes in [tuple(Change(**change) for change in step["changes"])]
     ]
+
+
+def show_log(result: Mapping[str, Any], as_json: bool) -> None:
+    """Print the last lines that the API's answer to WaitProject has."""
+    if result.get("log") and not as_json:
+        warn(
+            "\n  | ".join(
+                ["the last lines of the command before the release:", *map(printable, result["log"])]
+            )
+        )
 
 
 class Report:

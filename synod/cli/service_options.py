@@ -14,6 +14,7 @@ from typing import Any
 import click
 
 from api.commands import repeated
+from cluster.syntax.commands import words_without_shell
 from synod.cli.client import Json
 from synod.cli.environment import environment_options
 from synod.cli.failures import misuse
@@ -54,6 +55,13 @@ def words(text: str) -> list[str]:
         return shlex.split(text)
     except ValueError as error:
         raise click.BadParameter(f"{text!r}: {error}") from None
+
+
+def whole_command(text: str) -> list[str]:
+    try:
+        return words_without_shell(text)
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from None
 
 
 def mount(text: str) -> str:
@@ -191,7 +199,7 @@ updating = options(
     ),
     option(
         "--before",
-        type=words,
+        type=whole_command,
         metavar="COMMAND",
         help="Run this as a job of the new release first, such as a migration.",
     ),

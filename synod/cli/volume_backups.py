@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import shlex
 from typing import Any
 
 import click
 
 from cluster.records.backups import KEEP_MAX, TIME_LIMIT_S_MAX
 from cluster.storage.volumes import SHOWN
+from cluster.syntax.commands import words_without_shell
 from cluster.syntax.sizes import size
 from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call
@@ -16,7 +16,6 @@ from synod.cli.failures import misuse
 from synod.cli.options import WholeDuration, examples, option
 from synod.cli.output import clock, emit, emit_table, shortened, warn
 
-SHELL_WORDS = frozenset({"|", "||", "&&", ";", "<", ">", ">>"})
 COUNT = click.IntRange(0, KEEP_MAX)
 repository_option = option("--repository", metavar="URL", help="Repository to read, as in a new cluster.")
 secret_option = option("--secret", metavar="NAME", help="Secret with the password of --repository.")
@@ -89,12 +88,9 @@ def _size(row: Json) -> str:
 
 def _words(key: str, command: str) -> list[str]:
     try:
-        words = shlex.split(command)
+        return words_without_shell(command)
     except ValueError as error:
         raise misuse(f"--{key}: {error}") from None
-    if SHELL_WORDS.intersection(words):
-        raise misuse(f"--{key} runs without a shell; for a pipeline use bash -o pipefail -c '…'")
-    return words
 
 
 @click.command(epilog=examples("synod volume backups"))

@@ -24,6 +24,7 @@ from journal.offers import prefix_range
 from journal.security.access import find_access
 from synod.local import LocalCluster
 from tests.dockerd import IMAGE, Dockerd, dockerd, image_tar
+from tests.harness.sets import in_ci
 from tests.support.paced import until
 from tests.synod.cli.conftest import Synod
 from tests.volumes.world import Site, content, fill, local_cluster, rows
@@ -140,21 +141,36 @@ def test_data_stays_with_its_service_through_releases_a_drain_and_a_move(site: M
         assert not site.data(other, name).exists() and name not in site.volumes("--all")
 
 
-@pytest.mark.long
-def test_the_volume_of_an_image_survives_updates_a_move_and_being_listed(site: Machines) -> None:
+def image_with_volumes(site: Machines) -> str:
     image = "with-volumes:1"
     for engine in site.engines:
-        command_line = [
-            "docker",
-            "-H",
-            f"unix://{engine.socket}",
-            "import",
-            "-c",
-            "VOLUME /d/ /tmp",
-            "-",
-            image,
-        ]
-        subprocess.run(command_line, input=image_tar(), check=True, capture_output=True)
+        words = ["docker", "-H", f"unix://{engine.socket}", "import", "-c", "VOLUME /d/ /tmp", "-", image]
+        subprocess.run(words, input=image_tar(), check=True, capture_output=True)
+    return image
+
+
+@pytest.mark.parametrize("project", in_ci(1, ["unlisted", "listed"]))
+def test_the_command_before_a_release_sees_anonymous_volumes(site: Machines, project: str) -> None:
+    image, volumes = image_with_volumes(site), ["/d"] if project == "listed" else []
+
+    def release(row: str) -> None:
+        labels = {"io.synod.before-release": f"sh -c 'echo before-{row} >> /d/rows'"}
+        db = {"image": image, "command": command(row, "/d"), "network_mode": "none", "tmpfs": "/tmp"}
+        site.apply({"name": project, "services": {"db": db | {"labels": labels, "volumes": volumes}}})
+
+    release("1")
+    [name] = until(lambda: [name for name in site.volumes() if name.startswith(f"{project}_")])
+    data = site.data(site.until_state(name, "ok")["instance"], name)
+    until(lambda: rows(data) == ["before-1", "1"])
+    release("2")
+    until(lambda: rows(data) == ["before-1", "1", "before-2", "2"])
+    site.stop_service(f"{project}-db")
+    site.must("volume", "rm", name)
+
+
+@pytest.mark.long
+def test_the_volume_of_an_image_survives_updates_a_move_and_being_listed(site: Machines) -> None:
+    image = image_with_volumes(site)
 
     def release(row: str, **keys: Any) -> None:
         db = {"image": image, "command": command(row, "/d"), "network_mode": "none", "tmpfs": "/tmp", **keys}

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 import re
-import shlex
 from difflib import get_close_matches
 
 from api.compose import https
@@ -15,6 +14,7 @@ from cluster.records.container_hooks import HOOK_LABELS
 from cluster.records.container_options import LOG_DRIVERS, CheckTimes
 from cluster.records.health_checks import ECS_RANGES
 from cluster.records.pins import SHARES_DATA
+from cluster.syntax.commands import words_without_shell
 
 STOP_MS_DEFAULT = 10_000
 IMAGE_CHARACTERS_MAX = 1000
@@ -74,9 +74,9 @@ def _program(draft: Draft) -> None:
     entrypoint, labels = given.texts("entrypoint"), given.settings("labels")
     if (before := labels.pop(BEFORE_RELEASE, None)) is not None:
         try:
-            draft.before = tuple(shlex.split(before))
+            draft.before = tuple(words_without_shell(before))
         except ValueError as error:
-            raise given.refuse("labels", f"{BEFORE_RELEASE}: {str(error).lower()}") from None
+            raise given.refuse("labels", f"{BEFORE_RELEASE}: {error}") from None
     draft.https = labels.pop(https.LABEL, None) or None
     try:
         https.sites_in(draft.https)

@@ -527,8 +527,11 @@ def test_a_command_runs_before_a_release_and_a_project_is_rolled_back(shop):
     first = shop.container("steps-app")
     assert "no earlier release" in shop.synod("project", "rollback").err
     shop.until_steady("steps-old")
-    assert release("2", "exit 3", old={}).code == 0
-    shop.until_event("steps-app", "the command before it did")
+    assert release("2", "echo no such table; exit 3", old={}).code == 0
+    failed = shop.synod("apply", "--wait")
+    assert failed.code == 1 and "  | no such table" in failed.err and "logs --service" not in failed.err, (
+        failed
+    )
     assert shop.container("steps-app") == first and "synod job logs" in shop.synod("project", "show").out
 
     assert release("3", migrate, new={}).code == 0 and shop.read("steps-app", "/data/rows") == ["1", "3"]
@@ -544,8 +547,10 @@ def test_a_command_runs_before_a_release_and_a_project_is_rolled_back(shop):
         shop.ecs.update_service(service="steps-app", taskDefinition="steps-app:1")
     renamed = shop.applied("steps", {"web": {"labels": {"io.synod.before-release": "true"}}})
     assert renamed.code and "nothing would serve" in renamed.err, renamed
-    failed = shop.synod("service", "update", "steps-app", "-e", "RELEASE=4", "--before", "false")
-    assert failed.code == 1 and "the command before it did" in failed.err, failed
+    update = "service", "update", "steps-app", "-e", "RELEASE=4", "--before"
+    assert "without a shell" in shop.synod(*update, "true; false").err
+    failed = shop.synod(*update, "ls /absent")
+    assert failed.code == 1 and "the command before it did" in failed.err and "| ls:" in failed.err, failed
     shop.until_steady("steps-app")
     shop.must("service", "update", "steps-app", "-e", "RELEASE=5", "--before", "sleep 600", "--detach")
     shop.must("service", "update", "steps-app", "-e", "RELEASE=6", "--detach")

@@ -1,0 +1,99 @@
+"""No release starts before its command has succeeded on the service's data. On virtual time."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from tests.support.api.project_site import SETTLED_S, site
+from tests.support.api.projects import member
+from tests.support.api.tenants import KINDS, Refused
+
+pytestmark = pytest.mark.slow
+
+
+def migrated(release, before=("migrate",)):
+    plain = member("web", environment=[{"name": "RELEASE", "value": release}])
+    return lambda project: plain(project) | {"before": before}
+
+
+def running(shop):
+    """Return the command and the release of each task."""
+    records = (shop.shared.state.definition(task.task.task_definition).record for task in shop.running())
+    containers = (record.container_definitions[0] for record in records)
+    return sorted(f"{container.command[0]} {container.environment[0].value}" for container in containers)
+
+
+async def end_command(shop, code):
+    await trio.sleep(SETTLED_S)
+    [task] = (task for task in shop.running() if task.task.job)
+    shop.runtimes[task.instance].finish(task.id, "web", exit_code=code)
+    await trio.sleep(SETTLED_S)
+
+
+async def update(shop, way, revision):
+    if way == "ECS":
+        await shop.aws("admin", "UpdateService", service="shop-web", taskDefinition=f"shop-web:{revision}")
+    else:
+        await shop.command("admin", "RollBackService", name="shop-web", to=f"shop-web:{revision}")
+    await trio.sleep(SETTLED_S)
+
+
+@pytest.mark.parametrize("way", ["ECS", "rollback"])
+@pytest.mark.parametrize("asked_by", ["label", "option"])
+async def test_a_release_whose_command_failed_does_not_start_by_another_way(
+    tmp_path, autojump_clock, way, asked_by
+):
+    async with site(tmp_path, KINDS) as shop:
+        await shop.apply(migrated("1", ()))
+        if asked_by == "label":
+            await shop.apply(migrated("2"))
+        else:
+            edits = {"environment": {"RELEASE": "2"}}
+            await shop.command("admin", "EditService", name="shop-web", edits=edits, before=["migrate"])
+        await end_command(shop, 1)
+        await update(shop, way, 2)
+        assert running(shop) == ["migrate 2", "x 1"]
+        await end_command(shop, 0)
+        assert running(shop) == ["x 2"]
+        await update(shop, "rollback", 1)
+        assert running(shop) == ["x 1"]
+
+
+@pytest.mark.parametrize("way", ["ECS", "rollback", "options"])
+async def test_a_change_by_hand_runs_the_files_command_with_its_variables(tmp_path, autojump_clock, way):
+    async with site(tmp_path, KINDS) as shop:
+        await shop.apply(migrated("1"))
+        await end_command(shop, 0)
+        if way == "options":
+            await shop.command(
+                "admin", "EditService", name="shop-web", edits={"environment": {"RELEASE": "2"}}
+            )
+            await trio.sleep(SETTLED_S)
+        else:
+            await shop.aws("admin", "RegisterTaskDefinition", **migrated("2")("shop")["definition"])
+            await update(shop, way, 2)
+        assert running(shop) == ["migrate 2", "x 1"]
+
+
+async def test_a_new_or_changed_command_runs_though_nothing_else_changes(tmp_path, autojump_clock):
+    async with site(tmp_path, KINDS) as shop:
+        await shop.apply(migrated("1", ()))
+        for command in ("first", "second"):
+            await shop.apply(migrated("1", [command]))
+            assert running(shop) == [f"{command} 1", "x 1"]
+            await end_command(shop, 0)
+        assert await shop.apply(migrated("1", ["second"])) == {}
+        with pytest.raises(Refused, match="without a shell"):
+            await shop.apply(migrated("2", ["first", "&&", "second"]))
+
+
+async def test_a_project_is_not_rolled_back_past_a_command_that_never_succeeded(tmp_path, autojump_clock):
+    async with site(tmp_path, KINDS) as shop:
+        await shop.apply(migrated("1"))
+        await end_command(shop, 1)
+        await shop.apply(migrated("2"))
+        await end_command(shop, 1)
+        await shop.command("admin", "RollBackProject", name="shop")
+        await trio.sleep(SETTLED_S)
+        assert running(shop) == ["migrate 1"]
