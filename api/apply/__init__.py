@@ -2,7 +2,7 @@
 
 * ``steps``: for one task definition or service; ``difference`` finds it.
 * ``project``: for a Compose project, as one offer; ``adoption`` recognizes those of earlier releases.
-  Its stages ``members``, ``parameters`` and ``record`` share the draft of ``plan``.
+  Its stages ``members``, ``parameters``, ``routes`` and ``record`` share the draft of ``plan``.
 * ``rehearsal``: ECS's operations, run on a copy of the state.
 * ``trials``: what machines prepare before an offer that stops tasks.
 """

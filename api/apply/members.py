@@ -135,6 +135,8 @@ class MemberPlanning:
                 new = resumed(self._state, view, new)
             found += changes(self._sources(before), self._sources(new))
         new = self._without(self._as_member(new, member, moves), moves)
+        if before.outgoing or is_deployed(before, new):
+            new = replace(new, outgoing=self._draft.outgoing.get(view.name, {}))
         found += changes(_rules(before), _rules(new))
         if not found and new.deployments == before.deployments and _givers(new) <= _givers(before):
             return replace(step, action=KEEP, changes=())
@@ -298,5 +300,6 @@ def _rules(service: Service) -> dict[str, Any]:
     return {
         "project": service.project,
         "startsAfter": [f"{it.service} {it.condition}{'' if it.required else ' (optional)'}" for it in waits],
+        "servesUntilMoved": sorted(service.outgoing),
         "restart": "always" if restart is None else "no" if restart.retries == 0 else f"on-failure{retries}",
     }

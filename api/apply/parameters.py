@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from api.apply import adoption
+from api.apply import adoption, routes
 from api.apply.plan import Draft
 from api.compose.project import GRACE, GRACE_S, Member
 from cluster.autoscaling.scaling import scaled
@@ -34,6 +34,7 @@ def parameters_of(draft: Draft, member: Member, name: str, view: ServiceView | N
     stated = {key for each in known if each.service == name for key in each.stated}
     sources = adoption.holders(draft.state, draft.views, draft.wanted[name])
     params = {key: value for key, value in _DEFAULTS.items() if key in stated}
+    params |= routes.entries_left(draft, view) if view and is_active(view) else {}
     params |= adoption.inherited(view, sources, draft.wanted, name)
     if member.service.get("schedulingStrategy") == "DAEMON":
         params.pop("desiredCount", None)

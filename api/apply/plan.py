@@ -62,4 +62,6 @@ class Draft:
         """The services that the file replaces, also deleted ones."""
         self.idle: list[ServiceView] = []
         """Those of profiles that are not active."""
+        self.outgoing: dict[str, dict[str, str]] = {}
+        """By service: see ``api.apply.routes``."""
         self.deployed: dict[str, Service] = {}

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 
-from api.apply import adoption, takeover
+from api.apply import adoption, routes, takeover
 from api.apply.members import MemberPlanning
 from api.apply.plan import Draft, Plan, Wishes
 from api.apply.record import project_offer
@@ -23,6 +23,7 @@ from api.compose.project import ProjectSpec
 from api.compose.translate.section import listed
 from api.ecs.definitions import checked_definition
 from api.ecs.find import require_cluster
+from cluster import offers
 from cluster.containers.confinement import Confinement, hazards_of, owner_of
 from cluster.containers.runtimes import DOCKER, PROCESS, needs_container
 from cluster.deployments.projects import is_active, service_name, services_of
@@ -83,6 +84,7 @@ class _Planning:
         draft.plan.hands_over = bool(moves.awaited)
         draft.plan.givers.update(*moves.awaited.values())
         draft.plan.notes += adoption.image_data_notes(self._state, draft.views, draft.wanted)
+        draft.outgoing = routes.outgoing(draft, moves)
         for name, member in draft.members.items():
             with _about(name):
                 await members.add(member, described[name], moves)
@@ -93,8 +95,7 @@ class _Planning:
         draft.plan.notes += notes
         for view in draft.views:
             if view.name not in draft.members and is_active(view):
-                await self._do.delete(_of_project(view, draft.spec.name))
-                draft.plan.steps.append(Step("service", view.name, REMOVE, ""))
+                await self._remove(_of_project(view, draft.spec.name))
         for why in filter(None, map(self._why_confined, draft.deployed.values())):
             if draft.wishes.take_over:
                 raise PlanInvalid(why)
@@ -102,6 +103,26 @@ class _Planning:
         draft.plan.trials += self._trials(moves)
         draft.plan.offer = await project_offer(draft)
         return draft.plan
+
+    async def _remove(self, view: ServiceView) -> None:
+        """Delete a service, or leave that until its routes have moved."""
+        plan, service = self._draft.plan, view.service
+        if not (hosts := self._draft.outgoing.get(view.name)):
+            await self._do.delete(view)
+        else:
+            plan.notes.append(f"service {view.name} runs on until {listed(hosts)} has moved")
+            was_member = self._draft.record and any(
+                it.service == view.name for it in self._draft.record.record.members
+            )
+            if hosts == service.outgoing and not was_member:
+                return
+            await self._do.allowed("DeleteService", {"cluster": self._cluster, "service": view.name})
+            assert view.desired is not None
+            marked = replace(service, outgoing=hosts)
+            self._do.offers.append(
+                offers.change_service(self._cluster, service, marked, view.desired.revision)
+            )
+        plan.steps.append(Step("service", view.name, REMOVE, ""))
 
     def _why_confined(self, service: Service) -> str:
         """Return why confinement keeps a service off every machine; "" if it does not."""
@@ -122,7 +143,7 @@ class _Planning:
 
     def _trials(self, moves: Handover) -> Iterator[Trial]:
         existing = {view.name for view in self._draft.views if is_active(view)}
-        givers = (existing - self._draft.members.keys()) | moves.given_up.keys()
+        givers = (existing - self._draft.members.keys() - self._draft.outgoing.keys()) | moves.given_up.keys()
         vacated = {task.instance for name in givers for task in unstopped(self._state, self._cluster, name)}
         unconcerned = (existing - givers - moves.awaited.keys()) | self._draft.taken.keys()
         successors = [service for name, service in self._draft.deployed.items() if name not in unconcerned]

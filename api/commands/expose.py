@@ -38,7 +38,7 @@ from api.elbv2.listeners import (
     checked,
 )
 from api.elbv2.lookup import SERVICE, Call, arn_of, change, default_rule, new_id, put, with_rule
-from api.elbv2.moves import destinations_of, groups_of, towards
+from api.elbv2.moves import PROJECT_TAG, destinations_of, groups_of, towards
 from api.elbv2.targets import health_in
 from cluster import keys
 from cluster.network.https import (
@@ -46,6 +46,7 @@ from cluster.network.https import (
     hosts_of,
     is_served_everywhere,
     is_stuck,
+    lagging_balancers,
     secured_routes,
     secured_rules,
     serving_balancers,
@@ -81,8 +82,6 @@ SHARED = {"synod": "application", "synod-tcp": "network"}
 """The load balancers of new listeners, and their types."""
 NOT_FOUND = (Action(type="fixed-response", config={"StatusCode": "404"}),)
 """A listener's response to a request for which no service is exposed."""
-PROJECT_TAG = "synod:project"
-"""Of a rule that a Compose file asks for: ``CLUSTER/PROJECT``."""
 WITH_SERVICE_TAG = "synod:goes-with-service"
 """Of a target group that was created together with its service."""
 NO_BALANCER = "No balancer is running: start one with `synod up --balancer` or `synod balancer`."
@@ -198,7 +197,7 @@ async def expose_service(
             session,
             lambda state: (
                 (not https or _is_secured(state, wish, session.wall()))
-                and is_served(state, port, awaited, may_be_starting=_may_be_starting(session, state, view))
+                and is_served(state, port, awaited, may_be_starting=is_in_grace(session, state, view))
             ),
             lambda state: progress_lines(state, cluster, [name]),
             partial(_explain_lag, port),
@@ -218,7 +217,7 @@ def _is_secured(state: ClusterState, wish: Exposure, now: float) -> bool:
     return at is not None and at.record.redirects and is_served_everywhere(state, wish.domain)
 
 
-def _may_be_starting(session: Session, state: ClusterState, view: ServiceView) -> bool:
+def is_in_grace(session: Session, state: ClusterState, view: ServiceView) -> bool:
     now = state.service(view.cluster, view.name)
     if now is None or progress_of(now).failed_tasks:
         return False
@@ -240,7 +239,7 @@ async def _explain_lag(port: int, state: ClusterState) -> list[str]:
         return [NO_BALANCER]
     return [
         ": ".join((f"balancer {name} has not applied the route yet", *troubles[:1]))
-        for name, troubles in _lagging_balancers(state, port).items()
+        for name, troubles in lagging_balancers(state, port).items()
     ]
 
 
@@ -686,14 +685,4 @@ def is_served(state: ClusterState, port: int, group: str, *, may_be_starting: bo
             hint = "Is --health-path right?" if has_answered else _NO_ANSWER
             raise Failed(f"no task is healthy: {ill['Description']}", hint)
     is_open = bool(processes) and all(port in process.ports for process in processes)
-    return is_open and not _lagging_balancers(state, port) and (not group or "healthy" in states)
-
-
-def _lagging_balancers(state: ClusterState, port: int) -> dict[str, tuple[str, ...]]:
-    """Return the troubles of each balancer whose report is older than the port's routes."""
-    changed = max((at.revision for at in state.listeners.values() if at.record.port == port), default=0)
-    return {
-        name: at.record.troubles
-        for name, at in state.balancer_processes.items()
-        if at.record.listeners_revision is not None and at.record.listeners_revision < changed
-    }
+    return is_open and not lagging_balancers(state, port) and (not group or "healthy" in states)

@@ -9,23 +9,22 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from dataclasses import replace
 
-from api.apply.plan import Plan
 from api.apply.steps import CREATE, REMOVE, UPDATE, Step
 from api.commands import expose
-from api.commands.expose import PROJECT_TAG, Exposure
+from api.commands.expose import Exposure
 from api.commands.removal import exposed_groups
 from api.commands.services import permitted_service
-from api.commands.session import Misused, Rejected, Session, validating
+from api.commands.session import Failed, Misused, Session, validating
 from api.compose.https import LABEL, sites_in
 from api.compose.project import Member, ProjectSpec
 from api.console.viewer import BALANCERS
 from api.ecs.amended import update_amended
-from api.elbv2.moves import destinations_of, groups_of, is_moving, may_answer
+from api.elbv2.moves import PROJECT_TAG, destinations_of, is_moving
 from cluster.deployments.projects import is_active, service_name, services_of
 from cluster.network.https import secured_routes, secured_rules, settings_of
-from cluster.network.targets import group_of_arn, used_groups
+from cluster.network.targets import balanced_services, group_of_arn, used_groups
 from cluster.records import Tag, TaskDefinition
-from cluster.state import ClusterState
+from cluster.state import ClusterState, ServiceView
 
 Place = tuple[str, int]
 """A host and its port."""
@@ -54,29 +53,16 @@ async def check(session: Session, cluster: str, spec: ProjectSpec, team: str) ->
         session.note(expose.NO_BALANCER)
 
 
-def check_moves(
-    state: ClusterState, cluster: str, spec: ProjectSpec, plan: Plan, *, is_rollback: bool
-) -> list[str]:
-    """Refuse to remove a service that still answers for a host of the file.
-
-    Return notes instead if two applies are no alternative: in a rollback, or if its data moves too.
-    """
-    heirs = {host: member.name for (host, _), (member, _) in _wishes(cluster, spec).items()}
-    removed = (step.name for step in plan.steps if step.action == REMOVE)
-    owners = {group: name for name in removed for group in _groups_of(state, cluster, name)}
-    serving = {(host, group) for host, rule in secured_routes(state) for group in groups_of(rule)[:1]}
-    notes = []
-    for host, group in sorted(serving):
-        if host in heirs and group in owners and may_answer(state, group):
-            gap = f"removing service {owners[group]} leaves {host} unavailable until {heirs[host]} is healthy"
-            if not is_rollback and owners[group] not in plan.givers:
-                raise Rejected(
-                    gap,
-                    f"Nothing was changed. Apply the file with both services and {LABEL} on {heirs[host]}."
-                    " Remove the old service once `synod lb list` shows that the route has moved.",
-                )
-            notes.append(gap)
-    return notes
+def stalled_move(session: Session, state: ClusterState, view: ServiceView) -> tuple[str, str]:
+    """Return why a route does not leave a service, and its destination; both empty if it may yet."""
+    for (host, port), group in _routes_of(state, f"{view.cluster}/{view.service.project}"):
+        for heir in balanced_services(state).get(group, ()) if host in view.service.outgoing else ():
+            try:
+                if group != view.service.outgoing[host] and not expose.is_in_grace(session, state, heir):
+                    expose.is_served(state, port, group)
+            except Failed as error:
+                return f"{host} stays with {view.name}, and not {heir.name}: {error}", heir.name
+    return "", ""
 
 
 async def apply(session: Session, cluster: str, spec: ProjectSpec, *, dry_run: bool) -> list[Step]:
@@ -117,7 +103,9 @@ async def delete_left_groups(
         exposed = (
             group for view in services_of(state, cluster, project) for group in exposed_groups(state, view)
         )
-        for group in sorted({*former, *exposed} - used_groups(state)):
+        views = filter(is_active, services_of(state, cluster, project))
+        outgoing = {group for view in views for group in view.service.outgoing.values()}  # not yet
+        for group in sorted({*former, *exposed} - used_groups(state) - outgoing):
             await _leave(session, cluster, project, group)
 
 

@@ -13,6 +13,7 @@ from api.apply.history import earlier_spec
 from api.apply.plan import Plan, Wishes
 from api.apply.project import MEMBERS_MAX, check_spec, plan_project
 from api.apply.rehearsal import Rehearsal
+from api.apply.routes import AvoidableGap
 from api.apply.steps import REMOVE, PlanInvalid
 from api.auth.policy.needs import Need
 from api.commands import https_routes
@@ -147,10 +148,15 @@ async def _apply(session: Session, cluster: str, spec: ProjectSpec, wishes: Wish
     async def decide(state: ClusterState, is_tried: bool = False) -> tuple[Offer | None, Plan]:
         rehearsal = Rehearsal(call, cluster, session.permissions.require_all, dry_run=dry_run)
         _refuse_renaming(session, rehearsal.state, cluster, spec)
-        with validating(hint=UNCHANGED):
-            plan = await plan_project(rehearsal, spec, wishes)
+        try:
+            with validating(hint=UNCHANGED):
+                plan = await plan_project(rehearsal, spec, wishes)
+        except AvoidableGap as gap:
+            way_out = (
+                "Move only the label first, and apply the rest once `synod lb list` shows the new route."
+            )
+            raise Rejected(str(gap), f"{UNCHANGED} {way_out}") from None
         plan.notes += rehearsal.warnings
-        plan.notes += https_routes.check_moves(state, cluster, spec, plan, is_rollback=bool(wishes.releases))
         for name in {
             it.content
             for one in plan.definitions
@@ -261,10 +267,17 @@ async def wait_project(session: Session, *, cluster: str, name: str) -> Json:
 
     def is_settled(state: ClusterState) -> bool:
         row.update(_row(state, cluster, _find(session, state, cluster, name), earlier))
+        for view in _outgoing(state, cluster, name) if row["state"] == STARTING else ():
+            why, heir = https_routes.stalled_move(session, state, view)
+            row.update({"state": FAILED, "failure": why, "failed_service": heir} if why else {})
         return bool(row["state"] != STARTING)
 
     def lines(state: ClusterState) -> list[str]:
-        return progress_lines(state, cluster, (each["service"] for each in row["members"]))
+        moving = (
+            f"{view.name}: serves until {min(view.service.outgoing)} has moved"
+            for view in _outgoing(state, cluster, name)
+        )
+        return [*progress_lines(state, cluster, (each["service"] for each in row["members"])), *moving]
 
     state = await wait_showing(session, is_settled, lines)
     result = {"cluster": cluster, "project": row, "failure": row["failure"]}
@@ -340,6 +353,10 @@ def _find(session: Session, state: ClusterState, cluster: str, name: str) -> Pro
     raise ProjectNotFound(f"cluster {cluster} has no project {name[:100]}{near(name, known)}")
 
 
+def _outgoing(state: ClusterState, cluster: str, name: str) -> list[ServiceView]:
+    return [view for view in services_of(state, cluster, name) if is_active(view) and view.service.outgoing]
+
+
 def _row(state: ClusterState, cluster: str, project: Project, earlier: dict[str, int] | None = None) -> Json:
     views = {view.name: view for view in services_of(state, cluster, project.name)}
     once = one_shots(list(views.values()))
@@ -349,7 +366,7 @@ def _row(state: ClusterState, cluster: str, project: Project, earlier: dict[str,
     ]
     failed = [each for each in members if each["failure"]]
     own = next((each for each in failed if each["health"] != "waiting"), next(iter(failed), None))
-    is_ready = all(each["is_up"] for each in members)
+    is_ready = all(each["is_up"] for each in members) and not _outgoing(state, cluster, project.name)
     return {
         "project": project.name,
         "state": FAILED if own else UP if is_ready else STARTING,

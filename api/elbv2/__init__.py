@@ -27,9 +27,10 @@ HANDLERS = handlers_in(attributes, balancers, groups, listeners, rules, tags, ta
 
 
 def _background(api: Api) -> Background:
-    from api.elbv2.certifier import Certifier  # commands have no use for it
+    from api.elbv2.certifier import Certifier  # commands have no use for them
+    from api.elbv2.outgoing import OutgoingServices
 
-    return Background([Certifier(api), moves.RouteMoves()])
+    return Background([Certifier(api), moves.RouteMoves(), OutgoingServices()])
 
 
 SERVICE = Service(

@@ -17,6 +17,8 @@ from cluster.offers.common import put_if
 from cluster.records import Action, ForwardTo, Rule, ServiceStatus, Tag
 from cluster.state import ClusterState
 
+PROJECT_TAG = "synod:project"
+"""Of a rule that a Compose file asks for: ``CLUSTER/PROJECT``."""
 MOVING = Tag(key="synod:moving", value="true")
 
 

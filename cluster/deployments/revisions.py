@@ -76,7 +76,7 @@ def resumed(state: ClusterState, view: ServiceView, new: Service) -> Service:
     after a mistyped tag, the deployment that still runs is PRIMARY again."""
     known, wanted = progress_of(view), as_deployed(new)
     is_unprepared = view.rollout.preparing or known.last_failure.startswith(NOT_PREPARED)
-    awaits_others = view.service.starts_after and not known.is_released
+    awaits_others = (view.service.starts_after or view.service.outgoing) and not known.is_released
     if known.was_running or not (is_unprepared or awaits_others):
         return new
     running = {task.task.started_by for task in state.service_tasks(view.cluster, view.name)}

@@ -158,6 +158,16 @@ def serving_balancers(state: ClusterState) -> dict[str, BalancerProcess]:
     return {name: at.record for name, at in state.balancer_processes.items() if at.record.serves}
 
 
+def lagging_balancers(state: ClusterState, port: int) -> dict[str, tuple[str, ...]]:
+    """Return the troubles of each balancer whose report is older than the port's routes."""
+    changed = max((at.revision for at in state.listeners.values() if at.record.port == port), default=0)
+    return {
+        name: at.record.troubles
+        for name, at in state.balancer_processes.items()
+        if at.record.listeners_revision is not None and at.record.listeners_revision < changed
+    }
+
+
 def silent_balancers(state: ClusterState, certificate: Certificate) -> dict[str, str]:
     """Return the balancers that would not answer a host's challenge, each with the reason."""
     port, silent = settings_of(state).http_port, {}

@@ -79,8 +79,11 @@ def last_to_run(state: ClusterState, view: ServiceView) -> str:
 
 def awaited(state: ClusterState, view: ServiceView) -> Wait | None:
     """Return what keeps a service's primary deployment from starting tasks: first what is hopeless."""
-    if not view.service.starts_after or progress_of(view).is_released:
+    service, progress = view.service, progress_of(view)
+    if not (service.starts_after or service.outgoing) or progress.is_released:
         return None
+    if service.outgoing and len(service.deployments) > 1 and not progress.was_running:
+        return Wait(f"waits until {min(service.outgoing)} has moved to another service")
     waits, since = [], _released_at(state, view)
     for dependency in view.service.starts_after:
         wait = _wait_for(state, view.cluster, dependency, since)

@@ -372,13 +372,15 @@ def _join_added_groups(making: Making) -> None:
 
 def _await_others(making: Making) -> None:
     """Hold the primary back until the services that it starts after are ready; from then on, never."""
-    if not making.service.starts_after or making.progress.current.is_released or making.progress.broke:
+    has_cause = making.service.starts_after or making.service.outgoing
+    if not has_cause or making.progress.current.is_released or making.progress.broke:
         return
     if making.awaits:  # for its machine: what it starts after may be ready now, and no longer then
         return
     if wait := awaited(making.state, making.before):
         making.awaits = True
-        making.wake(making.progress.tell_again(events.waits(making.name, wait.reason), WAITS))
+        kind = WAITS if wait.reason.startswith(WAITS) else wait.reason
+        making.wake(making.progress.tell_again(events.waits(making.name, wait.reason), kind))
     else:
         making.progress.release()
 

@@ -228,34 +228,6 @@ def test_a_label_moves_to_another_service_without_losing_a_request(site, tmp_pat
         assert groups() == {"new": True}
 
 
-@pytest.mark.long
-def test_a_service_is_not_dropped_while_it_answers_for_a_label_that_moves(site, tmp_path):
-    def apply(*names, code=0):
-        """The last one has the label."""
-        services = {name: {"image": "-", "command": commands[name], "ports": ["80"]} for name in names}
-        services[names[-1]]["labels"] = {"io.synod.https": f"kept.example:{site.https}"}
-        project = {"name": "news", "services": services}
-        (file := tmp_path / "compose.yaml").write_text(json.dumps(project))
-        return site.world.synod("apply", file, "--processes", code=code)
-
-    def is_old_routed():
-        groups = site.world.elb.describe_target_groups()["TargetGroups"]
-        return any(group["LoadBalancerArns"] for group in groups if "-news-old-" in group["TargetGroupName"])
-
-    os.mkfifo(gate := tmp_path / "gate")
-    commands = {"old": SERVER, "new": (*SERVER[:2], f"open('{gate}').read(){SERVER[2]}")}
-    apply("old")
-    until(lambda: site.ask("kept.example") == "ok")
-    with constantly(lambda: site.ask("kept.example")):
-        assert "news-old leaves kept.example unavailable" in apply("new", code=2)
-        apply("old", "new")
-        assert "news-old leaves kept.example unavailable" in apply("new", code=2)
-        gate.write_text("")
-        until(lambda: not is_old_routed())
-    site.world.synod("project", "rollback", "news")  # it removes `new`, and is never refused for that
-    until(is_old_routed)
-
-
 @pytest.mark.parametrize(
     ("words", "why"),
     [

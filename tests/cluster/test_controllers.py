@@ -120,6 +120,7 @@ def work_for_all(name):
         service_name="web",
         task_definition="job:1",
         desired_count=2,
+        outgoing={"moved.example": "gone"},
         deployments=(Deployment(id="ecs-svc/1", task_definition="job:1", created_at=LONG_AGO),),
         tags=(Tag(key=FOLLOWS, value="true"),),
         extra={
@@ -228,6 +229,7 @@ WITHIN_S = {
     "marathon": 0.3,
     "members": 0.3,
     "route-moves": 0.3,
+    "outgoing-services": 0.3,
     "scaling": 0.3,
     "frameworks": 0.3,
     "pools": 0.3,
