@@ -1,8 +1,15 @@
-"""A project's release before the present one, which `synod project rollback` applies again."""
+"""A project's releases, which `synod project rollback` applies again. PURE.
+
+Each apply that changes a service or a route is a release with a new number. A rollback returns to an old
+number, so the next one goes further back. ``Project.earlier`` repeats the previous release for older
+processes, which know no other.
+"""
 
 from __future__ import annotations
 
 import json
+from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import replace
 
 from api.apply.steps import PlanInvalid
@@ -10,9 +17,13 @@ from api.aws import model
 from api.compose.project import Member, ProjectSpec
 from cluster.deployments.fallback import Trust, best_fallback, trust_in
 from cluster.records import Deployment, RolloutState
-from cluster.records.projects import Project, ProjectMember
+from cluster.records.projects import Project, ProjectMember, ProjectRelease
 from cluster.state import ClusterState, ServiceView
 from cluster.status.lifecycle import progress_of, rolled_back_from
+
+RELEASES_MAX = 10
+RELEASES_BYTES_MAX = 128 * 1024
+"""They are written with each apply, and share its offer with the task definitions."""
 
 
 def settings_of(member: Member) -> str:
@@ -20,8 +31,21 @@ def settings_of(member: Member) -> str:
     return json.dumps(replace(member, definition={}, files=None, pulls=None).to_map(), sort_keys=True)
 
 
-def settled(state: ClusterState, cluster: str, project: Project) -> Project:
-    """Return a project without ``before_pull``."""
+def labels_of(members: Iterable[ProjectMember]) -> dict[str, str]:
+    """Return by service its label for HTTPS."""
+    labels = {}
+    for member in members:
+        with suppress(ValueError):  # a record of an earlier release has no settings
+            if label := Member.from_map(json.loads(member.settings)).https:
+                labels[member.service] = label
+    return labels
+
+
+def numbered(state: ClusterState, cluster: str, project: Project) -> Project:
+    """Return a project without ``before_pull``, whose ``releases`` and ``present`` are up to date.
+
+    A pull that found a newer image was a release, and so was a change of ``earlier`` by an older process.
+    """
 
     def has_moved(member: ProjectMember) -> bool:
         view = state.service(cluster, member.service)
@@ -29,19 +53,91 @@ def settled(state: ClusterState, cluster: str, project: Project) -> Project:
         return bool(present and release and present.image_digests not in ({}, release.image_digests))
 
     is_release = any(map(has_moved, project.before_pull))
-    return replace(project, earlier=project.before_pull if is_release else project.earlier, before_pull=())
+    earlier = project.before_pull if is_release else project.earlier
+    project = replace(project, before_pull=())
+    if project.present is None:
+        first = ProjectRelease(number=1, applied_at=0.0 if earlier else project.updated_at)
+        project = replace(project, present=first, last_number=1)
+    return project if earlier == _previous(project) else _advanced(project, earlier, project.updated_at)
 
 
-def earlier_after_change(state: ClusterState, cluster: str, project: Project) -> tuple[ProjectMember, ...]:
-    """Return ``Project.earlier`` for an apply that changes the project: what runs now, unless that is a
-    release which has failed, or has not proven itself yet."""
+def first_release(name: str, now: float) -> Project:
+    return Project(name=name, created_at=now, present=ProjectRelease(number=1, applied_at=now), last_number=1)
+
+
+def after_change(state: ClusterState, cluster: str, project: Project, back_to: int, now: float) -> Project:
+    """Return a project with a new release, or back at the release of that number."""
+    project = numbered(state, cluster, project)
+    ran = _proven_members(state, cluster, project)
+    if not back_to:
+        return _advanced(project, ran, now)
+    target = replace(find_release(project, back_to), members=())
+    return _at(replace(project, releases=_with_present(project, ran)), target)
+
+
+def before_refresh(state: ClusterState, cluster: str, project: Project) -> Project:
+    """Return a project that looks for newer images. That is a release only if it finds one."""
+    project = numbered(state, cluster, project)
+    return replace(project, before_pull=_proven_members(state, cluster, project))
+
+
+def find_release(project: Project, number: int | None) -> ProjectRelease:
+    """Return a release of a ``numbered`` project; by default the previous one. Raises ``PlanInvalid``."""
+    assert project.present is not None
+    for release in project.releases:
+        if release.number == (project.present.previous if number is None else number):
+            return release
+    if number is None:
+        raise PlanInvalid(f"no earlier release of project {project.name} is known")
+    if number == project.present.number:
+        raise PlanInvalid(f"release {number} is the present one of project {project.name}")
+    raise PlanInvalid(f"project {project.name} has no release {number}")
+
+
+def _previous(project: Project) -> tuple[ProjectMember, ...]:
+    number = project.present.previous if project.present else 0
+    return next((release.members for release in project.releases if release.number == number), ())
+
+
+def _with_present(project: Project, ran: tuple[ProjectMember, ...]) -> tuple[ProjectRelease, ...]:
+    """Return ``Project.releases`` with what the present one ran, if that is worth returning to."""
+    assert project.present is not None
+    by_number = {release.number: release for release in project.releases}
+    if ran:
+        by_number[project.present.number] = replace(project.present, members=ran)
+    return tuple(by_number[number] for number in sorted(by_number))
+
+
+def _advanced(project: Project, ran: tuple[ProjectMember, ...], now: float) -> Project:
+    assert project.present is not None
+    releases, left, number = _with_present(project, ran), project.present, project.last_number + 1
+    previous = left.number if any(release.number == left.number for release in releases) else left.previous
+    present = ProjectRelease(number=number, previous=previous, applied_at=now)
+    return _at(replace(project, releases=releases, last_number=number), present)
+
+
+def _at(project: Project, present: ProjectRelease) -> Project:
+    """Return a project at a release, without the oldest others if it has too many."""
+    releases = list(project.releases)
+    size = sum(len(release.pack()) for release in releases)
+    for release in project.releases:
+        is_full = len(releases) > RELEASES_MAX or size > RELEASES_BYTES_MAX
+        if is_full and release.number not in (present.number, present.previous):
+            releases.remove(release)
+            size -= len(release.pack())
+    project = replace(project, releases=tuple(releases), present=present)
+    return replace(project, earlier=_previous(project))
+
+
+def _proven_members(state: ClusterState, cluster: str, project: Project) -> tuple[ProjectMember, ...]:
+    """Return what runs now; nothing if that release has failed, or has not proven itself yet."""
     members = []
     for member in project.members:
         view = state.service(cluster, member.service)
         if view is None or (primary := view.service.primary) is None or not member.settings:
-            return project.earlier
-        if project.earlier and _is_unproven(view, project):
-            return project.earlier
+            return ()
+        if project.releases and _is_unproven(view, project):
+            return ()
         if primary.created_at > project.updated_at:  # deployed by hand since, and perhaps still on trial
             known = (
                 (deployment, view.rollout.deployment(deployment.id))
@@ -74,22 +170,18 @@ def _is_unproven(view: ServiceView, project: Project) -> bool:
     return not is_complete and trust_in(progress, view.service.desired_count) < Trust.GOOD
 
 
-def earlier_spec(
-    state: ClusterState, cluster: str, project: Project
+def spec_of(
+    state: ClusterState, name: str, release: ProjectRelease
 ) -> tuple[ProjectSpec, dict[str, Deployment]]:
     """Return what to apply, and by service what it ran. Raises ``PlanInvalid``."""
-    if not (project := settled(state, cluster, project)).earlier:
-        raise PlanInvalid(f"no earlier release of project {project.name} is known")
     accepted, members, releases = model.load("ecs").operations["RegisterTaskDefinition"].input.members, [], {}
-    for member in project.earlier:
+    for member in release.members:
         at = state.definition(member.release.task_definition) if member.release else None
         if at is None or member.release is None:
             raise PlanInvalid(f"the earlier task definition of service {member.service} was deleted")
         fields = at.record.to_map()
         definition = {
-            name: str(it) if name in ("cpu", "memory") else it
-            for name, it in fields.items()
-            if name in accepted
+            key: str(it) if key in ("cpu", "memory") else it for key, it in fields.items() if key in accepted
         }
         try:
             settings = Member.from_map(json.loads(member.settings))
@@ -97,4 +189,4 @@ def earlier_spec(
             raise PlanInvalid(f"the earlier settings of service {member.service} cannot be read") from None
         members.append(replace(settings, definition=definition, files=member.release.project_files))
         releases[member.service] = member.release
-    return ProjectSpec(name=project.name, members=tuple(members)), releases
+    return ProjectSpec(name=name, members=tuple(members)), releases

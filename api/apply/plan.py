@@ -44,6 +44,8 @@ class Wishes(NamedTuple):
     """Only such a caller may have containers from outside stopped, and their data copied."""
     releases: Mapping[str, Deployment] = MappingProxyType({})
     """Of a rollback: by service, what it is to run again."""
+    back_to: int = 0
+    """Of a rollback: the number of that release."""
 
 
 class Draft:

@@ -14,14 +14,14 @@ from cluster.deployments.projects import is_active
 from cluster.keys import Kind
 from cluster.offers.common import put_if
 from cluster.offers.size import BYTES_MAX, OPERATIONS_MAX, size_of
-from cluster.records.projects import Project, ProjectMember
+from cluster.records.projects import ProjectMember
 from journal.offers import Offer
 
 
 async def project_offer(draft: Draft) -> Offer | None:
     """Return None if nothing changes. Raises ``PlanInvalid`` if too much does."""
     name, state, now = draft.spec.name, draft.state, draft.rehearsal.call.now()
-    before = draft.record.record if draft.record else Project(name=name, created_at=now)
+    before = draft.record.record if draft.record else history.first_release(name, now)
     members = [
         ProjectMember(
             name=it.name,
@@ -34,18 +34,15 @@ async def project_offer(draft: Draft) -> Offer | None:
     ]
     idle = {view.name for view in draft.idle if is_active(view)}
     members += [each for each in before.members if each.service in idle]
-    if not draft.rehearsal.offers and {*members} == {*before.members}:
+    back_to = draft.wishes.back_to
+    is_return = back_to and (before.present is None or before.present.number != back_to)
+    if not (draft.rehearsal.offers or is_return) and {*members} == {*before.members}:
         return None
     if not draft.rehearsal.offers:  # the record alone changes
         for service in draft.members:
             await draft.rehearsal.allowed("UpdateService", {"cluster": draft.cluster, "service": service})
-    if any(step.action != KEEP for step in draft.plan.steps):
-        before = history.settled(state, draft.cluster, before)
-        ran = history.earlier_after_change(state, draft.cluster, before)
-        if not _only_refreshes(draft):
-            before = replace(before, earlier=ran)
-        elif ran != before.earlier:
-            before = replace(before, before_pull=ran)
+    if draft.record:
+        before = _with_history(draft, before, members)
     record = replace(before, members=tuple(members), team=draft.team, updated_at=now)
     if draft.wishes.take_over and draft.taken:
         record = replace(record, is_taken_over=True)
@@ -63,6 +60,15 @@ async def project_offer(draft: Draft) -> Offer | None:
             f" {OPERATIONS_MAX} and {BYTES_MAX} fit; apply it in parts"
         )
     return offer
+
+
+def _with_history(draft: Draft, project: Project, members: list[ProjectMember]) -> Project:
+    state, back_to = draft.state, draft.wishes.back_to
+    changes_services = any(step.action != KEEP for step in draft.plan.steps)
+    changes_routes = history.labels_of(members) != history.labels_of(project.members)
+    if back_to or changes_routes or (changes_services and not _only_refreshes(draft)):
+        return history.after_change(state, draft.cluster, project, back_to, draft.rehearsal.call.now())
+    return history.before_refresh(state, draft.cluster, project) if changes_services else project
 
 
 def _only_refreshes(draft: Draft) -> bool:

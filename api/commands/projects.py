@@ -9,7 +9,7 @@ import trio
 
 from api.apply.adoption import earlier_services, runs_as_processes
 from api.apply.difference import without_secrets
-from api.apply.history import earlier_spec
+from api.apply.history import find_release, numbered, spec_of
 from api.apply.plan import Plan, Wishes
 from api.apply.project import MEMBERS_MAX, check_spec, plan_project
 from api.apply.rehearsal import Rehearsal
@@ -108,18 +108,29 @@ async def apply_compose(
     return result | {"notes": [*made.notes, *said, *result["notes"]]}
 
 
-async def roll_back_project(session: Session, *, cluster: str, name: str, dry_run: bool = False) -> Json:
-    """Apply a project's earlier release, with its images and files. Returns as ``apply_project``."""
+async def roll_back_project(
+    session: Session, *, cluster: str, name: str, to: int | None = None, dry_run: bool = False
+) -> Json:
+    """Apply a project's previous release, or the one numbered ``to``, with its images and files.
+
+    Returns as ``apply_project``, with the number of that ``release``.
+    """
     state = (await session.feed()).state
     record = projects_of(state, cluster).get(name)
     if not dry_run and not (record and record.record.earlier):
         await session.permissions.require("ecs:UpdateService", f"service/{cluster}/{name}-*", cluster)
     await list_projects(session, cluster=cluster, name=name)
+    project = numbered(state, cluster, _find(session, state, cluster, name))
     try:
-        spec, releases = earlier_spec(state, cluster, _find(session, state, cluster, name))
+        release = find_release(project, to)
+        spec, releases = spec_of(state, name, release)
     except PlanInvalid as error:
-        raise Rejected(str(error), "Apply the earlier file instead.") from None
-    return await _apply(session, cluster, spec, Wishes(releases=releases), dry_run)
+        choice = f"`synod project show {name}` lists the releases for --to."
+        raise Rejected(
+            str(error), choice if project.releases else "Apply the earlier file instead."
+        ) from None
+    result = await _apply(session, cluster, spec, Wishes(releases=releases, back_to=release.number), dry_run)
+    return result | {"release": release.number}
 
 
 async def describe_project_runtime(
@@ -247,11 +258,13 @@ async def _require_new_schedulers(session: Session) -> None:
 
 
 async def list_projects(session: Session, *, cluster: str, name: str = "") -> Json:
-    """Return the projects whose services the caller may see; with ``name``, that one or an error."""
+    """Return the projects whose services the caller may see; with ``name``, that one and its ``releases``."""
     await session.permissions.require_own_work("ecs:ListServices", cluster)
     state = await session.require_cluster(cluster)
     found = [_find(session, state, cluster, name)] if name else _visible(session, state, cluster)
     rows = [_row(state, cluster, project) for project in found]
+    if name:
+        rows[0]["releases"] = _releases(state, cluster, found[0])
     return {"cluster": cluster, "revision": state.revision, "projects": rows}
 
 
@@ -351,6 +364,31 @@ def _find(session: Session, state: ClusterState, cluster: str, name: str) -> Pro
         return project
     known = [each.name for each in _visible(session, state, cluster)]
     raise ProjectNotFound(f"cluster {cluster} has no project {name[:100]}{near(name, known)}")
+
+
+def _releases(state: ClusterState, cluster: str, project: Project) -> list[Json]:
+    """Return the releases, the newest first, each with the task definitions of its services."""
+    project = numbered(state, cluster, project)
+    assert project.present is not None
+    present, views = project.present, {view.name: view for view in services_of(state, cluster, project.name)}
+    definitions = {
+        release.number: {it.name: it.release.task_definition for it in release.members if it.release}
+        for release in project.releases
+    }
+    definitions[present.number] = {
+        it.name: views[it.service].service.task_definition for it in project.members if it.service in views
+    }
+    applied = {release.number: release.applied_at or None for release in (*project.releases, present)}
+    states = {present.previous: "previous", present.number: "present"}
+    return [
+        {
+            "release": number,
+            "state": states.get(number, ""),
+            "applied_at": applied[number],
+            "definitions": names,
+        }
+        for number, names in sorted(definitions.items(), reverse=True)
+    ]
 
 
 def _outgoing(state: ClusterState, cluster: str, name: str) -> list[ServiceView]:

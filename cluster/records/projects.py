@@ -23,6 +23,18 @@ class ProjectMember(Record):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ProjectRelease(Record):
+    """What a project ran until it was changed."""
+
+    number: int
+    previous: int = 0
+    """The release that it replaced; 0: none is known."""
+    applied_at: float = 0.0
+    """0: not known."""
+    members: tuple[ProjectMember, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Project(Record):
     """What was last applied. It is written in one offer with its services, so two applies cannot mix.
 
@@ -33,6 +45,11 @@ class Project(Record):
     members: tuple[ProjectMember, ...] = ()
     earlier: tuple[ProjectMember, ...] = ()
     """The release to roll back to."""
+    releases: tuple[ProjectRelease, ...] = ()
+    """Those that can be returned to, by ascending number. Read them with ``api.apply.history.numbered``."""
+    present: ProjectRelease | None = None
+    """Without its members, which may yet change."""
+    last_number: int = 0
     before_pull: tuple[ProjectMember, ...] = ()
     """What ran when an apply last only looked for newer images. If it found one, this is ``earlier``."""
     is_taken_over: bool = False

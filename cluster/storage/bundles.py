@@ -127,7 +127,8 @@ def uses(state: ClusterState, cluster: str) -> Iterator[tuple[bytes, str]]:
         (f"an earlier release of {view.name}", old) for view in views for old in view.rollout.retired
     )
     for name, at in state.records(Kind.PROJECT, cluster).items():
-        earlier = filter(None, (member.release for member in at.record.earlier))
+        members = (*at.record.earlier, *(member for old in at.record.releases for member in old.members))
+        earlier = filter(None, (member.release for member in members))
         releases += ((f"an earlier release of project {name}", release) for release in earlier)
     for user, release in releases:
         if (files := release.project_files) and files.digest:

@@ -39,7 +39,7 @@ def list_(target: AnyTarget, cluster_name: str) -> None:
 @workload_options
 @click.argument("name", required=False)
 def show(target: AnyTarget, name: str | None, cluster_name: str) -> None:
-    """Show a project's services, and what each is doing.
+    """Show a project's services, what each is doing, and its releases.
 
     Without NAME: the project of this folder's Compose file.
     """
@@ -50,6 +50,8 @@ def show(target: AnyTarget, name: str | None, cluster_name: str) -> None:
         columns = ("name", "service", "definition", "running", "desired", "health")
         rows = map(itemgetter(*columns, "health_reason"), found["members"])
         next_table((*columns, "reason"), rows, right=("running", "desired"))
+        if releases := found.get("releases"):  # an earlier API has none
+            next_table(("release", "state", "applied", "definitions"), map(_release_cells, releases))
 
 
 @project.command(epilog=examples("synod project down shop"))
@@ -69,27 +71,45 @@ def down(target: AnyTarget, name: str | None, wait: bool, cluster_name: str) -> 
     emit(target.as_json, result, "\n".join([*removed, f"project {name}: removed; its volumes stay"]))
 
 
-@project.command(epilog=examples("synod project rollback shop --wait", "synod project rollback --dry-run"))
+@project.command(
+    epilog=examples("synod project rollback shop --wait", "synod project rollback --to 3 --dry-run")
+)
 @workload_options
 @click.argument("name", required=False)
+@option(
+    "--to",
+    type=click.IntRange(1),
+    metavar="RELEASE",
+    help="Its number in `synod project show`.  [default: the previous release]",
+)
 @option("--dry-run", is_flag=True, help="Show what would change, without changing it.")
 @option("--wait", is_flag=True, help="Wait until all is up; exit code 1 if one fails.")
-def rollback(target: AnyTarget, name: str | None, dry_run: bool, wait: bool, cluster_name: str) -> None:
-    """Return all services to the release before the last apply.
+def rollback(
+    target: AnyTarget, name: str | None, to: int | None, dry_run: bool, wait: bool, cluster_name: str
+) -> None:
+    """Return all services to an earlier release.
 
-    They get the images and files that they ran then. Data is not rolled back. Without NAME: the project of
-    this folder's Compose file.
+    They get the images and files that they ran then. Data is not rolled back. A second rollback goes further
+    back. Without NAME: the project of this folder's Compose file.
     """
-    from synod.cli.apply_report import Report, steps_in
+    from synod.cli.apply_report import Report, show_log, steps_in
 
     params, report = {"cluster": cluster_name, "name": _named(name)}, Report(dry_run, target.as_json)
-    result = call(target, "synod", "RollBackProject", {**params, "dry_run": dry_run}, waits=not dry_run)
+    asked = {**params, "dry_run": dry_run} | ({} if to is None else {"to": to})
+    result = call(target, "synod", "RollBackProject", asked, waits=not dry_run)
     report.note(result["notes"])
     for step in steps_in(result, ""):
         report.add(step, step.name)
-    failure = wait and not dry_run and call(target, "synod", "WaitProject", params, waits=True)["failure"]
+    if release := result.get("release"):
+        report.document["release"] = release
+        if not target.as_json:
+            click.echo(
+                f"project {params['name']}: {'to return to' if dry_run else 'back at'} release {release}"
+            )
+    outcome = call(target, "synod", "WaitProject", params, waits=True) if wait and not dry_run else {}
     emit(target.as_json, report.document)
-    if failure:
+    if failure := outcome.get("failure"):
+        show_log(outcome, target.as_json)
         raise CommandFailed(f"project {params['name']} is not up: {failure}")
 
 
@@ -107,6 +127,11 @@ def _named(name: str | None) -> str:
 def _show(target: AnyTarget, document: Json, projects: Sequence[Json]) -> None:
     columns = ("project", "state", "up", "services", "team", "updated", "reason")
     emit_table(target.as_json, document, columns, map(_cells, projects), right=("up", "services"))
+
+
+def _release_cells(row: Json) -> tuple[object, ...]:
+    applied = clock(row["applied_at"]) if row["applied_at"] else "-"
+    return row["release"], row["state"] or "-", applied, " ".join(row["definitions"].values())
 
 
 def _cells(row: Json) -> tuple[object, ...]:
