@@ -14,7 +14,7 @@ from cluster.deployments.projects import is_active
 from cluster.keys import Kind
 from cluster.offers.common import put_if
 from cluster.offers.size import BYTES_MAX, OPERATIONS_MAX, size_of
-from cluster.records.projects import ProjectMember
+from cluster.records.projects import Project, ProjectMember
 from journal.offers import Offer
 
 

@@ -25,6 +25,7 @@ from synod.cli.common import (
 from synod.cli.failures import CommandFailed, misuse, unavailable
 from synod.cli.options import cluster_name_option, option, options
 from synod.cli.output import warn
+from synod.cli.profiles import settings_of
 
 LOOPBACK = ("127.0.0.1", "localhost", "::1")
 THROTTLED_ATTEMPTS_MAX = 8
@@ -218,28 +219,6 @@ def api_client(service: str, target: KeyTarget) -> Iterator[Any]:
     client.meta.events.register("needs-retry", _pause_if_throttled)
     with closing(client):
         yield client
-
-
-def settings_of(profile: str | None) -> dict[str, str]:
-    """Return key, region and so on, by their names in a profile. One of AWS itself is not meant for here."""
-    env = os.environ
-    name = profile or (None if env.get("AWS_ACCESS_KEY_ID") else env.get("AWS_PROFILE"))
-    settings = _read_profile(name) if name else {}
-    if profile or "endpoint_url" in settings:
-        return settings
-    keys = ("aws_access_key_id", "aws_secret_access_key", "aws_session_token")
-    region = env.get("AWS_REGION") or env.get("AWS_DEFAULT_REGION", "")
-    return {"region": region, **{key: env.get(key.upper(), "") for key in keys}}
-
-
-def _read_profile(name: str) -> dict[str, str]:
-    from botocore.exceptions import BotoCoreError
-    from botocore.session import Session
-
-    try:
-        return dict(Session(profile=name).get_scoped_config())
-    except BotoCoreError as error:
-        raise misuse(str(error)) from None
 
 
 def _pause_if_throttled(response: Any, attempts: int, **_other: Any) -> float | None:

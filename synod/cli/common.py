@@ -16,7 +16,7 @@ import click
 
 from journal.security.access import Access, find_access
 from journal.text import printable
-from synod.cli.failures import misuse, unavailable, unwrap
+from synod.cli.failures import CommandFailed, misuse, unavailable, unwrap
 from synod.cli.options import (
     cluster_id_option,
     cluster_name_option,
@@ -27,6 +27,7 @@ from synod.cli.options import (
     timeout_option,
 )
 from synod.cli.output import warn
+from synod.cli.profiles import settings_of
 
 if TYPE_CHECKING:
     from cluster.feed import ClusterFeed
@@ -135,6 +136,8 @@ def target_options(command: Callable[..., Any]) -> Callable[..., Any]:
     @json_option
     @functools.wraps(command)
     def with_target(**given: Any) -> Any:
+        if given["endpoints"] is None:
+            _refuse_access_key(given["folder"])
         target = find_target(**{name: given.pop(name) for name in Target._fields})
         _keep_identity(target)
         return command(target, **given)
@@ -144,6 +147,20 @@ def target_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 cluster_options = options(target_options, cluster_name_option)
 """Of an operator's command on one ECS cluster."""
+
+
+def _refuse_access_key(folder: Path) -> None:
+    """Whoever knows a cluster only by its API should not be told to start one."""
+    if folder != LOCAL_FOLDER or os.path.exists(folder) or machine_here(folder):  # noqa: PTH110
+        return
+    has_api = bool(os.environ.get("AWS_ENDPOINT_URL"))
+    with contextlib.suppress(CommandFailed):  # a broken profile is not this command's concern
+        has_api = has_api or "endpoint_url" in settings_of(None)
+    if has_api:
+        raise unavailable(
+            "this command needs an operator's certificate, not an access key",
+            "Run it on one of the cluster's servers, or give --endpoints and --identity.",
+        )
 
 
 def _keep_identity(target: Target) -> None:

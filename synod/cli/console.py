@@ -11,11 +11,12 @@ from urllib.parse import urlencode, urlsplit
 
 import click
 
-from synod.cli.api_client import CONNECT_S, NO_SERVER, check_url, default_url, settings_of
+from synod.cli.api_client import CONNECT_S, NO_SERVER, check_url, default_url
 from synod.cli.common import DEFAULT_TIMEOUT_S, load_local, machine_here
 from synod.cli.failures import unavailable
 from synod.cli.options import dir_option, examples, option
 from synod.cli.output import warn
+from synod.cli.profiles import settings_of
 
 DAY_S = 24 * 3_600
 

@@ -64,3 +64,15 @@ def test_a_new_key_does_not_overwrite_the_profile_of_another_cluster(monkeypatch
     servers.clear()  # as in a cluster that was deployed by hand
     with pytest.raises(CommandFailed, match="is for another API"):
         url_given("https://127.0.0.9:1")
+
+
+def test_an_operators_command_says_that_an_access_key_is_not_enough(synod, monkeypatch, tmp_path):
+    (config := tmp_path / "config").write_text("[profile admin]\nendpoint_url = https://127.0.0.1:1\n")
+    monkeypatch.chdir(tmp_path)
+    for name in ("SYNOD_DIR", "SYNOD_ENDPOINTS", "AWS_ACCESS_KEY_ID"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv("AWS_CONFIG_FILE", str(config))
+    monkeypatch.setenv("AWS_PROFILE", "admin")
+    done = synod("webhook", "add", "chat", "https://chat.example/hook")
+    assert done.code == 3 and "needs an operator's certificate" in done.err and "synod up" not in done.err
+    assert "there is no cluster in" in synod("webhook", "list", "--dir", "typo").err
