@@ -27,7 +27,14 @@ from cluster.codec import Record, RecordInvalid
 from cluster.keys import Kind
 from cluster.records import DockerVolume, VolumeCopy, VolumeHome, VolumeInventory
 from cluster.records.definitions import VOLUME_NAME
-from cluster.records.pins import Pinned, has_own_volume, pinned_volumes, replacement, shared_volumes
+from cluster.records.pins import (
+    BORROWS_FROM,
+    Pinned,
+    has_own_volume,
+    pinned_volumes,
+    replacement,
+    shared_volumes,
+)
 from cluster.records.volumes import ComposeContainer
 from cluster.state import At
 from cluster.storage.volumes import SHOWN, as_recorded, in_use
@@ -286,7 +293,8 @@ class VolumeKeeper:
         Until such a volume is reported, a scheduler may place a second task beside the first. The command
         before a release only borrows it, beside the old task.
         """
-        exclusive = names if local.task.image_volumes_of else frozenset()
+        labels = local.definition.container_definitions[0].docker_labels
+        exclusive = frozenset() if BORROWS_FROM in labels and not local.task.image_volumes_of else names
         while True:
             try:
                 if problem := await self.provide(local, names):

@@ -1,4 +1,4 @@
-"""A project's releases, which `synod project rollback` applies again. PURE.
+"""A project's releases, which `synod project rollback` applies again.
 
 Each apply that changes a service or a route is a release with a new number. A rollback returns to an old
 number, so the next one goes further back. ``Project.earlier`` repeats the previous release for older
