@@ -93,7 +93,8 @@ def test_a_rename_that_never_answers_is_rolled_back_and_loses_no_request(site, t
     breaker = {"update_config": {"failure_action": "rollback"}}  # it has no grace period
     with mail.visited():
         tasks = site.world.ecs.list_tasks(serviceName="mail-old")["taskArns"]
-        mail.apply("--wait", code=1, new=mail.server(deploy=breaker) | IDLE)
+        failure = mail.apply("--wait", new=mail.server(deploy=breaker) | IDLE)["failure"]
+        assert "mail.example stays with mail-old" in failure
         mail.synod("project", "rollback", "mail", "--wait")
         assert mail.services() == mail.groups() == {"old"}
         assert site.world.ecs.list_tasks(serviceName="mail-old")["taskArns"] == tasks
