@@ -15,6 +15,7 @@ from typing import Annotated
 
 from api.auth.policy.charging import check_restart, check_trigger, on_work, shown_families
 from api.auth.policy.tenants import team_of_schedule
+from api.commands.schedule_options import Options, differences, is_of_command, options_of, with_kept
 from api.commands.session import Failed, Json, Misused, Session, validating
 from api.commands.tasks import POSITIVE, permitted_family
 from cluster import keys, offers
@@ -79,15 +80,25 @@ async def put_schedule(
     definition: str = "",
     name: str = "",
     team: str = "",
+    defaulted: tuple[str, ...] = (),
 ) -> Json:
-    """Create a schedule of a command or a task definition. Only with a ``name`` does it update one."""
+    """Create a schedule of a command or a task definition. Only with a ``name`` does it update one.
+
+    ``defaulted``: the parameters that the user did not give. An update keeps their stored values.
+    """
     is_named, feed = bool(name), await session.feed()
-    payer = session.permissions.payer(feed.state, cluster, team)
+    given: Options = {"timezone": timezone, "overlap": overlap, "deadline": deadline}
+    given = {**given, "team": team, "count": count}
+    if command:
+        given = {**given, "cpu": cpu, "memory": memory, "environment": environment}
+    stored = await _stored_options(session, cluster, name)
+    options = with_kept(given, stored, defaulted)
+    payer = session.permissions.payer(feed.state, cluster, options["team"])
     prefix = f"{payer.team}-" if payer.confined else ""
     name = name or (prefix + family_of_command(command) if command else definition.partition(":")[0])
-    run = QueuedRun(task_definition=definition, count=count, started_by=f"schedule/{name}")
+    run = QueuedRun(task_definition=definition, count=options["count"], started_by=f"schedule/{name}")
     run = replace(run, team=payer.team, confined=payer.confined)
-    schedule = replace(_timed(expression, timezone, overlap, deadline, session.wall()), run=run)
+    schedule = replace(_timed(expression, options, session.wall()), run=run)
     state = await _permitted_to_put(session, cluster, name)
     with _as_failed():
         session.find_cluster(state, cluster)
@@ -98,9 +109,9 @@ async def put_schedule(
                 session.journal,
                 feed,
                 command,
-                cpu=cpu,
-                memory=memory,
-                environment=environment,
+                cpu=options["cpu"],
+                memory=options["memory"],
+                environment=options["environment"],
                 family=family,
                 wall=session.wall,
             )
@@ -122,6 +133,7 @@ async def put_schedule(
 
     await change(session.journal, feed, decide)
     row = _row(_find(session, feed.state, cluster, name))
+    _note_update(session, name, given, stored, options, payer.team)
     await session.warn_no_scheduler()
     return row
 
@@ -138,11 +150,18 @@ async def put_job_schedule(
     name: str = "",
     owner: str = "",
     level: int = 0,
+    defaulted: tuple[str, ...] = (),
 ) -> Json:
-    """``put_schedule`` for a job, which is checked now as if the caller submitted it."""
+    """``put_schedule`` for a job, which is checked now as if the caller submitted it.
+
+    The team is never kept: it is a part of the job, whose files have been sent in that team's name.
+    """
     from api.commands.submission import prepare, store
 
-    schedule, is_named = _timed(expression, timezone, overlap, deadline, session.wall()), bool(name)
+    given = {"timezone": timezone, "overlap": overlap, "deadline": deadline}
+    stored = await _stored_options(session, cluster, name)
+    options = with_kept(given, stored, defaulted)
+    schedule, is_named = _timed(expression, options, session.wall()), bool(name)
     prepared = await prepare(session, cluster, submission, owner, level)
     name = name or prepared.own_name()
     await _permitted_to_put(session, cluster, name)
@@ -153,19 +172,47 @@ async def put_job_schedule(
         return _put(state, cluster, name, replace(schedule, job=job), is_named), None
 
     await store(session, prepared, decide)
+    _note_update(session, name, given, stored, options, prepared.job.team)
     await session.warn_no_scheduler(for_jobs=True)
     return _row(_find(session, (await session.feed()).state, cluster, name))
 
 
-def _timed(expression: str, timezone: str, overlap: str, deadline: int, now: float) -> Schedule:
+async def _stored_options(session: Session, cluster: str, name: str) -> Options:
+    """Return the options of the schedule that the caller is about to update; none if it is new."""
+    state, permissions = (await session.feed()).state, session.permissions
+    view = state.schedule(cluster, name) if name else None
+    if view is None or not permissions.may_work("ecs:ListTasks", cluster, view.schedule.team):
+        return {}
+    await _permitted_to_put(session, cluster, name)
+    target = view.schedule.run.task_definition if view.schedule.run else ""
+    at = state.definition(target) if ":" in target else None
+    command = at.record if at and is_of_command(at.record) else None
+    # A new command could print the variables that it inherits.
+    if command and not permissions.may("ecs:DescribeTaskDefinition", f"task-definition/{command.name}"):
+        session.note(f"synod: schedule {name}: --cpu, --memory and --env are not kept: you may not read them")
+        command = None
+    return options_of(view.schedule, command)
+
+
+def _note_update(
+    session: Session, name: str, given: Options, stored: Options, options: Options, team: str
+) -> None:
+    """A tenant's team is implied, so keeping it is not worth a note."""
+    if session.permissions.who.teams:
+        given = {**given, "team": team}
+    for difference in differences(given, stored, {**options, "team": team}):
+        session.note(f"synod: schedule {name}: {difference}")
+
+
+def _timed(expression: str, options: Options, now: float) -> Schedule:
     """Return a schedule that lacks only its target. Raises ``Misused``."""
-    if overlap.upper() not in Overlap.__members__:
+    if (overlap := options["overlap"]).upper() not in Overlap.__members__:
         raise Misused(f"overlap: expected allow, forbid or replace, got {overlap!r}")
     schedule = Schedule(
         expression=expression,
-        timezone=timezone,
+        timezone=options["timezone"],
         overlap=Overlap[overlap.upper()],
-        starting_deadline=deadline,
+        starting_deadline=options["deadline"],
         delete_after=expression.startswith("at("),
         created_at=now,
         changed_at=now,
@@ -197,7 +244,7 @@ def _put(state: ClusterState, cluster: str, name: str, schedule: Schedule, may_u
         if state.schedule_count(cluster) >= SCHEDULES_MAX:
             raise Failed(f"a cluster has at most {SCHEDULES_MAX} schedules")
         return offers.put_schedule(cluster, name, schedule, Revision(0))
-    schedule = schedule.following(view.schedule)
+    schedule = replace(schedule, enabled=view.schedule.enabled).following(view.schedule)
     if view.schedule.origin:
         raise Failed(f"schedule {name} belongs to EventBridge Scheduler: use UpdateSchedule")
     if not may_update and schedule != view.schedule:

@@ -12,7 +12,7 @@ from click.core import ParameterSource
 
 from journal.text import printable
 from synod.cli.api_client import workload_options
-from synod.cli.client import AnyTarget, call
+from synod.cli.client import AnyTarget, Json, call, is_unknown_parameter
 from synod.cli.failures import misuse
 from synod.cli.job_file import submission_params
 from synod.cli.options import WholeDuration, examples, option, team_option
@@ -21,6 +21,8 @@ from synod.cli.tasks import command_options
 
 OVERLAPS = ("allow", "forbid", "replace")
 DEADLINE_S_MAX = 366 * 86_400
+KEPT = ("timezone", "overlap", "deadline", "count", "cpu", "memory", "team")
+"""Options that an update keeps unless they are given. So does --env, together with --env-file."""
 
 
 @click.group(epilog=examples('synod cron add "0 3 * * *" -- /opt/backup.sh', "synod cron list"))
@@ -69,7 +71,7 @@ def add(
     """Create or update a schedule.
 
     Runs COMMAND whenever EXPRESSION is due: five fields as in crontab, or AWS's rate(…), cron(…) or at(…).
-    An existing --name is updated.
+    An existing --name is updated: it keeps the options that you do not give, and stays paused if it is.
     """
     if sum(map(bool, (command, definition, job_file))) != 1:
         raise misuse("expected either a command after --, or --definition, or --job")
@@ -78,25 +80,43 @@ def add(
         is_given = how[name] if name == "environment" else source(name) is not ParameterSource.DEFAULT
         if is_given and not command:
             raise misuse(f"{flag} is for a command: a {'job' if job_file else 'task definition'} has its own")
+    defaulted = [name for name in KEPT if source(name) is ParameterSource.DEFAULT]
+    if source("environment") is source("env_file") is ParameterSource.DEFAULT:
+        defaulted.append("environment")
     if job_file:
         if source("count") is not ParameterSource.DEFAULT:
             raise misuse("--count cannot be combined with --job: its steps have their own")
         params = {name: how[name] for name in ("name", "expression", "timezone", "overlap", "deadline")}
         params |= submission_params(target, cluster_name, job_file, team=how.get("team") or None)
-        row = call(target, "synod", "PutJobSchedule", {"cluster": cluster_name, **params})
+        row = _put(target, "PutJobSchedule", {"cluster": cluster_name, **params}, defaulted)
     else:
         params = {"cluster": cluster_name, "command": command, "definition": definition, **how}
-        row = call(target, "synod", "PutSchedule", params)
+        row = _put(target, "PutSchedule", params, defaulted)
         if relative := _relative_script(command):
             warn(
                 f"each run starts in an empty directory, without {printable(relative)}:"
                 " give its path on the workers, or send files with --job"
             )
-    emit(
-        target.as_json,
-        row,
-        f"schedule {row['name']}" + (f": next at {row['next']}" if row["next"] else " is due now"),
+    when = f": next at {row['next']}" if row["next"] else " is due now"
+    if row.get("paused"):
+        when = f" stays paused until `synod cron resume {row['name']}`"
+    emit(target.as_json, row, f"schedule {row['name']}{when}")
+
+
+def _put(target: AnyTarget, operation: str, params: Json, defaulted: Sequence[str]) -> Json:
+    if not params["name"]:  # it updates nothing
+        return call(target, "synod", operation, params)
+    try:
+        return call(target, "synod", operation, {**params, "defaulted": defaulted})
+    except Exception as error:
+        if not is_unknown_parameter(error):
+            raise
+    row = call(target, "synod", operation, params)
+    warn(
+        "warning: the API is of an earlier release: if the schedule existed, it is no longer paused,"
+        " and the options that you did not give have their defaults"
     )
+    return row
 
 
 def _relative_script(command: Sequence[str]) -> str | None:
