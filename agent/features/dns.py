@@ -20,10 +20,7 @@ from agent.dns.updates import Setting
 from agent.dns.upstream import Upstream
 from agent.features import Context, Feature
 from agent.features.host import HostChanged
-from agent.host.folder import container_folder
 from agent.net.repair import keep_repaired
-from agent.process.names import COVERED
-from agent.process.remounts import remount, versions_of
 from agent.repeat import repeat
 from agent.serve.introspection import OFF
 from agent.serve.task_metadata import engine_bridge
@@ -34,7 +31,6 @@ from journal.lazy import dataclass
 ENGINE_S_MAX = 30.0
 """How long a predecessor's stand-in goes on answering because Docker has not listed its networks."""
 RETRY_S = 2.0
-MOUNTS_POLL_S = 0.5
 
 
 @dataclass
@@ -99,8 +95,6 @@ class Dns(Feature):
                 set_trouble = context.agent.presence.set_trouble
                 keep = partial(keep_repaired, source="resolver", set_trouble=set_trouble, log=context.log)
                 nursery.start_soon(keep, partial(self._repair, upstream))
-                if context.runtimes.processes:
-                    nursery.start_soon(self._keep_mounts)
                 # Until this agent knows as much as the stand-in, that one gives the better answers.
                 await _first_of(self._informed, self.predecessor.exited)
                 nursery.start_soon(server.serve, listening.shared)
@@ -118,22 +112,6 @@ class Dns(Feature):
         failure, problem = self.listening.failure, await upstream.problem()
         warn(failure and f"its tasks cannot resolve the cluster's names: {failure}", source="dns")
         warn(problem and f"its tasks cannot resolve outside names: {problem}", source="upstream")
-
-    async def _keep_mounts(self) -> None:
-        """Give processes their resolver back whenever the machine's files are replaced, until cancelled."""
-        agent, log, seen = self.context.agent, self.context.log, None
-        while True:
-            if (versions := versions_of(COVERED)) != seen:
-                seen = versions
-                for local in [local for local in agent.local.values() if local.is_process]:
-                    for container in local.containers:
-                        folder = container_folder(self.context.folder.path, local.id, container.name)
-                        try:
-                            if await trio.to_thread.run_sync(remount, folder):
-                                log.info("dns.remounted", task=local.id, container=container.name)
-                        except OSError as error:
-                            log.error("machine.refused", action="resolver", task=local.id, reason=str(error))
-            await trio.sleep(MOUNTS_POLL_S)
 
     async def _informed(self) -> None:
         await self.context.surroundings.was_heard.wait()

@@ -1,9 +1,9 @@
 """The unprivileged users of a confined agent's processes.
 
-Each task definition family has a user id of its own, with no entry in ``/etc/passwd``. One user for all would
-let any task read the others' secrets from ``/proc``. The id is a hash of the family, so files in volumes have
-the same owner in every revision and on every machine. ``users/<id>`` in the agent's directory is a link that
-names the family which took the id first; a family whose hash collides takes the next free one.
+Each task definition family has a user id of its own, which the machine does not list (``passwd``). One user
+for all would let any task read the others' secrets from ``/proc``. The id is a hash of the family, so files
+in volumes have the same owner in every revision and on every machine. ``users/<id>`` in the agent's directory
+is a link that names the family which took the id first; a family whose hash collides takes the next free one.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Keeps processes' own ``resolv.conf`` and the like in place (``names.resolver_files``).
+"""Keeps processes' own ``resolv.conf``, ``passwd`` and the like in place (``names``, ``passwd``).
 
 When a file is replaced, the kernel detaches what other mount namespaces have mounted on it. DHCP clients and
 NetworkManager replace ``/etc/resolv.conf`` whenever a lease is renewed.
@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 
-from agent.supervision.isolation import CLONE_NEWNS, mount_files
+from agent.supervision.isolation import CLONE_NEWNS, MS_REC, MS_SLAVE, mount_files
 from agent.supervision.state import call_libc, is_alive, read_json
 
 CLONE_FS = 0x200
@@ -56,6 +56,8 @@ def _remount(process: dict[str, object], files: Mapping[str, str]) -> bool:
         def mount_lost() -> bool:
             call_libc("unshare", CLONE_FS)
             call_libc("setns", namespace.fileno(), CLONE_NEWNS)
+            # One that is starting may not have done this yet, and the machine would get its files.
+            call_libc("mount", None, b"/", None, MS_REC | MS_SLAVE, None)
             lost = {path: own for path, own in files.items() if _is_lost(path, own)}
             mount_files(lost)
             return bool(lost)

@@ -28,6 +28,7 @@ from agent.mesos import sandbox
 from agent.net.ports import is_free, pick_port, pick_range
 from agent.process.accounts import volume_group
 from agent.process.names import resolver_files
+from agent.process.passwd import account_files, name_of, needs_name
 from agent.sandbox.process import for_guard, guarded
 from agent.supervisor import SPOOL
 from cluster.records import ContainerDefinition, NetworkBinding, NetworkMode, Protocol, Volume
@@ -90,11 +91,13 @@ def make_spec(
     account = None if is_sandbox else account  # it has a user of its own
     is_confined &= account is not None
     user = resolve_user(container.user) if account is None else _user_in(container.user, account, is_confined)
+    unnamed = user if is_confined and user and needs_name(user[0]) else None
     if is_confined:
+        name = name_of(unnamed[0]) if unnamed else container.user.partition(":")[0] or str(account)
         environment = {
             "HOME": str(_own_folder(base / "work", user)),
             "TMPDIR": os.environ.get("TMPDIR") or temporary.link_to(_own_folder(base / temporary.NAME, user)),
-            "USER": container.user.partition(":")[0] or str(account),
+            "USER": name,
             **environment,
         }
     environment = {**environment, **job_directories.for_process(local, base.parent, user)}
@@ -113,11 +116,15 @@ def make_spec(
     groups = _open_pinned(local, container, base.parent.parent.parent, user, is_confined=account is not None)
     if user is not None:
         user = (user[0], user[1], [*user[2], *groups])
+    env = _environment(local, container, environment, bindings, volumes)
+    files = resolver_files(container, base) if has_network or has_resolver else {}
+    if unnamed and user:
+        files |= account_files(base, user, env["HOME"])
     spec = {
         "argv": list(container.argv),
         "cwd": container.working_directory or str(_own_folder(work, user)),
         "isOwnCwd": not container.working_directory,
-        "env": _environment(local, container, environment, bindings, volumes),
+        "env": env,
         "readOnly": read_only_paths(local, container, volumes),
         "log": str(base / log),
         "logBytesMax": limits.bytes_max,
@@ -130,7 +137,7 @@ def make_spec(
         "networkBindings": [] if has_network else [binding.to_map() for binding in bindings],
         "hasNetwork": has_network,
         "hasGroups": bool(local.task.security_groups),
-        "files": resolver_files(container, base) if has_network or has_resolver else {},
+        "files": files,
         "healthCheck": health.to_map() if health else None,
     }
     if probed := container.probed():

@@ -26,6 +26,7 @@ from agent.host import task_inputs as given
 from agent.host.confine import Tenants, prepare
 from agent.host.folder import AgentFolder, FolderError
 from agent.main import AgentOptions
+from agent.process import passwd
 from agent.process.accounts import FIRST, family_id
 from agent.process.runtime import run_beside
 from cluster import offers
@@ -165,6 +166,24 @@ def test_an_ordinary_task_runs_and_reads_nothing_of_others(shared: Shared) -> No
     in_session = shared.synod("exec", "pay", "--", "id", "-u")
     assert in_session.out == f"{family_id(shared.folder / 'agent', 'pay')}\n"
     (shared.folder / "agent/tasks/pay/main/work/stop").touch()
+
+
+def test_a_task_has_a_user_name_that_the_machine_does_not_list(shared: Shared) -> None:
+    script = """
+        whoami; id -gn; echo $USER; [ "$(getent passwd $USER | cut -d: -f6)" = $HOME ] && id -un root
+        git init -q && git -c user.email=a@example.com commit -qm m --allow-empty && git log --format=%an"""
+    shared.place("named", script, "STOPPED")
+    name = f"synod-{family_id(shared.folder / 'agent', 'named')}"
+    assert shared.output("named").splitlines() == [name, name, name, "root", "Synod task"]
+    assert name not in Path("/etc/passwd").read_text()
+
+
+async def test_a_task_starts_without_a_name_if_its_agent_may_not_mount(machine: Machine, monkeypatch) -> None:
+    monkeypatch.setattr(passwd, "protect", Mock(side_effect=PermissionError))
+    monkeypatch.setattr(passwd, "can_cover", passwd.can_cover.__wrapped__)
+    state = await started(machine.agent(is_confined=True), local_task("sleep", "600"))
+    assert state.phase is Phase.RUNNING, state
+    assert await run_beside(machine.file("spec.json").parent, ["sh", "-c", "! whoami"], DEADLINE_S)
 
 
 def test_temporary_files_are_in_the_tasks_directory_by_a_path_that_fits_a_socket(
