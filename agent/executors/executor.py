@@ -15,7 +15,7 @@ from agent.decide.volumes import Unfit
 from agent.executors import limits, peers, wire
 from agent.executors.api import server_of
 from agent.executors.host import Host
-from agent.executors.ledger import Ending
+from agent.executors.ledger import WITH_MACHINE, Ending
 from agent.executors.mail import Mail
 from agent.executors.session import MESSAGES_MAX, Session, Stream
 from agent.executors.tasks import InnerTask
@@ -142,6 +142,8 @@ class Executor:
         """Take in its runtime's state; return the agent's, in which it stops only after its tasks."""
         if state.phase is Phase.CREATED and self.note.failure:
             state = ContainerState(phase=Phase.STOPPED, failed_to_start=True)
+        if state.phase is Phase.CREATED and not state.attempt and self.note.has_subscribed:
+            state = ContainerState(phase=Phase.STOPPED)  # it has run, though its container left no trace
         if state.phase is Phase.STOPPED and self.note.failure:
             state = replace(state, reason=self.note.failure)
         if self.state.phase is not Phase.STOPPED:
@@ -236,8 +238,7 @@ class Executor:
             lost_its_agent=self._is_orphan and not self._checkpoints,
         )
         if local is not None and (local.is_lost or self._host.agent.boots.is_past(local)):
-            why = "ExecutorEndedError: the executor ended with its machine"
-            self._ending = Ending(wire.LOST, "REASON_AGENT_RESTARTED", why)
+            self._ending = WITH_MACHINE
         elif local is not None and is_eviction(local.task.stop_code, local.task.stopped_reason):
             why = local.task.stopped_reason or ""
             self._ending = Ending(wire.FAILED, "REASON_CONTAINER_LIMITATION_DISK", why)

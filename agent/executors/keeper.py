@@ -12,7 +12,7 @@ from agent.decide.model import ContainerState, LocalTask, Phase
 from agent.executors import wire
 from agent.executors.executor import Executor
 from agent.executors.host import Host
-from agent.executors.ledger import Ending, Ledger
+from agent.executors.ledger import WITH_MACHINE, Ending, Ledger
 from agent.executors.mail import Mail
 from agent.executors.tasks import InnerTask
 from agent.repeat import repeat
@@ -103,7 +103,9 @@ class ExecutorKeeper:
         if (inner := self._inner.get(task)) is None:
             await trio.lowlevel.checkpoint()
             return False
-        if not inner.is_to_kill:
+        if self._host.agent.boots.is_past(self._host.agent.local[task]):
+            inner.end(WITH_MACHINE)  # if its executor runs, it was started again and does not know the task
+        elif not inner.is_to_kill:
             self._executor(inner.local.executor).session.kill(inner)
         # There is no process to kill. An executor that does not obey in time is stopped, with all its tasks.
         await inner.changes.until(lambda: not kill or inner.state.phase is Phase.STOPPED)

@@ -86,6 +86,11 @@ class Ending:
     message: str
 
 
+WITH_MACHINE = Ending(
+    wire.LOST, "REASON_AGENT_RESTARTED", "ExecutorEndedError: the executor ended with its machine"
+)
+
+
 def ended(ledger: Ledger, ending: Ending, task: str, ids: dict[str, str], wall: float) -> Ledger:
     """Return the ledger of a task that the agent ends, unless it has ended. ``ids``: for its status."""
     if ledger.end:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -331,6 +332,48 @@ async def test_a_task_is_lost_with_its_machine_even_if_its_ledger_is(
         await trio.to_thread.run_sync(cluster.start_agent, 1)
         for task in (*tasks, puppet.name):
             assert await reason_of(puppet.console, task) == "The machine was restarted"
+
+
+async def reboot(cluster: LocalCluster, puppet: Puppet, task: str, *, leaves_no_trace: bool = False) -> None:
+    await trio.to_thread.run_sync(cluster.kill_agent, 1)
+    with closing(AgentFolder.open(cluster.agent_folder(1), CLUSTER, "")) as folder:
+        written = folder.tasks()
+        folder.write(*(replace(written[each], boot="earlier") for each in (puppet.name, task)))
+        if leaves_no_trace:
+            container = folder.task_folder(puppet.name) / "main"
+            os.killpg(pid_of(puppet), signal.SIGKILL)
+            await eventually(trio.Path(container / "exit.json").exists)
+            folder.checkpoint()()
+            shutil.rmtree(container)
+    await trio.to_thread.run_sync(cluster.start_agent, 1)
+
+
+async def test_an_executor_that_runs_after_a_reboot_has_lost_its_tasks(
+    cluster: LocalCluster, docker: Dockerd
+) -> None:
+    async with running(cluster, docker) as puppet:
+        async with puppet.subscribed() as events:
+            await events.next("SUBSCRIBED")
+            task = await start_task(puppet, events, "a")
+        await reboot(cluster, puppet, task)
+        await puppet.until_served()
+        async with puppet.subscribed() as events:
+            await events.next("SUBSCRIBED")
+            await start_task(puppet, events, "b")  # no KILL comes first
+            await puppet.console.until(task, "STOPPED")
+            assert await puppet.states(task) == ["RUNNING", "LOST"]
+
+
+async def test_an_executor_that_has_subscribed_is_never_started_again(
+    cluster: LocalCluster, docker: Dockerd
+) -> None:
+    async with running(cluster, docker) as puppet:
+        async with puppet.subscribed() as events:
+            await events.next("SUBSCRIBED")
+            task = await start_task(puppet, events, "a")
+        await reboot(cluster, puppet, task, leaves_no_trace=True)
+        assert await reason_of(puppet.console, puppet.name) == "The machine was restarted"
+        assert await puppet.states(task) == ["RUNNING", "LOST"]
 
 
 async def test_tasks_end_with_their_executor(cluster: LocalCluster, docker: Dockerd) -> None:
