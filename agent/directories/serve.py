@@ -7,7 +7,7 @@ caller tries again: the archive may still be there.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 
@@ -44,6 +44,8 @@ class ArchiveServer:
     audit: Audit
     secure: bool
     sources: Sources
+    on_damage: Callable[[Store, Archive], None]
+    """Hears of each archive that was deleted because it was damaged."""
 
     async def respond(self, request: Request) -> Reply:
         return await upgrade(request, ArchiveRequest, self._admit, self._serve, self.audit)
@@ -88,8 +90,9 @@ class ArchiveServer:
                     await channel.send(Kind.OUTPUT, piece)
                     sent += len(piece)
                     checksum.update(piece)
-                for store in self.stores if sent == size and not checksum.is_right else ():
-                    await store.call(partial(store.delete_if_damaged, archive, size))  # so it is copied anew
+                for store in () if sent == size and checksum.is_right else self.stores:
+                    if await store.call(partial(store.delete_if_damaged, archive)):
+                        self.on_damage(store, archive)
                 # An agent checks for itself. The API does not, and would not ask for another copy.
                 is_whole = sent == size and (bool(asked.reader) or checksum.is_right)
                 await channel.send_frames(numbered(Kind.EXIT, 0 if is_whole else MISSING))

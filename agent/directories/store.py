@@ -5,6 +5,7 @@ Hard links take the place of an index: deleting needs no free byte, and a damage
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 import shutil
@@ -103,9 +104,16 @@ class Store:
     def delete(self, archive: Archive) -> None:
         self._path(archive).unlink(missing_ok=True)
 
-    def delete_if_damaged(self, archive: Archive, size: int) -> None:
-        if (path := self.find(archive, size)) and not is_intact(path):
-            self.delete(archive)
+    def delete_if_damaged(self, archive: Archive) -> bool:
+        """Delete an archive that fails its checksum, or that the disk cannot read; say whether it did."""
+        try:
+            if is_intact(self._path(archive)):
+                return False
+        except OSError as error:
+            if error.errno != errno.EIO:
+                return False
+        self.delete(archive)
+        return True
 
     def delete_job(self, job: str) -> None:
         remove(self._root() / job)

@@ -106,7 +106,14 @@ class JobDirectories(Feature):
             copies=copies.CopySender(keeper=bundles, store=local, log=log),
         )
         self._server = ArchiveServer(
-            journal, cluster, (local, of_others), shared, context.audit, secure=is_secure, sources=sources
+            journal,
+            cluster,
+            (local, of_others),
+            shared,
+            context.audit,
+            secure=is_secure,
+            sources=sources,
+            on_damage=self._results.note_damage,
         )
 
     @classmethod
@@ -121,6 +128,7 @@ class JobDirectories(Feature):
             collect = partial(_collect, self.context.agent, collector)
             self.context.nursery.start_soon(repeat, collect, COLLECT_S, (JournalError, OSError), failed)
         self.context.nursery.start_soon(self._running.run)
+        self.context.nursery.start_soon(self._results.keep_repaired)
         await repeat(self._keeper.fetcher.trim, COLLECT_S, OSError, failed)
 
     async def drop_fetched(self) -> None:

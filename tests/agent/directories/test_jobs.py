@@ -259,22 +259,28 @@ def test_outputs_count_against_a_teams_quota(submit, synod, cluster):
     assert not [*cluster.agent_folder(ALONE).glob("jobs/tight-*/*/*")]
 
 
-def test_a_damaged_result_is_fetched_from_its_copy_and_a_deleted_copy_is_made_again(submit, synod, cluster):
+def test_a_damaged_result_is_rewritten_from_its_copy_and_a_deleted_copy_is_made_again(submit, synod, cluster):
     submit("mended", "--wait", make={"command": 'echo good > "$SYNOD_OUTPUT/f"', **on(ALONE)})
     target = find_target(None, cluster.folder, None, 30, False)
     state = load_state(target)
     [(key, results)] = ((key, at.record) for key, at in all_of(state, CLUSTER) if "mended" in at.record.job)
     [copy] = cluster.folder.glob("**/job-copies/mended-*/*/*")
-    copy.unlink()
-    assert results == with_journal(
-        target, lambda it: confirmed(it, target.access(), state, CLUSTER, key, results)
-    )
     [original] = cluster.agent_folder(ALONE).glob("jobs/mended-*/*/*")
-    original.write_bytes(original.read_bytes().replace(b"good", b"evil"))
-    assert synod("job", "fetch", "mended", "--to", ".").code == 0 and Path("make/f").read_text() == "good\n"
-    assert not original.exists()
-    with_journal(target, lambda it: confirmed(it, target.access(), state, CLUSTER, key, results))
-    assert len([*cluster.folder.glob("**/job-copies/mended-*/*/*")]) == 2
+    good = original.read_bytes()
+
+    def confirm():
+        return with_journal(target, lambda it: confirmed(it, target.access(), state, CLUSTER, key, results))
+
+    original.write_bytes(good.replace(b"good", b"evil"))  # which nobody downloads
+    assert confirm() == results and original.read_bytes() == good
+    copy.unlink()
+    assert confirm() == results and copy.read_bytes() == good
+    for to, damaged in (("changed", good.replace(b"good", b"evil")), ("cut", good[:600])):
+        original.write_bytes(damaged)
+        assert synod("job", "fetch", "mended", "--to", to).code == 0
+        assert Path(to, "make/f").read_text() == "good\n"
+        until(lambda: original.exists() and original.read_bytes() == good)
+    assert [*cluster.folder.glob("**/job-copies/mended-*/*/*")] == [copy]
 
 
 @pytest.mark.parametrize(("lost", "made"), [(ALONE, 2), (SHARING, 1)])

@@ -167,7 +167,14 @@ async def test_a_hung_mount_takes_few_threads_and_is_used_again_when_it_answers(
 
     # Another agent is not told that the archive is missing.
     server = ArchiveServer(
-        Mock(), CLUSTER, [local_store(tmp_path, 1)], shared, Mock(), secure=False, sources=Mock()
+        Mock(),
+        CLUSTER,
+        [local_store(tmp_path, 1)],
+        shared,
+        Mock(),
+        secure=False,
+        sources=Mock(),
+        on_damage=Mock(),
     )
     ours, theirs = memory_stream_pair()
     asked = ArchiveRequest.of(CLUSTER, [Source(ARCHIVE, "me", 1)])
