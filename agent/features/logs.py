@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 from functools import partial
 from typing import Self
 
 import trio
 
-from agent.decide.model import LocalTask
+from agent.decide.model import ContainerState, LocalTask
 from agent.features import Context, Feature
 from agent.features.store import Store
+from agent.logs.archive import Kept
 from agent.logs.engine import of_engine
 from agent.logs.handover import Handover
 from agent.logs.intake import Intake
@@ -42,9 +44,11 @@ class Logs(Feature):
         handover = Handover(
             keeper=keeper,
             read=self._read,
-            worthiest_of_jobs=self._of_jobs.worthiest,
+            of_jobs=self._of_jobs,
+            with_job=self._with_job,
             read_rules=partial(read_rules, context.journal),
             others=answering(self._read, keeper.kept),
+            cluster=context.agent.cluster,
             instance=context.agent.instance,
             is_secure=context.access is not None,
             keeps_logs=context.options.kept_logs_bytes_max > 0,
@@ -84,13 +88,17 @@ class Logs(Feature):
     async def _forget_jobs(self) -> None:
         """A job that has run has a status, which is much smaller than the job."""
         await self.context.agent.presence.has_connected.wait()  # until then another journal may answer
-        jobs, gone = await trio.to_thread.run_sync(self._of_jobs.jobs), list[str]()
+        for cluster in await trio.to_thread.run_sync(self._of_jobs.clusters):
+            await self._forget_jobs_of(cluster)
+
+    async def _forget_jobs_of(self, cluster: str) -> None:
+        jobs, gone = await trio.to_thread.run_sync(self._of_jobs.jobs, cluster), list[str]()
         for start in range(0, len(jobs), JOBS_A_READ):
             page = jobs[start : start + JOBS_A_READ]
-            wanted = [keys.job_status(self.context.agent.cluster, job) for job in page]
+            wanted = [keys.job_status(cluster or self.context.agent.cluster, job) for job in page]
             records = (await self.context.journal.get_many(wanted)).records
             gone += (job for job, record in zip(page, records, strict=True) if record is None)
-        await trio.to_thread.run_sync(self._of_jobs.drop, gone)
+        await trio.to_thread.run_sync(self._of_jobs.drop, gone, cluster)
 
     def routes(self) -> Mapping[str, Route]:
         return dict.fromkeys(PATHS, Route(self._intake.respond))
@@ -106,10 +114,20 @@ class Logs(Feature):
                         self.context.log.warning("logs.not_kept", task=local.id, reason=str(error))
         await self._keeper.leave(local)
 
+    def _states(self, local: LocalTask) -> list[ContainerState | None]:
+        return [self.context.agent.machine.containers.get((local.id, each.name)) for each in local.containers]
+
+    def _has_failed(self, local: LocalTask) -> bool:
+        return any(state is None or state.exit_code != 0 or state.reason for state in self._states(local))
+
+    def _with_job(self, kept: Kept) -> Kept:
+        local = None if kept.cluster or kept.group else self.context.agent.local.get(kept.task)
+        if local is None or local.task.job is None:
+            return kept
+        return replace(kept, job=local.task.job.job, has_failed=self._has_failed(local))
+
     async def _keep(self, local: LocalTask, job: str) -> None:
-        agent = self.context.agent
-        states = [agent.machine.containers.get((local.id, each.name)) for each in local.containers]
-        has_failed = any(state is None or state.exit_code != 0 or state.reason for state in states)
+        states, has_failed = self._states(local), self._has_failed(local)
         for container, state in zip(local.containers, states, strict=True):
             if state and state.started_at and not group_of(container):  # a group has its own retention
                 parcel = await parcel_of(partial(self._keeper.read, local.id, container.name))

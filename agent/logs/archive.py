@@ -47,6 +47,10 @@ class Kept:
     """When its oldest stored line came; 0 if that is not known."""
     cluster: str = ""
     """That of its task, if it was moved here from another machine."""
+    job: str = ""
+    team: str = ""
+    has_failed: bool = False
+    """These three are set while the log of a job's task, which is in no group, is handed over."""
 
     @classmethod
     def of(cls, stream: Stream) -> Kept:
@@ -69,11 +73,12 @@ class Kept:
     def from_map(cls, told: Mapping[str, Any]) -> Kept:
         """Raises ``ValueError``, ``TypeError`` or ``KeyError``."""
         texts = {name: str(told[name]) for name in ("group", "name", "task", "container")}
-        texts["cluster"] = str(told.get("cluster", ""))
+        texts |= {name: str(told.get(name, "")) for name in ("cluster", "job", "team")}
         numbers = {name: int(told[name]) for name in ("created_ms", "ended_ms", "size")}
         parts = tuple((int(first), int(end), int(last_ms)) for first, end, last_ms in told["parts"])
         numbers["first_ms"] = int(told.get("first_ms", 0))
-        return cls(**texts, **numbers, parts=parts)  # type: ignore[arg-type]
+        has_failed = bool(told.get("has_failed"))
+        return cls(**texts, **numbers, parts=parts, has_failed=has_failed)  # type: ignore[arg-type]
 
 
 def archived(archive: Path) -> dict[tuple[str, str], Kept]:

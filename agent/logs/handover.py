@@ -15,6 +15,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from http import HTTPStatus
+from typing import Protocol
 
 import msgpack
 import trio
@@ -41,16 +42,26 @@ class _NotHere(Exception):
     pass
 
 
+class OfJobs(Protocol):
+    """``agent.store.job_logs.JobLogs``, which keeps a log as long as its job, and shares its room by team."""
+
+    def worthiest(self, count: int) -> list[Kept]: ...
+    def put_moved(self, kept: Kept, team: str, parcel: Parcel) -> None: ...
+    def read_moved(self, cluster: str, task: str, container: str, wanted: Wanted) -> Lines | None: ...
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Handover:
     """Answers callers who may read logs, and passes other paths to ``others``."""
 
     keeper: LogKeeper
     read: Read
-    worthiest_of_jobs: Callable[[int], list[Kept]]
-    """Blocks."""
+    of_jobs: OfJobs
+    with_job: Callable[[Kept], Kept]
+    """Adds its job to the log of a task that is still on this machine."""
     read_rules: ReadRules
     others: Respond
+    cluster: str
     instance: str
     is_secure: bool
     """Whether callers need a certificate, even where the port accepts plaintext: any team's logs are here."""
@@ -89,15 +100,18 @@ class Handover:
         task, container = (check_name(query.get(name, ""), name) for name in ("task", "container"))
         if not query.get("cluster"):
             return await self.read(task, container, wanted) or Lines((), wanted.after)
-        page = await self.keeper.read_moved(query["cluster"], task, container, wanted)
+        where = check_name(query["cluster"], "cluster"), task, container, wanted
+        page = await self.keeper.read_moved(*where)
+        if page is None:
+            page = await trio.to_thread.run_sync(self.of_jobs.read_moved, *where)
         if page is None:
             raise _NotHere
         return page
 
     async def _give(self, query: Mapping[str, str]) -> Reply:
         if "task" not in query:
-            logs = self.keeper.everything()
-            logs += await trio.to_thread.run_sync(self.worthiest_of_jobs, JOB_LOGS_MAX)
+            logs = [self.with_job(kept) for kept in self.keeper.everything()]
+            logs += await trio.to_thread.run_sync(self.of_jobs.worthiest, JOB_LOGS_MAX)
             return json_reply({"streams": [kept.to_map() for kept in logs]})
         parcel = await parcel_of(partial(self._read, query))
         return Reply(msgpack.packb(parcel), HTTPStatus.OK, "application/msgpack")
@@ -106,6 +120,10 @@ class Handover:
         if not self.keeps_logs:
             return text("it runs with --keep-logs-mib 0", HTTPStatus.INSUFFICIENT_STORAGE)
         kept, parcel = _delivery_in(body)
+        if kept.job and not kept.group:
+            team = kept.team if kept.cluster == self.cluster else f"{kept.cluster}/{kept.team}"
+            await trio.to_thread.run_sync(self.of_jobs.put_moved, kept, team, parcel)
+            return text("stored", HTTPStatus.OK)
         if not await self.keeper.would_keep(kept.group, self.read_rules):
             return text("it runs with --keep-logs-days 0", HTTPStatus.INSUFFICIENT_STORAGE)
         await trio.to_thread.run_sync(self.keeper.moved.put, kept, parcel)
@@ -118,6 +136,8 @@ def _delivery_in(body: bytes) -> tuple[Kept, Parcel]:
         kept = Kept.from_map(about)
         for name in ("cluster", "task", "container"):
             check_name(getattr(kept, name), name)
+        check_name(kept.job or "-", "job")
+        check_name(kept.team or "-", "team")
         has_times = all(0 <= at_ms < FIELD_MAX for at_ms in (kept.created_ms, kept.ended_ms))
         if has_times and len(kept.group + kept.name) <= NAME_CHARACTERS_MAX:
             return kept, Parcel.unpack(parcel)

@@ -4,6 +4,9 @@ Each is a ``Parcel``, and has a row in one SQLite file. It is a link to a blob o
 smaller than a block: an array leaves a hundred thousand of those, which are in their rows.
 
 There is no second copy: it would cost a transfer for each task, and nothing is computed from a log.
+
+Logs that a pool's machine has handed over are here too. Their rows name the task as ``CLUSTER/TASK``, so no
+machine can pass off a log as one of this machine's, or of another cluster's.
 """
 
 from __future__ import annotations
@@ -26,7 +29,7 @@ from agent.logs.store import DROPPED
 from agent.store.blobs import Blobs, Owner
 from agent.store.manifest import BLOCK_BYTES
 from cluster.kinds import digest
-from journal.files import write_synced
+from journal.files import sync_path, write_synced
 
 OF_JOBS = "job-logs"
 """The directory in the agent's."""
@@ -34,6 +37,8 @@ OF_JOBS_PART = 2
 """Their limit is one part in so many of the agent's."""
 ROW_BYTES = 256
 """What a log takes beside its parcel."""
+_CLUSTER = "rtrim(substr(task, 1, instr(task, '/')), '/')"
+"""Of a row's task if that was moved here, else empty."""
 _SCHEMA = """
 PRAGMA auto_vacuum = FULL;
 PRAGMA journal_mode = WAL;
@@ -140,6 +145,19 @@ class JobLogs:
                 database.execute("DELETE FROM logs WHERE rowid = ?", (row,))
                 self._held[team] -= freed
 
+    def put_moved(self, kept: Kept, team: str, parcel: Parcel) -> None:
+        """Store another machine's log durably: that machine is about to go. Raises ``ValueError`` too."""
+        for _ in parcel.batches():
+            pass
+        task = f"{kept.cluster}/{kept.task}"
+        self.put(Origin(task, kept.container, kept.job, team, kept.has_failed, kept.ended_ms), parcel)
+        self._rows("PRAGMA wal_checkpoint")
+        for directory in self._link(task, kept.container).parents[:3]:
+            sync_path(directory)
+
+    def read_moved(self, cluster: str, task: str, container: str, wanted: Wanted) -> Lines | None:
+        return self.read(f"{cluster}/{task}", container, wanted)
+
     def _add_link(self, origin: Origin, packed: bytes) -> None:
         """Logs have a limit of their own, so they are apart from what counts against the team's quota."""
         self._unlink(link := self._link(origin.task, origin.container))
@@ -168,17 +186,32 @@ class JobLogs:
     def worthiest(self, count: int) -> list[Kept]:
         """Teams take turns."""
         turn = "row_number() OVER (PARTITION BY team ORDER BY has_failed DESC, ended_ms DESC)"
-        query = f"SELECT task, container, ended_ms FROM logs ORDER BY {turn}, team LIMIT ?"
+        query = f"SELECT task, container, job, has_failed, ended_ms FROM logs ORDER BY {turn}, team LIMIT ?"
         return [
-            Kept(group="", name="", task=task, container=container, created_ms=at_ms, ended_ms=at_ms)
-            for task, container, at_ms in self._rows(query, count)
+            Kept(
+                group="",
+                name="",
+                cluster=task.rpartition("/")[0],
+                task=task.rpartition("/")[2],
+                container=container,
+                created_ms=at_ms,
+                ended_ms=at_ms,
+                job=job,
+                has_failed=bool(has_failed),
+            )
+            for task, container, job, has_failed, at_ms in self._rows(query, count)
         ]
 
-    def jobs(self) -> list[str]:
-        return [job for (job,) in self._rows("SELECT DISTINCT job FROM logs")]
+    def clusters(self) -> list[str]:
+        """Return those of the moved logs, and "" if there are logs of this machine's own."""
+        return [cluster for (cluster,) in self._rows(f"SELECT DISTINCT {_CLUSTER} FROM logs")]
 
-    def drop(self, jobs: Collection[str]) -> None:
+    def jobs(self, cluster: str = "") -> list[str]:
+        return [job for (job,) in self._rows(f"SELECT DISTINCT job FROM logs WHERE {_CLUSTER} = ?", cluster)]
+
+    def drop(self, jobs: Collection[str], cluster: str = "") -> None:
         if jobs:
             with self._transaction() as database:
-                database.executemany("DELETE FROM logs WHERE job = ?", ((job,) for job in jobs))
+                deleted = f"DELETE FROM logs WHERE job = ? AND {_CLUSTER} = ?"
+                database.executemany(deleted, ((job, cluster) for job in jobs))
                 self._take_stock(database)

@@ -117,6 +117,20 @@ class Mover(Calling):
         await change(api.journal, api.live, report)
 
 
+def _with_team(state: ClusterState, cluster: str, kept: Kept) -> Kept | None:
+    """Return a log with its job's team, which a machine could misreport; None if it went with its job."""
+    if not kept.job:
+        return kept
+    if at := state.jobs(cluster).get(kept.job):
+        return replace(kept, team=at.record.team)
+    return replace(kept, job="") if state.task(cluster, kept.task) else None
+
+
+def _kind_of(kept: Kept) -> str:
+    """A machine takes or refuses logs by their group. It takes those of jobs whatever its retention is."""
+    return kept.group or ("of jobs" if kept.job else "")
+
+
 class _Attempt:
     def __init__(self, api: Api, agents: LogAgents, source: InstanceView) -> None:
         self.used: set[tuple[str, str]] = set()
@@ -124,9 +138,9 @@ class _Attempt:
         self._api, self._agents, self._source = api, agents, source
         self._failed: set[str] = set()
         self._not_kept: set[tuple[str, str]] = set()
-        """The clusters and groups whose logs no machine takes."""
+        """The clusters and kinds whose logs no machine takes."""
         self._refusals: defaultdict[str, dict[str, str]] = defaultdict(dict)
-        """Why machines have refused, by group and id. They are not sent the group's other logs."""
+        """Why machines have refused, by kind and id. They are not sent other logs of that kind."""
 
     async def run(self) -> str:
         """Return why logs are lost, or "". Raises ``LogsAway`` if another attempt could move more."""
@@ -137,16 +151,18 @@ class _Attempt:
         losses, failure = set(), None
         if len(listed) > LOGS_MAX:
             losses.add(f"only the newest {LOGS_MAX} of {len(listed)} were moved")
-        for kept in sorted(listed, key=lambda kept: -kept.ended_ms)[:LOGS_MAX]:
+        for reported in sorted(listed, key=lambda kept: -kept.ended_ms)[:LOGS_MAX]:
             await trio.lowlevel.checkpoint()  # a log that is not sent waits for nothing
-            cluster = kept.cluster or self._source.cluster
+            cluster = reported.cluster or self._source.cluster
+            if (kept := _with_team(self._api.live.state, cluster, reported)) is None:
+                continue
             try:
                 if not self._is_genuine(kept, cluster):
                     losses.add("some belong to another team or cluster")
-                elif (cluster, kept.group) not in self._not_kept:
+                elif (cluster, _kind_of(kept)) not in self._not_kept:
                     await self._move(kept, cluster)
             except NotKept as refusal:
-                self._not_kept.add((cluster, kept.group))
+                self._not_kept.add((cluster, _kind_of(kept)))
                 losses.add(str(refusal))
             except LogsAway as away:  # one log must not hold up the others
                 failure = away
@@ -163,7 +179,7 @@ class _Attempt:
         """Raises ``NotKept`` if every receiver refuses the log, else ``LogsAway``."""
         homes = receivers(self._api.live.state, self._api.teams.names(), cluster, kept.task)
         failure, parcel = LogsAway("no machine is connected that may keep them"), None
-        refusals = self._refusals[kept.group]
+        refusals = self._refusals[_kind_of(kept)]
         # This also checks a receiver's identity, before any line is sent to its address.
         look = partial(self._agents.read_moved, cluster, kept.task, kept.container, Wanted(before=0))
         willing = [it for it in homes if it.connected and it.id not in refusals]

@@ -3,7 +3,7 @@
 import random
 import sqlite3
 from dataclasses import replace
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -12,7 +12,9 @@ from agent.features.logs import Logs
 from agent.logs.lines import Batch, Line, Wanted, page_of
 from agent.logs.parcels import parcel_of
 from agent.store.job_logs import Origin
+from cluster import keys
 from cluster.records.tasks import JobTask
+from tests.agent.test_log_moved import KEPT, packed
 from tests.support.agent.log_keeper import STOPPED, Machine
 from tests.support.agent.processes import local_task
 from tests.support.agent.stores import job_logs
@@ -128,3 +130,21 @@ async def test_a_read_that_a_removal_overtakes_gets_the_kept_log(tmp_path, is_fo
 
         keeper._adopted = remove_first
         assert [line.data for line in (await logs._read("t", "main", Wanted())).lines] == [b"result"]
+        assert logs._with_job(replace(KEPT, cluster="", group="")).job == ("" if is_forgotten else "j")
+
+
+async def test_a_moved_log_goes_with_the_job_of_its_own_cluster(tmp_path):
+    async def get_many(wanted):
+        return Mock(records=[Mock() if key == keys.job_status("alive", "j") else None for key in wanted])
+
+    agent = Mock(cluster="here", **{"presence.has_connected.wait": AsyncMock()})
+    context = Mock(agent=agent, **{"folder.path": tmp_path, "options.kept_logs_bytes_max": 1 << 20})
+    context.journal.get_many = get_many
+    logs, sent = Logs(context, Mock()), await packed(b"result")
+    logs._of_jobs.put(Origin("t", "main", "j", "", False, 0), sent)
+    for cluster in ("alive", "gone"):
+        logs._of_jobs.put_moved(replace(KEPT, cluster=cluster, job="j"), "", sent)
+    await logs._forget_jobs()
+    assert [(kept.cluster, kept.task, kept.job) for kept in logs._of_jobs.worthiest(9)] == [
+        ("alive", "t", "j")
+    ]

@@ -11,7 +11,7 @@ import pytest
 import trio
 from structlog.testing import capture_logs
 
-from agent.client.logs import LogsAway, LogsRemoved
+from agent.client.logs import LogReader, LogsAway, LogsRemoved
 from agent.logs.handover import Handover
 from agent.logs.keeper import LogKeeper
 from agent.logs.lines import Wanted
@@ -23,8 +23,8 @@ from api.logs.agents import LogAgents
 from cluster import keys, offers
 from cluster.kinds import Kind
 from cluster.ops import set_instance_status
-from cluster.records import Alive, Cluster, ContainerInstance, InstanceStatus, resources
-from cluster.records.jobs import Attempt
+from cluster.records import Alive, Cluster, ContainerInstance, InstanceStatus, QueuedRun, resources
+from cluster.records.jobs import Attempt, Job, Step
 from cluster.records.pools import Machine, MachineState, PoolStatus
 from cluster.state import TaskView
 from journal.http import Request, listeners, text
@@ -40,6 +40,7 @@ from tests.api.logs.test_filters import counted, put_filter, write
 from tests.api.logs.test_writing import GROUP, NOW, Logs, with_stream
 from tests.api.test_job_triggers import job as job_file
 from tests.api.virtual import Failed, api_process
+from tests.support.agent.stores import job_logs
 from tests.support.api.tenants import shared_cluster
 from tests.support.controllers import run_controllers
 
@@ -61,8 +62,11 @@ async def agent(logs, name, cluster="default", *, of_pool=False, days=30):
         return await keeper.read(task, container, wanted) if keeper.has(task, container) else None
 
     others = answering(read, keeper.kept)
+    (logs.here.path / name).mkdir(exist_ok=True)
     machine.handover = Handover(
-        worthiest_of_jobs=lambda _count: [],
+        of_jobs=job_logs(logs.here.path / name, 1 << 20),
+        with_job=lambda kept: kept,
+        cluster=cluster,
         keeper=keeper,
         read=keeper.read,
         read_rules=partial(read_rules, logs.here.journal),
@@ -144,6 +148,31 @@ async def test_readers_and_metrics_see_no_change_however_often_a_log_moves(tmp_p
             await get()
         await fixed.keeper.expire(partial(read_rules, logs.here.journal))
         assert not fixed.keeper.moved.groups()
+
+
+async def test_a_jobs_log_keeps_its_team_and_lasts_as_long_as_the_job(tmp_path):
+    async with with_stream(tmp_path) as logs:
+        first, second = [await agent(logs, name, "own", of_pool=True, days=0) for name in "ab"]
+        job = Job(
+            name="j", team="lab", steps=(Step(name="s", run=QueuedRun(task_definition="f:1", count=1)),)
+        )
+        await logs.here.journal.put(keys.job("own", "j"), job.pack())
+        for task, job_id in (("t", "j"), ("u", "deleted")):
+            log = replace(KEPT, cluster="own", group="", task=task, job=job_id, has_failed=True)
+            first.handover.of_jobs.put_moved(log, "misreported", await packed(b"result"))
+
+        def rows(machine):
+            return machine.handover.of_jobs._rows("SELECT task, job, team, has_failed FROM logs")
+
+        assert await move(logs, first) == "" and rows(second) == [("own/t", "j", "lab", 1)]
+        await set_status(logs, first, InstanceStatus.INACTIVE)
+        fixed = await agent(logs, "c", days=0)
+        assert await move(logs, second) == "" and rows(fixed) == [("own/t", "j", "own/lab", 1)]
+        await set_status(logs, second, InstanceStatus.INACTIVE)
+        async with LogReader(teams=set) as reader:
+            home = (await logs.call.app.api.live.latest()).instance("default", "c")
+            page = await reader.read_moved("own", "t", "main", Wanted(), home)
+        assert [line.data for line in page.lines] == [b"result"]
 
 
 async def test_what_cannot_be_moved_is_reported_or_tried_again(tmp_path, monkeypatch):
