@@ -208,6 +208,7 @@ class BundleKeeper:
         await self.bundles.drop(doomed)
 
     async def _ended(self, jobs: Collection[str]) -> set[str]:
+        """A job that has run has a status until it is deleted."""
         names, ended = [job for job in jobs if NAME.fullmatch(job)], set()
         for start in range(0, len(names), READ_KEYS_MAX):
             page = names[start : start + READ_KEYS_MAX]
@@ -216,7 +217,7 @@ class BundleKeeper:
             ).records
             for job, record in zip(page, records, strict=True):
                 with suppress(RecordInvalid):
-                    if record and JobStatus.unpack(record.value).state.has_ended:
+                    if record is None or JobStatus.unpack(record.value).state.has_ended:
                         ended.add(job)
         return ended
 

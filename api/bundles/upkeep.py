@@ -25,15 +25,6 @@ DELETED_AT_ONCE = 500
 COPIED_AT_ONCE = 4
 CONFIRM_S = 3_600.0
 """How often machines are asked whether they still have their results: a low disk deletes copies."""
-_REFERRING = (
-    Kind.JOB,
-    Kind.JOB_STATUS,
-    Kind.STEP,
-    Kind.JOB_TEMPLATE,
-    Kind.SCHEDULE,
-    Kind.SERVICE,
-    Kind.ROLLOUT,
-)
 
 
 class BundleUpkeep(Calling):
@@ -79,7 +70,7 @@ class BundleUpkeep(Calling):
                     self.runner.add((cluster, name.decode()), bundle.team)
             elif bundle.job or bundles.has_expired(bundle, context.now):
                 expired[name.decode()] = delete_if(name, at.revision, "forget files")
-        if expired and state.has_invalid(*_REFERRING):
+        if expired and state.has_invalid(*bundles.REFERRING):
             return Result()
         due = (item for item in expired.items() if item[0] not in context.held)
         return Result(parts=dict(islice(due, DELETED_AT_ONCE)))

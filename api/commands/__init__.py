@@ -39,6 +39,7 @@ OPERATIONS = {
         "queue": ("ListQueue", "DequeueRuns"),
         "jobs": ("SubmitJob", "WaitJob", "ListJobs", "DescribeJob", "ListAttempts"),
         "job_changes": ("CancelJob", "RetryJob", "UpdateJob"),
+        "job_removal": ("DeleteJob",),
         "job_files": ("KeepFiles",),
         "job_logs": ("GetJobLogs",),
         "job_outputs": ("GetJobOutputs",),

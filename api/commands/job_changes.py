@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Annotated
 
 from api.auth.policy.charging import check_backlog, check_restart
-from api.commands.job_lookup import TOUCH, current, selected, visible_job
+from api.commands.job_lookup import TOUCH, chosen_tasks, current, selected, visible_job
 from api.commands.jobs import report_change
 from api.commands.session import Json, Misused, Rejected, Session
 from cluster.batch.submission import DURATION_S_MAX
@@ -16,7 +16,7 @@ from cluster.offers import jobs as job_offers
 from cluster.records.jobs import Cancellation, Step
 from cluster.records.transitions import IllegalTransition
 from cluster.state import ClusterState, JobView
-from cluster.syntax.index_sets import COUNT_MAX, below
+from cluster.syntax.index_sets import COUNT_MAX
 from cluster.update import change
 from journal.offers import Offer
 
@@ -35,23 +35,30 @@ async def cancel_job(
     index: Annotated[int | None, range(COUNT_MAX)] = None,
     more_index: tuple[int, ...] = (),
 ) -> Json:
-    """Stop a job's tasks, or the chosen ones, and start no others of them. What has ended stays as it is."""
+    """Stop a job's tasks, or the chosen ones, and start no others of them. What has ended stays as it is.
+
+    The part with ``submitted`` says whether anything was ``left`` to cancel. ``wait`` is for those only.
+    """
     view = await visible_job(session, cluster, job, TOUCH)
     by = f" by {name}" if (name := session.permissions.who.name) else ""
     why = Cancellation(reason=reason[:REASON_CHARACTERS_MAX] or f"cancelled{by}", requested_at=session.wall())
-    tasks = _chosen(view, step, index, *more_index)
+    tasks = chosen_tasks(view, step, index, *more_index)
     if tasks and reason:
         raise Misused("--reason is recorded only for a whole job")
     await session.require_new_schedulers(_SOME if tasks else ())
 
-    def decide(_state: ClusterState, view: JobView) -> Offer | None:
+    def next_offer(state: ClusterState) -> tuple[Offer | None, bool]:
+        latest = current(state, cluster, view.id)
         if not tasks:
-            return job_offers.cancel_job(view, why)
-        if (offer := job_offers.cancel_tasks(view, tasks)) is None and not view.state.has_ended:
-            session.note("synod: those tasks had already ended")
-        return offer
+            return job_offers.cancel_job(latest, why), not latest.state.has_ended
+        offer = job_offers.cancel_tasks(latest, tasks)
+        return offer, offer is not None
 
-    return await _change(session, view, decide, wait=wait)
+    is_left = await change(session.journal, await session.feed(), next_offer)
+    if tasks and not is_left:
+        session.note("synod: those tasks had already ended")
+    only = {"step": step, "index": index, "more_index": more_index} if tasks else {}
+    return await report_change(session, cluster, view.id, wait=wait, only=only, about={"left": is_left})
 
 
 async def retry_job(
@@ -67,7 +74,7 @@ async def retry_job(
     """Run again what has not succeeded. The caller needs what it would to run those tasks itself."""
     view = await visible_job(session, cluster, job, TOUCH)
     await _require_running(session, view)
-    tasks = _chosen(view, step, index, *more_index)
+    tasks = chosen_tasks(view, step, index, *more_index)
     await session.require_new_schedulers(_SOME if tasks else ())
 
     def decide(state: ClusterState, view: JobView) -> Offer:
@@ -129,16 +136,6 @@ def _check_sandbox(state: ClusterState, step: Step, timeout_s: float) -> None:
     at = state.definition(step.run.task_definition)
     if at and at.record.sandbox and timeout_s > at.record.sandbox.timeout:
         raise Misused(f"step {step.name}: its sandbox ends a task after {at.record.sandbox.timeout} s")
-
-
-def _chosen(view: JobView, step: str, index: int | None, *more: int) -> job_offers.Tasks | None:
-    """Return the tasks that a command names; None if it means the whole job."""
-    if not step and index is None:
-        return None
-    tasks: dict[str, int] = {}
-    for each, indexes in selected(view, step, index, *more):
-        tasks[each.name] = tasks.get(each.name, 0) | below(len(indexes)) << indexes.start
-    return tasks
 
 
 async def _require_running(session: Session, view: JobView) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Annotated
 
 from api.auth.policy.charging import denied, on_new_family
 from api.bundles.copies import add_copies, is_lost
@@ -11,9 +12,10 @@ from api.commands.submission import check_cluster, family_of, payer_for
 from cluster.keys import check_name
 from cluster.kinds import Kind
 from cluster.offers.common import put_if
-from cluster.records.bundles import DIGEST, Bundle
+from cluster.records.bundles import BYTES_MAX_DEFAULT, DIGEST, Bundle
 from cluster.state import ClusterState
 from cluster.storage import bundles
+from cluster.syntax.sizes import size
 from cluster.update import change
 from journal.offers import Offer
 
@@ -31,11 +33,14 @@ async def keep_files(
     team: str = "",
     sent_to: str = "",
     of_service: bool = False,
+    dry_run_bytes: Annotated[int | None, range(1 << 62)] = None,
 ) -> Json:
     """Have two agents keep the files of a job of this ``name``, or those that a service mounts.
 
     If none has them, returns the agents to ``send_to``, of which one is enough, with what they have to be
     told. Then call it again, with the one that they were ``sent_to``.
+
+    With ``dry_run_bytes``, which is what they take on a disk, only check that, and return ``is_kept``.
     """
     with validating():
         check_name(cluster, "cluster")
@@ -53,7 +58,7 @@ async def keep_files(
     await permissions.require_all([on_new_family(permissions.arns, cluster, family)])
     key, access = bundles.files_key(cluster, team, digest), session.agent_access()
     known = None if sent_to else bundles.files_of(feed.state, cluster, team, digest)
-    has_none = known is not None and await is_lost(access, feed.state, cluster, key, known.record)
+    has_none = False
 
     def decide(state: ClusterState) -> tuple[Offer | None, Bundle]:
         check_cluster(session, state, cluster)
@@ -73,6 +78,11 @@ async def keep_files(
             key, at.revision if at else 0, new, f"files of {noun} {name}"
         ) if new != old else None, new
 
+    if dry_run_bytes is not None:
+        if not (is_kept := bool(bundles.staying(feed.state, cluster, decide(feed.state)[1]))):
+            _check_quota(session, feed.state, cluster, team, dry_run_bytes)
+        return {"is_kept": is_kept}
+    has_none = known is not None and await is_lost(access, feed.state, cluster, key, known.record)
     bundle, state = await change(session.journal, feed, decide), feed.state
     staying = bundles.staying(state, cluster, bundle)
     if not sent_to and (has_none or not staying):
@@ -85,3 +95,19 @@ async def keep_files(
     if why:
         session.note(f"synod: warning: only one machine has the {noun}'s files so far: {why}")
     return {}
+
+
+def _check_quota(session: Session, state: ClusterState, cluster: str, team: str, needed: int) -> None:
+    """Agents enforce the quota. Only they know how much content new files share with those that they have."""
+    share = state.shares(cluster).get(team)
+    quota = share.record.files_bytes_max if share else None
+    quota, whose = BYTES_MAX_DEFAULT if quota is None else quota, f"team {team}" if team else "the operator"
+    limit = f"{whose} may have {size(quota)} of files (synod quota set --files)"
+    if needed > quota:
+        raise Failed(f"{size(needed)} do not fit: {limit}")
+    jobs = [at.record for at in (*state.jobs(cluster).values(), *state.templates(cluster).values())]
+    jobs += filter(None, (view.schedule.job for view in state.schedules(cluster).values()))
+    sizes = {job.files.digest: job.files.size for job in jobs if job.files and job.team == team}
+    held = sum(sizes[digest] for digest in sizes if bundles.files_of(state, cluster, team, digest))
+    if held + needed > quota:
+        session.note(f"synod: warning: {size(needed)} may not fit: {limit}, and has up to {size(held)}")

@@ -9,10 +9,12 @@ from api.auth.policy.needs import Need
 from api.aws.errors import ApiError
 from api.commands.session import Misused, Session
 from cluster.batch import jobs
+from cluster.offers.jobs import Tasks
 from cluster.ops import ClusterError, near
 from cluster.records.jobs import Step
 from cluster.records.logs import group_of
 from cluster.state import ClusterState, JobView
+from cluster.syntax.index_sets import below
 
 SEE, TOUCH = "ecs:DescribeTasks", "ecs:StopTask"
 
@@ -74,8 +76,18 @@ async def require_reading(
 
 def current(state: ClusterState, cluster: str, job_id: str) -> JobView:
     if (view := state.job(cluster, job_id)) is None:
-        raise jobs.JobNotFound(f"job {job_id} has expired, and its outcome is no longer known")
+        raise jobs.JobNotFound(f"job {job_id} has expired or was deleted, and its outcome is no longer known")
     return view
+
+
+def chosen_tasks(view: JobView, step: str, index: int | None, *more: int) -> Tasks | None:
+    """Return the tasks that a command names; None if it means the whole job."""
+    if not step and index is None:
+        return None
+    tasks: dict[str, int] = {}
+    for each, indexes in selected(view, step, index, *more):
+        tasks[each.name] = tasks.get(each.name, 0) | below(len(indexes)) << indexes.start
+    return tasks
 
 
 def selected(view: JobView, step: str, index: int | None, *more: int) -> list[tuple[Step, range]]:

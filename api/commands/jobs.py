@@ -16,16 +16,18 @@ import trio
 from api.auth.policy.charging import check_backlog
 from api.auth.policy.needs import Need
 from api.commands import REPEATS_MAX
-from api.commands.job_lookup import SEE, current, may, selected, shown_job, visible_job
+from api.commands.job_lookup import SEE, chosen_tasks, current, may, selected, shown_job, visible_job
 from api.commands.session import Json, Misused, Session
 from api.console import job_rows
 from cluster.batch import jobs
 from cluster.batch.submission import Submission
 from cluster.offers import jobs as job_offers
+from cluster.records import TaskDefinition
 from cluster.records.jobs import Attempt, Job, Outcome, Step
 from cluster.state import ClusterState, JobView
 from cluster.syntax import index_sets
 from journal.offers import Offer
+from schedulers.job.pending import need_of_run
 
 PAGE_ROWS = 200
 PROGRESS_INTERVAL_S = 0.5
@@ -49,13 +51,15 @@ async def submit_job(
     hold: bool = False,
     after: tuple[str, ...] = (),
     level: int = 0,
+    dry_run: bool = False,
 ) -> Json:
     """Submit a job, and send its row as ``submitted``. With ``wait``, go on as ``wait_job``.
 
     ``after``: jobs that must succeed before it starts. ``level``: the least that the API must have
     (``journal.heartbeats.LEVEL``); the first ones refuse it as an unknown parameter.
+    With ``dry_run``, check it likewise, write nothing, and return its ``steps``.
     """
-    from api.commands.submission import prepare, store
+    from api.commands.submission import check_storable, prepare, store
 
     if wait:
         await session.permissions.require_own_work(SEE, cluster)
@@ -68,6 +72,14 @@ async def submit_job(
     if problem := awaited and whole.problem():
         raise Misused(f"--after: {problem}")
     prepared = replace(prepared, job=whole)
+    if dry_run:
+        check_backlog((await session.feed()).state, cluster, whole)
+        await check_storable(session, prepared)
+        await session.warn_no_scheduler(for_jobs=True)
+        steps = [
+            _planned_row(session, step, prepared.definitions[step.name]) for step in whole.ordered_steps()
+        ]
+        return {"cluster": cluster, "name": whole.name, "team": whole.team, "steps": steps}
 
     def decide(state: ClusterState, job: Job) -> tuple[Offer, str]:
         check_backlog(state, cluster, job)
@@ -77,14 +89,45 @@ async def submit_job(
     return await report_change(session, cluster, await store(session, prepared, decide), wait=wait)
 
 
-async def wait_job(session: Session, *, cluster: str, job: str) -> Json:
-    """Send a job's ``progress`` when it changes; once it has ended, return what ``describe_job`` does."""
-    job_id, feed = (await visible_job(session, cluster, job)).id, await session.feed()
-    await session.send({"resume": ("WaitJob", {"cluster": cluster, "job": job_id})})
+def _planned_row(session: Session, step: Step, definition: TaskDefinition) -> Json:
+    """A definition of revision 0 is the caller's own. An existing one may be closed to it."""
+    is_readable = not definition.revision or _may_describe(session, definition)
+    claim = need_of_run(step.run, definition, "").claim
+    return {
+        "step": step.name,
+        "after": ["/".join(filter(None, (other.job, other.step))) for other in step.after],
+        "when": str(step.when),
+        "count": step.count,
+        "cpu": claim.cpu,
+        "memory": claim.memory,
+        "image": definition.containers(step.run.overrides)[0].image if is_readable else None,
+        "command": _as_written(definition, step) if is_readable else None,
+    }
+
+
+async def wait_job(
+    session: Session,
+    *,
+    cluster: str,
+    job: str,
+    step: str = "",
+    index: Annotated[int | None, range(index_sets.COUNT_MAX)] = None,
+    more_index: tuple[int, ...] = (),
+) -> Json:
+    """Send a job's ``progress`` when it changes; once it has ended, return what ``describe_job`` does.
+
+    With ``step`` or ``index``, wait only for those tasks, and for the rest of their gangs.
+    """
+    view, feed = await visible_job(session, cluster, job), await session.feed()
+    job_id, tasks = view.id, chosen_tasks(view, step, index, *more_index)
+    only = {"step": step, "index": index, "more_index": more_index} if tasks else {}
+    await session.send({"resume": ("WaitJob", {"cluster": cluster, "job": job_id, **only})})
+    awaited = job_offers.with_gangs(view, tasks) if tasks else None
     sent: dict[str, Json] = {}
 
     def has_ended(state: ClusterState) -> bool:
-        return current(state, cluster, job_id).state.has_ended
+        view = current(state, cluster, job_id)
+        return not job_offers.unfinished(view, awaited) if awaited else view.state.has_ended
 
     revision = None
     while not has_ended(state := feed.state):
@@ -148,16 +191,28 @@ async def list_attempts(
     return {}
 
 
-async def report_change(session: Session, cluster: str, job_id: str, *, wait: bool) -> Json:
-    """Report a change that a scheduler has to act on."""
+async def report_change(
+    session: Session,
+    cluster: str,
+    job_id: str,
+    *,
+    wait: bool,
+    only: Json | None = None,
+    about: Json | None = None,
+) -> Json:
+    """Report a change that a scheduler has to act on.
+
+    ``only``: the parameters of ``wait_job`` that choose tasks. ``about``: sent along with the job's row.
+    """
+    awaited = {"cluster": cluster, "job": job_id, **(only or {})}
     if wait:  # first: reading the state takes a leader
-        await session.send({"resume": ("WaitJob", {"cluster": cluster, "job": job_id})})
+        await session.send({"resume": ("WaitJob", awaited)})
     view = current((await session.feed()).state, cluster, job_id)
     row = {"cluster": cluster, **job_rows.job_row(view)}
-    await session.send({"submitted": row})
+    await session.send({"submitted": row, **(about or {})})
     if not view.state.has_ended:
         await session.warn_no_scheduler(for_jobs=True)
-    return await wait_job(session, cluster=cluster, job=job_id) if wait else row
+    return await wait_job(session, **awaited) if wait else row
 
 
 async def _description(session: Session, view: JobView) -> Json:
@@ -194,14 +249,18 @@ def _step_rows(session: Session, state: ClusterState, view: JobView) -> list[Jso
 def _command_of(session: Session, state: ClusterState, step: Step | None) -> str | None:
     """Return what a step runs, as it was written; None if the caller may not read its definition."""
     at = step and state.definition(step.run.task_definition)
-    arns = session.permissions.arns
-    if not (
-        step
-        and at
-        and session.permissions.allows(Need(_DESCRIBE, arns.arn("ecs", f"task-definition/{at.record.name}")))
-    ):
-        return None
-    words = at.record.containers(step.run.overrides)[0].command
+    return _as_written(at.record, step) if step and at and _may_describe(session, at.record) else None
+
+
+def _may_describe(session: Session, definition: TaskDefinition) -> bool:
+    permissions = session.permissions
+    return permissions.allows(
+        Need(_DESCRIBE, permissions.arns.arn("ecs", f"task-definition/{definition.name}"))
+    )
+
+
+def _as_written(definition: TaskDefinition, step: Step) -> str:
+    words = definition.containers(step.run.overrides)[0].command
     text = _ENTERING.sub("", words[0]) if len(words) == 1 or "\n" in "".join(words[:1]) else shlex.join(words)
     return text[:COMMAND_CHARACTERS_MAX]
 

@@ -171,10 +171,7 @@ async def store(
         names, writes, unchanged = _resolve(state, wanted)
         if is_large and writes:  # a sweep has marked them as unused meanwhile
             return None, []
-        steps = (
-            replace(it, run=replace(it.run, task_definition=names[it.name])) for it in prepared.job.steps
-        )
-        job = replace(prepared.job, steps=tuple(steps))
+        job = _with_definitions(prepared.job, names)
         _check_size(job)
         conditions = Offer((), expect=tuple(unchanged))
         if len(unchanged) > _CONDITIONS_MAX:
@@ -200,6 +197,31 @@ async def store(
         how = "its members can now run tasks there; see `synod quota set`"
         session.note(f"synod: team {team} had no share of cluster {cluster}, and got a default one: {how}")
     return done[0]
+
+
+async def check_storable(session: Session, prepared: Prepared) -> None:
+    """Raise what ``store`` would for a job whose files have been sent, and write nothing."""
+    state, items, names = (await session.feed()).state, list(prepared.definitions.items()), dict[str, str]()
+    for start in range(0, len(items), BATCH_DEFINITIONS):
+        names |= _resolve(state, dict(items[start : start + BATCH_DEFINITIONS]))[0]
+        await trio.lowlevel.checkpoint()
+    _check_size(_with_definitions(prepared.job, names))
+    _families_unchanged(state, prepared.definitions)
+    _check_has_files(prepared.job)
+    if prepared.needs_share:
+        check_room_for_share(state, prepared.cluster)
+        team, cluster = prepared.job.team, prepared.cluster
+        session.note(f"synod: team {team} has no share of cluster {cluster}, and would get a default one")
+
+
+def _with_definitions(job: Job, names: Mapping[str, str]) -> Job:
+    steps = (replace(step, run=replace(step.run, task_definition=names[step.name])) for step in job.steps)
+    return replace(job, steps=tuple(steps))
+
+
+def _check_has_files(job: Job) -> None:
+    if job.files is None and any(step.files is FilesUse.ASKED for step in job.steps):
+        raise Misused("a step asks for the job's files, and it has none")
 
 
 def _check_size(job: Job) -> None:
@@ -461,9 +483,8 @@ def _resolve(
 
 def _using_files(state: ClusterState, cluster: str, job: Job, now: float) -> list[Offer]:
     """Return what keeps a job's files from being collected."""
+    _check_has_files(job)
     if job.files is None:
-        if any(step.files is FilesUse.ASKED for step in job.steps):
-            raise Misused("a step asks for the job's files, and it has none")
         return []
     at, key = (
         files_of(state, cluster, job.team, job.files.digest),

@@ -35,13 +35,18 @@ def cancel_job(view: JobView, cancellation: Cancellation) -> Offer | None:
 
 def cancel_tasks(view: JobView, tasks: Tasks) -> Offer | None:
     """Cancel some tasks, and let the rest go on. None: all of them have ended."""
-    tallies = view.tallies()
-    live = _with_gangs(
-        view, {name: it & (tallies[name].waiting | tallies[name].running) for name, it in tasks.items()}
-    )
-    if view.state.has_ended or not live:
+    if not (live := with_gangs(view, unfinished(view, tasks))):
         return None
     return change_job(view, replace(view.job, cancelled=_joined(view.job.cancelled, live)), "cancel tasks of")
+
+
+def unfinished(view: JobView, tasks: Tasks) -> Tasks:
+    """Return those of the tasks that wait or run."""
+    steps = () if view.state.has_ended else (step for step in view.job.steps if step.name in tasks)
+    live = {
+        name: tasks[name] & (tally.waiting | tally.running) for name, tally in view.tallies(steps).items()
+    }
+    return {name: indexes for name, indexes in live.items() if indexes}
 
 
 def change_job(view: JobView, job: Job, verb: str = "change") -> Offer:
@@ -74,7 +79,7 @@ def retry_job(view: JobView, tasks: Tasks | None = None) -> Offer:
 def _only(view: JobView, job: Job, tasks: Tasks) -> Job:
     """Return a job whose retry is for those of ``tasks`` that have failed or were cancelled."""
     tallies = view.tallies()
-    again = _with_gangs(
+    again = with_gangs(
         view, {name: it & (tallies[name].failed | tallies[name].cancelled) for name, it in tasks.items()}
     )
     if not again:
@@ -95,7 +100,7 @@ def _only(view: JobView, job: Job, tasks: Tasks) -> Job:
     )
 
 
-def _with_gangs(view: JobView, tasks: Tasks) -> Tasks:
+def with_gangs(view: JobView, tasks: Tasks) -> Tasks:
     """Return the steps that have any of the tasks; a gang with all of its own."""
     steps = (step for step in view.job.steps if tasks.get(step.name))
     return {step.name: below(step.count) if step.gang else tasks[step.name] for step in steps}

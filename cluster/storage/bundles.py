@@ -23,6 +23,16 @@ UNUSED_S, UNSENT_S = 900.0, 86_400.0
 """How long files stay that no job refers to, and how long their upload may take."""
 FRESH_S = UNUSED_S / 3
 """Whoever refers to files renews an older ``used_at``. A deletion that races with that is then rejected."""
+REFERRING = (
+    Kind.JOB,
+    Kind.JOB_STATUS,
+    Kind.STEP,
+    Kind.JOB_TEMPLATE,
+    Kind.SCHEDULE,
+    Kind.SERVICE,
+    Kind.ROLLOUT,
+)
+"""While a record of these kinds is invalid, nobody knows which bundles are in use."""
 
 
 def team_id(team: str) -> str:

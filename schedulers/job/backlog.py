@@ -17,12 +17,11 @@ from cluster import keys
 from cluster.batch.sharing import priority_of
 from cluster.keys import PRIORITY_MAX
 from cluster.records.frameworks import FRAMEWORK
-from cluster.records.schedules import SOURCE
 from cluster.records.shares import SERVICE
 from cluster.state import ClusterState, JobView, TaskView
 from journal.lazy import dataclass
 from schedulers.job.appetite import Appetites
-from schedulers.job.collect import collecting
+from schedulers.job.collect import collecting, is_open_run
 from schedulers.job.draft import JOB, JobDraft
 from schedulers.job.frameworks import FrameworkDraft
 from schedulers.job.peers import Peers, peers_of, peers_of_framework
@@ -215,7 +214,7 @@ class Backlog:
         is_surplus = ended.bisect_right((ended_at, source)) <= len(ended) - ENDED_JOBS_MAX
         if now < ended_at + view.job.keep_s and not is_surplus and not view.status.collected:
             draft.wake(ended_at + view.job.keep_s)
-        elif _is_open_run(state, view):
+        elif is_open_run(state, view):
             draft.wake(now + RECORDED_AGAIN_S)
         elif not self.is_awaited(source):
             draft.add(collecting(state, view))
@@ -336,15 +335,6 @@ def _link(table: dict[_Key, set[str]], key: _Key, source: str, *, is_added: bool
     (sources.add if is_added else sources.discard)(source)
     if not sources:
         del table[key]
-
-
-def _is_open_run(state: ClusterState, view: JobView) -> bool:
-    """Say whether the schedule that started a job has yet to record how it ended."""
-    source = view.job.source
-    schedule = (
-        state.schedule(view.cluster, source.removeprefix(SOURCE)) if source.startswith(SOURCE) else None
-    )
-    return schedule is not None and any(run.job == view.id for run in schedule.open_runs())
 
 
 def _has_invalid(state: ClusterState, view: JobView) -> bool:

@@ -9,6 +9,7 @@ from cluster import keys
 from cluster.keys import Kind
 from cluster.offers.common import label_of
 from cluster.records.jobs import PLAIN_STEPS_MAX
+from cluster.records.schedules import SOURCE
 from cluster.state import ClusterState, JobView
 from cluster.storage.bundles import team_id
 from journal.offers import Adjust, Delete, DeleteRange, Mutation, Offer, Put, prefix_range
@@ -17,7 +18,7 @@ from journal.types import Revision
 KEYS_AT_ONCE, RANGES_AT_ONCE = 8_000, 500
 
 
-def collecting(state: ClusterState, view: JobView) -> Offer:
+def collecting(state: ClusterState, view: JobView, why: str = "expired") -> Offer:
     """Return the next offer. The last one deletes the job itself."""
     assert view.observed is not None
     job, status_key = keys.job(view.cluster, view.id), keys.job_status(view.cluster, view.id)
@@ -51,7 +52,16 @@ def collecting(state: ClusterState, view: JobView) -> Offer:
                     (*mutations, Put(key, replace(usage, team=view.job.team).pack())),
                     (*expect, (key, Revision(0))),
                 )
-    return Offer(mutations, expect=expect, label=label_of(f"job {view.id}: expired"))
+    return Offer(mutations, expect=expect, label=label_of(f"job {view.id}: {why}"))
+
+
+def is_open_run(state: ClusterState, view: JobView) -> bool:
+    """Say whether the schedule that started a job has yet to record how it ended."""
+    source = view.job.source
+    schedule = (
+        state.schedule(view.cluster, source.removeprefix(SOURCE)) if source.startswith(SOURCE) else None
+    )
+    return schedule is not None and any(run.job == view.id for run in schedule.open_runs())
 
 
 def _parts(view: JobView) -> list[tuple[tuple[bytes, bytes], int]]:

@@ -1,8 +1,9 @@
-"""``synod job``: submit a job from a file, and follow, inspect, cancel or retry it."""
+"""``synod job``: submit a job from a file, and follow, inspect, cancel, retry or delete it."""
 
 from __future__ import annotations
 
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -48,6 +49,7 @@ for command in (template, *job_changes.COMMANDS):
     "run",
     epilog=examples(
         "synod job run nightly.yaml --wait      exit code 0 only if the job succeeded",
+        "synod job run nightly.yaml --dry-run   what would run, and which files would be sent",
         "synod job run train.sh                 a script, with lines such as #SYNOD count=8 cpu=512",
         "synod job run align.sh sample7 -e DAY=monday --memory 4G",
         "synod job run report.sh --after $(synod job run align.sh --id)",
@@ -58,6 +60,7 @@ for command in (template, *job_changes.COMMANDS):
 @click.argument("arguments", nargs=-1)
 @wait_option
 @option("--id", "only_id", is_flag=True, help="Print only the job's id.")
+@option("--dry-run", is_flag=True, help="Check the job, and list its steps and files; submit nothing.")
 @option("--after", multiple=True, metavar="JOB", help="Start only if this job succeeds; repeatable.")
 @option("--hold", is_flag=True, help="Start nothing until `synod job release`.")
 @environment_options()
@@ -67,18 +70,26 @@ for command in (template, *job_changes.COMMANDS):
 @option("--name", help="The job's name, in place of the file's.")
 @option("--team", help="The team to charge, in place of the file's.")
 @option("--priority", type=click.IntRange(0, 9_999), help="The priority, in place of the file's.")
-def run_job(target: AnyTarget, file: str, wait: bool, only_id: bool, cluster_name: str, **given: Any) -> int:
+def run_job(
+    target: AnyTarget, file: str, wait: bool, only_id: bool, dry_run: bool, cluster_name: str, **given: Any
+) -> int:
     """Submit a job from a YAML or JSON file, or a script.
 
     It is submitted whole, or refused with the line and the cause. Ctrl-C leaves it running.
     A script gets the ARGUMENTS; put -- before one that begins with a hyphen.
     """
-    if only_id and target.as_json:
-        raise click.UsageError("--id cannot be combined with --json")
+    if only_id and (target.as_json or dry_run):
+        raise click.UsageError(f"--id cannot be combined with {'--dry-run' if dry_run else '--json'}")
     sizes = {key: str(value) for key in ("cpu", "memory", "count") if (value := given.pop(key)) is not None}
     of_file = {key: given.pop(key) for key in ("arguments", "environment", "name")} | {"sizes": sizes}
     when = those_given(after=given.pop("after"), hold=given.pop("hold"))
-    params = {**submission_params(target, cluster_name, file, of_file, **given), **when, "wait": wait}
+    read_job = partial(submission_params, target, cluster_name, file, of_file, **given)
+    if dry_run:
+        from synod.cli.job_dry_run import show_dry_run
+
+        show_dry_run(target, cluster_name, lambda send: read_job(send=send) | when)
+        return DONE
+    params = {**read_job(), **when, "wait": wait}
     return run_operation(target, "SubmitJob", cluster_name, params, "was submitted", only_id=only_id)
 
 

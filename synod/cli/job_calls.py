@@ -30,6 +30,14 @@ def those_given(**params: Any) -> Json:
     return {name: value for name, value in params.items() if value}
 
 
+def _cancelled(part: Json, done: str) -> str:
+    """An older API does not say whether anything was ``left`` to cancel."""
+    row = part["submitted"]
+    if part.get("left", row["ended_at"] is None):
+        return done
+    return "is unchanged" if row["ended_at"] is None else f"had already ended: {row['state']}"
+
+
 def run_operation(
     target: AnyTarget, operation: str, cluster: str, params: Json, done: str = "", *, only_id: bool = False
 ) -> int:
@@ -46,8 +54,7 @@ def run_operation(
         elif only_id:
             click.echo(job_id)
         elif not target.as_json:
-            has_ended = row["ended_at"] is not None and operation == "CancelJob"
-            click.echo(f"{job_id} {f'''had already ended: {row['state']}''' if has_ended else done}")
+            click.echo(f"{job_id} {_cancelled(part, done) if operation == 'CancelJob' else done}")
 
     try:
         with progress:

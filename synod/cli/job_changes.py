@@ -10,7 +10,7 @@ from click.core import ParameterSource
 from api.commands import repeated
 from journal.text import printable
 from synod.cli.api_client import workload_options
-from synod.cli.client import AnyTarget, Json, call
+from synod.cli.client import AnyTarget, Json, call, is_unknown_parameter
 from synod.cli.failures import CommandFailed
 from synod.cli.job_calls import (
     index_option,
@@ -21,7 +21,7 @@ from synod.cli.job_calls import (
     wait_option,
 )
 from synod.cli.options import YEAR_S, Duration, examples, option
-from synod.cli.output import warn
+from synod.cli.output import emit, warn
 
 
 @click.command(
@@ -34,7 +34,7 @@ from synod.cli.output import warn
 @step_option
 @index_option
 @option("--reason", default="", help="Reason to record with the job.")
-@wait_option
+@option("--wait", is_flag=True, help="Show progress until the cancelled tasks have ended.")
 def cancel_job(
     target: AnyTarget,
     name: str,
@@ -50,18 +50,23 @@ def cancel_job(
     With --step or --index the rest of the job goes on.
     """
     only = those_given(step=step) | repeated(index=index)
-    done = "goes on with its other tasks" if only else "is being cancelled"
+    done = "is cancelling the selected tasks" if only else "is being cancelled"
     if more:
-        _require_jobs(target, cluster_name, (name, *more))
+        _require_jobs(target, cluster_name, (name, *more), "cancelled", "To cancel one step, use --step.")
     for each in (name, *more):
         params = {"job": each, "reason": reason, "wait": wait and not more, **only}
         run_operation(target, "CancelJob", cluster_name, params, done)
     for each in (name, *more) if wait and more else ():
-        run_operation(target, "WaitJob", cluster_name, {"job": each})
+        try:
+            run_operation(target, "WaitJob", cluster_name, {"job": each, **only})
+        except Exception as error:
+            if not is_unknown_parameter(error):
+                raise
+            run_operation(target, "WaitJob", cluster_name, {"job": each})
 
 
-def _require_jobs(target: AnyTarget, cluster: str, names: tuple[str, ...]) -> None:
-    """Other commands take a step after the job: that slip must not cancel the whole job."""
+def _require_jobs(target: AnyTarget, cluster: str, names: tuple[str, ...], done: str, hint: str) -> None:
+    """Other commands take a step after the job: that slip must not hit the whole job."""
     known = set[str]()
 
     def on_page(page: Json) -> None:
@@ -69,8 +74,8 @@ def _require_jobs(target: AnyTarget, cluster: str, names: tuple[str, ...]) -> No
 
     call(target, "synod", "ListJobs", {"cluster": cluster}, on_part=on_page)
     if missing := [name for name in names if name not in known]:
-        said = printable(f"cluster {cluster} has no job {missing[0]}; nothing was cancelled")
-        raise CommandFailed(said, hint="To cancel one step, use --step.")
+        said = printable(f"cluster {cluster} has no job {missing[0]}; nothing was {done}")
+        raise CommandFailed(said, hint=hint)
 
 
 @click.command("hold", epilog=examples("synod job hold nightly"))
@@ -144,4 +149,19 @@ def retry_job(
     return run_operation(target, "RetryJob", cluster_name, params, "is being retried")
 
 
-COMMANDS = (cancel_job, hold_job, release_job, update_job, retry_job)
+@click.command("rm", epilog=examples("synod job rm nightly-3f2a91"))
+@workload_options
+@click.argument("names", metavar="JOB...", nargs=-1, required=True)
+def remove_jobs(target: AnyTarget, names: tuple[str, ...], cluster_name: str) -> None:
+    """Delete jobs that have ended, with their data.
+
+    Outputs, checkpoints, logs and files are deleted permanently. A name means only its newest job.
+    """
+    if len(names) > 1:
+        _require_jobs(target, cluster_name, names, "deleted", "Only whole jobs can be deleted.")
+    for name in dict.fromkeys(names):
+        result = call(target, "synod", "DeleteJob", {"cluster": cluster_name, "job": name})
+        emit(target.as_json, result, f"job {result['removed']} is deleted")
+
+
+COMMANDS = (cancel_job, hold_job, release_job, update_job, retry_job, remove_jobs)

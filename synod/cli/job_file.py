@@ -17,6 +17,7 @@ from synod.cli.output import warn
 
 if TYPE_CHECKING:
     from cluster.batch.submission import Submission
+    from synod.cli.job_files import Keep
 
 
 def load_job(file: str, **given: Any) -> Submission:
@@ -36,7 +37,12 @@ def load_job(file: str, **given: Any) -> Submission:
 
 
 def submission_params(
-    target: AnyTarget, cluster: str, file: str, given: Mapping[str, Any] | None = None, **changes: Any
+    target: AnyTarget,
+    cluster: str,
+    file: str,
+    given: Mapping[str, Any] | None = None,
+    send: Keep | None = None,
+    **changes: Any,
 ) -> Json:
     """Send the files beside a job's file; return the parameters by which an operation gets the job.
 
@@ -49,7 +55,7 @@ def submission_params(
     submission = replace(
         load_job(file, **given or {}), **{key: it for key, it in changes.items() if it is not None}
     )
-    submission = with_files(target, cluster, submission, _path_of(file))
+    submission = with_files(target, cluster, submission, _path_of(file), send)
     level = {"level": LEVEL} if newer_keys(submission.job()) else {}
     return {"submission": submission.to_params(), "owner": user_name(), **level}
 

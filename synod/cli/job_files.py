@@ -32,8 +32,13 @@ READINGS_MAX = 3
 NAMES_KEPT, NAMES_SHOWN, WARNINGS_MAX = 8, 5, 5
 CHOOSE = "name those that it needs with files:, or others in .synodignore; files: false sends none"
 
+Keep = Callable[[AnyTarget, str, Mapping[str, object], Manifest, Choice], bool]
+"""``keep``, or what a dry run does in its place."""
 
-def with_files(target: AnyTarget, cluster: str, submission: Submission, path: str | None) -> Submission:
+
+def with_files(
+    target: AnyTarget, cluster: str, submission: Submission, path: str | None, send: Keep | None = None
+) -> Submission:
     """Return a submission with its files, which two machines then have. ``path``: None for standard input.
 
     Unless the job asks for files, any trouble with them is a warning: it may well run without.
@@ -45,7 +50,8 @@ def with_files(target: AnyTarget, cluster: str, submission: Submission, path: st
     try:
         for readings in range(1, READINGS_MAX + 1):
             try:
-                return replace(submission, files=_send_all(target, cluster, submission, path, is_asked))
+                files = _send_all(target, cluster, submission, path, is_asked, send or keep)
+                return replace(submission, files=files)
             except Changed:
                 if readings == READINGS_MAX:
                     raise
@@ -70,7 +76,7 @@ def with_files(target: AnyTarget, cluster: str, submission: Submission, path: st
 
 
 def _send_all(
-    target: AnyTarget, cluster: str, submission: Submission, path: str | None, is_asked: bool
+    target: AnyTarget, cluster: str, submission: Submission, path: str | None, is_asked: bool, send: Keep
 ) -> JobFiles | None:
     directory, own = os.path.split(path) if path else (os.getcwd(), "")  # noqa: PTH109
     notes: list[str] = []
@@ -92,7 +98,7 @@ def _send_all(
     if not is_asked and all(entry.path == os.fsencode(own) for entry in manifest.entries):
         return None
     whose = {"name": submission.name, "team": submission.team}
-    if not keep(target, cluster, whose, manifest, choice) and not target.as_json:
+    if not send(target, cluster, whose, manifest, choice) and not target.as_json:
         warn(f"the cluster has {_described(manifest)} already")
     names = sorted({own, *(it for it in choice.paths if "/" not in it and it.isprintable())} - {""})
     names.sort(key=lambda name: name != own)

@@ -97,16 +97,20 @@ def _noteworthy(steps: list[Json]) -> list[Json]:
     return [step for step in steps if step["step"] in shown]
 
 
-def _step_cells(step: Json) -> tuple[object, ...]:
+def after_cell(step: Json) -> str:
     after = ", ".join(step["after"][:AFTER_SHOWN])
     if len(step["after"]) > AFTER_SHOWN:
         after += f" and {len(step['after']) - AFTER_SHOWN} more"
     if step["when"] != "success":
         after += " (always)" if step["when"] == "always" else " (on failure)"
+    return after or "-"
+
+
+def _step_cells(step: Json) -> tuple[object, ...]:
     tasks = counts(step)
     if step["tasks"]["failed"] and step["count"] > 1:
         tasks = tasks.replace(" failed", f" failed [{step['indexes']['failed']}]")
-    return step["step"], after or "-", step["state"], tasks, _took(step), _why(step)
+    return step["step"], after_cell(step), step["state"], tasks, _took(step), _why(step)
 
 
 def _why(step: Json) -> str:

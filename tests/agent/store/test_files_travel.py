@@ -192,6 +192,40 @@ def test_a_team_over_its_quota_is_refused_or_warned(project, synod):
     assert default.code == 0 and "are not sent" in default.err, default
 
 
+def test_a_dry_run_lists_the_files_and_sends_none(project, synod, cluster):
+    (project / "latest").symlink_to("data/in.txt")
+    file, before = (
+        job_file(project, "command: ./fetch.sh, count: 2, memory: 1000G", name="dry"),
+        bundles(cluster),
+    )
+    done = synod("job", "run", file, "--dry-run", "--profile", "ann")
+    assert done.code == 0 and "until machines are added" in done.err, done
+    assert re.search(r"main +- +2 .* \./fetch.sh\n", done.out) and re.search(r"latest +link\n", done.out)
+    listed = synod("job", "run", file, "--dry-run", "--json").json["files"]
+    assert sorted(each["path"] for each in listed) == ["data/in.txt", "dry.yaml", "fetch.sh", "latest"]
+    assert {each.digest for each in bundles(cluster)} <= {each.digest for each in before}
+    assert (
+        not blobs(cluster, (project / "data/in.txt").read_bytes()) and synod("job", "show", "dry").code == 1
+    )
+
+
+def test_deleting_a_job_gives_its_quota_back(project, synod):
+    assert synod("user", "create", "cy", "--team", "small").code == 0
+    assert synod("quota", "set", "small", "--files", "1M").code == 0
+    file, key = job_file(project, "command: 'false'", "files: true", name="quota"), ("--profile", "cy")
+    (project / "big").write_bytes(os.urandom(2 << 20))
+    refused = synod("job", "run", file, "--dry-run", *key)
+    assert refused.code == 1 and "synod quota set --files" in refused.err, refused
+    (project / "big").write_bytes(os.urandom(600_000))
+    assert "FAILED" in synod("job", "run", file, "--wait", *key).out
+    (project / "big").write_bytes(os.urandom(600_000))
+    assert "may not fit" in synod("job", "run", file, "--dry-run", *key).err
+    assert synod("job", "rm", "quota", "--profile", "ann").code == 1
+    assert synod("job", "rm", "quota", *key).code == 0
+    again = synod("job", "run", file, "--wait", *key)
+    assert "FAILED" in again.out and "--files" not in again.err, again
+
+
 def test_too_many_by_default_are_not_sent_and_the_job_still_runs(project, synod):
     with (project / "sparse").open("wb") as file:
         file.truncate(101 << 20)

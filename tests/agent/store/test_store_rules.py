@@ -339,13 +339,14 @@ async def test_a_checkpoint_is_copied_only_for_the_agent_that_ran_its_attempt(
 
 @pytest.mark.parametrize(
     ("state", "is_urgent", "stays"),
-    [("RUNNING", True, True), ("FAILED", False, True), ("FAILED", True, False)],
+    [("RUNNING", True, True), ("FAILED", False, True), ("FAILED", True, False), ("deleted", True, False)],
 )
 async def test_the_checkpoint_of_an_ended_job_gives_way(tmp_path, state, is_urgent, stays):
     async def get_many(wanted):
         saved = replace(SAVED, digest=name.digest, homes=("me",))
-        records = (saved if key == name.key else JobStatus(state=JobState(state)) for key in wanted)
-        return Mock(records=[Mock(value=record.pack()) for record in records])
+        status = None if state == "deleted" else JobStatus(state=JobState(state))
+        records = (saved if key == name.key else status for key in wanted)
+        return Mock(records=[record and Mock(value=record.pack()) for record in records])
 
     journal = Mock(get=AsyncMock(return_value=None), get_many=get_many)
     name, _ = await store((keeper := BundleKeeper(tmp_path, journal, "c", "me", None)).bundles, b"saved")

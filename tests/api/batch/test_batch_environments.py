@@ -478,7 +478,7 @@ async def test_a_command_names_the_cluster_of_a_job_that_its_caller_may_see(tmp_
     async with shared_cluster(tmp_path, agents="a", schedulers=0, teams=["zebra"]) as it:
         await it.aws("data", f"batch:{CREATE}", **managed("data-e", "EC2"))
         job = await submit(it, "data", "data", "data-e")
-        operations = "GetJobLogs GetJobOutputs DescribeJob ListAttempts WaitJob CancelJob RetryJob"
+        operations = "GetJobLogs GetJobOutputs DescribeJob ListAttempts WaitJob CancelJob RetryJob DeleteJob"
         for operation, text in product(operations.split(), (job, "j")):
             for caller in ("admin", "data"):  # which has no share of the cluster that it asks about
                 with pytest.raises(Refused, match=f"job {text} is in cluster data: use --cluster-name data"):

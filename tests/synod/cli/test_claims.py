@@ -50,6 +50,7 @@ REFUSES = {
     "job run job.yaml": "job.yaml:1: tasks.a: TaskDefinition not found",
     "job cancel nightly": "has no job nightly",
     "job retry nightly": "has no job nightly",
+    "job rm nightly": "has no job nightly",
     "job hold nightly": "has no job nightly",
     "job release nightly": "has no job nightly",
     "job update nightly --priority 1": "has no job nightly",

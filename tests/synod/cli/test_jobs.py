@@ -375,13 +375,25 @@ def test_one_task_of_an_array_is_cancelled_and_another_retried(job):
     assert step["indexes"] == {"succeeded": "0,2", "cancelled": "1"}
 
 
+def test_waiting_for_cancelled_tasks_of_several_jobs_leaves_the_others(job):
+    ids = [job("run idle.sh --count 2 --hold --id", "true").out.strip() for _ in range(2)]
+    assert job(f"cancel {' '.join(ids)} --index 1 --wait").code == 0
+    for each in ids:
+        assert job(f"show {each} --json").json["steps"][0]["indexes"] == {"cancelled": "1", "waiting": "0"}
+    assert job(f"rm {ids[0]}").code == 2
+    assert job(f"cancel {' '.join(ids)} --wait").code == 0
+    assert "nothing was deleted" in job(f"rm {ids[0]} main").err
+    assert job(f"rm {' '.join(ids)}").out == "".join(f"job {each} is deleted\n" for each in ids)
+
+
 def test_a_change_that_would_do_nothing_says_so(job):
     assert (
         job("run idle.yaml", "tasks: {a: {command: 'true'}, b: {command: exec sleep 600, after: a}}").code
         == 0
     )
     until(lambda: states(job("show idle --json").json)["a"] == "SUCCEEDED")
-    assert "those tasks had already ended" in job("cancel idle --step a").err
+    late = job("cancel idle --step a")
+    assert "those tasks had already ended" in late.err and late.out.endswith(" is unchanged\n")
     slip = job("update idle --parallel 2 --timeout 90")
     assert "--task-timeout" in slip.err
     assert job("cancel idle").code == 0 and job("wait idle").code == 1
