@@ -53,6 +53,7 @@ class Facts:
     restic: Program
     missing_tools: tuple[tuple[str, str], ...] = ()
     """Programs that tasks' networks need, each with its package."""
+    iptables_error: str = ""
     cgroups_problem: str
     blocks: tuple[tuple[str, Block], ...] | None
     """Chains that drop tasks' packets, each with the bridge. None: the rules cannot be read."""

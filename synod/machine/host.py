@@ -7,6 +7,7 @@ import os
 import re
 import shutil
 import socket
+import subprocess
 import uuid
 from collections.abc import Iterable
 from ipaddress import ip_address
@@ -21,6 +22,17 @@ from synod.machine.plan import Machine, ports_of
 DOCKER_SOCKET = Path("/var/run/docker.sock")
 NETWORK_TOOLS = {"ip": "iproute2", "iptables": "iptables", "unshare": "util-linux"}
 """Each with its package in Debian."""
+RULES = (
+    "-A FORWARD -m conntrack --ctstate RELATED,ESTABLISHED -m addrtype --dst-type LOCAL -m mark --mark 1",
+    "-t nat -A POSTROUTING -j MASQUERADE",
+    "-t nat -A OUTPUT -p tcp --dport 1 -j DNAT --to-destination 127.0.0.1:2",
+)
+"""Together they use the kernel modules that an agent's rules need."""
+MODULES_FIX = (
+    "On RHEL and its relatives: dnf install kernel-modules-extra-$(uname -r)."
+    " Elsewhere, install the running kernel's modules, or reboot if the kernel was upgraded."
+)
+PROBE_S_MAX = 10.0
 SYSTEM_PATH = ("/usr/sbin", "/sbin")
 NAME_IT = "Name the address at which the other machines reach this one, with --address."
 
@@ -32,8 +44,37 @@ def require_root() -> None:
 
 def missing_network_tools() -> dict[str, str]:
     """Return those of ``NETWORK_TOOLS`` that are not installed."""
-    path = os.pathsep.join([os.environ.get("PATH", ""), *SYSTEM_PATH])
-    return {name: package for name, package in NETWORK_TOOLS.items() if not shutil.which(name, path=path)}
+    return {name: package for name, package in NETWORK_TOOLS.items() if not shutil.which(name, path=_path())}
+
+
+def iptables_error() -> str:
+    """Return why iptables refuses an agent's rules; "" if it takes them, or this user cannot try.
+
+    They are tried in a new network namespace, so the machine's firewall does not change.
+    """
+
+    def error_of(*command: str) -> str:
+        try:
+            result = subprocess.run(
+                ["unshare", "--net", "--", *command],
+                capture_output=True,
+                text=True,
+                timeout=PROBE_S_MAX,
+                check=False,
+                env={**os.environ, "PATH": _path()},
+            )
+        except (OSError, subprocess.TimeoutExpired) as error:
+            return str(error)
+        lines = result.stderr.strip().splitlines() or [f"exit code {result.returncode}"]
+        return lines[0] if result.returncode else ""
+
+    if missing_network_tools() or error_of("true"):
+        return ""
+    return next(filter(None, (error_of("iptables", "-w", *rule.split()) for rule in RULES)), "")
+
+
+def _path() -> str:
+    return os.pathsep.join([os.environ.get("PATH", ""), *SYSTEM_PATH])
 
 
 def require_network_tools() -> None:
@@ -43,6 +84,8 @@ def require_network_tools() -> None:
             f"the role worker needs {' and '.join(missing)}, which this machine does not have",
             f"On Debian and Ubuntu: apt-get install {' '.join(missing.values())}",
         )
+    if error := iptables_error():
+        raise MachineError(f"the role worker needs iptables, which does not work here: {error}", MODULES_FIX)
 
 
 def has_systemd() -> bool:
