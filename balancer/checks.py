@@ -31,14 +31,15 @@ _PROXY_LOCAL = b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0"
 _STREAM = 1
 
 
-async def check(group: TargetGroup, address: Address) -> str:
+async def check(group: TargetGroup, address: Address, gateway: str = "") -> str:
+    """``gateway``: where to connect instead of the target's address."""
     if not group.health_check_enabled:
         return ""
     host = address[0]
     port = int(group.health_check_port) if group.health_check_port.isdecimal() else address[1]
     try:
         with trio.move_on_after(group.health_check_timeout_seconds):
-            async with await trio.open_tcp_stream(host, port) as stream:
+            async with await trio.open_tcp_stream(gateway or host, port) as stream:
                 if group.attributes.get("proxy_protocol_v2.enabled") == "true":
                     await stream.send_all(_PROXY_LOCAL)
                 if group.health_check_protocol == "TCP":

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from balancer.clients import alias_file, listener_file
@@ -33,7 +33,7 @@ from cluster.records.balancing import (
 
 FRONTEND = "port-"
 """Before the number of a listener's port."""
-LIST_SUFFIX = ".crt-list"
+LIST_SUFFIX, MAP_SUFFIX = ".crt-list", ".gateways"
 ALIAS_IDLE_S = 3600
 UNKNOWN_CLIENT_S = 3
 """An alias judges a client again after this long: a new task connects before its address is published."""
@@ -96,7 +96,7 @@ class Config(NamedTuple):
     text: str
     structure: str
     """A digest of all that takes a reload to change. HAProxy tells that of the one it runs."""
-    certificate_lists: Mapping[str, str]
+    files: Mapping[str, str]
     """The files that it names, with their contents."""
 
 
@@ -114,17 +114,27 @@ def config_of(wanted: Wanted, slots: Mapping[str, Sequence[Slot]], bind: str) ->
     for alias in wanted.aliases:
         sections[f"frontend alias-{alias.addresses[0]}-{alias.port}"] = _alias(alias)
         idle_s[alias.group] = ALIAS_IDLE_S
+    gateways = _gateway_map(wanted.gateways)
     only_http2 = {
         name for each in wanted.listeners if each.alpn_policy == "HTTP2Only" for name in each.groups
     }
     for name, group in wanted.groups.items():
         is_http2 = group.uses_http2 or (group.protocol == "TLS" and name in only_http2)
-        sections[f"backend {BACKEND}{name}"] = _backend(group, slots[name], idle_s[name] or 60, is_http2)
+        backend = _backend(group, slots[name], idle_s[name] or 60, is_http2, gateways)
+        sections[f"backend {BACKEND}{name}"] = backend
     text = _HEAD + "".join("\n" + "\n    ".join((title, *lines)) + "\n" for title, lines in sections.items())
+    # Other gateways take a reload: a slot that is only given another address keeps reusing its connections.
+    text += "".join(f"\n# {file}\n" for file in gateways)
     fixed = re.sub(r"(?m)^(    server s\d+) .*$", r"\1", text)
     structure = hashlib.sha256(fixed.encode()).hexdigest()[:32]
     lists = dict(_certificate_list(name, hosts) for (_, name), hosts in wanted.narrowed.items())
-    return Config(f"global\n    description {structure}\n{text}", structure, lists)
+    return Config(f"global\n    description {structure}\n{text}", structure, lists | gateways)
+
+
+def _gateway_map(gateways: Mapping[str, str]) -> dict[str, str]:
+    """Return the file that maps gateways to their machines' addresses, with its content; or nothing."""
+    content = "".join(f"{gateway} {address}\n" for address, gateway in sorted(gateways.items()))
+    return {hashlib.sha256(content.encode()).hexdigest()[:32] + MAP_SUFFIX: content} if content else {}
 
 
 def certificate_file(name: str) -> str:
@@ -224,7 +234,9 @@ def _successor(listener: Listener, wanted: Wanted, options: str) -> Iterator[str
     yield f"server next unix@{listener.port}.sock send-proxy-v2{options}"
 
 
-def _backend(group: TargetGroup, slots: Sequence[Slot], idle_s: int, is_http2: bool) -> Iterator[str]:
+def _backend(
+    group: TargetGroup, slots: Sequence[Slot], idle_s: int, is_http2: bool, gateway_maps: Iterable[str]
+) -> Iterator[str]:
     attributes, is_sticky = group.attributes, group.is_sticky
     yield "load-server-state-from-file global"
     yield f"timeout server {idle_s}s"
@@ -242,7 +254,13 @@ def _backend(group: TargetGroup, slots: Sequence[Slot], idle_s: int, is_http2: b
         if _has_http_check(group):
             yield "option httpchk"
             path = quoted(group.health_check_path)
-            host = quoted(host_and_port("bc_dst", "bc_dst_port"))
+            address = "bc_dst"
+            for file in gateway_maps:  # a target may accept only its machine's address as the Host
+                yield "http-check connect default"
+                yield "http-check set-var(check.host) bc_dst"
+                yield f"http-check set-var(check.host) bc_dst,map_ip({file})"
+                address = "var(check.host)"
+            host = quoted(host_and_port(address, "bc_dst_port"))
             headers = f"hdr Host {host} hdr User-Agent {CHECK_USER_AGENT}"
             yield f"http-check send meth GET uri {path} ver HTTP/1.1 {headers}"
             yield "http-check expect status " + ",".join(f"{a}-{b}" for a, b in group.healthy_statuses)

@@ -50,7 +50,7 @@ def with_detours_refused(state: ClusterState, wanted: Wanted, addresses: Callabl
             " and join it again"
             for target in foreign
             for bits in lengths
-            if (subnet := _range_around(target.address, bits)) in subnets
+            if (subnet := range_around(target.address, bits)) in subnets
         }
     troubles = (*wanted.troubles, *sorted(set(refused.values())))
     return wanted._replace(refused={**wanted.refused, **refused}, troubles=troubles)
@@ -63,7 +63,7 @@ def _subnets(state: ClusterState, cluster: str) -> Iterator[str]:
 
 
 @lru_cache(maxsize=20_000)
-def _range_around(address: str, bits: str) -> str | None:
+def range_around(address: str, bits: str) -> str | None:
     with suppress(ValueError):  # IPv6, or an instance without a subnet
         return str(IPv4Network(f"{address}/{bits}", strict=False))
     return None

@@ -20,7 +20,7 @@ from typing import NamedTuple
 import trio
 
 from balancer.clients import FOLDER, patterns
-from balancer.config import FRONTEND, LIST_SUFFIX, NO_AUTHORITIES, Config
+from balancer.config import FRONTEND, LIST_SUFFIX, MAP_SUFFIX, NO_AUTHORITIES, Config
 from balancer.routing import BACKEND
 from balancer.slots import Address, Slot
 from journal.lazy import dataclass
@@ -184,7 +184,7 @@ class Haproxy:
         self._write_clients()
         servers = self._folder / "servers"
         servers.write_text(_NO_SERVERS)
-        for file, content in config.certificate_lists.items():
+        for file, content in config.files.items():
             (self._folder / file).write_text(content)
         (self._folder / "haproxy.check").write_text(config.text, "utf-8")
         await self._run("-c", "-f", "haproxy.check")
@@ -205,8 +205,8 @@ class Haproxy:
                     raise HaproxyError("HAProxy has exited")
                 await trio.sleep(0.02)
             servers.write_text(_NO_SERVERS)
-            for path in self._folder.glob(f"*{LIST_SUFFIX}"):
-                if path.name not in config.certificate_lists:
+            for path in self._folder.iterdir():
+                if path.suffix in (LIST_SUFFIX, MAP_SUFFIX) and path.name not in config.files:
                     path.unlink()
             return
         raise HaproxyError(f"HAProxy did not load its new configuration within {START_S:g} s")

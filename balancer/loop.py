@@ -12,10 +12,10 @@ import socket
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
-import psutil
 import trio
 from structlog.typing import FilteringBoundLogger
 
@@ -29,22 +29,21 @@ from balancer.groups import Machine, with_groups
 from balancer.haproxy import Haproxy, HaproxyError, Running
 from balancer.holds import Holds, place_of
 from balancer.meter import Meter
+from balancer.network import own_addresses, source_for, tunnelled_subnets, why_not_free
 from balancer.probes import Probes
 from balancer.seen import see
 from balancer.shifts import Shifts
 from balancer.slots import Address, Place, Slot, arrange, fitting, grown
+from balancer.tunnels import Tunnels
 from balancer.wanted import Wanted, reachable, wanted_of
 from cluster import keys
 from cluster.feed import SharedFeed
 from cluster.network.targets import Target
-from cluster.peers import address_towards
 from cluster.records import BalancerProcess, SeenTarget
 from cluster.records.balancing import TLS_PROTOCOLS
-from cluster.records.memberships import ipv4_or_empty
 from cluster.reports.invalid import logging_invalid
 from journal.client import Journal, LeaseLost, OfferRejected
 from journal.client.reach import delayed
-from journal.endpoints import endpoint_of
 from journal.errors import JournalError, PermissionDenied
 from journal.lazy import dataclass
 from journal.offers import Offer, Put
@@ -63,6 +62,8 @@ FIRST_CHECKS_S = 3.0
 """How long a reload waits at most for the first checks of a new group's targets."""
 TTL_S = 10.0
 TROUBLES_MAX = 20
+STRICT = "refuses-plaintext"
+"""In the folder, unless an earlier release left it to a balancer that lacks a tunnel: ``Tunnels.judge``."""
 
 
 @dataclass(eq=False)
@@ -98,6 +99,9 @@ class Balancing:
         self._checked_by: float | None = None
         self._is_warm = False
         """Whether every target was tried since HAProxy started."""
+        self._is_lenient = not (self.folder / STRICT).exists()
+        self._tunnels = Tunnels(self.feed.state, own_addresses, None)
+        self._tunnelled: frozenset[str] = frozenset()
         self._wanted = Wanted((), {}, {}, ())
         self._learn()
 
@@ -139,9 +143,19 @@ class Balancing:
         state = self.feed.state
         wanted = with_aliases(state, https.without_unissued(wanted_of(state), self._certificates.has))
         wanted = reachable(with_set_aside(state, wanted, self._wanted, self.name))
-        machine = Machine(socket.gethostname(), _own_addresses, _source_for, self.name)
-        self._wanted = with_groups(state, wanted, machine)
+        machine = Machine(socket.gethostname(), own_addresses, source_for, self.name)
+        self._tunnels = Tunnels(state, own_addresses, self._tunnels)
+        self._tunnelled = self._read_routes()
+        if self._is_lenient and not self._tunnels.lacks_tunnel:
+            with suppress(OSError):  # it is tried again
+                (self.folder / STRICT).touch()
+                self._is_lenient = False
+        wanted = with_groups(state, wanted, machine)
+        self._wanted = self._tunnels.judge(wanted, self._tunnelled, is_lenient=self._is_lenient)
         self._holds = Holds(state, self._wanted, self.name)
+
+    def _read_routes(self) -> frozenset[str]:
+        return tunnelled_subnets() if self._tunnels.is_used else frozenset()
 
     async def _follow(self) -> None:
         with logging_invalid(self.feed, self.log):
@@ -166,12 +180,12 @@ class Balancing:
 
     async def _round(self) -> bool:
         """Come one step nearer to what is wanted; return whether that went without a fault."""
-        if self._holds.revision != self.feed.revision:
+        if self._holds.revision != self.feed.revision or self._tunnelled != self._read_routes():
             self._learn()
         troubles = list(self._wanted.troubles)
         offers: list[Offer] | None = None
         try:
-            self.running = await self._haproxy.look()
+            await self._look()
             await self._haproxy.admit(client_files(self._wanted))  # before a stricter task gets a slot
             await self._arrange()
             await self._cut_unhealthy()
@@ -179,7 +193,7 @@ class Balancing:
                 await self._configure(troubles)
             except OSError as error:  # such as a full disk: targets can still come and go in its slots
                 troubles.insert(0, f"HAProxy's files cannot be updated: {error.strerror or error}")
-                self.running = await self._haproxy.look()
+                await self._look()
             offers = self._news(await self._drain())
         except (HaproxyError, OSError) as error:
             self.running = Running()
@@ -192,6 +206,10 @@ class Balancing:
 
     # -- towards HAProxy ----------------------------------------------------------------------------
 
+    async def _look(self) -> None:
+        running = await self._haproxy.look()
+        self.running = replace(running, slots=self._tunnels.from_gateways(running.slots, self._holds.held))
+
     def _open(self) -> dict[Place, Slot]:
         slots = self.running.slots
         return {(group, slot.address): slot for group in slots for slot in slots[group] if slot.is_open}
@@ -201,7 +219,7 @@ class Balancing:
         holds, groups, opened = self._holds, self._wanted.groups, self._open()
         out = {place for place, probed in self._probes.found.items() if probed.is_out}
         out.update(self._wanted.refused)
-        self._probes.refused = self._wanted.refused
+        self._probes.refused, self._probes.gateways = self._wanted.refused, self._wanted.gateways
         ready = _by_group(
             place
             for place, probed in self._probes.found.items()
@@ -210,6 +228,7 @@ class Balancing:
             and probed.passes >= (groups[place[0]].healthy_threshold_count if place in opened else 1)
         )
         wanted, held = _by_group(holds.wanted - out), _by_group(holds.held)
+        refused = _by_group(self._wanted.refused)
         untried = {group for group, _ in holds.wanted - opened.keys() - self._probes.found.keys()}
         untried -= {group for group, _ in out & opened.keys()}  # what is barred is closed at once
         is_changed = False
@@ -217,16 +236,17 @@ class Balancing:
             if group not in groups and not self._refused[0]:
                 continue  # listeners send to it until the reload that takes it away
             is_warm = self._is_warm and group not in untried
-            after = arrange(slots, wanted[group], ready[group], held[group], is_warm=is_warm)
+            kept = held[group] if is_warm else held[group] - refused[group]
+            after = arrange(slots, wanted[group], ready[group], kept, is_warm=is_warm)
             changes = [
                 new
                 for old, new in zip(slots, after, strict=True)
                 if new != old or (new.is_open and not new.is_up and new.address in ready[group])
             ]
-            await self._haproxy.change(group, changes)
+            await self._haproxy.change(group, self._tunnels.to_gateways(changes))
             is_changed |= bool(changes)
         if is_changed:
-            self.running = await self._haproxy.look()
+            await self._look()
         up = {place for place, slot in self._open().items() if slot.is_up}
         serving = {place for place in holds.admitted & up if groups[place[0]].has_grpc_check}
         self._probes.watch({place: groups[place[0]] for place in (holds.admitted - up) | serving}, serving)
@@ -258,7 +278,7 @@ class Balancing:
         fit = fitting(slots, self.running.slots, files)
         short = (name for name in slots if len(fit[name]) < len(slots[name]))
         troubles += (f"group {name} lacks HAProxy slots: the open file limit is {files}" for name in short)
-        config = config_of(wanted, fit, self.bind)
+        config = config_of(wanted, {name: self._tunnels.to_gateways(fit[name]) for name in fit}, self.bind)
         if config.structure == self.running.structure:
             self._haproxy.write(config)
             self._refused = ("", 0.0)
@@ -275,7 +295,7 @@ class Balancing:
                 self._haproxy.keep_clients(client_files(self._wanted))
                 await self.meter.read()
                 self._wake()
-            self.running = await self._haproxy.look()
+            await self._look()
         if config.structure == self.running.structure:
             self._shifts.served = wanted.splits
             self._answers, self._secures = https.answered(wanted), https.secured(wanted)
@@ -405,30 +425,6 @@ class Balancing:
             await self.feed.reached(await self.journal.offer(offer))
         except OfferRejected as rejected:  # the tail brings what was newer, and with it the next round
             self.log.debug("targets.rejected", reason=str(rejected))
-
-
-def why_not_free(address: str, port: int, *, shared: bool = False) -> str:
-    """Return why this process could not listen there; "" where it could. ``shared``: beside HAProxy."""
-    family = socket.AF_INET6 if ":" in address else socket.AF_INET
-    try:
-        with socket.socket(family) as probe:
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, shared)
-            probe.bind((address, port))
-    except OSError as error:
-        return os.strerror(error.errno or 0)
-    return ""
-
-
-def _own_addresses() -> set[str]:
-    return {it.address for link in psutil.net_if_addrs().values() for it in link if ipv4_or_empty(it.address)}
-
-
-def _source_for(address: str) -> str:
-    try:
-        return address_towards([endpoint_of(address, 1)])
-    except OSError:
-        return ""
 
 
 def _by_group(places: Iterable[Place]) -> defaultdict[str, set[Address]]:

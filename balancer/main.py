@@ -20,9 +20,10 @@ import trio
 from balancer.address import follow_address
 from balancer.haproxy import Haproxy, HaproxyError, find_haproxy
 from balancer.holds import releases
-from balancer.loop import Balancing, why_not_free
+from balancer.loop import STRICT, Balancing
 from balancer.meter import Meter
 from balancer.metrics import metrics_of
+from balancer.network import why_not_free
 from balancer.serve import History
 from cluster import keys
 from cluster.feed import follow, share
@@ -113,6 +114,8 @@ async def _run(options: BalancerOptions) -> None:
     if why := why_not_free(bind, 0):
         raise Refused(f"--bind {bind}: {why}")
     with _locked(folder):
+        if not (folder / NAME).exists():
+            (folder / STRICT).touch()
         async with open_program("balancer", options) as program:
             watched, log = program.watched, program.log
             watched.reasons = [lambda: "the cluster's state is being read"]

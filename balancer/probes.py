@@ -31,6 +31,8 @@ class Probes:
         self.found: dict[Place, Probed] = {}
         self.refused: Mapping[Place, str] = {}
         """Targets that fail without a connection, and why."""
+        self.gateways: Mapping[str, str] = {}
+        """As in ``Wanted``."""
         self._nursery = nursery
         self._wake = wake
         self._groups: Mapping[Place, TargetGroup] = {}
@@ -60,8 +62,8 @@ class Probes:
                     (place[0], is_silent), trio.CapacityLimiter(GROUP_AT_ONCE_MAX)
                 )
                 async with share, self._of_all[is_silent]:
-                    why = self.refused.get(place)
-                    failure = f"{DENIED}/{why}" if why else await check(group, place[1])
+                    why, gateway = self.refused.get(place), self.gateways.get(place[1][0], "")
+                    failure = f"{DENIED}/{why}" if why else await check(group, place[1], gateway)
                 if scope.cancel_called:
                     return
                 for_s, is_serving = trio.current_time() - began, place in self._serving

@@ -46,7 +46,7 @@ class Wanted(NamedTuple):
     clients: Mapping[int, frozenset[str]] = MappingProxyType({})
     """By the port of a listener that has security groups, the ranges and addresses that may connect."""
     refused: Mapping[Place, str] = MappingProxyType({})
-    """The targets that security groups or routes keep from all of their load balancers, and why."""
+    """The targets that security groups, routes or tunnels keep from all their load balancers, and why."""
     barred: frozenset[tuple[str, str]] = frozenset()
     """(load balancer, target group): the group has a target that only other load balancers may reach."""
     splits: Sequence[Split] = ()
@@ -58,6 +58,8 @@ class Wanted(NamedTuple):
     listeners_revision: int = 0
     narrowed: Mapping[tuple[int, str], Sequence[str]] = MappingProxyType({})
     """By port and supplied certificate, the hosts left to it, if others of its hosts have one from ACME."""
+    gateways: Mapping[str, str] = MappingProxyType({})
+    """By a machine's address, where its host ports are reached: see ``balancer.tunnels``."""
 
     def balancer_of(self, listener: Listener) -> Balancer:
         """One whose record cannot be read counts as internal: it may well be."""

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, Set
+from dataclasses import field
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, ip_address
 from typing import NamedTuple
 
@@ -64,6 +65,8 @@ class Wanted:
 
     name: str
     """As ``agent.decide.network.name_of`` returns it."""
+    gateways: Mapping[str, str] = field(default_factory=dict)
+    """By the machine's address, its gateway: balancers connect there to a port that has only the former."""
     default_bridge: str = ""
     bridges: tuple[str, ...] = ()
     """All of Docker's."""
@@ -147,14 +150,17 @@ def ports_of(
     routable = (each for each in state.addresses if any(IPv4Address(each) in subnet for subnet in subnets))
     if (address := next(routable, None)) is None:
         return
-    fixed = {(mapping.protocol, mapping.host_port) for mapping in container.port_mappings}
     for binding in state.network_bindings:
         host = ip_address(binding.bind_ip or "0.0.0.0")
         if host.version == 4 and not host.is_loopback:
             host_address = "" if host.is_unspecified else str(host)
             for port, host_port in binding.pairs():
-                is_dynamic = (binding.protocol, host_port) not in fixed
-                yield Port(str(binding.protocol), host_port, host_address, address, port, is_dynamic)
+                dynamic = is_dynamic(container, binding.protocol, host_port)
+                yield Port(str(binding.protocol), host_port, host_address, address, port, dynamic)
+
+
+def is_dynamic(container: ContainerDefinition, protocol: str, host_port: int) -> bool:
+    return not any((it.protocol, it.host_port) == (protocol, host_port) for it in container.port_mappings)
 
 
 def drops_input(present: Rules) -> bool:
@@ -213,7 +219,15 @@ def _chains(wanted: Wanted) -> dict[tuple[str, str, tuple[str, ...]], list[str]]
     links = (wanted.default_bridge, f"{OF_ENGINE}+", f"{name}b+") if wanted.default_bridge else ()
     services = [(f"-d {addresses}", "") for addresses in wanted.services]
     services += [(f"-d {host}/32", f" -p tcp -m tcp --dport {port}") for host, port in wanted.metadata]
-    translations = [f"{_match(port)} -j DNAT --to-destination {port.address}:{port.port}" for port in ports]
+    at_gateway = [
+        it._replace(host_address=wanted.gateways[it.host_address])
+        for it in ports
+        if it.host_address in wanted.gateways
+    ]
+    translations = [
+        f"{_match(port)} -j DNAT --to-destination {port.address}:{port.port}"
+        for port in (*ports, *at_gateway)
+    ]
     # Containers reach published ports by Docker's proxy.
     exceptions = [f"-i {bridge} -j RETURN" for bridge in sorted(wanted.bridges)]
     dynamic = [f"{_match(port)} -j ACCEPT" for port in ports if port.is_dynamic and wanted.peers is not None]

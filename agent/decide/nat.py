@@ -10,6 +10,8 @@ NAT also hides a member from the balancers of other machines. So it is skipped f
 
 The table also marks the packets that leave untranslated, for ``agent.decide.tunnel``. And it clamps TCP's
 segment size to the route's MTU, which may be below a container's: on Docker's own bridge, or in the tunnel.
+
+Finally, it serves the machine's host ports at its gateway, for balancers (``balancer.tunnels``).
 """
 
 from __future__ import annotations
@@ -18,11 +20,10 @@ from collections.abc import Iterable, Iterator
 from ipaddress import collapse_addresses
 from typing import NamedTuple
 
-from agent.decide.network import OF_ENGINE, PREFIX, Network
+from agent.decide.network import OF_ENGINE, OWN_SOURCE, PREFIX, Network, tunnel_of
 
 NAT_TTL_MAX = 32
-OWN_SOURCE = 0x1000
-"""The bit of a packet's mark. Kubernetes, Calico, Cilium and Tailscale use others."""
+_MARK = f"meta mark set meta mark | {OWN_SOURCE}"
 
 
 class Untranslated(NamedTuple):
@@ -48,7 +49,6 @@ def nat_table(network: Network, untranslated: Untranslated | None, group: TasksG
     tasks = ", ".join(map(str, collapse_addresses({network.subnet, *network.others})))
     is_translated = "ct status snat ct direction original meta iif != 0"
     lower = f"ip ttl > {NAT_TTL_MAX} ip ttl set {NAT_TTL_MAX}"
-    mark = f"meta mark set meta mark | {OWN_SOURCE}"
     clamp = "tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu"
     lines = [
         f"add table {table}",
@@ -67,8 +67,9 @@ def nat_table(network: Network, untranslated: Untranslated | None, group: TasksG
         ),
         f"add chain {table} marks {{ type filter hook prerouting priority -90; }}",
         f"flush chain {table} marks",
-        f"add rule {table} marks ip saddr {network.subnet} ct direction reply ct status & dnat == 0 {mark}",
-        f"add rule {table} marks ip saddr @members ip daddr . tcp dport @listeners {mark}",
+        f"add rule {table} marks ip saddr {network.subnet} ct direction reply ct status & dnat == 0 {_MARK}",
+        f"add rule {table} marks ip saddr @members ip daddr . tcp dport @listeners {_MARK}",
+        *_host_ports(network, table, tasks),
         f"add chain {table} tasks {{ type filter hook output priority 101; }}",
         f"flush chain {table} tasks",
     ]
@@ -94,6 +95,35 @@ def nat_table(network: Network, untranslated: Untranslated | None, group: TasksG
             is_others = f"ct direction original meta skuid != {{ {uids} }}"
             lines += (f"add rule {table} users {is_others} ip daddr {to} {lower}" for to in targets)
     return "\n".join((*lines, ""))
+
+
+def _host_ports(network: Network, table: str, tasks: str) -> Iterator[str]:
+    """Yield the rules that make a balancer's connection to the gateway one to the machine's address.
+
+    Docker's DNAT comes first. What it leaves goes to that address, since a task may listen only there.
+    """
+
+    def chain(name: str, kind: str, *rules: str) -> Iterator[str]:
+        yield f"add chain {table} {name} {{ type {kind}; }}"
+        yield f"flush chain {table} {name}"
+        yield from (f"add rule {table} {name} {rule}" for rule in rules)
+
+    if not network.is_open:
+        return
+    gateway, address = network.gateway.ip, network.address
+    is_balancers = f'iifname "{tunnel_of(network.name)}" ip saddr != {{ {tasks} }} ip ttl > {NAT_TTL_MAX}'
+    # The tunnel's device has the machine's address, which ``redirect`` picks.
+    redirect = f"{is_balancers} ip daddr {gateway} meta l4proto tcp redirect"
+    yield from chain("requests", "nat hook prerouting priority -99", redirect)
+    reply = f"ct direction reply ct original ip daddr {gateway} {_MARK}"
+    yield f"add rule {table} marks {reply}"
+    yield from chain("replies", "route hook output priority -150", reply)
+    if address is not None:
+        is_local = f"ip saddr {gateway} ct original ip daddr {gateway}"
+        to_machine = [f"{is_local} tcp dport != {network.metadata_port} dnat to {address}"] if address else []
+        from_machine = [f"{is_local} ct status dnat snat to {address}"] if address else []
+        yield from chain("local_requests", "nat hook output priority -99", *to_machine)
+        yield from chain("local_sources", "nat hook postrouting priority 99", *from_machine)
 
 
 def _fill(name: str, elements: Iterable[str]) -> Iterator[str]:

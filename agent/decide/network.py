@@ -45,6 +45,8 @@ TABLES, RARE_TABLES = ("nat", "filter"), ("mangle", "raw")
 """Every agent needs the first; a kernel may lack the others."""
 NOT_NEW = "RELATED,ESTABLISHED"
 MTU_DEFAULT = 1500
+OWN_SOURCE = 0x1000
+"""The bit of the mark on the tunnel's packets. Kubernetes, Calico, Cilium and Tailscale use others."""
 
 Command = tuple[str, ...]
 
@@ -62,6 +64,8 @@ class Network:
     """The subnets of other machines, and the addresses of these."""
     indirect: frozenset[IPv4Network] = frozenset()
     """Those of them that get no direct route: they are behind a router or the tunnel."""
+    address: str | None = None
+    """The machine's own, if a balancer here reaches it by the gateway; else "". None: not known yet."""
     metadata_port: int = 0
     """Of the task metadata endpoint at the gateway."""
     services: tuple[IPv4Network, ...] = ()
@@ -246,6 +250,8 @@ def _rules(network: Network) -> dict[str, list[str]]:
     inward = [f"-d {addresses} -i {name}" for addresses in network.services]
     if network.is_open:  # other agents' probes, and the answers to its own
         inward.append(f"-d {network.gateway.ip}/32 -p icmp")
+        # Balancers' requests: ``agent.decide.host_ports``.
+        inward.append(f"-i {tunnel_of(name)} -m mark --mark {OWN_SOURCE:#x}/{OWN_SOURCE:#x}")
     if network.metadata_port:
         inward.append(f"-d {network.gateway.ip}/32 -i {name} -p tcp -m tcp --dport {network.metadata_port}")
     return {

@@ -112,10 +112,11 @@ class Traffic:
     def is_heard(self) -> bool:
         return self._is_heard
 
-    def sources(self) -> frozenset[str] | None:
-        """Return the addresses of the balancers that hold host ports; None if any is unknown."""
-        sources = {ipv4_or_empty(hold.source) for hold in self._holds.values() if not hold.has_own_address}
-        return frozenset(sources) if "" not in sources else None
+    def sources(self) -> frozenset[str]:
+        """Return the addresses of the balancers that hold host ports; "" stands for unknown ones."""
+        return frozenset(
+            ipv4_or_empty(hold.source) for hold in self._holds.values() if not hold.has_own_address
+        )
 
     def ports(self) -> frozenset[int]:
         """Return what must not be given away as a dynamic port."""

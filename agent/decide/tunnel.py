@@ -1,9 +1,9 @@
 """An agent's WireGuard device: which peers, routes and rule there should be. PURE.
 
 Other machines' task subnets are routed into it. So are the machines' own addresses, by a rule and a table,
-but only for packets that keep a task's address as their source, such as replies to a balancer: a router would
-drop those. ``agent.decide.nat`` marks them. What NAT translates stays outside in both directions, as a
-stateful firewall needs it; so do the journal's traffic and WireGuard's own.
+but only for packets that leave with a source in the subnet, such as replies to a balancer: a router would
+drop those. ``agent.decide.nat`` marks them. What gets the machine's address by NAT stays outside in both
+directions, as a stateful firewall needs it; so do the journal's traffic and WireGuard's own.
 
 Behind each route is an ``unreachable`` one. While the device is gone nothing leaves unencrypted, and the next
 agent process sees who was behind it.
@@ -16,8 +16,7 @@ from dataclasses import field
 from ipaddress import IPv4Address, IPv4Network
 from typing import NamedTuple
 
-from agent.decide.nat import OWN_SOURCE
-from agent.decide.network import PROTOCOL, Command, metric_of, tunnel_of
+from agent.decide.network import OWN_SOURCE, PROTOCOL, Command, metric_of, tunnel_of
 from agent.decide.paths import PORT, Counters, Path, Stage
 from journal.lazy import dataclass
 
@@ -28,6 +27,7 @@ KEEPALIVE_S = 25
 """Setting it makes WireGuard try a handshake without traffic."""
 RULE_PRIORITY = 8300
 MAIN = "main"
+ANYWHERE = IPv4Network("0.0.0.0/0")
 _METRICS = 1 << 21
 """More than ``metric_of`` returns."""
 
@@ -61,7 +61,8 @@ class Setup:
     """Observed only."""
     routes: frozenset[Route] = frozenset()
     sources: frozenset[IPv4Network] = frozenset()
-    """The subnets whose packets the rule sends to the table."""
+    """Whose marked packets the rule sends to the table. Earlier releases name the task subnet, which misses
+    replies from host ports: those are routed before NAT gives them the gateway's address."""
 
     @property
     def tunnelled(self) -> set[IPv4Network]:
@@ -77,9 +78,7 @@ def route_metric(name: str, *, is_backstop: bool) -> int:
     return metric_of(name) + _METRICS * (1 + is_backstop)
 
 
-def wanted(
-    name: str, subnet: IPv4Network, address: str, public_key: str, link_mtu: int, paths: Iterable[Path]
-) -> Setup:
+def wanted(name: str, address: str, public_key: str, link_mtu: int, paths: Iterable[Path]) -> Setup:
     """Return the setup for these paths. ``link_mtu``: the smallest of this machine and its peers."""
     peers: dict[str, frozenset[str]] = {}
     endpoints: dict[str, IPv4Address] = {}
@@ -105,7 +104,7 @@ def wanted(
         peers=peers,
         endpoints=endpoints,
         routes=frozenset(routes),
-        sources=frozenset({subnet} if routes else ()),
+        sources=frozenset({ANYWHERE} if routes else ()),
     )
 
 

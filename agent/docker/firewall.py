@@ -26,9 +26,11 @@ from agent.decide.engine_rules import (
     restoring,
     was_flushed,
 )
+from agent.decide.host_ports import PROXIED, proxied_rules
 from agent.docker.api import DockerApi, DockerError
 from agent.docker.bridges import OPTION, gateway_of
 from agent.net.engine import apply, has_other_backend, read_rules
+from agent.net.tables import Table
 from agent.supervisor import write_json
 from journal.lazy import dataclass
 
@@ -64,6 +66,7 @@ class EngineRules:
         self._name = name
         self._log = log
         self._remembered = Remembered()
+        self._proxied = Table(f"{name}-{PROXIED}")
         self._is_lost = False
         self._missing: set[tuple[str, str]] = set()
         with suppress(OSError, ValueError, TypeError):
@@ -87,17 +90,27 @@ class EngineRules:
     async def repair_own(self, wanted: Wanted, *, has_firewall: bool, knows_peers: bool) -> None:
         """``has_firewall``: one that drops by default is known outside iptables. Raises ``OSError``."""
         present = await trio.to_thread.run_sync(read_rules)
+        self.guards_ports = has_firewall or drops_input(present)
         if not knows_peers:  # until the journal is heard, an earlier agent's stay
             wanted = replace(wanted, peers=peers_in(self._name, present))
-        if not has_dockers_chains(self._remembered.rules):  # it was told to leave the firewall alone
-            wanted = replace(wanted, ports=())
-        self.guards_ports = has_firewall or drops_input(present)
         if not self.guards_ports:  # the proxy would hide clients' addresses for nothing
             wanted = replace(wanted, peers=None)
+        if knows_peers:
+            await trio.to_thread.run_sync(self._guard_other_backend, wanted)
+        if not has_dockers_chains(self._remembered.rules):  # it leaves the firewall alone, or uses nftables
+            wanted = replace(wanted, ports=())
         if script := mending(wanted, present):
             if not self._note.exists():  # by which ``synod down`` knows that there are chains
                 self._remember(self._remembered)
             await trio.to_thread.run_sync(apply, script)
+
+    def _guard_other_backend(self, wanted: Wanted) -> None:
+        """A chain of iptables cannot keep outsiders from the DNAT in Docker's own nftables table."""
+        ports = [(port.protocol, port.host_port) for port in wanted.ports if port.is_dynamic]
+        if not ports or wanted.peers is None or has_dockers_chains(self._remembered.rules):
+            self._proxied.keep([])
+        else:
+            self._proxied.keep(proxied_rules(self._name, ports, wanted.peers) if has_other_backend() else [])
 
     async def _repair_dockers(self, default: Mapping[str, Any]) -> bool:
         """Return whether Docker has the rules that it needs."""

@@ -1,4 +1,4 @@
-"""Keeps the firewall rules of Docker's containers, and reports other programs' rules that cut tasks off."""
+"""Keeps the firewall rules of containers and host ports, and reports other programs' that cut tasks off."""
 
 from __future__ import annotations
 
@@ -10,18 +10,24 @@ from typing import Self
 
 import trio
 
-from agent.decide.engine_rules import Wanted, may_wait, ports_of
+from agent.decide.engine_rules import Wanted, is_dynamic, may_wait, ports_of
 from agent.decide.firewall import RESOLVERS, complaints
+from agent.decide.host_ports import BALANCED, Balanced, balanced_rules
 from agent.decide.model import LEFT, ContainerState, Phase
 from agent.decide.network import OF_ENGINE, name_of
+from agent.decide.paths import ALWAYS
+from agent.decide.traffic import picks_port
 from agent.docker.firewall import EngineRules
 from agent.features import Context, Feature
 from agent.net.engine import clear, read_rules
 from agent.net.firewall import Inspection, inspect
+from agent.net.network import TaskNetwork
 from agent.net.repair import keep_repaired
+from agent.net.tables import Table
 from agent.serve.introspection import OFF
 from cluster.network.aliases import FOR_CONTAINERS
 from cluster.records import ContainerDefinition
+from cluster.records.names import PORT_MAX
 
 INSPECT_S = 15.0
 """Longer than a repair's pause, because all rules of the machine are read."""
@@ -50,6 +56,8 @@ class Firewall(Feature):
                 await self._rules.repair_dockers()
         await self._inspect()
         context.nursery.start_soon(self._keep_inspecting)
+        if context.network is not None and context.network.subnet and context.network.has_nat_table:
+            context.nursery.start_soon(self._keep_balanced, context.network)
         if self._rules is not None:
             await self._keep_rules(self._rules)
 
@@ -115,6 +123,52 @@ class Firewall(Feature):
                 with trio.CancelScope(shield=True), suppress(OSError):
                     await trio.to_thread.run_sync(clear, agent.instance)
 
+    async def _keep_balanced(self, network: TaskNetwork) -> None:
+        """Until the holds and the machines are known, the table stays as an earlier agent left it."""
+        context, agent = self.context, self.context.agent
+        table, kept = Table(f"{self._name}-{BALANCED}"), Balanced()
+
+        async def repair() -> None:
+            nonlocal kept
+            kept = self._balanced(network)
+            if agent.traffic.is_heard:
+                bridges = [bridge.name for bridge in self._rules.bridges] if self._rules else []
+                await trio.to_thread.run_sync(table.keep, balanced_rules(self._name, kept, bridges))
+
+        async def until_changed() -> None:
+            await trio.sleep(POLL_S)
+            while self._balanced(network) == kept:  # noqa: ASYNC110
+                await trio.sleep(POLL_S)
+
+        await context.surroundings.was_heard.wait()
+        for container in list(agent.machine.unseen):
+            await agent.machine.adopted(container)
+        await keep_repaired(
+            repair,
+            source="firewall of host ports",
+            set_trouble=agent.presence.set_trouble,
+            log=context.log,
+            is_due=until_changed,
+        )
+
+    def _balanced(self, network: TaskNetwork) -> Balanced:
+        agent, is_required = self.context.agent, self.context.options.wireguard == ALWAYS
+        if not (is_required or network.has_tunnel):
+            return Balanced()
+        held = frozenset(port for port in agent.traffic.held_ports() if 0 < port <= PORT_MAX)
+        if not (held and is_required):
+            return Balanced(held)
+        dynamic = (
+            port
+            for (task, name), state in agent.machine.containers.items()
+            if state.phase is Phase.RUNNING and (local := agent.local.get(task))
+            if picks_port(local.definition, local.container(name))
+            for binding in state.network_bindings
+            for _, port in binding.pairs()
+            if binding.protocol == "tcp" and is_dynamic(local.container(name), binding.protocol, port)
+        )
+        return Balanced(held, held.intersection(dynamic), self._known_peers(network))
+
     def _publishing(self) -> Iterator[tuple[ContainerDefinition, ContainerState]]:
         agent = self.context.agent
         for (task, name), state in agent.machine.containers.items():
@@ -123,22 +177,27 @@ class Firewall(Feature):
 
     def _peers(self) -> frozenset[IPv4Network] | None:
         """Return the cluster's machines, tasks and balancers; None if some are unknown."""
-        network, balancers = self.context.network, self.context.agent.traffic.sources()
-        if network is None or not network.subnet or balancers is None:
+        network = self.context.network
+        if network is None or not network.subnet or "" in self.context.agent.traffic.sources():
             return None
-        machines = map(IPv4Network, (*network.others.values(), *balancers))
-        return frozenset((*network.others, *machines))
+        return self._known_peers(network)
+
+    def _known_peers(self, network: TaskNetwork) -> frozenset[IPv4Network]:
+        balancers = self.context.agent.traffic.sources() - {""}
+        return frozenset((*network.others, *map(IPv4Network, (*network.others.values(), *balancers))))
 
     def _inputs(self) -> set[object]:
         published = {(state.network_bindings, state.addresses) for _, state in self._publishing()}
         return {*published, self._peers()} if published else set()
 
     def _wanted(self, rules: EngineRules) -> Wanted:
-        context = self.context
+        context, network = self.context, self.context.network
+        address = context.agent.presence.wanted.address
         listeners = (listener.socket.getsockname() for listener in context.metadata_sockets)
         gateways = {str(bridge.address.ip) for bridge in rules.bridges}
         return Wanted(
             name=self._name,
+            gateways={address: network.gateway} if address and network and network.subnet else {},
             default_bridge=rules.default_bridge,
             bridges=tuple(bridge.name for bridge in rules.bridges),
             services=(RESOLVERS, FOR_CONTAINERS) if context.options.dns != OFF else (),

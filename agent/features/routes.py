@@ -9,7 +9,7 @@ import math
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Address
 from typing import Self
 
 import trio
@@ -18,7 +18,7 @@ from agent.decide import paths
 from agent.decide.network import name_of, tunnel_of
 from agent.decide.paths import ALWAYS, NO_COUNTERS, OFF, REASON_CHARACTERS_MAX, Counters, Path, Probe, Stage
 from agent.decide.subnets import ways
-from agent.decide.tunnel import Setup, wanted
+from agent.decide.tunnel import ANYWHERE, Setup, wanted
 from agent.features import Context, Feature
 from agent.net import echo, tunnel
 from agent.net.network import TaskNetwork
@@ -26,6 +26,7 @@ from agent.net.repair import keep_repaired
 from agent.net.uplinks import link_mtu, neighbourhood
 from cluster.records import ContainerInstance, InstanceStatus
 from cluster.records.instances import Tunnel
+from cluster.records.memberships import ipv4_or_empty
 from cluster.records.names import is_ipv4
 from journal.endpoints import address_of
 from journal.errors import JournalError
@@ -43,7 +44,7 @@ class Routes(Feature):
         super().__init__(context)
         self._network, self._instance = network, context.agent.instance
         self._name = name_of(self._instance)
-        self._own = Tunnel(is_required=context.options.wireguard == ALWAYS)
+        self._own = Tunnel(is_required=context.options.wireguard == ALWAYS, serves_host_ports=True)
         """What the registration should say, but for ``_error``."""
         self._error = ""
         """Why the device could not be set up."""
@@ -64,6 +65,9 @@ class Routes(Feature):
             return None
         routes = cls(context, context.network)
         await routes._look_at_tools()
+        with suppress(OSError):  # balancers must wait until an earlier release's rules are replaced
+            is_current = (await routes._look()).sources <= {ANYWHERE}
+            routes._own = replace(routes._own, serves_host_ports=is_current)
         routes._report({})  # the first registration has the key
         return routes
 
@@ -139,16 +143,24 @@ class Routes(Feature):
         theirs = (
             machines[name].tunnel for name, path in self._paths.items() if path.stage is not Stage.DIRECT
         )
-        mtu = min([link_mtu(), *(each.link_mtu for each in theirs if each and each.link_mtu > 0)])
-        subnet, address = IPv4Network(self._network.subnet), machines[self._instance].address
-        setup = wanted(self._name, subnet, address, self._own.public_key, mtu, self._paths.values())
+        mtu = min([self._link_mtu(), *(each.link_mtu for each in theirs if each and each.link_mtu > 0)])
+        address = machines[self._instance].address
+        setup = wanted(self._name, address, self._own.public_key, mtu, self._paths.values())
         await self._set_up(setup, present)
         others, neighbours = ways(machines, self._instance), neighbourhood()
         beyond_router = {to for to, via in others.items() if not any(via in each for each in neighbours)}
-        reached = others, frozenset(setup.tunnelled | beyond_router)
+        reached = (
+            others,
+            frozenset(setup.tunnelled | beyond_router),
+            ipv4_or_empty(address) if self._own.is_required else "",
+        )
         if reached != self._reached:
             await self._network.reach(*reached)
             self._reached = reached
+        self._own = replace(self._own, serves_host_ports=True)
+
+    def _link_mtu(self) -> int:
+        return link_mtu(path.peer.address for path in self._paths.values())
 
     async def _set_up(self, setup: Setup, present: Setup) -> None:
         """A tunnel that cannot be set up is no reason to lose the direct routes."""
@@ -198,7 +210,7 @@ class Routes(Feature):
 
     def _report(self, machines: Machines) -> None:
         presence, log, now = self.context.agent.presence, self.context.log, trio.current_time()
-        own = replace(self._own, why_not=self._own.why_not or self._error, link_mtu=link_mtu())
+        own = replace(self._own, why_not=self._own.why_not or self._error, link_mtu=self._link_mtu())
         warning = paths.warning(
             machines, own, [name for name, path in self._paths.items() if path.is_faulty(now)]
         )
@@ -207,7 +219,7 @@ class Routes(Feature):
         elif self._warning and not warning:
             log.info("network.whole")
         self._warning = warning
-        presence.set_tunnel(own)
+        presence.set_tunnel(own, here.tunnel if (here := machines.get(self._instance)) else None)
         presence.set_warning(warning, source="routes")
         is_unfit = own.is_required and own.why_not
         presence.set_trouble(

@@ -6,8 +6,10 @@ from contextlib import suppress
 from pathlib import Path
 
 from agent.decide.engine_rules import Rules, Wanted, mending
+from agent.decide.host_ports import PROXIED
 from agent.decide.network import TABLES, name_of
 from agent.net.network import run
+from agent.net.tables import Table
 
 LEGACY_TABLES = Path("/proc/net/ip_tables_names")
 
@@ -19,6 +21,7 @@ def read_rules() -> Rules:
 
 def clear(instance: str) -> None:
     """Remove an agent's chains. Raises ``OSError``."""
+    Table(f"{name_of(instance)}-{PROXIED}").keep([])
     if script := mending(Wanted(name=name_of(instance)), read_rules()):
         apply(script)
 

@@ -26,6 +26,7 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from agent.decide.blocks import Pair, free_blocks
+from agent.decide.host_ports import BALANCED
 from agent.decide.nat import TasksGroup, Untranslated, nat_table
 from agent.decide.network import (
     INSIDE,
@@ -150,6 +151,10 @@ class TaskNetwork:
         return self._network.others
 
     @property
+    def has_tunnel(self) -> bool:
+        return _exists(tunnel_of(self._network.name))
+
+    @property
     def pins_sources(self) -> bool:
         return self._network.pins_sources
 
@@ -227,14 +232,18 @@ class TaskNetwork:
             os.close(await trio.to_thread.run_sync(self._join, task, folder, pid))
 
     async def reach(
-        self, others: Mapping[IPv4Network, IPv4Address], indirect: frozenset[IPv4Network] = frozenset()
+        self,
+        others: Mapping[IPv4Network, IPv4Address],
+        indirect: frozenset[IPv4Network] = frozenset(),
+        address: str = "",
     ) -> None:
         """Have routes to these subnets by their machines' addresses, but not to those that are ``indirect``.
 
         To be called again from time to time: whoever configures a machine's network may remove them.
+        ``address``: as in ``Network``.
         """
         async with self._lock:
-            self._network = replace(self._network, others=dict(others), indirect=indirect)
+            self._network = replace(self._network, others=dict(others), indirect=indirect, address=address)
             await trio.to_thread.run_sync(self._route)
 
     def _join(self, task: str, folder: Path, pid: int | None) -> int:
@@ -336,8 +345,9 @@ def clear(instance: str, patience_s: float = 0.0) -> None:
     while has_tasks(name, found := look(name, tables)) and time.monotonic() < deadline:
         time.sleep(LOOK_AGAIN_S)
     if not has_tasks(name, found):
-        with suppress(OSError):  # it has none
-            run("nft", f"delete table ip {name}")
+        for table in (f"ip {name}", f"inet {name}-{BALANCED}"):
+            with suppress(OSError):  # it has none
+                run("nft", f"delete table {table}")
     for command in clearing(name, found):
         run(*command)
 

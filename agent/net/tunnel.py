@@ -16,7 +16,17 @@ from typing import Any
 
 from agent.decide.network import PROTOCOL, name_of, tunnel_of
 from agent.decide.paths import Counters, is_key
-from agent.decide.tunnel import MAIN, Device, Route, Setup, configuring, rerouting, route_metric, table_of
+from agent.decide.tunnel import (
+    ANYWHERE,
+    MAIN,
+    Device,
+    Route,
+    Setup,
+    configuring,
+    rerouting,
+    route_metric,
+    table_of,
+)
 from agent.net.network import run
 from journal.security.authority import write_whole
 
@@ -69,9 +79,9 @@ def look(name: str) -> Setup:
             if route.get("metric") in metrics
         ),
         sources=frozenset(
-            IPv4Network((rule["src"], rule["srclen"]))
+            IPv4Network((rule["src"], rule["srclen"])) if "srclen" in rule else ANYWHERE
             for rule in _ip("rule", "show")
-            if rule.get("table") == table_of(name) and "srclen" in rule
+            if rule.get("table") == table_of(name)
         ),
     )
     link = tunnel_of(name)

@@ -7,16 +7,18 @@ import re
 import socket
 import struct
 import sys
+from collections.abc import Iterable
 from contextlib import suppress
-from ipaddress import IPv4Network
+from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 
 from agent.decide.network import MTU_DEFAULT, OF_ENGINE, PREFIX
+from agent.decide.paths import PORT
 
 ROUTES = Path("/proc/net/route")
 _NOT_UPLINKS = re.compile(rf"{PREFIX}[0-9a-f]{{5}}|br-[0-9a-f]{{12}}|{OF_ENGINE}|docker|lo$|\*")
 """The last is what a route has that leads nowhere."""
-_SIOCGIFMTU = 0x8921
+_SIOCGIFMTU, _IP_MTU = 0x8921, 14
 _REQUEST = struct.Struct("16si20x")
 
 
@@ -34,15 +36,20 @@ def uplinks() -> dict[str, list[IPv4Network]]:
     return links
 
 
-def link_mtu() -> int:
+def link_mtu(peers: Iterable[IPv4Address] = ()) -> int:
     """Return the smallest of their MTUs: a task's packets may leave by any of them.
 
+    The routes to ``peers`` count too: policy routing, such as Tailscale's, uses links outside the main table.
     Jumbo frames are not used: they seldom pass a router, and tasks that run already could not take them.
     """
     sizes = [MTU_DEFAULT]
     for link in uplinks():
         with suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as asked:  # it may be gone by now
             sizes.append(_REQUEST.unpack(fcntl.ioctl(asked, _SIOCGIFMTU, _REQUEST.pack(link.encode(), 0)))[1])
+    for peer in peers:
+        with suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as asked:  # nothing is sent
+            asked.connect((str(peer), PORT))
+            sizes.append(asked.getsockopt(socket.IPPROTO_IP, _IP_MTU))
     return min(sizes)
 
 

@@ -41,6 +41,8 @@ class Tunnel(Record):
     why_not: str = ""
     """Why it cannot have a tunnel."""
     link_mtu: int = 0
+    serves_host_ports: bool = False
+    """Balancers reach its host ports at its subnet's gateway, by the tunnel. Earlier releases do not."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

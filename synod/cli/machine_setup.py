@@ -105,7 +105,10 @@ def prepared(machine: Machine, asked: Sequence[str], offered: Sequence[str]) -> 
         if "docker" not in machine.runtime:
             warn(f"there is no Docker at {host.DOCKER_SOCKET}: this worker runs processes, and no images")
     if new == [EDGE] and WORKER not in machine.roles:
-        warn("an edge without the role worker has no routes to tasks in network mode awsvpc")
+        warn(
+            "an edge without the role worker cannot reach tasks in network mode awsvpc,"
+            " or on workers with --wireguard always"
+        )
     host.require_ports(machine, [program for role in new for program in ROLES[role]])
     return machine._replace(wanted=tuple(dict.fromkeys((*machine.roles, *new)))), new
 

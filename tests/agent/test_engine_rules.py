@@ -119,7 +119,7 @@ def test_only_dynamic_ports_are_left_to_the_firewall_and_only_if_the_peers_are_k
     traffic.hear_hold("t", "new", SeenTargets(source="10.0.0.2"))
     assert traffic.sources() == {"10.0.0.2"}
     traffic.hear_hold("t", "of an earlier release", SeenTargets())
-    assert traffic.sources() is None
+    assert "" in traffic.sources()
 
 
 def test_no_port_is_opened_on_loopback_or_into_an_internal_network() -> None:

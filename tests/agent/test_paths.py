@@ -219,7 +219,7 @@ def test_a_warning_names_machines_and_the_cure(own: Tunnel, theirs: Tunnel | Non
 
 
 def setup_of(*all_paths: Path) -> Setup:
-    return wanted(NAME, SUBNET, "10.0.0.9", KEYS[9], 1400, all_paths)
+    return wanted(NAME, "10.0.0.9", KEYS[9], 1400, all_paths)
 
 
 def test_trying_makes_a_peer_but_no_route() -> None:
@@ -253,7 +253,7 @@ def test_a_tunnel_is_set_up_with_its_backstops_first_and_removed_whole() -> None
         f"route replace 10.0.0.1/32 dev {NAME}w via 10.0.0.1 onlink",
         f"route replace 10.5.1.0/24 dev {NAME}w via 10.0.0.1 onlink",
     ]
-    assert added[-1].startswith(f"rule add from {SUBNET} ")
+    assert added[-1].startswith("rule add from 0.0.0.0/0 fwmark ")
     undone = [line.replace(" replace ", " del ").replace(" add ", " del ") for line in added]
     assert list(rerouting(NAME, Setup(), setup)) == undone
 

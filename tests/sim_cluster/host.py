@@ -126,7 +126,7 @@ def hide_host(patch, seed):
         "agent.net.ports.is_free": lambda _port: True,
         "trio.sleep": _sleep_cheaply,
         "balancer.loop.why_not_free": lambda *_, **__: "",
-        "balancer.loop._own_addresses": set,
+        "balancer.loop.own_addresses": set,
         "cluster.controller.runtime.thread_time": float,
         "balancer.loop.time": SimpleNamespace(process_time=float),
         # At their usual pace, these polls would be much of what a virtual hour costs.
