@@ -65,9 +65,7 @@ class Routes(Feature):
             return None
         routes = cls(context, context.network)
         await routes._look_at_tools()
-        with suppress(OSError):  # balancers must wait until an earlier release's rules are replaced
-            is_current = (await routes._look()).sources <= {ANYWHERE}
-            routes._own = replace(routes._own, serves_host_ports=is_current)
+        await routes._look_for_old_rule()
         routes._report({})  # the first registration has the key
         return routes
 
@@ -118,6 +116,11 @@ class Routes(Feature):
             except OSError as error:
                 why_not = f"its key is unavailable: {error.strerror}"
         self._own = replace(self._own, public_key=key, why_not=why_not)
+
+    async def _look_for_old_rule(self) -> None:
+        """Balancers must wait until an earlier release's rule is replaced, but not at every restart."""
+        with suppress(OSError):
+            self._own = replace(self._own, serves_host_ports=(await self._look()).sources <= {ANYWHERE})
 
     async def _look(self) -> Setup:
         present = Setup() if self._is_unused else await trio.to_thread.run_sync(tunnel.look, self._name)

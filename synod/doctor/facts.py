@@ -20,7 +20,7 @@ class Taken:
 
 @dataclass(frozen=True, slots=True)
 class Program:
-    """Docker, HAProxy or restic: what was found, or else the problem and its fix."""
+    """A program such as Docker or HAProxy: what was found, or else the problem and its fix."""
 
     found: str = ""
     problem: str = ""
@@ -53,7 +53,8 @@ class Facts:
     restic: Program
     missing_tools: tuple[tuple[str, str], ...] = ()
     """Programs that tasks' networks need, each with its package."""
-    iptables_error: str = ""
+    broken_iptables: Program | None = None
+    """Set if it is installed, but refuses an agent's rules."""
     cgroups_problem: str
     blocks: tuple[tuple[str, Block], ...] | None
     """Chains that drop tasks' packets, each with the bridge. None: the rules cannot be read."""

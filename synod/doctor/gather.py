@@ -24,7 +24,7 @@ from balancer.haproxy import HaproxyError, HaproxyTooOld, find_haproxy
 from synod.doctor.facts import Disk, Facts, Program, Taken
 from synod.local.finds import HAPROXY, INSTALL_HAPROXY, find_engine
 from synod.local.state import HOST
-from synod.machine.host import bind_error, iptables_error, missing_network_tools
+from synod.machine.host import MODULES_FIX, bind_error, iptables_error, missing_network_tools
 
 SYNCS, SYNCS_S_MAX, SYNC_BYTES = 50, 2.0, 4096
 TIMEX_BYTES, TIME_ERROR = 512, 5
@@ -59,7 +59,7 @@ def gather(
         haproxy=_haproxy(),
         restic=_restic(),
         missing_tools=tuple(missing_network_tools().items()),
-        iptables_error=iptables_error(),
+        broken_iptables=Program("", error, MODULES_FIX) if (error := iptables_error()) else None,
         cgroups_problem=Cgroups.problem(),
         blocks=_blocks(address),
         is_clock_synchronized=_is_synchronized(),

@@ -8,7 +8,6 @@ from enum import StrEnum
 
 from journal.lazy import dataclass
 from synod.doctor.facts import Disk, Facts, Program
-from synod.machine.host import MODULES_FIX
 
 SYNC_MS_SLOW = 10.0
 """Every commit waits for a sync, so a median above this limits a client to under 100 writes a second."""
@@ -45,7 +44,7 @@ def judge(facts: Facts) -> list[Finding]:
         _program("haproxy", facts.haproxy, "services cannot be exposed"),
         _program("restic", facts.restic, "volumes cannot be backed up or restored here"),
         *([] if facts.serves_dns is None else [_dns(facts.serves_dns)]),
-        _network_tools(facts.missing_tools, facts.iptables_error),
+        _network_tools(facts.missing_tools, facts.broken_iptables),
         _cgroups(facts),
         *_firewall(facts),
         _clock(facts.is_clock_synchronized),
@@ -100,10 +99,10 @@ def _dns(is_served: bool) -> Finding:
     return Finding("dns", Level.WARNING, text, "if you use them, run as root: synod up --dns 8600")
 
 
-def _network_tools(missing: Sequence[tuple[str, str]], iptables_error: str) -> Finding:
-    if iptables_error:
-        text = f"iptables does not work, so this machine cannot be a worker: {iptables_error}"
-        return Finding("network-tools", Level.WARNING, text, MODULES_FIX)
+def _network_tools(missing: Sequence[tuple[str, str]], broken_iptables: Program | None) -> Finding:
+    if broken_iptables:
+        text = f"iptables does not work, so this machine cannot be a worker: {broken_iptables.problem}"
+        return Finding("network-tools", Level.WARNING, text, broken_iptables.fix)
     if not missing:
         return Finding("network-tools", Level.OK, "iptables and ip are installed")
     names, packages = zip(*missing, strict=True)

@@ -14,7 +14,7 @@ from cluster.records import TargetGroup
 
 @pytest.mark.parametrize(("name", "after_s"), [("other", 1), ("silent", 1_001)])
 async def test_silent_targets_hold_up_no_new_one(nursery, autojump_clock, monkeypatch, name, after_s):
-    async def check(_group, address):
+    async def check(_group, address, _gateway):
         if address[0] == "new":
             return ""
         await trio.sleep(100)
@@ -35,7 +35,7 @@ async def test_a_serving_target_is_checked_at_the_interval_and_by_the_thresholds
 ):
     results = []
 
-    async def check(_group, _address):
+    async def check(_group, _address, _gateway):
         return results.pop(0) if results else ""
 
     monkeypatch.setattr(probes, "check", check)
