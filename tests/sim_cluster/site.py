@@ -83,7 +83,7 @@ class Site(World):
         containers = (container for engine in engines for container in engine.by_id.values())
         return next((container for container in containers if container.port == address[1]), None)
 
-    async def _check(self, _group, address):
+    async def _check(self, _group, address, _gateway):
         await sleep(0.001)
         return "" if self.listening_at(address) else "L4CON"
 
