@@ -9,7 +9,7 @@ import os
 import tarfile
 import tempfile
 import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import contextmanager
 from enum import Enum
 from pathlib import Path
@@ -31,11 +31,11 @@ class Invalid(Exception):
 
 
 class Use(Enum):
-    """What an archive is unpacked for, with the permissions of its files and its directories."""
+    """What an archive is unpacked for, with the permissions that its files and its directories may keep."""
 
-    INPUT = 0o444, 0o755
-    CHECKPOINT = 0o666, 0o777
-    DOWNLOAD = 0o644, 0o755
+    INPUT = 0o555, 0o755
+    CHECKPOINT = 0o777, 0o777
+    DOWNLOAD = 0o775, 0o775
 
 
 class TooLarge(Invalid):
@@ -64,7 +64,7 @@ class _Rules:
         if member is None or member.sparse is not None or member.type not in _ALLOWED:
             raise Invalid(f"has a special file, {shown}: only files, directories and links are kept")
         if member.issym() and not stays_inside(member.linkname, depth=name.count("/") - 1):
-            raise Invalid(f"has a link that may lead outside: {shown} -> {member.linkname[:200]!r}")
+            raise Invalid(f"has a link that leads outside: {shown} -> {member.linkname[:200]!r}")
         if member.islnk() and self._kinds.get(member.linkname) != tarfile.REGTYPE:
             raise Invalid(f"has a hard link to something other than its files: {shown}")
         self._kinds[name] = member.type
@@ -78,17 +78,48 @@ class _Rules:
 _ALLOWED = (tarfile.REGTYPE, tarfile.DIRTYPE, tarfile.SYMTYPE, tarfile.LNKTYPE)
 
 
-def pack(directory: Path, file: IO[bytes], bytes_max: int, tick: Callable[[], None]) -> int:
-    """Write a directory's archive to an empty file; return its size. Raises ``Invalid`` and ``OSError``."""
+def link_within(directory: Path, aliases: Sequence[str], path: str, target: str) -> str | None:
+    """Return a link's target in a form that holds wherever its directory is unpacked. None: it leads out.
+
+    ``path``: of the link, below ``directory``. ``aliases``: other paths by which its task knew the directory.
+    """
+    if stays_inside(target, depth=path.count("/")):
+        return target
+    top = os.path.realpath(directory)
+    known = (
+        each for each in (top, str(directory.absolute()), *aliases) if f"{target}/".startswith(f"{each}/")
+    )
+    alias, parent = next(known, ""), os.path.dirname(f"{top}/{path}")  # noqa: PTH120
+    target = os.path.join(parent, top + target.removeprefix(alias) if alias else target)  # noqa: PTH118
+    if not alias or ".." in target.split("/"):  # otherwise a link to a link stays one
+        target = os.path.realpath(target)
+    return os.path.relpath(target, parent) if f"{target}/".startswith(f"{top}/") else None
+
+
+def pack(
+    directory: Path,
+    file: IO[bytes],
+    bytes_max: int,
+    tick: Callable[[], None],
+    aliases: Sequence[str] = (),
+    only: Container[str] | None = None,
+) -> int:
+    """Write a directory's archive to an empty file; return its size. Raises ``Invalid`` and ``OSError``.
+
+    ``aliases``: as for ``link_within``. ``only``: as for ``write_tar``.
+    """
     rules = _Rules(bytes_max, tick)
 
     def check(name: str, member: tarfile.TarInfo | None) -> None:
+        if member is not None and member.issym() and name != TOP:
+            path = name.removeprefix(f"{TOP}/")
+            member.linkname = link_within(directory, aliases, path, member.linkname) or member.linkname
         rules.check(name, member)
         if member is not None:
             member.mtime = int(member.mtime)  # a fraction takes two more blocks
 
     with _as_invalid("cannot be packed"):
-        size = write_tar(directory, file, check)
+        size = write_tar(directory, file, check, only)
     file.truncate(size)  # tar's padding to 10 KiB would be most of a small output
     checksum = _checksum(file, size + CHECKSUM_BYTES, tick)
     return size + file.write(checksum.computed)
@@ -137,7 +168,11 @@ def unpack(archive: Path, target: Path, use: Use, tick: Callable[[], None] = lam
 
     def check(member: tarfile.TarInfo) -> None:
         rules.check(member.name, member)
-        member.mode = directory_mode if member.isdir() else file_mode | (0o111 if member.mode & 0o100 else 0)
+        member.mode = (
+            member.mode & directory_mode | 0o700 if member.isdir() else member.mode & file_mode | 0o400
+        )
+        if member.name == TOP and use is Use.DOWNLOAD:
+            member.mode = 0o755  # its task got it open to all
         if use is not Use.CHECKPOINT:
             member.uid, member.gid = owner
         elif not member.issym():
@@ -158,6 +193,13 @@ def unpack(archive: Path, target: Path, use: Use, tick: Callable[[], None] = lam
         (staging / TOP).rename(target)
     finally:
         remove(staging)
+
+
+def link_old_paths(output: Path) -> None:
+    """Make the entries of an array's only output, ``STEP/0``, appear in ``STEP`` too."""
+    for entry in output.iterdir():
+        if entry.name != output.name:
+            (output.parent / entry.name).symlink_to(f"{output.name}/{entry.name}")
 
 
 @contextmanager

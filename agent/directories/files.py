@@ -14,6 +14,7 @@ import trio
 from agent.decide.model import LocalTask
 from agent.decide.volumes import Unfit
 from agent.directories.sources import JobGone, remember
+from agent.directories.written import record_sent
 from agent.host.job_directories import FILES
 from agent.host.room import NoRoom, check_room
 from agent.process.accounts import FIRST, family_id
@@ -72,9 +73,9 @@ class FileProvider:
         try:
             with keeper.bundles.using(name):
                 try:
-                    await self._copy(name, local, home, user)
+                    await self._copy(name, local, home, files)
                 except Changed:  # now the damaged blob is missing, and is fetched
-                    await self._copy(name, local, home, user)
+                    await self._copy(name, local, home, files)
         except (StoreError, NoRoom) as error:
             if task.files is FilesUse.ASKED:
                 raise
@@ -82,14 +83,22 @@ class FileProvider:
             return f"starting without the job's files: {error}"
         return ""
 
-    async def _copy(self, name: Name, local: LocalTask, home: Path, user: User | None) -> None:
-        assert local.task.job is not None
-        job = local.task.job.job
+    async def _copy(self, name: Name, local: LocalTask, home: Path, files: JobFiles) -> None:
+        task = local.task.job
+        assert task is not None
+        job = task.job
         wait_s = 0 if job in self._given_up else self._wait_s
         manifest = await self._keeper.fetch(name, job=job, task=local.id, wait_s=wait_s)
         self._given_up.pop(job, None)
         check_room(home, sum(on_disk(entry.size) for entry in manifest.entries))
-        unpack = partial(self._keeper.bundles.unpack, name.team, manifest, home / FILES, user and user[:2])
+
+        def unpack() -> None:
+            if task.files is FilesUse.DEFAULT and task.is_result:
+                record_sent(home, manifest, files.names[0] if files.names else "")
+            # An image's entry point may change to any user.
+            top_mode = 0o755 if local.is_process else 0o777
+            self._keeper.bundles.unpack(name.team, manifest, home / FILES, files.modes, top_mode)
+
         await trio.to_thread.run_sync(unpack, limiter=self._threads)
 
     async def _files_of(self, job: str) -> JobFiles:

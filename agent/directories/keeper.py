@@ -23,15 +23,17 @@ from structlog.typing import FilteringBoundLogger
 from agent.decide.directories import NOTHING_SAVED, RESTARTED, Saved, has_run, may_have_succeeded, with_saved
 from agent.decide.disk import BYTES, claim_bytes
 from agent.decide.model import LocalTask
-from agent.directories.archives import MIB, Invalid, TooLarge, pack
+from agent.directories.archives import MIB, Invalid, TooLarge, link_old_paths, pack
 from agent.directories.copies import CopySender
 from agent.directories.fetcher import Fetcher, Lost
 from agent.directories.files import FileProvider
-from agent.directories.model import Archive, Content, Source
+from agent.directories.model import Archive, Content, Place, Source
 from agent.directories.running import RunningCheckpoints
 from agent.directories.shared import SharedStore
 from agent.directories.sources import JobGone, Sources
 from agent.directories.store import Full, LocalStore
+from agent.directories.written import SENT, written_paths
+from agent.host.job_access import mark_due
 from agent.host.job_directories import (
     BOOT,
     CHECKPOINT,
@@ -46,6 +48,7 @@ from agent.host.job_directories import (
 )
 from agent.host.room import NEARLY_FULL, NoRoom, check_room, room_in
 from agent.host.trees import remove
+from agent.process import checkpoints
 from agent.store.blobs import OverQuota, Owner
 from agent.store.manifest import StoreError
 from agent.supervisor import write_json
@@ -143,16 +146,16 @@ class DirectoryKeeper:
             await fetch.done.wait()
 
     def _open(self, local: LocalTask) -> Path:
-        home = create_home(self.task_folder(local.id))
+        home = home_of(self.task_folder(local.id))
         (home / SAVED).unlink(missing_ok=True)
-        if not is_of_this_boot(home):  # inputs are never synced
+        if not is_of_this_boot(home):  # it is new, or else its inputs were never synced
             if _has_entries(f"{home}/{OUTPUT}"):
                 raise OSError("the machine was restarted while the task ran")
             remove(home / INPUTS)
             remove(home / FILES)
-            (home / BOOT).unlink()
-            create_home(home.parent)
-        return home
+            mark_due(home)
+            (home / BOOT).unlink(missing_ok=True)
+        return create_home(home.parent)
 
     async def _provide_inputs(self, reader: str, task: JobTask, home: Path) -> str:
         if not (task.inputs or task.paired_inputs) or (home / INPUTS).exists():
@@ -174,7 +177,7 @@ class DirectoryKeeper:
                 return await self._note_lost(lost, home)
             # All have been computed again meanwhile.
 
-    def _assemble(self, places: Mapping[Source, str], home: Path) -> None:
+    def _assemble(self, places: Mapping[Source, Place], home: Path) -> None:
         copies: dict[int, str] = {}  # by inode: a file with many names has counted once against the limits
 
         def copy(source: str, target: str) -> None:
@@ -192,10 +195,12 @@ class DirectoryKeeper:
         staging = home / f"{INPUTS}.partial"
         remove(staging)
         _open_directory(staging)
-        for source, place in places.items():
+        for source, (place, has_old_path) in places.items():
             if not (staging / place).parent.exists():
                 _open_directory((staging / place).parent)
             shutil.copytree(self.fetcher.tree(source), staging / place, symlinks=True, copy_function=copy)
+            if has_old_path:
+                link_old_paths(staging / place)
         staging.rename(home / INPUTS)
 
     async def _note_lost(self, lost: Lost, home: Path) -> str:
@@ -236,6 +241,7 @@ class DirectoryKeeper:
         """Return a stopped task's status with what it has left. None: that is being saved."""
         if local.id not in self._saved:
             home = home_of(self.task_folder(local.id))
+            checkpoints.unlink(local, home)
             is_idle = not local.needs_data and not any(_has_entries(f"{home}/{it}") for it in Content)
             if is_idle and not has_files(local, home) and not os.path.lexists(f"{home}/{SAVED}"):
                 self._saved[local.id] = _before_saving(local, status, home)
@@ -248,7 +254,8 @@ class DirectoryKeeper:
     async def leave(self, local: LocalTask) -> None:
         """Let go of a task that is being removed from this machine."""
         await self._cancel(local)
-        self._saved.pop(local.id, None)
+        if self._saved.pop(local.id, None) is None:
+            checkpoints.unlink(local, home_of(self.task_folder(local.id)))
 
     async def _finish(self, local: LocalTask, status: TaskStatus, home: Path) -> None:
         await self._cancel(local)
@@ -259,8 +266,10 @@ class DirectoryKeeper:
             contents = [it for it in Content if wanted[it] and _has_entries(f"{home}/{it}")]
             for content in contents:
                 saved = await self._save(local, content, home, saved)
+            if wanted[Content.OUTPUT] and Content.OUTPUT not in contents and not saved.failure:
+                saved = await self._save_written(local, home, saved)
             try:
-                if contents:
+                if contents or saved.output_bytes:
                     await self._in_thread(partial(_write, home, saved))
             except OSError:
                 is_recorded = False  # the next agent may have to save them again
@@ -301,19 +310,47 @@ class DirectoryKeeper:
             return replace(saved, output_bytes=size) if is_output else replace(saved, checkpoint_bytes=size)
         return replace(saved, failure=saved.failure or f"JobDirectoryError: {VARIABLES[content]} {why}")
 
-    async def _store(self, archive: Archive, directory: Path, local: LocalTask, claim: int = 0) -> int:
-        bytes_max = claim or self.bytes_max
-        write = partial(pack, directory, bytes_max=bytes_max, tick=trio.from_thread.check_cancelled)
+    async def _save_written(self, local: LocalTask, home: Path, saved: Saved) -> Saved:
+        """Make an output of what a task without one has written into its copy of the job's files.
+
+        That may be mere scratch, so it neither fails the task nor takes the room of other data.
+        """
+        task = local.task.job
+        if task is None or not (home / SENT).exists():
+            return saved
+        archive = Archive(task.job, task.step, task.index, task.attempt, Content.OUTPUT)
+        try:
+            if paths := await self._in_thread(partial(written_paths, home, trio.from_thread.check_cancelled)):
+                return replace(
+                    saved, output_bytes=await self._store(archive, home / FILES, local, only=paths)
+                )
+        except (Invalid, Full, OverQuota, OSError, StoreError) as error:
+            self.log.warning("output.not_saved", task=local.id, job=task.job, reason=_text(error))
+        return saved
+
+    async def _store(
+        self,
+        archive: Archive,
+        directory: Path,
+        local: LocalTask,
+        claim: int = 0,
+        only: set[str] | None = None,
+    ) -> int:
+        bytes_max, aliases = claim or self.bytes_max, checkpoints.aliases_of(local, directory.name)
+        packing = partial(pack, directory, tick=trio.from_thread.check_cancelled, aliases=aliases, only=only)
+        write = partial(packing, bytes_max=bytes_max)
         if self.shared is not None:
             try:
                 return await self.shared.call(partial(self.shared.save, archive, write), self.bytes_max)
             except OSError as error:
                 self.log.warning("archive.not_shared", job=archive.job, reason=str(error))
-        write = partial(self._pack_if_room, directory, bytes_max)
+        write = partial(_pack_if_room, packing, directory, bytes_max)
         save = partial(self.store.save, archive, write, owner := await self.owner(local))
         try:
             return await self._in_thread(save)
         except (Full, OverQuota) as error:
+            if only is not None:
+                raise
             refusal = error
         async with self._making_room:  # or all that wait would count on the same room
             for _ in range(SAVE_TRIES_MAX):
@@ -327,18 +364,21 @@ class DirectoryKeeper:
                     refusal = error
         raise refusal
 
-    def _pack_if_room(self, directory: Path, bytes_max: int, file: IO[bytes]) -> int:
-        """An archive is a second copy, and must not take the journal's reserve."""
-        room = room_in(directory.parent)
-        try:
-            return pack(directory, file, min(bytes_max, room), trio.from_thread.check_cancelled)
-        except TooLarge:
-            if room < bytes_max:
-                raise OSError(errno.ENOSPC, NEARLY_FULL) from None
-            raise
-
     async def _in_thread(self, work: Callable[[], T]) -> T:
         return await trio.to_thread.run_sync(work, limiter=self._threads)
+
+
+def _pack_if_room(
+    packing: Callable[[IO[bytes], int], int], directory: Path, bytes_max: int, file: IO[bytes]
+) -> int:
+    """An archive is a second copy, and must not take the journal's reserve."""
+    room = room_in(directory.parent)
+    try:
+        return packing(file, min(bytes_max, room))
+    except TooLarge:
+        if room < bytes_max:
+            raise OSError(errno.ENOSPC, NEARLY_FULL) from None
+        raise
 
 
 def _before_saving(local: LocalTask, status: TaskStatus, home: Path) -> Saved:

@@ -46,6 +46,14 @@ class Source(NamedTuple):
     """Another instance that was sent it."""
 
 
+class Place(NamedTuple):
+    """Where an output is below ``SYNOD_INPUTS``."""
+
+    path: str
+    has_old_path: bool = False
+    """Whether 1.0.0 had its entries one directory higher."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ArchiveRequest(Record):
     """Asks an agent for archives of one step."""
@@ -153,8 +161,19 @@ def is_output_of(request: ArchiveRequest, attempt: Attempt) -> bool:
 
 
 def place_of(archive: Archive, count: int) -> str:
-    """Return where an output is below ``SYNOD_INPUTS``. ``count``: of its step's tasks."""
+    """Return the directory of an output, as a fetch names it. ``count``: of its step's tasks."""
     return archive.step if count == 1 else f"{archive.step}/{archive.task_index}"
+
+
+def is_array_of_one(step: Step) -> bool:
+    """Say whether a step's only output is laid out as an array's: tomorrow it may have more values."""
+    return step.count == 1 and step.value(0) is not None
+
+
+def input_place(archive: Archive, step: Step) -> Place:
+    if is_array_of_one(step):
+        return Place(f"{archive.step}/0", has_old_path=True)
+    return Place(place_of(archive, step.count))
 
 
 def batches(sources: Iterable[Source]) -> list[tuple[Source, ...]]:

@@ -10,7 +10,7 @@ import hashlib
 import os
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -22,6 +22,7 @@ from agent.decide.model import LocalTask
 from agent.directories.archives import Invalid, Use, pack, unpack
 from agent.host.job_directories import CHECKPOINT, home_of
 from agent.host.room import NEARLY_FULL, check_room
+from agent.process.checkpoints import aliases_of
 from agent.store.blobs import hashed
 from agent.store.keeper import BundleKeeper
 from agent.store.manifest import ENTRIES_MAX, Entry, Manifest, StoreError, on_disk
@@ -111,7 +112,9 @@ class RunningCheckpoints:
             raise StoreError(NEARLY_FULL)
         with tempfile.TemporaryDirectory(dir=keeper.blobs.scratch) as staging:
             archive = Path(staging, "checkpoint.tar")
-            entry = await trio.to_thread.run_sync(self._pack, directory, archive, before)
+            entry = await trio.to_thread.run_sync(
+                self._pack, directory, aliases_of(local, CHECKPOINT), archive, before
+            )
             if entry is None:
                 return False
             manifest = Manifest.of([entry])
@@ -140,11 +143,11 @@ class RunningCheckpoints:
         watched.saved = before
         return True
 
-    def _pack(self, directory: Path, archive: Path, before: bytes) -> Entry | None:
+    def _pack(self, directory: Path, aliases: Sequence[str], archive: Path, before: bytes) -> Entry | None:
         """None: the directory has changed."""
         with archive.open("w+b") as file:
             try:
-                pack(directory, file, self.bytes_max, trio.from_thread.check_cancelled)
+                pack(directory, file, self.bytes_max, trio.from_thread.check_cancelled, aliases)
             except (Invalid, OSError):
                 if fingerprint(directory)[0] == before:
                     raise

@@ -7,7 +7,7 @@ from typing import NamedTuple, TypeVar
 
 import trio
 
-from agent.directories.model import Source, checkpoints, outputs, place_of, without_failed
+from agent.directories.model import Place, Source, checkpoints, input_place, outputs, without_failed
 from cluster import keys
 from cluster.batch.jobs import decoded_attempts, ended_attempts
 from cluster.kinds import Kind
@@ -47,7 +47,7 @@ class Sources:
         earlier = (each for each in attempts if each.number < task.attempt)
         return next(iter(checkpoints(task.job, earlier)), None)
 
-    async def inputs(self, task: JobTask) -> dict[Source, str]:
+    async def inputs(self, task: JobTask) -> dict[Source, Place]:
         """Return a task's inputs, with their places. Raises ``JobGone``."""
         names = list(dict.fromkeys((*task.inputs, *task.paired_inputs)))
         wanted = [keys.job(self._cluster, task.job)]
@@ -67,7 +67,7 @@ class Sources:
                 sources = await step_outputs(self._journal, self._cluster, task.job, name, _own(task))
             if own.when is not When.SUCCESS:  # any other task must not start with a part of its inputs
                 sources = without_failed(sources, StepProgress.unpack(progress.value))
-            places.update({source: place_of(source.archive, step.count) for source in sources})
+            places.update({source: input_place(source.archive, step) for source in sources})
         return places
 
     async def outputs(self, job: str, name: str) -> Sequence[Source]:

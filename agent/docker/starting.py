@@ -31,7 +31,9 @@ from agent.docker.pulls import Pulls
 from agent.docker.sandbox import Sandboxes
 from agent.docker.spec import Image
 from agent.docker.turns import STARTS_A_CORE, Turns
+from agent.docker.users import owner_of
 from agent.host.folder import container_folder
+from agent.host.job_access import hand_over
 from agent.mesos import fetching
 from agent.task_hooks import ProvideVolumes
 from cluster.containers.runtimes import ATTACH_LABEL
@@ -166,6 +168,7 @@ class Starter:
         found = found or await self.api.inspect(container_id) or {}
         if found and found["State"]["Status"] == "created":
             await options.complete(self.api, container, found, local.given.texts)
+        await hand_over(local, self.folder / "tasks" / local.id, partial(owner_of, self.api, container_id))
         if local.task.service and (paths := image_volumes(found)):
             why = (
                 "the image declares a VOLUME, whose data goes with the task unless a volume is mounted there"

@@ -28,7 +28,6 @@ from cluster.storage.bundles import files_key
 
 COPY = "mounted"
 """In a task's directory."""
-UMASK = 0o022
 """Some programs ignore a configuration that anybody may write."""
 
 
@@ -106,7 +105,7 @@ class MountedFiles(Feature):
 
         def unpack() -> None:
             remove(unfinished := copy.with_suffix(".open"))
-            bundles.unpack("", dated, unfinished, None, UMASK)
+            bundles.unpack("", dated, unfinished)
             _make_private(unfinished, manifest, files)
             unfinished.rename(copy)
 

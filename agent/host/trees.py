@@ -1,4 +1,4 @@
-"""Deletes directories that tasks have written to."""
+"""Recognizes and deletes directories that tasks have written to."""
 
 from __future__ import annotations
 
@@ -10,6 +10,13 @@ from itertools import islice
 from pathlib import Path
 
 FEW_ENTRIES, FEW_BYTES = 200, 64 << 20
+_LOCAL_MARKS = ("pyvenv.cfg", "conda-meta", "CACHEDIR.TAG")
+
+
+def is_local(directory: str) -> bool:
+    """Say whether a directory is a cache or a virtual environment, and so of no use on another machine."""
+    is_marked = (os.path.lexists(f"{directory}/{mark}") for mark in _LOCAL_MARKS)
+    return directory.endswith("/__pycache__") or any(is_marked)
 
 
 def remove_if_small(directory: Path) -> bool:

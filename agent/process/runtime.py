@@ -36,6 +36,7 @@ from agent.host.cgroups import Cgroups
 from agent.host.checks import Checks
 from agent.host.confine import TENANTS_NOTE
 from agent.host.folder import container_folder
+from agent.host.job_access import Owner, hand_over
 from agent.mesos import fetching
 from agent.net import probes
 from agent.net.namespaces import check_enforceable
@@ -45,6 +46,7 @@ from agent.process.files import RESTART, attempt_folder, is_alive, read_json, re
 from agent.process.spec import LogLimits, bind_ports, check_probed_port, close_volumes, given_to, make_spec
 from agent.process.supervisors import Supervisors
 from agent.sandbox.limits import read_verdict
+from agent.sandbox.task import user_of
 from agent.supervision.container import SUPERVISOR_KILLED
 from agent.supervision.isolation import hold_variables
 from agent.supervision.state import put_text, start_time
@@ -137,6 +139,7 @@ class ProcessRuntime(Linked):
             if not attempt and fetching.has_downloads(local):
                 await self._fetch(local, container, base, network)
             spec = self._spec(local, container, base, has_network=network is not None)
+            await hand_over(local, base.parent, partial(_owner_of, local, spec))
             put_text(f"{folder}/spec.json", json.dumps(spec))  # its supervisor makes it durable
             is_withdrawn = not attempt and local.is_withdrawn and await local.is_withdrawn()
             reason = STOPPED_BEFORE_START if is_withdrawn else ""
@@ -391,6 +394,13 @@ async def _first(scope: trio.CancelScope, act: Callable[..., Any], *arguments: A
     """Run ``act``, and cancel the others when it is done."""
     await act(*arguments)
     scope.cancel()
+
+
+async def _owner_of(local: LocalTask, spec: dict[str, Any]) -> Owner:
+    await trio.lowlevel.checkpoint()
+    if spec.get("isSandbox"):
+        return user_of(local.id), user_of(local.id)
+    return (spec["user"][0], spec["user"][1]) if spec["user"] else (os.geteuid(), os.getegid())
 
 
 def _health_check(folder: Path) -> HealthCheck | None:

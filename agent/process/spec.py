@@ -26,6 +26,7 @@ from agent.host.folder import VOLUMES, volume_directory
 from agent.host.task_inputs import own_address, variables_of
 from agent.mesos import sandbox
 from agent.net.ports import is_free, pick_port, pick_range
+from agent.process import checkpoints
 from agent.process.accounts import volume_group
 from agent.process.names import resolver_files
 from agent.process.passwd import account_files, name_of, needs_name
@@ -101,6 +102,9 @@ def make_spec(
             **environment,
         }
     environment = {**environment, **job_directories.for_process(local, base.parent, user)}
+    if local.task.job and local.has_directories and not is_sandbox:
+        checkpoint = checkpoints.link(local.task.job, job_directories.home_of(base.parent))
+        environment[job_directories.VARIABLES[job_directories.CHECKPOINT]] = str(checkpoint)
     work = base / "work"
     if is_of_mesos := local.definition.mesos_sandbox is not None:
         work = sandbox.create(base.parent, user and user[:2])

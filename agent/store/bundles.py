@@ -19,6 +19,7 @@ import trio
 from agent.host.trees import remove
 from agent.store.blobs import LISTED, MANIFESTS, Blobs, OverQuota, Owner
 from agent.store.manifest import Entry, Manifest, StoreError, Type, on_disk
+from agent.store.modes import unpack_modes
 from agent.store.request import Name
 from cluster.kinds import digest
 from journal.errors import JournalError
@@ -125,13 +126,14 @@ class Bundles:
             sync_path(directory)
 
     def unpack(
-        self, team: str, manifest: Manifest, target: Path, owner: tuple[int, int] | None, umask: int = 0
+        self, team: str, manifest: Manifest, target: Path, modes: str = "", top_mode: int = 0o755
     ) -> None:
-        """Create a directory, whole or not at all. Any user may use it; its parent keeps others out."""
+        """Create a directory, whole or not at all. ``modes``: from ``pack_modes``."""
         staging = target.with_suffix(".partial")
         remove(staging)
         top = os.fsencode(staging)
-        for entry in (Entry(b"", Type.DIRECTORY), *manifest.entries):
+        entries = zip(manifest.entries, unpack_modes(modes, manifest), strict=True)
+        for entry, mode in ((Entry(b"", Type.DIRECTORY), top_mode), *entries):
             trio.from_thread.check_cancelled()
             path = top + b"/" + entry.path
             if entry.type is Type.LINK:
@@ -143,9 +145,7 @@ class Bundles:
                 os.utime(path, (entry.modified_at, entry.modified_at))
             else:
                 os.mkdir(path)  # noqa: PTH102
-            os.chmod(path, (0o666 if entry.type is Type.FILE else 0o777) & ~umask)  # noqa: PTH101
-            if owner is not None:
-                os.chown(path, *owner)
+            os.chmod(path, mode | (0o400 if entry.is_file else 0o700))  # noqa: PTH101
         staging.rename(target)
 
     async def drop(self, names: dict[Name, float]) -> None:

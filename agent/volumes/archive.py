@@ -11,7 +11,7 @@ import os
 import posixpath
 import stat
 import tarfile
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Container, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -60,17 +60,22 @@ async def pack(directory: Path, send: Send) -> None:
     await _in_thread(run)
 
 
-def write_tar(directory: Path, file: IO[bytes], check: Check) -> int:
-    """Write a directory's archive; return its size without the padding at its end. Blocks."""
+def write_tar(directory: Path, file: IO[bytes], check: Check, only: Container[str] | None = None) -> int:
+    """Write a directory's archive; return its size without the padding at its end. Blocks.
+
+    ``only``: the paths below it to take, if not all.
+    """
     with (
         _opened(str(directory.parent), os.O_PATH) as parent,
         tarfile.open(fileobj=file, mode="w|", bufsize=TAR_BUFFER_BYTES) as tar,
     ):
-        _add(tar, parent, directory.name, TOP, check)
+        _add(tar, parent, directory.name, TOP, check, only)
     return tar.offset
 
 
-def _add(tar: tarfile.TarFile, parent: int, name: str, packed_as: str, check: Check) -> None:
+def _add(
+    tar: tarfile.TarFile, parent: int, name: str, packed_as: str, check: Check, only: Container[str] | None
+) -> None:
     """Add an entry of an open directory, and all below it.
 
     ``TarFile.add`` opens by path, so it would read whatever a task swaps in a link for, as root.
@@ -93,7 +98,9 @@ def _add(tar: tarfile.TarFile, parent: int, name: str, packed_as: str, check: Ch
             raise VolumeError(f"it has more than {DEPTH_MAX} levels of directories")
         with _opened(name, os.O_DIRECTORY, parent) as handle:
             for each in sorted(os.listdir(handle)):  # noqa: PTH208  (an open directory)
-                _add(tar, handle, each, f"{packed_as}/{each}", check)
+                below = f"{packed_as}/{each}"
+                if only is None or below.removeprefix(f"{TOP}/") in only:
+                    _add(tar, handle, each, below, check, only)
 
 
 @contextmanager

@@ -10,12 +10,13 @@ from typing import Annotated
 
 from agent.client.reach import AgentAway
 from agent.directories.client import download
-from agent.directories.model import Source, batches, place_of
+from agent.directories.model import Source, batches, is_array_of_one, place_of
 from agent.directories.sources import job_outputs, step_outputs
 from api.commands.job_lookup import require_reading, selected, shown_job
 from api.commands.session import Json, Misused, Session
 from cluster.fit.demands import JOB_DIRECTORIES, SHARED_DIRECTORIES
 from cluster.records import InstanceStatus
+from cluster.records.jobs import Step
 from cluster.state import ClusterState, InstanceView
 from cluster.storage.bundles import results_name, results_of
 from cluster.syntax import index_sets
@@ -79,7 +80,7 @@ async def get_job_outputs(
     away: dict[str, str] = {}
     for each, sources in chosen:
         for batch in batches(sources):
-            await _Transfer(session, state, cluster, each.count, away).send(batch)
+            await _Transfer(session, state, cluster, each, away).send(batch)
     return result
 
 
@@ -90,7 +91,7 @@ class _Transfer:
     session: Session
     state: ClusterState
     cluster: str
-    count: int
+    step: Step
     away: dict[str, str]
     """Why instances did not answer. They are not asked again."""
     _sent: set[Source] = field(default_factory=set)
@@ -112,7 +113,7 @@ class _Transfer:
         gone = f"instance {batch[0].instance} {why}"
         for source in (each for each in batch if each not in self._sent):
             unreachable = next(filter(None, map(self.away.get, (source.instance, *keepers[source.copy]))), "")
-            place = place_of(source.archive, self.count)
+            place = place_of(source.archive, self.step.count)
             await self.session.send({"place": place, "trouble": unreachable or gone, "lost": not unreachable})
 
     def _keepers(self, source: Source, copy: str) -> list[str]:
@@ -133,8 +134,10 @@ class _Transfer:
         return [it for it in sharing if it.id not in self.away][:STAND_INS_MAX]
 
     async def _pass_on(self, source: Source, offset: int, piece: bytes) -> None:
-        about = {"place": place_of(source.archive, self.count), "size": source.size}
+        about = {"place": place_of(source.archive, self.step.count), "size": source.size}
         about["attempt"] = source.archive.number
+        if is_array_of_one(self.step):
+            about["is_array"] = True
         for start in range(0, len(piece), PART_BYTES):
             data = base64.b64encode(piece[start : start + PART_BYTES]).decode()
             await self.session.send({**about, "offset": offset + start, "data": data})

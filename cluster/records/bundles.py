@@ -15,6 +15,8 @@ from journal.lazy import dataclass
 DIGEST = re.compile(r"[0-9a-f]{64}")
 BYTES_MAX_DEFAULT = 10 << 30
 """Of one team's bundles on one machine, unless it has a quota."""
+INLINE_SCRIPT = "command"
+"""The file in which a task saves a ``command`` that begins with ``#!``."""
 
 
 class FilesUse(StrEnum):
@@ -37,6 +39,8 @@ class JobFiles(Record):
     """Of the directory, in 63 bits. It is usually the same on all machines that mount it."""
     size: int = 0
     """Bytes that a copy takes."""
+    modes: str = ""
+    """The files' permissions, as ``agent.store.modes`` packs them."""
 
     def problem(self) -> str | None:
         if any("\0" in text for text in (self.directory, *self.names)) or any("/" in it for it in self.names):

@@ -17,7 +17,7 @@ from functools import cached_property
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from agent.directories.archives import Invalid, Use, unpack
+from agent.directories.archives import Invalid, Use, link_old_paths, unpack
 from cluster.kinds import NAME, digest
 from cluster.syntax import index_sets
 from journal.text import printable
@@ -117,12 +117,17 @@ class Download:
         with self._record.open("a") as record:  # first: the output appears whole, or not at all
             record.write(f"{part['place']} {part['attempt']}\n")
         target.parent.mkdir(exist_ok=True)
+        output = self._staging / "output"
         try:
-            unpack(archive, self._staging / "output", Use.DOWNLOAD)
+            unpack(archive, output, Use.DOWNLOAD)
         except Invalid as error:
             self._miss({"place": part["place"], "trouble": f"its archive {error}", "lost": True})
         else:
-            (self._staging / "output").rename(target)
+            if part.get("is_array"):
+                (array := self._staging / "array").mkdir()
+                link_old_paths(output.rename(array / "0"))
+                output = array
+            output.rename(target)
             self.fetched += 1
 
     def _miss(self, part: Json) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import getpass
+import os
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -31,7 +32,7 @@ def load_job(file: str, **given: Any) -> Submission:
             data,
             source,
             _path_of(file) or str(Path.cwd() / "job"),
-            Given(**given),
+            Given(**given, directory=_working_directory(), variables=os.environ),
             lambda note: warn(f"warning: {printable(note)}"),
         )
 
@@ -67,6 +68,12 @@ def _path_of(file: str) -> str | None:
         if file == "-" or file.startswith("/dev/")
         else str(Path(file).parent.resolve() / Path(file).name)
     )
+
+
+def _working_directory() -> str:
+    with suppress(OSError):  # it was deleted
+        return str(Path.cwd())
+    return ""
 
 
 def user_name() -> str:

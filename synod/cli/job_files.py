@@ -14,6 +14,7 @@ import trio
 from agent.client.bulk import Remote
 from agent.store.client import put
 from agent.store.manifest import Entry, Manifest, StoreError, on_disk, shown
+from agent.store.modes import pack_modes
 from agent.store.request import PATH, Name, Operation
 from agent.store.transfer import Changed, copy_checked
 from api.files.json_text import InputInvalid
@@ -31,6 +32,10 @@ READINGS_MAX = 3
 """Of files that change while they are sent."""
 NAMES_KEPT, NAMES_SHOWN, WARNINGS_MAX = 8, 5, 5
 CHOOSE = "name those that it needs with files:, or others in .synodignore; files: false sends none"
+ONLY_OUTPUT = "note: tasks run in a copy of the files, and only what they write to $SYNOD_OUTPUT is kept"
+FETCH_WRITTEN = (
+    "note: a machine without this directory uses a copy; `synod job fetch` gets what last steps write there"
+)
 
 Keep = Callable[[AnyTarget, str, Mapping[str, object], Manifest, Choice], bool]
 """``keep``, or what a dry run does in its place."""
@@ -95,20 +100,40 @@ def _send_all(
         warn(printable(f"warning: {note}"))
     if len(notes) > WARNINGS_MAX:
         warn(f"warning: {len(notes) - WARNINGS_MAX} more stay behind")
-    if not is_asked and all(entry.path == os.fsencode(own) for entry in manifest.entries):
-        return None
-    whose = {"name": submission.name, "team": submission.team}
-    if not send(target, cluster, whose, manifest, choice) and not target.as_json:
-        warn(f"the cluster has {_described(manifest)} already")
     names = sorted({own, *(it for it in choice.paths if "/" not in it and it.isprintable())} - {""})
     names.sort(key=lambda name: name != own)
+    whose = {"name": submission.name, "team": submission.team}
+    if is_lone := not is_asked and all(entry.path == os.fsencode(own) for entry in manifest.entries):
+        # The file is in the job already, but tasks still need a copy to write to. Any directory has ".".
+        manifest, names = Manifest.of([]), [own, "."]
+    try:
+        if not send(target, cluster, whose, manifest, choice) and not (target.as_json or is_lone):
+            warn(f"the cluster has {_described(manifest)} already")
+    except Exception as error:
+        if not is_lone or (
+            code_of(unwrap(error)) in (None, UNAVAILABLE) and not isinstance(error, StoreError)
+        ):
+            raise
+        return None
+    if not target.as_json:
+        _explain(submission, choice.left_out, is_asked=is_asked)
     return JobFiles(
         digest=manifest.digest,
         directory=directory,
         inode=Path(directory).stat().st_ino % (1 << 63),
         names=tuple(names[:NAMES_KEPT]),
         size=sum(on_disk(entry.size) for entry in manifest.entries),
+        modes=pack_modes(choice.modes(manifest)),
     )
+
+
+def _explain(submission: Submission, left_out: Sequence[str], *, is_asked: bool) -> None:
+    """Say how a task that runs in a copy of the files differs from a command in their directory."""
+    if left_out:
+        nearest = sorted(left_out, key=lambda path: (path.rstrip("/").count("/"), path))
+        warn(printable(f"not sent, as hidden or ignored: {_listed(nearest)}"))
+    if not any("SYNOD_OUTPUT" in str(each.definition) for each in submission.steps):
+        warn(ONLY_OUTPUT if is_asked else FETCH_WRITTEN)
 
 
 def keep(
@@ -120,7 +145,7 @@ def keep(
     if agents := answer.get("send_to"):
         name = Name(answer["key"].encode(), answer["team"], manifest.digest)
         remotes = [_remote(target, cluster, *agent) for agent in agents.items()]
-        instance = _upload(remotes, name, manifest, choice, is_quiet=target.as_json)
+        instance = _upload(remotes, name, manifest, choice, is_quiet=target.as_json or not manifest.entries)
         call(target, "synod", "KeepFiles", {**params, "sent_to": instance}, waits=True)
     return bool(agents)
 
@@ -178,8 +203,12 @@ class _Meter:
             raise Changed(f"{shown(entry.path)} cannot be read: {error.strerror}") from None
 
 
+def _listed(names: Sequence[str]) -> str:
+    return ", ".join([*names[:NAMES_SHOWN], *["…"][: len(names) > NAMES_SHOWN]])
+
+
 def _described(manifest: Manifest) -> str:
     files = [entry for entry in manifest.entries if entry.is_file]
     names = [os.fsdecode(entry.path) for entry in manifest.entries if b"/" not in entry.path]
-    listed = ", ".join([*names[:NAMES_SHOWN], *["…"][: len(names) > NAMES_SHOWN]])
+    listed = _listed(names)
     return f"{len(files):,} file{'s' * (len(files) != 1)}, {size(sum(it.size for it in files))} ({listed})"

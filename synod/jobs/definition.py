@@ -14,10 +14,12 @@ from api.files.shape import Unfit, as_map, flag, items, join, said, structure
 from cluster.batch.submission import MAIN
 from cluster.containers.sandbox import MEMORY_MIB_DEFAULT
 from cluster.records import Sandbox
+from cluster.records.bundles import INLINE_SCRIPT
 from cluster.records.definitions import PINNED, YES
 from cluster.records.sandboxes import RANGES
 from cluster.syntax.networks import NETWORK_MODES, NETWORKS_LABEL, is_network, networks_label
 from synod.jobs import launch, values
+from synod.jobs.beside import start_beside
 from synod.jobs.launch import Script
 from synod.jobs.values import Fields, between, string
 from synod.jobs.words import pairs
@@ -177,7 +179,7 @@ def _launch(
     task: Fields, directory: str, script: Script | None, *, has_own_root: bool, has_files: bool
 ) -> Json:
     command, entry_point = task.get("command", _command, []), task.get("entry_point", arguments, [])
-    working_directory, prelude = task.get("working_directory", string, ""), ""
+    working_directory, prelude, beside = task.get("working_directory", string, ""), "", ""
     in_copy = None
     if has_files and ("working_directory" not in task or _is_below(working_directory)):
         in_copy = posixpath.normpath(working_directory)
@@ -193,15 +195,15 @@ def _launch(
             launch.enter(path, is_required=bool(working_directory), in_copy=in_copy),
         )
         if script is not None:
-            prelude = launch.link_siblings(directory) + prelude
+            beside = start_beside(script, directory, starts_there=path == directory)
     if script is not None:
         task.refuse(("command", "entry_point"), "the script is the command")
-        entry_point, command = launch.of_script(script, prelude, has_own_tmp=has_own_root)
+        entry_point, command = launch.of_script(script, prelude, has_own_tmp=has_own_root, beside=beside)
     elif isinstance(command, str):
         task.refuse(("entry_point",), "a command that is a string runs in a shell: give it as a list")
         if command.startswith("#!"):
             entry_point, command = launch.of_script(
-                Script("command", command), prelude, has_own_tmp=has_own_root
+                Script(INLINE_SCRIPT, command), prelude, has_own_tmp=has_own_root
             )
         else:
             entry_point, command = launch.of_command(command, prelude)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import posixpath
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import field, replace
 from functools import partial
@@ -21,6 +21,7 @@ from journal.text import printable
 from synod.jobs import definition, slurm, step, values
 from synod.jobs.launch import Script
 from synod.jobs.script import is_script, read_script
+from synod.jobs.surprises import surprises
 from synod.jobs.values import Fields
 
 KEYS = ("name", "team", "priority", "keep", "stop_after_failures", "files")
@@ -36,6 +37,9 @@ class Given:
     sizes: Mapping[str, str] = field(default_factory=dict)
     """Keys of the only step, each from the option of its name."""
     name: str | None = None
+    directory: str = ""
+    variables: Collection[str] = ()
+    """The caller's working directory, and the names in its environment. They decide only warnings."""
 
 
 NOTHING = Given()
@@ -55,14 +59,18 @@ def read_job(
     stem = re.sub("[^A-Za-z0-9_-]", "_", posixpath.splitext(file_name)[0])[:NAME_CHARACTERS_MAX] or "job"
     if is_script(text, file_name):
         script, own, lines = read_script(text, source, file_name)
-        borrowed = slurm.read_directives(script.text, source, warn)
+        borrowed, tasks = slurm.read_directives(script.text, source, warn)
         with _placed(source, lines | {option: line for _, option, line in borrowed.values()}):
             fields = Fields(own, "", (*KEYS, *step.KEYS), step.ELSEWHERE)
             fields.refuse(("after", "after_each", "when"), "a script is a job of one step: use a job file")
             for key, (value, option, _) in borrowed.items():
                 if key not in fields and not (key == "values" and "count" in fields):
                     fields.set(key, str(value), option)
-            return _of_script(script, fields, given, stem, directory, partial(_place, source, lines), source)
+            place = partial(_place, source, lines)
+            submission = _of_script(script, fields, given, stem, directory, place, source, tasks)
+            for note in surprises(script, fields, directory, given.directory, given.variables):
+                warn(f"{source}: {note}")
+            return submission
     if given.arguments:
         raise InputInvalid(f"{source}: only a script takes arguments; pass values to a job file with --env")
     lines = lines_of(data, source)
@@ -74,7 +82,14 @@ def read_job(
 
 
 def _of_script(
-    script: Script, fields: Fields, given: Given, stem: str, directory: str, place: partial[str], source: str
+    script: Script,
+    fields: Fields,
+    given: Given,
+    stem: str,
+    directory: str,
+    place: partial[str],
+    source: str,
+    slurm_tasks: int | None,
 ) -> Submission:
     _apply(given, [fields])
     slurm.multiply_memory(fields)
@@ -84,7 +99,11 @@ def _of_script(
     submission = replace(_submission(fields, given, stem, []), patterns=patterns)
     script = replace(script, arguments=tuple(definition.arguments([*given.arguments], "arguments")))
     if slurm.has_directives(script.text):
-        script = replace(script, prelude=slurm.exports(fields, submission.name, directory))
+        start = posixpath.normpath(
+            posixpath.join(directory, fields.get("working_directory", values.string, ""))
+        )
+        submitted_in = start if start == given.directory else directory
+        script = replace(script, prelude=slurm.exports(fields, submission.name, submitted_in, slurm_tasks))
     only = step.read_step("main", fields, (), directory, script)
     return replace(submission, steps=(replace(only, place=source),))
 

@@ -5,50 +5,18 @@ from __future__ import annotations
 import glob
 import hashlib
 import os
-import re
 import stat
-from collections.abc import Callable, Iterator, Sequence
-from typing import IO, Any, NamedTuple
+from collections.abc import Callable, Sequence
+from typing import IO
 
 from agent.store.manifest import ENTRIES_MAX, Entry, Manifest, StoreError, Type, shown
-from api.files.json_text import InputInvalid
-from api.files.read import FILE_BYTES_MAX, text_of
+from synod.jobs.ignored import Ignored, Verdict
 
 DEFAULT_BYTES_MAX, DEFAULT_ENTRIES_MAX = 100 << 20, 10_000
-IGNORE_FILES = (".gitignore", ".synodignore")
-"""In a directory the second has the last word."""
-_MARKS = ("pyvenv.cfg", "conda-meta", "CACHEDIR.TAG")
-"""Of directories that are of use only on their machine."""
-_OWN = (("cluster.json", "cluster.lock"), ("agent.json", "tasks"), ("machine.json", "identity"))
-_KEYS = ("identity.pem", "sealing.keys")
-"""What Synod's own directories have, and the files of its keys wherever they are."""
 
 
 class TooMany(StoreError):
     """The files are over a limit."""
-
-
-class _Rules(NamedTuple):
-    """Those of one ignore file."""
-
-    directory: str
-    """With a slash at its end."""
-    patterns: Sequence[tuple[re.Pattern[str], bool]]
-    """Each with whether it leaves out, the last of the file first."""
-    is_own: bool
-
-    def leaves_out(self, path: str) -> bool | None:
-        """As in Git, a pattern that fits only a directory above says nothing: the walk has entered that."""
-        path = path.removeprefix(self.directory)
-        for pattern, is_left in self.patterns:
-            if (fit := pattern.search(path)) and not (fit.lastgroup and fit.end(fit.lastgroup) < len(path)):
-                return is_left
-        return None
-
-    def sparing(self, directory: str) -> _Rules:
-        """Return them without the patterns that fit any name in a directory."""
-        alone = ((it, self._replace(patterns=[it])) for it in self.patterns)
-        return self._replace(patterns=[it for it, one in alone if not one.leaves_out(f"{directory}\x01")])
 
 
 class Choice:
@@ -69,6 +37,8 @@ class Choice:
         """By path below the directory. Each comes after its parent."""
         self._bytes, self._bytes_max, self._entries_max = 0, bytes_max, entries_max
         self._is_exact = False
+        self.left_out: list[str] = []
+        """Hidden or ignored paths that the job may miss."""
 
     @property
     def paths(self) -> Sequence[str]:
@@ -77,7 +47,7 @@ class Choice:
     def add_default(self) -> None:
         """Add all that is neither hidden nor ignored."""
         self._bytes_max, self._entries_max = DEFAULT_BYTES_MAX, DEFAULT_ENTRIES_MAX
-        self._add_below("", _inherited(self._top))
+        self._add_below("", Ignored.above(self._top))
 
     def add_named(self, pattern: str) -> None:
         """Add what a pattern matches, and all of a directory."""
@@ -104,19 +74,23 @@ class Choice:
                 return None
         return self._add_below(path + "/" if parts else "", None)
 
-    def _add_below(self, start: str, rules: Sequence[_Rules] | None) -> None:
-        due = [(start, rules)]
+    def _add_below(self, start: str, ignored: Ignored | None) -> None:
+        due = [(start, ignored)]
         while due:
-            parent, rules = due.pop()
-            if rules is not None:
-                rules = [*rules, *_rules_in(self._top + parent)]
+            parent, ignored = due.pop()
+            ignored = ignored and ignored.entering(self._top + parent)
             try:
                 with os.scandir(self._top + parent) as listing:
                     for entry in listing:
-                        is_directory = entry.is_dir(follow_symlinks=False)
-                        is_wanted = rules is None or not _is_left(entry, is_directory, rules)
-                        if is_wanted and self._add(parent + entry.name) and is_directory:
-                            due.append((f"{parent}{entry.name}/", rules))
+                        path, is_directory = parent + entry.name, entry.is_dir(follow_symlinks=False)
+                        verdict = (
+                            ignored.verdict(entry, is_directory=is_directory) if ignored else Verdict.SEND
+                        )
+                        if verdict is Verdict.MENTION:
+                            self.left_out.append(path + "/" * is_directory)
+                        elif verdict is not Verdict.OMIT and self._add(path) and is_directory:
+                            only_tracked = verdict is Verdict.SEND_TRACKED
+                            due.append((f"{path}/", ignored and ignored._replace(only_tracked=only_tracked)))
             except OSError as error:
                 self._cannot_read(parent or ".", error)
 
@@ -151,6 +125,9 @@ class Choice:
         paths = sorted(self._found, key=lambda path: os.fsencode(path).split(b"/"))
         return Manifest.of([entry for path in paths if (entry := self._entry(path))])
 
+    def modes(self, manifest: Manifest) -> list[int]:
+        return [self._found[os.fsdecode(entry.path)].st_mode & 0o777 for entry in manifest.entries]
+
     def _entry(self, path: str) -> Entry | None:
         facts, name = self._found[path], os.fsencode(path)
         if stat.S_ISDIR(facts.st_mode):
@@ -180,56 +157,3 @@ class Choice:
     def open(self, path: bytes) -> IO[bytes]:
         handle = os.open(os.fsencode(self._top) + path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
         return os.fdopen(handle, "rb")
-
-
-def _is_left(entry: os.DirEntry[str], is_directory: bool, rules: Sequence[_Rules]) -> bool:
-    """The nearest rule that fits decides. Only ``.synodignore`` can ask for a hidden file."""
-    for each in reversed(rules):
-        fit = each.leaves_out(entry.path + "/" * is_directory)
-        if fit or (fit is False and each.is_own):
-            return fit
-        if fit is False:
-            break
-    if entry.name.startswith(".") or entry.name in _KEYS:
-        return True
-
-    def has(name: str) -> bool:
-        return os.path.lexists(f"{entry.path}/{name}")
-
-    return is_directory and (
-        entry.name == "__pycache__" or any(map(has, _MARKS)) or any(all(map(has, names)) for names in _OWN)
-    )
-
-
-def _inherited(top: str) -> list[_Rules]:
-    """Return the rules of the directories above, up to the top of a Git repository; none outside of one."""
-    above, directory = [], top
-    while not os.path.lexists(f"{directory}.git"):
-        if directory == "/":
-            return []
-        above.append(directory := directory[: directory.rindex("/", 0, -1) + 1])
-    rules = [each for parent in reversed(above) for each in _rules_in(parent)]
-    # Such patterns as `*` would leave out all of it. But it is where the job is.
-    return [each.sparing(top) for each in rules]
-
-
-def _rules_in(directory: str) -> Iterator[_Rules]:
-    for name in IGNORE_FILES:
-        if os.path.isfile(path := directory + name):  # noqa: PTH113
-            from pathspec import GitIgnoreSpec
-
-            try:
-                with open(path, "rb") as file:  # noqa: PTH123
-                    text = text_of(file.read(FILE_BYTES_MAX + 1), path)
-                lines = os.fsdecode(text.encode()).splitlines()  # as names are read, whatever the locale
-                patterns: Any = GitIgnoreSpec.from_lines(lines).patterns
-                known = [
-                    (each.regex, each.include) for each in reversed(patterns) if each.include is not None
-                ]
-                yield _Rules(directory, known, name == IGNORE_FILES[-1])
-            except OSError as error:
-                raise InputInvalid(f"{path}: {error.strerror}") from None
-            except InputInvalid:
-                raise
-            except ValueError as error:
-                raise InputInvalid(f"{path}: {error}") from None

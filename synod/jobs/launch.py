@@ -24,7 +24,8 @@ a process: it outlasts the others, for 2 s or, after SIGTERM, until SIGKILL."""
 SIGNAL_ALL = {"name": "TINI_KILL_PROCESS_GROUP", "value": "1"}
 """Has the engine's init process pass SIGTERM on to all of the command's process group."""
 FILES_IN_CONTAINER = "/synod/files"
-SIBLINGS_MAX = 1_000
+SAVED = '"$synod_script"'
+"""Where ``of_script`` has saved the script, as a word of the shell."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,14 +69,6 @@ def enter(directory: str, *, is_required: bool, in_copy: str | None = None) -> s
     return f"{copy}cd {quoted} 2>/dev/null || {failed}; "
 
 
-def link_siblings(directory: str) -> str:
-    """Return shell commands that let a script's copy find what is beside the script: a module, say."""
-    few = f"[ $# -gt 1 ] && [ $# -le {SIBLINGS_MAX} ]"
-    return (
-        f'[ "$SYNOD_FILES" ] || (set -- {shlex.quote(directory)}/*; {few} && exec ln -s "$@" .) 2>/dev/null; '
-    )
-
-
 def of_command(command: str | list[str], prelude: str) -> tuple[list[str], list[str]]:
     """Return the entry point and the command. ``prelude``: from ``enter``, or empty."""
     if isinstance(command, str):
@@ -83,9 +76,18 @@ def of_command(command: str | list[str], prelude: str) -> tuple[list[str], list[
     return [*SHELL, f'{prelude}exec "$@"', "sh"] if prelude else [], command
 
 
-def of_script(script: Script, prelude: str, *, has_own_tmp: bool) -> tuple[list[str], list[str]]:
-    """The same for a script. It is an argument, which the shell saves where it is removed with the task."""
+def of_script(
+    script: Script, prelude: str, *, has_own_tmp: bool, beside: str = ""
+) -> tuple[list[str], list[str]]:
+    """The same for a script. It is an argument, which the shell saves where it is removed with the task.
+
+    ``beside``: from ``start_beside``, or empty.
+    """
     file = f'"${{SYNOD_FILES:-{"/tmp" if has_own_tmp else "$PWD"}}}"/{shlex.quote(script.name)}'
-    save = f'synod_script={file}; printf %s "$1" >"$synod_script" || exit; shift; '
-    run = f'exec {shlex.join(script.interpreter)} "$synod_script" "$@"'
-    return [*SHELL, save + prelude + script.prelude + run, "sh"], [script.text, *script.arguments]
+    # Among the job's files it may be there already, with its mode and its time.
+    save = (
+        f'synod_script={file}; if [ ! -f {SAVED} ] || [ "$(cat {SAVED} && echo .)" != "$1." ]; then '
+        f'[ ! -f {SAVED} ] || chmod u+w {SAVED}; printf %s "$1" >{SAVED} || exit; fi; shift; '
+    )
+    run = f'exec {shlex.join(script.interpreter)} {SAVED} "$@"'
+    return [*SHELL, save + prelude + script.prelude + beside + run, "sh"], [script.text, *script.arguments]

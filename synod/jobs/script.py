@@ -68,8 +68,10 @@ def _words(text: str, source: str) -> Iterator[tuple[int, str]]:
         yield from ((number, word) for word in words)
 
 
-def without_comment(line: str) -> str:
-    pieces = re.finditer(r"""'[^']*'|"(?:[^"\\]|\\.)*+"|\\.|(?<!\S)(#)""", line)
+def without_comment(line: str, *, needs_space: bool = True) -> str:
+    """``needs_space``: whether only a ``#`` at the start of a word begins one, as in a shell."""
+    start = r"(?<!\S)" if needs_space else ""
+    pieces = re.finditer(rf"""'[^']*'|"(?:[^"\\]|\\.)*+"|\\.|{start}(#)""", line)
     return line[: next((piece.start() for piece in pieces if piece[1]), len(line))]
 
 

@@ -41,12 +41,12 @@ def source(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("use", "mode"), [(Use.INPUT, 0o555), (Use.CHECKPOINT, 0o777), (Use.DOWNLOAD, 0o755)]
+    ("use", "mode"), [(Use.INPUT, 0o540), (Use.CHECKPOINT, 0o742), (Use.DOWNLOAD, 0o740)]
 )
-def test_names_contents_and_times_survive_and_setuid_does_not(tmp_path, source, use, mode):
+def test_names_contents_modes_and_times_survive_and_setuid_does_not(tmp_path, source, use, mode):
     name = "d/" + os.fsdecode(b"caf\xe9 \n" + b"long" * 50)
     (source / name).write_bytes(b"\0\1")
-    (source / name).chmod(0o4700)
+    (source / name).chmod(0o4742)
     os.utime(source / name, (5, 5))
     target = unpacked(tmp_path, packed(source), use)
     about = (target / name).stat()
@@ -59,11 +59,32 @@ def test_a_link_within_is_kept(tmp_path, source, target):
     assert (unpacked(tmp_path, packed(source)) / "d/link").readlink() == Path(target)
 
 
-@pytest.mark.parametrize("target", ["/x", "../../x", "up/..", "../d/up/../x"])
-def test_a_link_that_may_lead_outside_is_refused(source, target):
+@pytest.mark.parametrize(
+    ("target", "saved"),
+    [
+        ("{source}/x", "../x"),
+        ("{source}", ".."),
+        ("{source}/d/up/x", "up/x"),
+        ("/synod/output/d/x", "x"),
+        ("/synod/output/d/../x", "../x"),
+        ("../../source/d/x", "x"),
+        ("up/d/../x", "../x"),
+    ],
+)
+def test_any_link_that_ends_within_is_made_relative(tmp_path, source, target, saved):
     (source / "d/up").symlink_to("..")
-    (source / "d/link").symlink_to(target)
-    with pytest.raises(Invalid, match="a link that may lead outside: 'd/link'"):
+    (source / "d/link").symlink_to(target.format(source=source))
+    pack(source, file := io.BytesIO(), 1 << 20, lambda: None, ["/synod/output"])
+    assert (unpacked(tmp_path, file.getvalue()) / "d/link").readlink() == Path(saved)
+
+
+@pytest.mark.parametrize(
+    "target", ["/x", "../../x", "up/..", "../d/up/../x", "{source}2/x", "{source}/../x", "{source}/d/up/../x"]
+)
+def test_a_link_that_leads_outside_is_refused(source, target):
+    (source / "d/up").symlink_to("..")
+    (source / "d/link").symlink_to(target.format(source=source))
+    with pytest.raises(Invalid, match="a link that leads outside: 'd/link'"):
         packed(source)
 
 

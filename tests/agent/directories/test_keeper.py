@@ -237,9 +237,9 @@ async def test_room_is_made_once_although_the_collector_passes_during_the_save(t
             await submit(journal, f"old{number}", state=JobState.SUCCEEDED, ended_at=1.0 + number)
             keeper.store.save(ARCHIVE._replace(job=f"old{number}"), lambda file: file.write(bytes(MIB // 2)))
 
-        def pack_beside_collector(*arguments):
+        def pack_beside_collector(*arguments, **options):
             keeper.store.collected()
-            return pack(*arguments)
+            return pack(*arguments, **options)
 
         monkeypatch.setattr("shutil.disk_usage", lambda _path: disk_of(tmp_path, 25))
         monkeypatch.setattr("agent.directories.keeper.pack", pack_beside_collector)

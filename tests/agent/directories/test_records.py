@@ -45,7 +45,7 @@ async def test_inputs_are_those_of_the_newest_success(tmp_path, autojump_clock):
 
         async def inputs(name):
             task = JobTask(job="j", step=name, index=0, attempt=1, inputs=("a",))
-            return {place: it.archive.number for it, place in (await sources.inputs(task)).items()}
+            return {place.path: it.archive.number for it, place in (await sources.inputs(task)).items()}
 
         await submit(journal)
         for index in range(3):

@@ -1,12 +1,15 @@
 """Which of the files beside a job's file go with it."""
 
 import os
+import random
+import subprocess
 
 import pytest
 
 from agent.store.manifest import StoreError
 from synod.jobs import files
 from synod.jobs.files import Choice, TooMany
+from tests.harness.sets import in_ci
 
 
 def make(top, **contents):
@@ -90,3 +93,42 @@ def test_a_job_in_an_ignored_directory_keeps_the_other_rules(tmp_path, pattern):
         runs__1__run=b"",
     )
     assert chosen(tmp_path / "runs/1") == "run"
+
+
+def test_the_clones_excludes_count_and_a_line_that_git_passes_over_does_not(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    make(
+        tmp_path, git__ignore=b"*.swp", p__dot_git__info__exclude=b"local", p__dot_gitignore=b"# \xe9\nb\\\nc"
+    )
+    make(tmp_path / "p", **dict.fromkeys(("adot_swp", "b", "c", "local", "dot_env", "d__local"), b""))
+    (choice := Choice(str(tmp_path / "p"), pytest.fail)).add_default()
+    assert sorted(choice.paths) == ["b", "d"]
+    assert sorted(choice.left_out) == [".env", "a.swp", "c", "d/local", "local"]
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("seed", in_ci(15, range(400)))
+def test_the_choice_is_that_of_git(tmp_path, seed):
+    rng, names = random.Random(seed), ("a", "b.log", "lib", "log", "x y")
+    patterns = ("log*", "*.log", "/a", "lib/", "lib/a", "**/log", "lib/*", "a/**", "x y", "b\\", "[", "*")
+    patterns += ("*/", "**/", "**", "lib/**/", "lib/**/a", "l?[bg]", "a/*/", "log ")
+
+    def git(*words, directory=tmp_path):
+        return subprocess.check_output(["git", "-C", directory, *words], text=True).split("\0")[:-1]
+
+    def rules():
+        return "".join(f"{'!' * (rng.random() < 0.3)}{pattern}\n" for pattern in rng.sample(patterns, 2))
+
+    git("init", "-q")
+    paths = {tmp_path.joinpath(*rng.choices(names, k=rng.randint(2, 4))) for _ in range(40)}
+    files = sorted(paths - {parent for path in paths for parent in path.parents})
+    for file in files:
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_text("x")
+    for file in (".gitignore", ".git/info/exclude", rng.choice(files).with_name(".gitignore")):
+        (tmp_path / file).write_text(rules())
+    git("add", "-f", *rng.sample(files, 8))
+    listed = git("ls-files", "-z", "--cached", "--others", "--exclude-standard")
+    (choice := Choice(str(tmp_path), pytest.fail)).add_default()
+    sent = {path for path in choice.paths if (tmp_path / path).is_file()}
+    assert sent == {path for path in listed if ".gitignore" not in path}

@@ -293,7 +293,7 @@ def test_a_script_travels_with_its_job_and_runs_in_its_interpreter(saved, tmp_pa
     )
     assert only.run["placementConstraints"] == [{"type": "memberOf", "expression": "attribute:rack == a"}]
     assert run(only, tmp_path).stdout == f"b # c bash my script {home}\n"
-    assert not list(home.iterdir()) and (tmp_path / "my script").read_bytes() == SCRIPT.encode()
+    assert not list(home.iterdir()) and (tmp_path / "my script").read_bytes().endswith(SCRIPT.encode())
 
 
 @pytest.mark.parametrize(

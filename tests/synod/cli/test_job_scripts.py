@@ -23,7 +23,9 @@ env | sed -n 's/^SLURM_//p'
 
 
 def read(text, name="a.sh", notes=None, **given):
-    return read_job(text.encode(), name, f"/{name}", Given(**given), ([] if notes is None else notes).append)
+    return read_job(
+        text.encode(), name, f"/nowhere/{name}", Given(**given), ([] if notes is None else notes).append
+    )
 
 
 def output(step, directory, **variables):
@@ -51,21 +53,78 @@ def test_slurms_lines_take_effect_or_are_named(line_end, tmp_path):
         "a.sh:8: #SBATCH is ignored after the first command, as in Slurm",
     ]
     told = output(
-        only, tmp_path, SYNOD_JOB="j-1", SYNOD_ATTEMPT="2", SYNOD_TASK_INDEX="1", SYNOD_TASK_VALUE="5"
+        only, tmp_path, SYNOD_JOB="my-j-0000ff", SYNOD_ATTEMPT="2", SYNOD_TASK_INDEX="1", SYNOD_TASK_VALUE="5"
     )
     assert set(told.split()) == {
-        *("JOB_NAME=my_sweep", "JOB_ID=j-1_1", "RESTART_COUNT=1", "SUBMIT_DIR=/", "NTASKS=1"),
-        *("CPUS_PER_TASK=2", "CPUS_ON_NODE=2", "MEM_PER_NODE=2048", "ARRAY_JOB_ID=j-1", "ARRAY_TASK_ID=5"),
+        *("JOB_NAME=my_sweep", "JOB_ID=100025500001", "RESTART_COUNT=1", "SUBMIT_DIR=/nowhere"),
+        *("PROCID=0", "LOCALID=0", "NODEID=0"),
+        *(
+            "CPUS_PER_TASK=2",
+            "CPUS_ON_NODE=2",
+            "MEM_PER_NODE=2048",
+            "ARRAY_JOB_ID=1000255",
+            "ARRAY_TASK_ID=5",
+        ),
         *("ARRAY_TASK_COUNT=4", "ARRAY_TASK_MIN=1", "ARRAY_TASK_MAX=20", "ARRAY_TASK_STEP=4"),
     }
 
 
 @pytest.mark.parametrize(
     ("time", "seconds"),
-    [("5", 300), ("5:7", 307), ("1:2:3", 3_723), ("1-2", 93_600), ("1-2:3:4", 93_784), ("0", None)],
+    [("5", 300), ("0:30", 60), ("1:2:3", 3_780), ("1-2", 93_600), ("1-2:3:4", 93_840), ("0", None)],
 )
 def test_slurms_times(time, seconds):
     assert read(f"#SBATCH -t {time}\n", "sweep").steps[0].step.timeout_s == seconds
+
+
+@pytest.mark.parametrize(
+    ("options", "cores", "mib", "gpus", "variables"),
+    [
+        ("--ntasks=16 --mem-per-cpu=2G", 16, 32_768, 0, "16 1"),
+        ("-n 2 -c 3 --mem=1G --gpus-per-task=2", 6, 1_024, 4, "2 3"),
+        ("--nodes=1 --ntasks-per-node=4 --gpus=1", 4, 0, 1, "4 1"),
+        ("--ntasks=1", 0, 0, 0, "1 1"),
+        ("--gres=gpu:2080ti:2", 0, 0, 2, "1"),
+        ("--gres=gpu:1g.10gb:1", 0, 0, 1, "1"),
+        ("--gres=lscratch:10,gpu:1,gpu:a100:2", 0, 0, 3, "1"),
+        ("--gres=lscratch:10", 0, 0, 0, "1"),
+        ("--mem=1G#2G -c 8\n #SBATCH --mem=3G", 0, 1_024, 0, "1"),
+    ],
+)
+def test_slurms_amounts(options, cores, mib, gpus, variables, tmp_path):
+    [only] = read(f"#SBATCH {options}\necho $SLURM_NTASKS $SLURM_CPUS_PER_TASK").steps
+    asked = only.definition["containerDefinitions"][0].get("resourceRequirements", [{"value": 0}])[0]["value"]
+    amounts = only.definition.get("cpu", 0), only.definition.get("memory", 0), asked
+    assert [*map(int, amounts)] == [cores * 1_024, mib, gpus]
+    assert output(only, tmp_path, SYNOD_JOB="j-1").strip() == variables
+
+
+@pytest.mark.parametrize(
+    ("text", "warning"),
+    [
+        ("#SBATCH -N 2", "a.sh:1: #SBATCH --nodes: the script gets one machine"),
+        (" #SBATCH -t 1", "a.sh:1: #SBATCH is ignored if it is indented"),
+        ("#SBATCH -t 1", "but in Slurm it would start here: for that, add #SYNOD working_directory=.."),
+        ("#SBATCH -t 1\n#SYNOD working_directory=..", ""),
+        (
+            "TOKEN=${TOKEN:-x}",
+            'it reads TOKEN, but a job does not inherit your environment: pass -e TOKEN="$TOKEN"',
+        ),
+        ("#!/bin/python\nos.environ.get('TOKEN')", "it reads TOKEN"),
+        ("TOKEN=1; echo $TOKEN $HOME $UNSET", ""),
+        ("#SYNOD environment.TOKEN=1\necho $TOKEN", ""),
+        ('cd "$(dirname "$0")/.."', "it uses a path above its directory"),
+        ("# ../a $TOKEN\necho {1..3} wait...", ""),
+    ],
+)
+def test_a_script_that_would_differ_from_its_callers_run_gets_a_warning(text, warning):
+    read(text, notes=(notes := []), directory="/", variables=("TOKEN", "HOME"))
+    assert warning in "".join(notes) if warning else not notes
+
+
+def test_a_script_that_starts_where_it_was_submitted_has_that_as_its_submit_directory(tmp_path):
+    [only] = read("#SBATCH -t 1\n#SYNOD working_directory=..\necho $SLURM_SUBMIT_DIR", directory="/").steps
+    assert output(only, tmp_path, SYNOD_JOB="j-1") == "/\n"
 
 
 def test_memory_for_each_core_follows_the_command_line():
@@ -81,7 +140,7 @@ def test_the_command_line_counts_before_synods_lines_and_those_before_slurms(tmp
     arguments, sizes = ("a b", "", "$(x)'", "-e"), {"memory": "3G", "count": "7"}
     [only] = read(text, arguments=arguments, environment={"B": "3"}, sizes=sizes).steps
     assert (only.step.timeout_s, only.step.count, only.definition["cpu"]) == (5, 7, "4096")
-    assert output(only, tmp_path) == "1|3|3072|a b||$(x)'|-e|"
+    assert output(only, tmp_path, SYNOD_JOB="j-1") == "1|3|3072|a b||$(x)'|-e|"
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,50 @@
+"""Warnings about a script that would behave otherwise as a job than in its caller's shell. PURE."""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from collections.abc import Collection, Iterator
+
+from synod.jobs import definition, slurm
+from synod.jobs.launch import Script
+from synod.jobs.values import Fields
+
+NAMES_SHOWN = 5
+_NAME = r"[A-Za-z_][A-Za-z0-9_]*+"
+_READ = re.compile(rf"""\$\{{?({_NAME})|(?:environ|getenv|ENV)(?:\.get)?[\[({{]\s*+["']?({_NAME})""")
+_ASSIGNED = re.compile(rf"(?<![\w$-])({_NAME})=(?![\"']?\$\{{?\1\b)|\b(?:for|read(?: -r)?) ({_NAME})")
+"""Not ``A=${A:-1}``, which is how scripts take an option from their environment."""
+_ABOVE = re.compile(r"""[\s"'/=]\.\.(?:[/"']|$)|\.parent\.parent\b|\.parents\[[1-9]""", re.MULTILINE)
+_PROVIDED = re.compile(
+    r"(?:SYNOD|SLURM)_.*|PATH|HOME|USER|LANG|LC_ALL|TZ|TMPDIR|(?:OLD)?PWD|HOSTNAME|SHLVL|_"
+)
+
+
+def surprises(
+    script: Script, task: Fields, directory: str, caller: str, variables: Collection[str]
+) -> Iterator[str]:
+    """``caller`` and ``variables``: the working directory and the environment of whoever submits it."""
+    code = re.sub(r"(?m)^[ \t]*+#.*", "", script.text)
+    if _ABOVE.search(code) and definition.starts_beside_file(task):
+        yield f"it uses a path above its directory, but only what is in {directory} is sent to other machines"
+    if lacking := _lacking(code, task, variables):
+        names = ", ".join([*lacking[:NAMES_SHOWN], *["…"][: len(lacking) > NAMES_SHOWN]])
+        option = f'-e {lacking[0]}="${lacking[0]}"'
+        yield f"it reads {names}, but a job does not inherit your environment: pass {option}"
+    is_elsewhere = caller not in ("", directory) and "working_directory" not in task
+    if is_elsewhere and slurm.has_directives(script.text) and definition.starts_beside_file(task):
+        yield (
+            f"it starts in {directory}, but in Slurm it would start here: for that, add "
+            f"#SYNOD working_directory={posixpath.relpath(caller, directory)}"
+        )
+
+
+def _lacking(code: str, task: Fields, variables: Collection[str]) -> list[str]:
+    """Return the caller's variables that a script reads, and neither sets nor gets."""
+    known = {*map("".join, _ASSIGNED.findall(code))}
+    known |= {name for key in ("environment", "secrets") for name in task.get(key, definition.variables, {})}
+    read = dict.fromkeys(map("".join, _READ.findall(code)))
+    return [
+        name for name in read if name in variables and name not in known and not _PROVIDED.fullmatch(name)
+    ]
