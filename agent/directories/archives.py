@@ -64,7 +64,7 @@ class _Rules:
         if member is None or member.sparse is not None or member.type not in _ALLOWED:
             raise Invalid(f"has a special file, {shown}: only files, directories and links are kept")
         if member.issym() and not stays_inside(member.linkname, depth=name.count("/") - 1):
-            raise Invalid(f"has a link that leads outside: {shown} -> {member.linkname[:200]!r}")
+            raise Invalid(f"has a link that may lead outside: {shown} -> {member.linkname[:200]!r}")
         if member.islnk() and self._kinds.get(member.linkname) != tarfile.REGTYPE:
             raise Invalid(f"has a hard link to something other than its files: {shown}")
         self._kinds[name] = member.type

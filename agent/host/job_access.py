@@ -66,22 +66,26 @@ def _give_all(home: Path, owner: Owner | None) -> None:
         owner = owner if agent == 0 else None
         for entry in chain(_entries(home / FILES), _entries(home / CHECKPOINT)):
             _give(entry.path, entry.facts.st_mode, owner, shared=0o7)
-        for entry in _entries(home / INPUTS):
-            if entry.facts.st_mode >> 6 & 0o5 & ~entry.facts.st_mode:  # not everyone may read it
-                _give_input(entry, owner, home)
+        _give_inputs(home, owner)
     (home / _DUE).unlink(missing_ok=True)
 
 
-def _give_input(entry: _Entry, owner: Owner | None, home: Path) -> None:
-    if entry.name == "." or entry.facts.st_nlink == 1:
-        _give(entry.path, entry.facts.st_mode, owner, shared=0o5)
-        return
-    check_room(home, entry.facts.st_size)  # other tasks share this file, so it takes a copy
-    handle, copy = tempfile.mkstemp(dir=home)
-    os.close(handle)
-    shutil.copy2(entry.path, copy)
-    _give(copy, entry.facts.st_mode, owner, shared=0o5)
-    os.replace(copy, entry.name, dst_dir_fd=entry.directory)
+def _give_inputs(home: Path, owner: Owner | None) -> None:
+    """Give those that not everyone may read. Other tasks share files by hard links, so it takes copies."""
+    with tempfile.TemporaryDirectory(dir=home) as copies:
+        for entry in _entries(home / INPUTS):
+            mode, path = entry.facts.st_mode, entry.path
+            if not mode >> 6 & 0o5 & ~mode:
+                continue
+            is_copied = (copy := Path(copies, str(entry.facts.st_ino))).exists()
+            if not (is_copied or (stat.S_ISREG(mode) and entry.facts.st_nlink > 1)):
+                _give(path, mode, owner, shared=0o5)
+                continue
+            if not is_copied:
+                check_room(home, entry.facts.st_size)
+                _give(shutil.copy2(path, str(copy)), mode, owner, shared=0o5)
+            os.link(copy, f"{copies}/next")
+            os.replace(f"{copies}/next", entry.name, dst_dir_fd=entry.directory)
 
 
 def _give(path: str, mode: int, owner: Owner | None, *, shared: int) -> None:

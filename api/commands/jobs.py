@@ -222,6 +222,7 @@ async def _description(session: Session, view: JobView) -> Json:
     view = state.job(cluster, view.id) or view
     document = {"cluster": cluster, "revision": state.revision, **job_rows.job_row(view)}
     document["steps"] = _step_rows(session, state, view)
+    document["has_outputs"] = any(view.progress(step.name).outputs for step in view.job.steps)
     document["running"] = job_rows.running_rows(state, view)
     failed = await _failures(session, view)
     document["failures"] = [job_rows.attempt_row(state, cluster, it, view.job.step(it.step)) for it in failed]

@@ -27,6 +27,7 @@ from synod.cli.client import AnyTarget, call
 from synod.cli.failures import FAILED, UNAVAILABLE, CommandFailed, code_of, misuse, unwrap
 from synod.cli.output import progress, warn
 from synod.jobs.files import Choice, TooMany
+from synod.jobs.script import DOCUMENT_SUFFIXES
 
 READINGS_MAX = 3
 """Of files that change while they are sent."""
@@ -115,7 +116,7 @@ def _send_all(
         ):
             raise
         return None
-    if not target.as_json:
+    if not (target.as_json or (is_lone and own.lower().endswith(DOCUMENT_SUFFIXES) and not choice.left_out)):
         _explain(submission, choice.left_out, is_asked=is_asked)
     return JobFiles(
         digest=manifest.digest,

@@ -87,6 +87,8 @@ def show(job: Json) -> None:
         click.echo(f"\n`synod job attempts {job['job']}` lists all {job['tasks']['failed']} failed tasks.")
     if job["state"] == "FAILED":
         click.echo(f"\n`synod job retry {job['job']}` runs again what did not succeed.")
+    elif job["state"] == "SUCCEEDED" and job.get("has_outputs"):
+        click.echo(f"\n`synod job fetch {job['job']}` gets the files that it left.")
 
 
 def _noteworthy(steps: list[Json]) -> list[Json]:

@@ -83,7 +83,7 @@ def _under_name(script: Script, original: str, *, starts_there: bool) -> str:
 
 
 def _may_read_itself(script: Script) -> bool:
-    """Python does, in each process that it spawns. A shell script does not if it only takes its path apart."""
+    """Python does, in each process that it spawns. A shell script that only takes its path apart does not."""
     if _program_of(script) not in _POSIX_SHELLS:
         return True
     return _OWN_PATH.search(_PATH_ONLY.sub("", script.text)) is not None

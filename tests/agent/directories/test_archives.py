@@ -84,7 +84,7 @@ def test_any_link_that_ends_within_is_made_relative(tmp_path, source, target, sa
 def test_a_link_that_leads_outside_is_refused(source, target):
     (source / "d/up").symlink_to("..")
     (source / "d/link").symlink_to(target.format(source=source))
-    with pytest.raises(Invalid, match="a link that leads outside: 'd/link'"):
+    with pytest.raises(Invalid, match="a link that may lead outside: 'd/link'"):
         packed(source)
 
 

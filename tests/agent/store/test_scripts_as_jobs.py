@@ -147,6 +147,7 @@ def test_what_a_lone_script_writes_far_away_is_fetched_but_not_its_scratch(proje
         f"#SYNOD constraints='attribute:machine == {CONFINED}'\n{scratch}; echo 1 > a"
     )
     assert run_without(project, synod, str(project / "lone.sh"))[1] == ""
+    assert "`synod job fetch lone-" in synod("job", "wait", "lone").out
     assert synod("job", "fetch", "lone", "--to", "out").code == 0
     assert [*Path("out/main").iterdir()] == [Path("out/main/a")]
 
