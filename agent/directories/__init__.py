@@ -12,7 +12,7 @@ data never passes through it. An archive is one file: it is durable after one sy
 * ``fetcher``: gets archives from wherever they are, once for all tasks;
 * ``keeper``: fills a task's directories before its start, and saves them after its end;
 * ``files``: a task's copy of its job's files; ``running``: its checkpoints while it runs;
-* ``written``: what a task has added to that copy;
+* ``written``: what a task has written there, to be kept as its output;
 * ``eviction``: whose data makes room in a full store (pure);
 * ``collector``: deletes what nothing refers to.
 

@@ -14,7 +14,7 @@ import trio
 from agent.decide.model import LocalTask
 from agent.decide.volumes import Unfit
 from agent.directories.sources import JobGone, remember
-from agent.directories.written import record_sent
+from agent.directories.written import SENT
 from agent.host.job_directories import FILES
 from agent.host.room import NoRoom, check_room
 from agent.process.accounts import FIRST, family_id
@@ -73,9 +73,9 @@ class FileProvider:
         try:
             with keeper.bundles.using(name):
                 try:
-                    await self._copy(name, local, home, files)
+                    await self._copy(name, local, home, files.modes)
                 except Changed:  # now the damaged blob is missing, and is fetched
-                    await self._copy(name, local, home, files)
+                    await self._copy(name, local, home, files.modes)
         except (StoreError, NoRoom) as error:
             if task.files is FilesUse.ASKED:
                 raise
@@ -83,7 +83,7 @@ class FileProvider:
             return f"starting without the job's files: {error}"
         return ""
 
-    async def _copy(self, name: Name, local: LocalTask, home: Path, files: JobFiles) -> None:
+    async def _copy(self, name: Name, local: LocalTask, home: Path, modes: str) -> None:
         task = local.task.job
         assert task is not None
         job = task.job
@@ -93,11 +93,11 @@ class FileProvider:
         check_room(home, sum(on_disk(entry.size) for entry in manifest.entries))
 
         def unpack() -> None:
-            if task.files is FilesUse.DEFAULT and task.is_result:
-                record_sent(home, manifest, files.names[0] if files.names else "")
+            if task.keeps_written:
+                (home / SENT).write_bytes(manifest.packed)
             # An image's entry point may change to any user.
             top_mode = 0o755 if local.is_process else 0o777
-            self._keeper.bundles.unpack(name.team, manifest, home / FILES, files.modes, top_mode)
+            self._keeper.bundles.unpack(name.team, manifest, home / FILES, modes, top_mode)
 
         await trio.to_thread.run_sync(unpack, limiter=self._threads)
 

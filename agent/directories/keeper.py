@@ -32,7 +32,7 @@ from agent.directories.running import RunningCheckpoints
 from agent.directories.shared import SharedStore
 from agent.directories.sources import JobGone, Sources
 from agent.directories.store import Full, LocalStore
-from agent.directories.written import SENT, written_paths
+from agent.directories.written import written_in, written_paths
 from agent.host.job_access import mark_due
 from agent.host.job_directories import (
     BOOT,
@@ -243,7 +243,8 @@ class DirectoryKeeper:
             home = home_of(self.task_folder(local.id))
             checkpoints.unlink(local, home)
             is_idle = not local.needs_data and not any(_has_entries(f"{home}/{it}") for it in Content)
-            if is_idle and not has_files(local, home) and not os.path.lexists(f"{home}/{SAVED}"):
+            is_idle = is_idle and not (has_files(local, home) or written_in(local, home))
+            if is_idle and not os.path.lexists(f"{home}/{SAVED}"):
                 self._saved[local.id] = _before_saving(local, status, home)
             else:
                 self._saved[local.id] = None
@@ -311,19 +312,19 @@ class DirectoryKeeper:
         return replace(saved, failure=saved.failure or f"JobDirectoryError: {VARIABLES[content]} {why}")
 
     async def _save_written(self, local: LocalTask, home: Path, saved: Saved) -> Saved:
-        """Make an output of what a task without one has written into its copy of the job's files.
+        """Make an output of what a task without one has written in place of its job's directory.
 
         That may be mere scratch, so it neither fails the task nor takes the room of other data.
         """
         task = local.task.job
-        if task is None or not (home / SENT).exists():
+        if task is None or (directory := written_in(local, home)) is None:
             return saved
         archive = Archive(task.job, task.step, task.index, task.attempt, Content.OUTPUT)
         try:
-            if paths := await self._in_thread(partial(written_paths, home, trio.from_thread.check_cancelled)):
-                return replace(
-                    saved, output_bytes=await self._store(archive, home / FILES, local, only=paths)
-                )
+            if paths := await self._in_thread(
+                partial(written_paths, directory, task.script, trio.from_thread.check_cancelled)
+            ):
+                return replace(saved, output_bytes=await self._store(archive, directory, local, only=paths))
         except (Invalid, Full, OverQuota, OSError, StoreError) as error:
             self.log.warning("output.not_saved", task=local.id, job=task.job, reason=_text(error))
         return saved

@@ -1,7 +1,7 @@
-"""Finds what a task has written into its copy of the job's files. Blocks.
+"""Finds what a task has written in place of its job's directory.
 
 A script that writes its results beside itself expects them to stay. On a machine without its directory it
-runs in a copy, so what is new there becomes its output.
+runs in a copy of the job's files, or else in an empty directory, so what is new there becomes its output.
 """
 
 from __future__ import annotations
@@ -9,40 +9,56 @@ from __future__ import annotations
 import os
 import stat
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
+from agent.decide.model import LocalTask
 from agent.directories.archives import link_within
 from agent.host.job_directories import FILES
 from agent.host.trees import is_local
 from agent.store.manifest import ENTRIES_MAX, Entry, Manifest, Type
-from cluster.records.bundles import INLINE_SCRIPT
 
 SENT = "files.list"
-"""In the home of a task whose writes are kept: the name of its job's file, and the manifest of its copy."""
+"""In a task's home: the manifest of its copy, if what it writes there is to be kept."""
 
 
-def record_sent(home: Path, manifest: Manifest, job_file: str) -> None:
-    (home / SENT).write_bytes(os.fsencode(job_file) + b"\0" + manifest.packed)
+def written_in(local: LocalTask, home: Path) -> Path | None:
+    """Return the directory that may have a stopped task's results. It is quick."""
+    task = local.task.job
+    if task is None or not task.keeps_written:
+        return None
+    if os.access(f"{home}/{SENT}", os.F_OK):
+        return home / FILES
+    with suppress(OSError), os.scandir(work := home.parent / local.containers[0].name / "work") as listing:
+        return work if any(not _is_own(file.name, task.script, has_copy=False) for file in listing) else None
+    return None
 
 
-def written_paths(home: Path, tick: Callable[[], None]) -> set[str]:
-    """Return what is new and worth saving, with its parents. Raises ``OSError``, ``StoreError``."""
-    job_file, _, packed = (home / SENT).read_bytes().partition(b"\0")
-    sent = {os.fsdecode(entry.path): entry for entry in Manifest.unpack(packed).entries}
-    scripts = (os.fsdecode(job_file), INLINE_SCRIPT)  # a task's command line saves its script in the copy
-    top, written, due = home / FILES, set[str](), [""]
+def _is_own(path: str, script: str, *, has_copy: bool) -> bool:
+    """A task's own directory may be its ``HOME`` too, in which programs hide caches and credentials."""
+    return path == script or (path.startswith(".") and not has_copy)
+
+
+def written_paths(top: Path, script: str, tick: Callable[[], None]) -> set[str]:
+    """Return what is new and worth saving, with its parents. Blocks; raises ``OSError``, ``StoreError``."""
+    has_copy = top.name == FILES
+    entries = Manifest.unpack(top.with_name(SENT).read_bytes()).entries if has_copy else ()
+    sent = {os.fsdecode(entry.path): entry for entry in entries}
+    written, due = set[str](), [""]
     while due and len(written) <= ENTRIES_MAX:
         with os.scandir(top / (parent := due.pop())) as listing:
             for file in listing:
                 tick()
                 path = parent + file.name
+                if _is_own(path, script, has_copy=has_copy):
+                    continue
                 if file.is_dir(follow_symlinks=False):
                     if is_local(file.path):
                         continue
                     due.append(f"{path}/")
                 elif file.is_symlink() and link_within(top, (), path, os.readlink(file)) is None:  # noqa: PTH115
                     continue
-                if path not in scripts and _is_new(file, sent.get(path)):
+                if _is_new(file, sent.get(path)):
                     while path and path not in written:
                         written.add(path)
                         path = path.rpartition("/")[0]

@@ -15,8 +15,6 @@ from journal.lazy import dataclass
 DIGEST = re.compile(r"[0-9a-f]{64}")
 BYTES_MAX_DEFAULT = 10 << 30
 """Of one team's bundles on one machine, unless it has a quota."""
-INLINE_SCRIPT = "command"
-"""The file in which a task saves a ``command`` that begins with ``#!``."""
 
 
 class FilesUse(StrEnum):

@@ -143,6 +143,8 @@ class Step(Record):
     """MiB. After a kill for memory the next attempt gets twice as much, up to this."""
     files: FilesUse | None = None
     """How its tasks get the job's files, if that has any."""
+    script: str = ""
+    """The file in which its tasks save their script before they run it. It is none of their results."""
     checkpoint_every_s: float | None = None
     """How often a running task's checkpoint is saved. 0: never. None: the default."""
     max_wait_s: float | None = None

@@ -56,9 +56,12 @@ class JobTask(Record):
     """The same, for steps of which it needs only the task with its own index."""
     is_result: bool | None = None
     """Whether its output is kept on two machines: no step goes on from it."""
+    keeps_written: bool | None = None
+    """Whether what it writes in place of its job's directory becomes its output, if it leaves no other."""
     lender: str = ""
     """The claimant that waited for its team's quota when it started, and may stop it to get that."""
     files: FilesUse | None = None
+    script: str = ""
     checkpoint_every_s: float | None = None
     """As its step has them."""
     files_bytes: int | None = None

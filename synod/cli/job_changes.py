@@ -142,7 +142,8 @@ def retry_job(
     """Run again the tasks of a job that did not succeed.
 
     Steps with `when: always` that come after them run again too.
-    The job is run as it was submitted: its file is not read again.
+    The job's file is not read again. Edits of the files beside it take effect where tasks start in their
+    directory, unless the job has `files: true`.
     With --step or --index the job need not have ended.
     """
     params = {"job": name, "wait": wait, **those_given(step=step), **repeated(index=index)}

@@ -27,7 +27,6 @@ from synod.cli.client import AnyTarget, call
 from synod.cli.failures import FAILED, UNAVAILABLE, CommandFailed, code_of, misuse, unwrap
 from synod.cli.output import progress, warn
 from synod.jobs.files import Choice, TooMany
-from synod.jobs.script import DOCUMENT_SUFFIXES
 
 READINGS_MAX = 3
 """Of files that change while they are sent."""
@@ -101,23 +100,16 @@ def _send_all(
         warn(printable(f"warning: {note}"))
     if len(notes) > WARNINGS_MAX:
         warn(f"warning: {len(notes) - WARNINGS_MAX} more stay behind")
+    is_lone = not is_asked and all(entry.path == os.fsencode(own) for entry in manifest.entries)
+    whose = {"name": submission.name, "team": submission.team}
+    if not (is_lone or send(target, cluster, whose, manifest, choice) or target.as_json):
+        warn(f"the cluster has {_described(manifest)} already")
+    if not target.as_json:
+        _explain(submission, choice.left_out, is_asked=is_asked, is_lone=is_lone)
+    if is_lone:
+        return None
     names = sorted({own, *(it for it in choice.paths if "/" not in it and it.isprintable())} - {""})
     names.sort(key=lambda name: name != own)
-    whose = {"name": submission.name, "team": submission.team}
-    if is_lone := not is_asked and all(entry.path == os.fsencode(own) for entry in manifest.entries):
-        # The file is in the job already, but tasks still need a copy to write to. Any directory has ".".
-        manifest, names = Manifest.of([]), [own, "."]
-    try:
-        if not send(target, cluster, whose, manifest, choice) and not (target.as_json or is_lone):
-            warn(f"the cluster has {_described(manifest)} already")
-    except Exception as error:
-        if not is_lone or (
-            code_of(unwrap(error)) in (None, UNAVAILABLE) and not isinstance(error, StoreError)
-        ):
-            raise
-        return None
-    if not (target.as_json or (is_lone and own.lower().endswith(DOCUMENT_SUFFIXES) and not choice.left_out)):
-        _explain(submission, choice.left_out, is_asked=is_asked)
     return JobFiles(
         digest=manifest.digest,
         directory=directory,
@@ -128,12 +120,13 @@ def _send_all(
     )
 
 
-def _explain(submission: Submission, left_out: Sequence[str], *, is_asked: bool) -> None:
+def _explain(submission: Submission, left_out: Sequence[str], *, is_asked: bool, is_lone: bool) -> None:
     """Say how a task that runs in a copy of the files differs from a command in their directory."""
     if left_out:
         nearest = sorted(left_out, key=lambda path: (path.rstrip("/").count("/"), path))
         warn(printable(f"not sent, as hidden or ignored: {_listed(nearest)}"))
-    if not any("SYNOD_OUTPUT" in str(each.definition) for each in submission.steps):
+    has_code = not is_lone or any(each.step.script for each in submission.steps)
+    if has_code and not any("SYNOD_OUTPUT" in str(each.definition) for each in submission.steps):
         warn(ONLY_OUTPUT if is_asked else FETCH_WRITTEN)
 
 
@@ -146,7 +139,7 @@ def keep(
     if agents := answer.get("send_to"):
         name = Name(answer["key"].encode(), answer["team"], manifest.digest)
         remotes = [_remote(target, cluster, *agent) for agent in agents.items()]
-        instance = _upload(remotes, name, manifest, choice, is_quiet=target.as_json or not manifest.entries)
+        instance = _upload(remotes, name, manifest, choice, is_quiet=target.as_json)
         call(target, "synod", "KeepFiles", {**params, "sent_to": instance}, waits=True)
     return bool(agents)
 

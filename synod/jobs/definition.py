@@ -14,7 +14,6 @@ from api.files.shape import Unfit, as_map, flag, items, join, said, structure
 from cluster.batch.submission import MAIN
 from cluster.containers.sandbox import MEMORY_MIB_DEFAULT
 from cluster.records import Sandbox
-from cluster.records.bundles import INLINE_SCRIPT
 from cluster.records.definitions import PINNED, YES
 from cluster.records.sandboxes import RANGES
 from cluster.syntax.networks import NETWORK_MODES, NETWORKS_LABEL, is_network, networks_label
@@ -39,6 +38,14 @@ SANDBOX_BACKSTOP_S = 5
 """How long after its step's timeout a sandbox kills a task. The scheduler comes first, if one runs."""
 ARGUMENT_BYTES_MAX = 64 * 1024
 """Of a script, a command or a variable. Linux passes a process at most twice as much in one string."""
+INLINE_SCRIPT = "command"
+"""The file in which a task saves a ``command`` that begins with ``#!``."""
+
+
+def script_name(task: Fields, script: Script | None) -> str:
+    """Return the name of the file in which a task saves its script; "" if it has none."""
+    command = task.get("command", _command, [])
+    return script.name if script else INLINE_SCRIPT * (isinstance(command, str) and command.startswith("#!"))
 
 
 def of_existing(task: Fields) -> Json:

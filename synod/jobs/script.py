@@ -14,7 +14,6 @@ from synod.jobs.values import folded
 from synod.jobs.words import shell_words
 
 SCRIPT_BYTES_MAX = ARGUMENT_BYTES_MAX
-DOCUMENT_SUFFIXES = (".yaml", ".yml", ".json")
 DEPTH_MAX = 8
 """Of a key with dots, such as ``volumes.data.path``."""
 
@@ -28,7 +27,7 @@ _NUMBERS = re.compile(r"(?!.*\b0[0-9])[0-9][0-9,:-]*")
 
 
 def is_script(text: str, file_name: str) -> bool:
-    if file_name.lower().endswith(DOCUMENT_SUFFIXES):
+    if file_name.lower().endswith((".yaml", ".yml", ".json")):
         return False
     has_directive = any(_DIRECTIVE.match(line) or line.startswith("#SBATCH") for line in text.split("\n"))
     return text.lstrip().startswith("#!") or file_name.lower().endswith((".sh", ".bash")) or has_directive

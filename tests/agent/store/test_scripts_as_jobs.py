@@ -142,11 +142,11 @@ fi
 def test_what_a_lone_script_writes_far_away_is_fetched_but_not_its_scratch(project, synod):
     shutil.rmtree(project)
     project.mkdir()
-    scratch = "mkdir -p env __pycache__; touch env/pyvenv.cfg __pycache__/a; mkfifo pipe; ln -s /etc out"
+    scratch = "mkdir -p v __pycache__; >v/pyvenv.cfg >__pycache__/a; mkfifo p; >~/.netrc; ln -s /etc e"
     (project / "lone.sh").write_text(
         f"#SYNOD constraints='attribute:machine == {CONFINED}'\n{scratch}; echo 1 > a"
     )
-    assert run_without(project, synod, str(project / "lone.sh"))[1] == ""
+    assert "`synod job fetch` gets" in run_without(project, synod, str(project / "lone.sh"))[0]
     assert "`synod job fetch lone-" in synod("job", "wait", "lone").out
     assert synod("job", "fetch", "lone", "--to", "out").code == 0
     assert [*Path("out/main").iterdir()] == [Path("out/main/a")]
