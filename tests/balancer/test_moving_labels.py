@@ -117,3 +117,28 @@ def test_a_service_that_loses_its_label_and_its_port_is_updated_after_the_move(s
         assert "because store-one is updated first" in refused
     shop.apply("--wait", one=IDLE, two=IDLE)
     assert not shop.groups()
+
+
+@pytest.mark.long
+def test_the_guides_redirect_and_maintenance_page_outlast_an_apply(site, tmp_path):
+    def add_rule(priority, host, action):
+        conditions = [{"Field": "host-header", "Values": [host]}, {"Field": "path-pattern", "Values": ["/*"]}]
+        rules = elb.create_rule(
+            ListenerArn=listener, Priority=priority, Conditions=conditions, Actions=[action]
+        )
+        return rules["Rules"][0]["RuleArn"]
+
+    docs, elb = Project(site, tmp_path, "docs"), site.world.elb
+    web = docs.server(labels={"io.synod.https": f"docs.example:{site.https} www.docs.example:{site.https}"})
+    docs.apply("--wait", web=web)
+    [balancer] = elb.describe_load_balancers(Names=["synod"])["LoadBalancers"]
+    listeners = elb.describe_listeners(LoadBalancerArn=balancer["LoadBalancerArn"])["Listeners"]
+    [listener] = (it["ListenerArn"] for it in listeners if it["Port"] == site.https)
+    redirect = {"Host": "docs.example", "StatusCode": "HTTP_301"}
+    add_rule(1, "www.docs.example", {"Type": "redirect", "RedirectConfig": redirect})
+    page = {"StatusCode": "503", "ContentType": "text/plain", "MessageBody": "Back soon"}
+    rule = add_rule(2, "docs.example", {"Type": "fixed-response", "FixedResponseConfig": page})
+    assert not docs.apply("--wait", web=web | {"environment": {"RELEASE": "2"}})["failure"]
+    until(lambda: (site.ask("www.docs.example"), site.ask("docs.example")) == (301, 503))
+    elb.delete_rule(RuleArn=rule)
+    until(lambda: site.ask("docs.example") == "ok")
