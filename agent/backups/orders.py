@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from math import inf
 
 import trio
 
@@ -59,11 +60,13 @@ class Orders:
         """Delete what runs have staged. The first time is when the unfinished runs are known."""
 
         async def step() -> None:
+            is_any_left = False
             while True:
-                await self._must_clean.wait()
+                with trio.move_on_after(FOLLOW_AGAIN_S if is_any_left else inf):  # its volume may be removed
+                    await self._must_clean.wait()
                 self._must_clean = trio.Event()
                 try:
-                    await staging.remove_unused(self._keeper, self._working)
+                    is_any_left = await staging.remove_unused(self._keeper, self._working)
                 except (VolumeError, OSError):
                     self._must_clean.set()
                     raise
@@ -115,8 +118,7 @@ class Orders:
             await through_outages(order.begin)
             if order.report.step is Step.DONE:
                 return None
-            restic = await through_outages(partial(self._restic, key, run))
-            await WORK[run.action](self.site, order, restic).do()
+            await WORK[run.action](self.site, order, partial(self._restic, key, run)).do()
         except Exception as raised:  # whatever a repository or a task's command does, the agent goes on
             cause = leaves(raised)[0] if isinstance(raised, ExceptionGroup) else raised
             error = str(cause).removeprefix(FAILED)[:800] or type(cause).__name__

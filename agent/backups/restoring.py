@@ -12,11 +12,11 @@ from functools import partial
 
 import trio
 
+from agent.backups import room
 from agent.backups.restic import Origin
-from agent.backups.staging import Staging, require_room_in_place
+from agent.backups.staging import Filling, Staging, filling_of, name_of
 from agent.backups.work import INTERRUPTED, Work, through_outages
 from agent.host.folder import volume_directory
-from agent.volumes import archive
 from agent.volumes.archive import piped
 from agent.volumes.engine import ID
 from agent.volumes.keeper import RETRY_S
@@ -48,11 +48,8 @@ class Restore(Work):
         else:
             raise VolumeError(INTERRUPTED)
 
-    @property
-    def _staging(self) -> Staging:
-        return Staging(self._keeper, self._order.report_key)
-
     async def _begin(self) -> None:
+        await self._read_secret()
         origins, present = await self._restic.snapshots(), await self._present()
         snapshot = to_restore(await self._sized(origins), self._order.run, present.id if present else None)
         self._order.note(snapshots=(snapshot,))
@@ -60,14 +57,15 @@ class Restore(Work):
             self._require_loadable(snapshot)
         if present is not None:
             self._require_replaceable(present, snapshot)
-        read, origin = partial(self._restic.read, snapshot), self._origin(origins, snapshot, present)
+        read = partial(self._restic.read, snapshot)
+        filling = Filling(snapshot.id, self._origin(origins, snapshot, present))
         if snapshot.is_dump:
             await self._load(read)
-        elif present is not None and await self._stage(snapshot, origin, present):
+        elif name := await (self._stage(snapshot, filling, present) if present else self._staged(snapshot)):
             async with self._replacing(present):
-                await self._fill_from_staging(origin)
+                await self._fill_from_staging(filling._replace(staging=name))
         else:
-            await piped(read, partial(self._fill_from_repository, present, origin))
+            await piped(read, partial(self._fill_from_repository, present, filling))
 
     def _origin(self, origins: dict[Snapshot, Origin], snapshot: Snapshot, present: Found | None) -> Origin:
         origin = next((origin for each, origin in origins.items() if each.id == snapshot.id), None)
@@ -76,9 +74,10 @@ class Restore(Work):
         if not self._order.run.source:
             return origin
         # With the source's labels, its project would take this volume for its own.
-        if present is None:
-            return replace(origin, labels={PINNED: "true"})
-        return Origin(runtime=self._runtime, labels=present.labels)
+        if present is not None:
+            return Origin(runtime=self._runtime, labels=present.labels)
+        unfinished = filling_of(self._keeper, self._name)
+        return unfinished.origin if unfinished else replace(origin, labels={PINNED: "true"})
 
     async def _load(self, read: Export) -> None:
         await read(_discard)  # nothing is given up for a damaged snapshot
@@ -88,20 +87,33 @@ class Restore(Work):
             return
         raise VolumeError(f"the load command did not end within {self._plan.time_limit_s} s (--time-limit)")
 
-    async def _stage(self, snapshot: Snapshot, origin: Origin, present: Found) -> bool:
-        """Unpack the snapshot beside the present data. If that has no room, only verify it; return False."""
+    async def _stage(self, snapshot: Snapshot, filling: Filling, present: Found) -> str:
+        """Unpack the snapshot beside the present data, and return the staging volume's name.
+
+        If that has no room, only verify the snapshot, and return "".
+        """
         if self._runtime == DOCKER and (holders := await self._site.outside_holders(self._name)):
             raise VolumeError(
                 f"it is in use by container {holders[0]}, and Docker cannot replace it until that is"
                 f" removed: `docker rm {' '.join(holders)}`"
             )
-        read = partial(self._restic.read, snapshot)
-        if await self._staging.unpack(read, snapshot.size or 0, origin, present):
-            return True
-        needed_bytes = await piped(read, archive.require_whole)
-        await require_room_in_place(present, self._export_present, needed_bytes)
+        read, name = partial(self._restic.read, snapshot), name_of(self._order.report_key)
+        # Where files are compressed, only unpacking shows what they take.
+        known_bytes = 0 if await room.compresses(present.directory) else snapshot.size or 0
+        if await Staging(self._keeper, name).unpack(read, known_bytes, filling.origin.runtime, present):
+            return name
+        needed_bytes = await room.needed_bytes(read, present.directory)
+        await room.require_room_in_place(present.directory, self._export_present, needed_bytes)
         self._order.note(warning="the disk had no room for two copies, so the old data was deleted first")
-        return False
+        return ""
+
+    async def _staged(self, snapshot: Snapshot) -> str:
+        """Return the staging volume in which a failed restore has left this snapshot, if it is of use."""
+        unfinished = filling_of(self._keeper, self._name)
+        if unfinished is None or unfinished.snapshot != snapshot.id or not unfinished.staging:
+            return ""
+        staging, target = Staging(self._keeper, unfinished.staging), await self._keeper.find(self._name)
+        return unfinished.staging if await staging.is_usable(snapshot.size or 0, target) else ""
 
     async def _export_present(self, send: Send) -> None:
         async with self._keeper.lock(self._name):  # an engine exports a volume to one reader at a time
@@ -115,7 +127,7 @@ class Restore(Work):
             await self._keeper.require_idle(self._name)
             yield
 
-    async def _fill_from_repository(self, present: Found | None, origin: Origin, receive: Receive) -> None:
+    async def _fill_from_repository(self, present: Found | None, filling: Filling, receive: Receive) -> None:
         """Nothing is stopped or deleted before the first piece: from then on restic has its lock."""
         first = [await receive()]
 
@@ -123,17 +135,17 @@ class Restore(Work):
             return first.pop() if first else await receive()
 
         async with self._replacing(present):
-            await self._fill(origin, partial(self._unpack, from_the_start))
+            await self._fill(filling, partial(self._unpack, from_the_start))
 
-    async def _fill_from_staging(self, origin: Origin) -> None:
+    async def _fill_from_staging(self, filling: Filling) -> None:
         """The old data may be gone already, so an engine that is away is waited for."""
-        copy = partial(piped, self._staging.export, self._unpack)
+        copy = partial(piped, Staging(self._keeper, filling.staging).export, self._unpack)
         deadline = trio.current_time() + self._plan.time_limit_s
         while True:
             try:
                 if self._order.report.step is Step.FILLED:
                     return await self._accept()
-                return await self._fill(origin, copy)
+                return await self._fill(filling, copy)
             except StoreUnavailable:
                 if trio.current_time() >= deadline:
                     raise
@@ -142,11 +154,12 @@ class Restore(Work):
     async def _resume(self) -> None:
         if not self._keeper.is_partial(self._name):
             raise VolumeError(INTERRUPTED)
-        if origin := await self._staging.origin():
-            return await self._fill_from_staging(origin)
-        [snapshot] = self._order.report.snapshots
-        origin = self._origin(await self._restic.snapshots(), snapshot, None)
-        return await self._fill(origin, partial(piped, partial(self._restic.read, snapshot), self._unpack))
+        [snapshot], filling = self._order.report.snapshots, filling_of(self._keeper, self._name)
+        if filling and filling.snapshot == snapshot.id and filling.staging:
+            return await self._fill_from_staging(filling)
+        await self._read_secret()
+        filling = Filling(snapshot.id, self._origin(await self._restic.snapshots(), snapshot, None))
+        return await self._fill(filling, partial(piped, partial(self._restic.read, snapshot), self._unpack))
 
     async def _present(self) -> Found | None:
         return None if self._keeper.is_partial(self._name) else await self._keeper.find(self._name)
@@ -180,15 +193,18 @@ class Restore(Work):
         while await receive():  # the stream ends only when its source has succeeded
             pass
 
-    async def _fill(self, origin: Origin, write: Callable[[], Awaitable[None]]) -> None:
-        keeper, name = self._keeper, self._name
+    async def _fill(self, filling: Filling, write: Callable[[], Awaitable[None]]) -> None:
+        keeper, name, origin = self._keeper, self._name, filling.origin
         for task in sorted(await keeper.store.holders(name)):
             if not await keeper.release(task):
                 raise VolumeError(f"task {task[:SHOWN]} still holds it")
         was_partial = keeper.is_partial(name)
         if not (was_partial and self._order.report.step is Step.FILLING):
             await self._order.tell(Step.FILLING)
-        await keeper.mark(name)
+        unfinished = filling_of(keeper, name)
+        await keeper.mark(name, filling.pack())
+        if unfinished and unfinished.staging not in ("", filling.staging):  # its room may be needed
+            await Staging(keeper, unfinished.staging).remove()
         try:
             await keeper.store.remove(name)
         except VolumeError as error:

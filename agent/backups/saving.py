@@ -47,6 +47,7 @@ class Backup(Work):
             return
         if order.report.step is not Step.STARTED:
             raise VolumeError(INTERRUPTED)
+        await self._read_secret()
         async with self._site.turn:
             with trio.move_on_after(limit_s) as saving:
                 earlier = await self._earlier_snapshots()

@@ -84,13 +84,20 @@ class Order:
 
 
 class Work:
-    def __init__(self, site: Site, order: Order, restic: Restic) -> None:
-        self._site, self._keeper, self._order, self._restic = site, site.keeper, order, restic
+    _restic: Restic
+    """From ``_read_secret`` on."""
+
+    def __init__(self, site: Site, order: Order, make_restic: Callable[[], Awaitable[Restic]]) -> None:
+        self._site, self._keeper, self._order, self._make_restic = site, site.keeper, order, make_restic
         self._plan, self._name = order.run.plan, order.run.plan.volume
 
     async def do(self) -> None:
         """Do the run, or go on with what an earlier agent process began. Raises ``VolumeError``."""
         raise NotImplementedError
+
+    async def _read_secret(self) -> None:
+        """Only work that needs the repository calls this: the rest must not fail for a deleted secret."""
+        self._restic = await through_outages(self._make_restic)
 
     async def _sized(self, snapshots: Collection[Snapshot]) -> list[Snapshot]:
         """Add their sizes if possible: one damaged snapshot must not keep the others out of reach."""
@@ -181,6 +188,7 @@ class Work:
 
 class Listing(Work):
     async def do(self) -> None:
+        await self._read_secret()
         self._order.note(snapshots=listed(await self._sized(await self._restic.snapshots())))
 
 

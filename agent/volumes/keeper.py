@@ -133,9 +133,8 @@ class VolumeKeeper:
         unclaimed = {name for name, each in found.items() if not each.is_claimed}
         after = surveyed(before, store, ids, self.instance, homes, elsewhere, unclaimed)
         labels = {name: each.labels for name, each in found.items() if name in after.volumes}
-        after = replace(
-            after, partial=self._partial(), of_images=of_images(labels), of_compose=self.of_compose
-        )
+        unfinished = tuple(sorted(self.partial_volumes())[:PARTIAL_VOLUMES_MAX])
+        after = replace(after, partial=unfinished, of_images=of_images(labels), of_compose=self.of_compose)
         if at is None or after != before:
             transaction.put(key, after.pack())
         return before, after
@@ -153,9 +152,15 @@ class VolumeKeeper:
         """Say whether filling a volume has begun and not ended: then it counts as absent."""
         return (self._seeding / name).exists()
 
-    def _partial(self) -> tuple[str, ...]:
-        names = {mark.name for mark in self._seeding.glob("*")} - self.staging_volumes()
-        return tuple(sorted(names)[:PARTIAL_VOLUMES_MAX])
+    def note_of(self, name: str) -> bytes:
+        """Return what a partial volume was marked with. Raises ``OSError``."""
+        try:
+            return (self._seeding / name).read_bytes()
+        except FileNotFoundError:
+            return b""
+
+    def partial_volumes(self) -> set[str]:
+        return {mark.name for mark in self._seeding.glob("*")} - self.staging_volumes()
 
     def staging_volumes(self) -> set[str]:
         return {mark.name for mark in self._seeding.glob(STAGING + "[0-9a-f]" * 32)}
@@ -216,11 +221,12 @@ class VolumeKeeper:
             raise VolumeError("it is still there after it was deleted")
         await self.unmark(name)
 
-    async def mark(self, name: str) -> None:
-        """Note, durably, that a volume is partial."""
+    async def mark(self, name: str, note: bytes = b"") -> None:
+        """Record, durably, that a volume is partial. The ``note`` is for whoever completes it."""
         try:
             self._seeding.mkdir(exist_ok=True)
-            (self._seeding / name).touch()
+            if not self.is_partial(name) or self.note_of(name) != note:
+                (self._seeding / name).write_bytes(note)
         except OSError as error:
             raise VolumeError(str(error)) from None
         await flush(str(self._seeding))

@@ -69,18 +69,27 @@ def backup_rows(state: ClusterState, cluster: str, now: float) -> list[Json]:
         past = backups.history(plan := at.record, views)
         problem, _ = trouble(state, cluster, plan, views, now)
         next_at, report = inf, past.success and past.success.report
+        warning = _warning(state, past.success) if past.success else ""
         with suppress(ValueError):
             next_at = due_at(plan, past)
         observed = {
             "state": "alarm" if problem else "running" if past.busy else "ok" if past.success else "new",
-            "reason": problem
-            or (f"volume {plan.volume}: {report.warning}" if report and report.warning else ""),
+            "reason": problem or (warning and f"volume {plan.volume}: {warning}"),
             "last_backup_at": past.success and past.success.run.created_at,
             "size": report.snapshots[-1].size if report and report.snapshots else None,
             "due_at": next_at if next_at < inf else None,
         }
         rows.append({name: getattr(plan, name) for name in ("volume", *SETTINGS)} | observed)
     return rows
+
+
+def _warning(state: ClusterState, view: RunView) -> str:
+    run = view.run
+    if run.action is Action.BACKUP and (
+        why := backups.why_all_kept(state, view.cluster, run.plan, view.instance)
+    ):
+        return f"{why}, so it removes no snapshot"
+    return view.report.warning if view.report else ""
 
 
 async def back_up_volume(
@@ -146,11 +155,12 @@ async def back_up_volume(
             return parts[0] if parts else None, f"volume {name} cannot be backed up now: {refused}{saved}"
         if old and parts and backups.history(old.record, backups.runs(state, cluster)).success:
             working, tried = old.record, plan
-        if (keep_daily or keep_weekly or keep_monthly) and not backups.has_current_agent(
-            state, cluster, instance
-        ):
+        too_old = backups.why_all_kept(state, cluster, plan, instance)
+        if too_old and (keep_daily or keep_weekly or keep_monthly):
+            raise Rejected(too_old, "Upgrade it first.")
+        if accept and not backups.has_current_agent(state, cluster, instance):
             raise Rejected(
-                f"the agent of instance {instance[:SHOWN]} is too old to keep days, weeks or months"
+                f"the agent of instance {instance[:SHOWN]} is too old for --accept", "Upgrade it first."
             )
         has_new_dump = old is not None and old.record.dump != plan.dump
         place, run = (instance, new_id()), replace(run, accepts_size=accept, has_new_dump=has_new_dump)
@@ -253,8 +263,8 @@ async def wait_backup(session: Session, *, cluster: str, instance: str, run: str
     name = view.run.plan.volume
     if view.run.error or view.report is None:
         raise Failed(f"the {view.run.action} of volume {name} failed: {view.run.error}", _hint(state, view))
-    if view.report.warning:
-        session.note(f"synod: {view.report.warning}")
+    if warning := _warning(state, view):
+        session.note(f"synod: {warning}")
     snapshots = [
         {"id": it.id, "created_at": it.created_at, "is_dump": it.is_dump, "copy": it.copy}
         | {"is_own": it.series == view.run.plan.series, "size": it.size, "has_shrunk": it.has_shrunk}
@@ -277,6 +287,8 @@ def _hint(state: ClusterState, view: RunView) -> str:
     if why_out_of_reach(state, view.cluster, view.instance, view.run.plan.volume):
         elsewhere = ", or shut it down and restore with --to" if view.run.action is Action.RESTORE else ""
         return f"Instance {view.instance[:SHOWN]} is not ready: repair it{elsewhere}."
+    if view.run.action is not Action.RESTORE:
+        return ""
     if view.instance in partial_copies(state, view.cluster, view.run.plan.volume):
         return f"Instance {view.instance[:SHOWN]} has no whole copy of it now: restore it again."
     if view.run.error.startswith("the load command ended"):

@@ -94,6 +94,8 @@ class BackupRun(Record):
     """Its command has changed the plan's dump, which may well be much smaller: that is only a warning."""
     lock_wait_s: float = 0.0
     """How long removing old snapshots may wait for other users of the repository."""
+    unpruned_before: int = 0
+    """How many backups in a row, just before this one, could not remove old snapshots."""
     source: str = ""
     """The volume whose snapshot is restored, if that is not the plan's."""
     task: str = ""

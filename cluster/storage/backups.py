@@ -49,6 +49,11 @@ class RunView(NamedTuple):
             self.is_busy and self.run.action is Action.BACKUP and bool(self.report and self.report.snapshots)
         )
 
+    @property
+    def unpruned(self) -> int:
+        """How many backups in a row, up to this one, removed no old snapshots. Its warning says why."""
+        return self.run.unpruned_before + 1 if self.report and self.report.warning else 0
+
 
 class History(NamedTuple):
     """The runs of one plan that count."""
@@ -133,16 +138,24 @@ def next_backup(
         task, container = workplace(state, cluster, plan, home)
     else:
         to_stop(state, cluster, plan.volume, home, Action.BACKUP)
-    if any(plan.kept_periods) and not has_current_agent(state, cluster, home):
-        plan = replace(plan, keep=0)  # it would delete the snapshots of those periods
+    if why_all_kept(state, cluster, plan, home):
+        plan = replace(plan, keep=0)
     return home, BackupRun(
         action=Action.BACKUP,
         plan=plan,
         created_at=now,
         may_create=past.success is None,
+        unpruned_before=past.success.unpruned if past.success else 0,
         task=task,
         container=container,
     )
+
+
+def why_all_kept(state: ClusterState, cluster: str, plan: BackupPlan, instance: str) -> str:
+    """Return why an agent must remove no snapshot: it would delete those of the plan's periods. Else ""."""
+    if not any(plan.kept_periods) or has_current_agent(state, cluster, instance):
+        return ""
+    return f"the agent of instance {instance[:SHOWN]} is too old to keep days, weeks or months"
 
 
 def has_current_agent(state: ClusterState, cluster: str, instance: str) -> bool:

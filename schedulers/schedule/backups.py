@@ -41,6 +41,8 @@ ANSWER_S = 60.0
 RETRY_S, ATTEMPTS_MAX = 300.0, 3
 LATE_S = 300.0
 """A backup that has not begun so long after it was due is missed."""
+UNPRUNED_ALARM = 3
+"""Backups in a row that could not remove old snapshots. One or two may only have met another's lock."""
 ENDED_KEPT_S = 600.0
 """For the command that waits for a run."""
 
@@ -147,14 +149,23 @@ def trouble(
     if past.busy and past.busy.run.action is Action.BACKUP and past.busy.run.created_at <= missed_at:
         missed_at += plan.time_limit_s
     if now < missed_at:
-        shrank = shrinkage(plan.volume, past.success.report if past.success else None)
-        return shrank and f"{what} {shrank}", missed_at
+        flaw = _flaw(past.success) if past.success else ""
+        return flaw and f"{what} {flaw}", missed_at
     try:
         backups.next_backup(state, cluster, plan, views, now)
         why = "no scheduler of this release has started it"
     except BackupRefused as refused:
         why = str(refused)
     return f"{what} was missed: {why}", now + LATE_S
+
+
+def _flaw(success: RunView) -> str:
+    """Say what is wrong with a backup that has its snapshot, in words that follow "the backup"."""
+    if shrank := shrinkage(success.run.plan.volume, success.report):
+        return shrank
+    if success.report and success.unpruned >= UNPRUNED_ALARM:
+        return f"has not pruned {success.unpruned} times in a row: {success.report.warning}"
+    return ""
 
 
 # -- a run in progress ------------------------------------------------------------------

@@ -39,13 +39,14 @@ class Restores:
         candidates = [home] if home.has_power else self._site.machines
         return next((machine for machine in candidates if machine.takes_tasks), None)
 
-    async def _restore(self, target):
+    async def _restore(self, target, source=""):
         site, asked_at = self._site, trio.current_time()
         state, (*_, (snapshot, archive)) = site.feed.state, site.repository.archives.items()
         run = BackupRun(
             action=Action.RESTORE,
             plan=backups.plans(state, CLUSTER)[self._volume].record,
             created_at=asked_at,
+            source=source,
             snapshot=snapshot,
             overwrite=True,
             history=self._journal.history,

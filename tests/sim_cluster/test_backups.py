@@ -6,6 +6,7 @@ import pytest
 import trio
 
 from agent.backups.restic import Locked
+from agent.docker.api import DockerRefused
 from agent.volumes.store import VolumeError
 from cluster.storage import backups
 from tests.sim_cluster.scenario import scenario
@@ -34,13 +35,16 @@ async def unreachable(*_):
 
 
 @pytest.mark.parametrize("fault", ["dead_agent", "power_cut", "dead_engine", "outage"])
-def test_once_the_old_data_is_gone_a_restore_needs_no_repository(fault):
+def test_once_the_old_data_is_gone_a_restore_needs_no_repository_or_secret(fault):
     async def play(cluster):
         engine = await backed_up(cluster)
         old, site = engine.data["data"], cluster.site
         cluster.restores.begin()
         await cluster.until(lambda: engine.data.get("data") is not old)
         site.repository.read = site.repository.snapshots = unreachable
+        await cluster.call(
+            "DeleteSecret", "secretsmanager", SecretId="restic", ForceDeleteWithoutRecovery=True
+        )
         async with cluster.fault(fault, site if fault == "outage" else site.machines[0]):
             await trio.sleep(20)
         await cluster.until(lambda: cluster.running("db") and list(engine.data) == ["data"], 200)
@@ -50,6 +54,68 @@ def test_once_the_old_data_is_gone_a_restore_needs_no_repository(fault):
         )
 
     scenario(machines=1)(play)()
+
+
+@pytest.mark.parametrize("then", ["restored again", "unreadable", "no room", "started empty"])
+def test_a_staged_snapshot_outlives_a_refused_copy_until_the_volume_is_whole(then):
+    async def play(cluster):
+        engine, site = await backed_up(cluster), cluster.site
+        machine, add_row, labels = site.machines[0], engine.add_row, engine.data["data"].labels.keys()
+
+        def refuse(container, row):
+            if engine._require(container).volumes == ["data"]:
+                raise DockerRefused(500, "input/output error")
+            add_row(container, row)
+
+        def unreadable(_container):
+            raise DockerRefused(500, "input/output error")
+
+        engine.add_row = refuse
+        assert not await cluster.restores._restore(machine)
+        async with cluster.fault("dead_agent", machine):
+            pass
+        await cluster.until(lambda: machine.takes_tasks)
+        await trio.sleep(60)
+        assert sorted(volume.rows for volume in engine.data.values()) == [[], ["a", "b", "c"]]
+        engine.add_row = add_row
+        if then == "started empty":
+            [mark] = machine.folder.rglob("seeding/data")
+            mark.unlink()
+            await cluster.until(lambda: list(engine.data) == ["data"], 60)
+            return
+        if then == "restored again":
+            site.repository.read = unreachable
+        elif then == "unreadable":
+            engine.archive = unreadable
+        else:
+            machine.room_to_restore = lambda: (0, 1 << 30)
+            engine.add_row = lambda *row: (add_row if len(engine.data) == 1 else refuse)(*row)
+        assert await cluster.restores._restore(machine)
+        await cluster.until(lambda: cluster.running("db") and list(engine.data) == ["data"], 200)
+        assert engine.data["data"].rows == ["a", "b", "c"] and engine.data["data"].labels.keys() == labels
+
+    scenario(machines=1)(play)()
+
+
+@scenario(machines=1)
+async def test_a_restore_into_another_volume_keeps_its_labels_when_it_resumes_from_the_repository(cluster):
+    engine, machine = await backed_up(cluster), cluster.site.machines[0]
+    machine.room_to_restore, old = lambda: (100_000, 1 << 30), engine.data["data"]
+    old.labels["owner"] = "trial"
+    cluster.site.nursery.start_soon(cluster.restores._restore, machine, "original")
+    await cluster.until(lambda: engine.data.get("data") is not old)
+    async with cluster.fault("dead_agent", machine):
+        pass
+    await cluster.until(lambda: cluster.running("db"), 200)
+    assert engine.data["data"].rows == ["a", "b", "c"] and engine.data["data"].labels["owner"] == "trial"
+
+
+@scenario(machines=1)
+async def test_a_compressing_disk_stages_a_snapshot_that_is_larger_than_its_free_room(cluster):
+    await backed_up(cluster)
+    cluster.site.patch.setattr("agent.backups.staging.spare_bytes", lambda *_: 1_000)
+    cluster.site.patch.setattr("agent.backups.room._compresses", lambda _directory: True)
+    assert await cluster.restores._restore(cluster.site.machines[0]) and not last_run(cluster).report.warning
 
 
 @pytest.mark.parametrize("end", ["cannot unpack", "agent lost"])
@@ -75,7 +141,7 @@ def test_a_small_disk_restores_in_place_unless_even_that_cannot_fit(free, outcom
     async def play(cluster):
         engine, machine = await backed_up(cluster), cluster.site.machines[0]
         machine.room_to_restore = lambda: (free, 1 << 30)
-        cluster.site.patch.setattr("agent.backups.staging._tree_bytes", lambda _directory: 0)
+        cluster.site.patch.setattr("agent.backups.room._tree_bytes", lambda _directory: 0)
         is_restored = await cluster.restores._restore(machine)
         report = last_run(cluster).report
         assert outcome in (report.warning if is_restored else report.error)

@@ -15,6 +15,7 @@ import pytest
 from agent.backups.restic import Restic, variables_of
 from agent.volumes import archive
 from agent.volumes.store import VolumeError
+from api.commands.backups import _hint, backup_rows
 from cluster import keys
 from cluster.controller import Context
 from cluster.keys import Kind
@@ -55,6 +56,7 @@ from cluster.storage.volumes import locate
 from journal.offers import Adjust, Put
 from schedulers.schedule.backups import ANSWER_S, LATE_S, RETRY_S, BackupController, trouble
 from synod.admin.volumes import VolumeRefused, Volumes
+from tests.agent.world import CLUSTER
 from tests.support.api.tenants import Refused, shared_cluster
 
 DAY = 86_400
@@ -303,6 +305,56 @@ def test_an_agent_that_knows_no_periods_prunes_nothing(known, keep):
     world = World(replace(PLAN, keep_monthly=3))
     world.records[keys.instance("c", "a")] = replace(MACHINE, attributes=attributes(known))
     assert world.step(0)[0].run.plan.keep == keep
+    world.report(1)
+    assert ("too old to keep days" in backup_rows(world.state, "c", 2)[0]["reason"]) == (keep == 0)
+
+
+@pytest.mark.parametrize(
+    ("operation", "options", "refusal"),
+    [
+        ("BackUpVolume", {"accept": True}, "for --accept"),
+        ("BackUpVolume", {"keep_weekly": 4}, "to keep days, weeks or months"),
+        ("RestoreVolume", {"into": "trial"}, "for --into"),
+        ("RestoreVolume", {"repository": "/r", "secret": "restic"}, "for --into and --repository"),
+    ],
+)
+async def test_an_option_that_an_old_agent_would_ignore_is_refused(
+    tmp_path, autojump_clock, operation, options, refusal
+):
+    version = SecretVersion(id="v", stages=("AWSCURRENT",), created_at=0)
+    async with shared_cluster(tmp_path, schedulers=0, teams=(), agents="a") as cluster:
+        await cluster.app.api.live.latest()
+        [home] = (view.id for view in cluster.state.instances(CLUSTER))
+        for key, record in {
+            keys.inventory(CLUSTER, home): VolumeInventory(store="a", volumes={"data": VolumeCopy(id="one")}),
+            keys.volume(CLUSTER, "data"): VolumeHome(name="data", instance=home),
+            keys.backup_plan(CLUSTER, "data"): PLAN,
+            keys.secret("restic"): StoredSecret(name="restic", versions=(version,)),
+        }.items():
+            await cluster.here.journal.put(key, record.pack())
+        with pytest.raises(Refused, match=f"too old {refusal}"):
+            await cluster.command("admin", operation, name="data", **options)
+
+
+def test_a_third_failed_prune_in_a_row_is_an_alarm_until_one_succeeds():
+    world, states = World(), []
+    for day, warning in enumerate(["locked", "locked", "", "denied", "denied", "denied", "denied", ""]):
+        world.step(day * DAY)
+        world.report(day * DAY, warning=warning)
+        [row] = backup_rows(world.state, "c", day * DAY)
+        assert row["reason"].endswith(warning)
+        states.append(row["state"])
+    assert states == ["ok"] * 5 + ["alarm"] * 2 + ["ok"]
+
+
+@pytest.mark.parametrize("action", Action)
+def test_only_a_failed_restore_is_told_to_restore_again(action):
+    world = World()
+    world.records |= {
+        keys.inventory("c", "a"): VolumeInventory(store="a", partial=("data",)),
+        Kind.BACKUP_RUN.key("c", "a", "r"): BackupRun(action=action, plan=PLAN, created_at=0, error="failed"),
+    }
+    assert ("restore it again" in _hint(world.state, world.runs[0])) == (action is Action.RESTORE)
 
 
 @pytest.mark.parametrize(("schedule", "wait_s"), [("@daily", 3_600), ("rate(5 minutes)", 150)])
