@@ -29,6 +29,7 @@ from journal.client import Journal
 from journal.errors import RevisionCompacted
 from journal.http import Reply
 from journal.types import Revision
+from journal.witness import is_same_history
 
 WAIT_S = 20.0
 PART_ROWS = 500
@@ -47,14 +48,11 @@ async def changes(past: Past, timeline: Timeline, visit: Visit) -> Reply:
     visit.require(viewer.entry)
     have, at, time_ms = (wire.number(visit, name) for name in ("have", "at", "time"))
     # Rows of another history, cluster or set of rights are nothing to build on.
-    source = (
-        visit.api.journal.history,
-        viewer.cluster,
-        visit.who.statements,
-        visit.who.tenant_of(viewer.cluster),
-    )
-    epoch = hashlib.sha256(repr(source).encode()).hexdigest()[:16]
-    if visit.request.query.get("epoch") != epoch:
+    source = viewer.cluster, visit.who.statements, visit.who.tenant_of(viewer.cluster)
+    scope, history = hashlib.sha256(repr(source).encode()).hexdigest()[:16], visit.api.journal.history
+    epoch = f"{scope}:{history}"
+    last_scope, _, last_history = visit.request.query.get("epoch", "").partition(":")
+    if last_scope != scope or not is_same_history(last_history, history):
         have = None
 
     async def since(have: int | None) -> tuple[Json, Iterator[Json]]:

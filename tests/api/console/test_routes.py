@@ -22,6 +22,7 @@ from cluster.state import ClusterState
 from journal.client import Journal, OfferRejected
 from journal.http import Request
 from journal.offers import Offer, Put
+from journal.witness import new_mark
 from tests.agent.world import CLUSTER, memory_runtime
 from tests.api.virtual import pin_digests
 from tests.harness.sets import in_ci
@@ -92,6 +93,26 @@ async def test_a_commit_ends_the_wait_and_only_its_rows_are_sent(tmp_path, autoj
         with trio.fail_after(5.2):
             _, part, _ = await it.lines("changes", have=it.head["revision"], epoch=it.head["epoch"], wait=1)
         assert [row["id"] for row in part["rows"]] == ["1-a"]
+
+
+@pytest.mark.parametrize(
+    ("history", "is_whole"),
+    [
+        ("c/1.0000000a,3.0000000c", False),
+        ("c/1.0000000b", True),
+        (f"c/1.0000000a,{new_mark(1, bytes(4))}", True),
+    ],
+    ids=["a server was replaced", "created again", "restored"],
+)
+async def test_all_rows_are_sent_again_only_for_another_history(
+    tmp_path, autojump_clock, monkeypatch, history, is_whole
+):
+    async with console(tmp_path) as it:
+        monkeypatch.setattr(Journal, "history", "c/1.0000000a,2.0000000b")
+        await it.go()
+        monkeypatch.setattr(Journal, "history", history)
+        await it.go()
+        assert it.head["whole"] == is_whole
 
 
 async def test_compacted_history_is_said_to_be_gone(tmp_path, autojump_clock):
