@@ -9,6 +9,7 @@ from __future__ import annotations
 import gzip
 import hashlib
 import json
+import re
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -17,6 +18,9 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from tests.dockerd import image_tar
 
 MANIFEST = "application/vnd.docker.distribution.manifest.v2+json"
+TLS_HANDSHAKE = b"\x16"
+NO_SUCH_IMAGE = re.compile(r"manifest unknown|failed to resolve reference .*: not found")
+"""What an engine says of an absent one, without and with the containerd image store."""
 
 
 class Registry:
@@ -85,6 +89,13 @@ def registry(address: tuple[str, int] = ("127.0.0.1", 0)) -> Iterator[Registry]:
 
         def log_message(self, format: str, *args: object) -> None:
             pass
+
+        def handle(self) -> None:
+            """With the containerd store an engine tries TLS first, and gives up at a response in HTTP."""
+            if self.rfile.peek(1).startswith(TLS_HANDSHAKE):
+                self.wfile.write(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n")
+            else:
+                super().handle()
 
         def do_HEAD(self) -> None:
             self._answer(is_head=True)

@@ -96,6 +96,9 @@ class Images:
             }
             self._begun = {name: dict(before) for name, before in ledger.get("begun", {}).items()}
 
+    def has_pulled(self, image_id: str) -> bool:
+        return image_id in self._pulled
+
     @asynccontextmanager
     async def needed(self, *names: str) -> AsyncIterator[None]:
         """Keep the images of these names while a container is on its way to being created."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import field
 from enum import StrEnum
@@ -125,10 +125,23 @@ class Pulls:
         )
         self._waiting[local.id] += 1
         try:
-            return await self._provide(_Wanted(local, container, self.behaviour, note, show), held)
+            image = await self._provide(_Wanted(local, container, self.behaviour, note, show), held)
+            return await self._lasting_name(image, held)
         finally:
             self._waiting -= Counter([local.id])
             show("")
+
+    async def _lasting_name(self, image: str, held: AsyncExitStack) -> str:
+        """With containerd's image store, a digest that was not pulled itself resolves only through a tag.
+
+        Another pull may move that before the container is created, so return the id.
+        """
+        _, _, digest = image.partition("@")
+        cached = await self.api.image(image) if digest else None
+        if cached and cached["Id"] == digest and not any("@" in tag for tag in cached.get("RepoTags") or ()):
+            await held.enter_async_context(self.images.needed(digest))
+            return digest
+        return image
 
     async def prepare(
         self,
@@ -197,7 +210,9 @@ class Pulls:
         async with queue.lock:
             if behaviour in (Pull.ONCE, Pull.PREFER_CACHED):
                 was_pulled = behaviour is Pull.PREFER_CACHED or str(image) in self._pulled()
-                if was_pulled and await self.api.image(str(image)) is not None:
+                if was_pulled and (cached := await self.api.image(str(image))) is not None:
+                    if self._is_of_unknown_origin(image, cached):
+                        wanted.note(isLocalImage=True)
                     return
             if queue.began_at <= asked_at:  # else it was pulled for another container while this one waited
                 # One try after waiting through all of another's, or the last in line would wait for hours.
@@ -266,6 +281,11 @@ class Pulls:
         return tagged is not None and tagged["Id"] == wanted.local.task.image_digests.get(
             wanted.container.name
         )
+
+    def _is_of_unknown_origin(self, image: Image, cached: Mapping[str, Any]) -> bool:
+        """With that store, an image that this agent did not pull may have a digest that no registry has."""
+        has_id_as_digest = "@" not in str(image) and digest_of(image, cached) == cached["Id"]
+        return has_id_as_digest and not self.images.has_pulled(cached["Id"])
 
     async def _has_stand_in(self, wanted: _Wanted, image: Image) -> bool:
         return wanted.behaviour is not Pull.ALWAYS and await self.api.image(str(image)) is not None

@@ -40,7 +40,7 @@ from cluster.records import (
     Volume,
 )
 from tests.dockerd import Dockerd
-from tests.registry import Registry, registry
+from tests.registry import NO_SUCH_IMAGE, Registry, registry
 from tests.support.agent.docker import ended, host, of_task, started, unbridged
 from tests.support.agent.processes import PAUSE, end_pause, local_task
 from tests.support.waiting import eventually
@@ -494,9 +494,8 @@ async def test_an_image_that_is_nowhere_says_so(docker: Dockerd, images: Registr
     async with unbridged(docker, tmp_path) as here:
         state = await started(here.agent(Pull.DEFAULT), here.task("true", image=images.image("absent")))
         assert state.reason is not None
-        assert state.reason.startswith(
-            "CannotPullContainerError: Error response from daemon: manifest unknown"
-        )
+        assert state.reason.startswith("CannotPullContainerError: Error response from daemon: ")
+        assert NO_SUCH_IMAGE.search(state.reason)
         assert state.pull_started_at is not None and state.pull_stopped_at is not None
 
 

@@ -225,7 +225,7 @@ async def test_an_image_that_is_never_pulled_is_not_pinned(docker: Dockerd, tmp_
 async def test_a_preparation_does_not_confirm_the_digest_of_a_local_build(
     docker, tmp_path, monkeypatch, has_containerd, labels, refusal, stays
 ):
-    """The engine's responses are stand-ins: Debian's has no containerd image store."""
+    """The engine's responses are stand-ins: Debian 12's has no containerd image store."""
     digest = "sha256:" + "1" * 64
     image = {"Id": digest if has_containerd else "sha256:" + "2" * 64, "RepoDigests": [f"app@{digest}"]}
     async with unbridged(docker, tmp_path) as here, AsyncExitStack() as held:
@@ -237,6 +237,21 @@ async def test_a_preparation_does_not_confirm_the_digest_of_a_local_build(
             local, local.container("main"), held, print, False
         )
         assert confirmed == (digest if stays else "")
+
+
+@pytest.mark.parametrize(("has_containerd", "was_pulled"), [(True, False), (True, True), (False, False)])
+async def test_a_cached_image_is_pinned_only_to_a_digest_that_a_registry_has(
+    docker, tmp_path, monkeypatch, has_containerd, was_pulled
+):
+    digest = "sha256:" + "1" * 64
+    image = {"Id": digest if has_containerd else "sha256:" + "2" * 64, "RepoDigests": [f"app@{digest}"]}
+    async with unbridged(docker, tmp_path) as here, AsyncExitStack() as held:
+        monkeypatch.setattr(here.api, "image", AsyncMock(return_value=image))
+        local, pulls = here.task("true", image="app:1"), here.agent(Pull.PREFER_CACHED).pulls
+        if was_pulled:
+            pulls.images._pulled[digest] = Pulled([], 0)
+        pinned = await pulls.prepare(local, local.container("main"), held, print, False)
+        assert pinned == (digest if was_pulled or not has_containerd else "")
 
 
 async def test_an_images_volume_that_a_service_does_not_mount_is_named(

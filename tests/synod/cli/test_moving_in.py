@@ -17,7 +17,7 @@ from synod.local.balancers import balancer_plan
 from synod.local.state import free_ports
 from tests.dockerd import IMAGE, dockerd
 from tests.harness.sets import in_ci
-from tests.registry import registry
+from tests.registry import NO_SUCH_IMAGE, registry
 from tests.support import waiting
 from tests.support.paced import until
 from tests.volumes.world import Site, local_cluster
@@ -188,7 +188,7 @@ def test_only_a_release_that_can_start_and_was_asked_for_stops_a_task(shop):
         assert shop.applied("tags", {"app": app}).code == 0
         first = shop.container("tags-app")
         typo = shop.applied("tags", {"app": {"image": images.image("absent")}}, "--wait")
-        assert typo.code == 1 and "No task was stopped" in typo.err and "manifest unknown" in typo.err, typo
+        assert typo.code == 1 and "No task was stopped" in typo.err and NO_SUCH_IMAGE.search(typo.err), typo
         assert shop.applied("tags", {"app": app}, "--wait").code == 0
         assert shop.synod("service", "update", "tags-app", "--image", images.image("absent")).code == 1
         shop.must("service", "rollback", "tags-app")
@@ -228,7 +228,7 @@ def test_a_renamed_service_stops_only_for_one_that_can_start_and_keeps_its_image
         assert shop.applied("rename", {"db": db}, **top).code == 0
         first = shop.container("rename-db")
         typo = shop.applied("rename", {"sql": {**db, "image": images.image("absent")}}, **top)
-        assert typo.code and "manifest unknown" in typo.err and "Nothing was changed" in typo.err, typo
+        assert typo.code and NO_SUCH_IMAGE.search(typo.err) and "Nothing was changed" in typo.err, typo
         assert shop.container("rename-db") == first
 
         image = shop.docker("inspect", "-f", "{{.Image}}", first)
