@@ -85,6 +85,7 @@ test-hosts: needs-root ## Run the tests of whole machines, which are too slow fo
 	@$(MAKE) -s --no-print-directory $(STAMP)
 	@$(BIN)/python -m tests.hosts.debian.images
 	@$(BIN)/python -m tests.hosts.pythons
+	@$(BIN)/python -m tests.hosts.newest.layer
 	@sh tests/worker $(BIN)/python -m pytest -v -o testpaths=tests/hosts $(ARGS)
 
 conformance: needs-root ## Run third-party clients against Synod, as root; writes the table in docs/guides/integrations.md

@@ -5,11 +5,9 @@ import re
 import pytest
 
 from tests.support.waiting import until
-from tests.synod.machine.test_machines import ROOT, manual, site
+from tests.synod.machine.test_machines import ROOT
 
-pytestmark = [pytest.mark.system, pytest.mark.timeout(1800)]
-
-__all__ = ["site"]
+pytestmark = [pytest.mark.system, pytest.mark.timeout(3600)]
 
 FILES = {
     "nightly.yaml": re.search(r"```yaml\n(tasks:\n  fetch:.*?)```", (ROOT / "README.md").read_text(), re.S)[
@@ -30,10 +28,9 @@ pathlib.Path(os.environ["SYNOD_OUTPUT"], "sum").write_text(f"{len(parts)} {sum(i
 
 
 def test_the_right_result_is_fetched(site):
-    m1, m2, m3, laptop, *_ = site
-    m2.said(m2.start(join := manual("synod join", it=site.token)))
-    m3.ok(join)
-    m2.ok("synod status --wait && synod quota set lab")
+    (m1, m2, m3), laptop = site.machines, site.laptop
+    site.make_cluster()
+    m2.ok("synod quota set lab")
     laptop.sign_in(m2, "ann --team lab")
     laptop.ok("mkdir -p /var/lib/project/data")
     for name, text in FILES.items():

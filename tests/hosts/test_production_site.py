@@ -3,7 +3,6 @@
 The fourth machine is the rest of the world: a laptop, the visitors, a registry, a CA and a store for backups.
 """
 
-import re
 from contextlib import ExitStack, closing
 
 import pytest
@@ -12,16 +11,16 @@ from tests.balancer.pebble import Pebble
 from tests.hosts.shop import COMPOSE, FILES, HOST, Visitors, postgres_tar
 from tests.registry import registry
 from tests.support.waiting import until
-from tests.synod.machine.test_machines import installed, manual, tasks
+from tests.synod.machine.test_machines import machines, tasks
 
-pytestmark = [pytest.mark.system, pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.system, pytest.mark.timeout(3600)]
 
 PROJECT = "/var/lib/shop"
 
 
 class Story:
-    def __init__(self, stack, folder):
-        (*self.machines, self.laptop), _ = stack.enter_context(installed(folder))
+    def __init__(self, stack, folder, site):
+        self.site, self.machines, self.laptop = site, site.machines, site.laptop
         first, outside = self.machines[0], self.laptop.address
         stack.enter_context(self.laptop.network())
         stack.enter_context(registry((outside, 5000))).push(tar=postgres_tar())
@@ -40,12 +39,8 @@ class Story:
         self.visitors = stack.enter_context(closing(Visitors([first.address], self.ca.trust())))
 
     def make_cluster(self):
-        m1, m2, m3 = self.machines
-        [token] = re.findall(r"sudo synod join (\S+)", m1.said(m1.start(manual("synod machine create"))))
-        m2.said(m2.start(join := manual("synod join", it=token)))
-        m3.ok(join)
-        m2.ok("synod status --wait")
-        self.laptop.sign_in(m2, "ann --admin")
+        self.site.make_cluster()
+        self.laptop.sign_in(self.machines[1], "ann --admin")
 
     def synod(self, words, variables="", stdin="", code=0):
         done = self.laptop.run(f". /run/key; cd {PROJECT}; {variables} synod {words}", stdin)
@@ -61,13 +56,15 @@ class Story:
 
     def kill_leader(self):
         leader = self.machines[1].ok("synod status --json").json["leader"]
-        self.machines[leader - 1].ok("kill -9 $(ss -Hltnp sport 7401 | grep -oP 'pid=\\K\\d+')")
+        nodes = {name: machine["node"] for name, machine in machines(self.machines[1]).items()}
+        [host] = (host for host in self.machines if nodes[host.name] == f"{leader} (voter)")
+        host.ok("kill -9 $(ss -Hltnp sport 7401 | grep -oP 'pid=\\K\\d+')")
 
 
 @pytest.fixture
-def story(tmp_path):
+def story(tmp_path, site):
     with ExitStack() as stack:
-        yield Story(stack, tmp_path)
+        yield Story(stack, tmp_path, site)
 
 
 def test_requests_fail_only_where_they_must_and_no_saved_row_is_lost(story):

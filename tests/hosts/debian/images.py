@@ -22,7 +22,8 @@ CACHE = ROOT / "build/hosts"
 RECIPE = Path(__file__).with_name("make-image")
 MACHINE = f"systemd-{os.environ['SYSTEMD']}" if os.environ.get("SYSTEMD") else "machine"
 """The name of the tree and the disk that boot."""
-RELEASE, RELEASE_VERSION = "735d3f7d", "0.3.0.dev0"
+VERSIONS = {"735d3f7d": "0.3.0.dev0", "95b224d9": "1.0.0"}
+RELEASE = "735d3f7d"
 ENVIRONMENT = ("requirements.lock", "requirements-dev.lock", "scripts/setup")
 PACKAGING = ("pyproject.toml", "setup.py", "README.md", "LICENSE", "scripts/dist.py", "scripts/install")
 DISK_SIZE = "12G"
@@ -83,9 +84,8 @@ def in_builder(script: str) -> None:
     run(*apart, *plain, "sh", "-ec", f"cd /source; {script}")
 
 
-def copy_source(release: str = "") -> None:
-    """Give the builder this checkout's source, or a release's packages in today's wrapping."""
-    source = CACHE / "builder/source"
+def copy_source(source: Path, release: str = "") -> None:
+    """Copy this checkout's source, or a release's packages in today's wrapping."""
     shutil.rmtree(source, ignore_errors=True)
     (source / "scripts").mkdir(parents=True)
     for name in (*ENVIRONMENT, *PACKAGING, "CHANGELOG.md"):
@@ -94,11 +94,10 @@ def copy_source(release: str = "") -> None:
         shutil.copytree(ROOT / name, source / name)
     if release:
         run("tar", "-xf", ROOT / f"tests/released/{release}/source.tar.xz", "-C", source)
-        (source / "journal/moved.py").write_text("NEW_PATHS = {}\n")  # setup.py reads it
-        project = source / "pyproject.toml"
-        project.write_text(
-            re.sub(r"(?m)^version = .*", f'version = "{RELEASE_VERSION}"', project.read_text())
-        )
+        if not (moved := source / "journal/moved.py").exists():  # setup.py reads it
+            moved.write_text("NEW_PATHS = {}\n")
+        project, version = source / "pyproject.toml", f'version = "{VERSIONS[release]}"'
+        project.write_text(re.sub(r"(?m)^version = .*", version, project.read_text()))
         return
     for package in PACKAGES:
         shutil.copytree(
@@ -107,12 +106,12 @@ def copy_source(release: str = "") -> None:
 
 
 def environment() -> None:
-    copy_source()
+    copy_source(CACHE / "builder/source")
     in_builder("rm -rf /venv; sh scripts/setup /venv")
 
 
 def installer(name: str, release: str = "") -> None:
-    copy_source(release)
+    copy_source(CACHE / "builder/source", release)
     in_builder("/venv/bin/python scripts/dist.py dist")
     [built] = (CACHE / "builder/source/dist").glob("*.run")
     built.replace(CACHE / name)

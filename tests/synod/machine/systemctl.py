@@ -57,8 +57,8 @@ if __name__ == "__main__":
     verb, unit = sys.argv[1], sys.argv[-1]
     with (RUN / "calls").open("a") as calls:
         print(*sys.argv[1:], file=calls)
-    if verb in ("restart", "disable"):
-        stop(unit)
+    if verb in ("stop", "restart", "disable"):
+        stop(unit if "." in unit else f"{unit}.service")
     if verb in ("start", "restart"):
         start(unit)
     if verb == "show":

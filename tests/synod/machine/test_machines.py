@@ -16,7 +16,7 @@ import sys
 import zipfile
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import NamedTuple
@@ -65,13 +65,12 @@ class Site(NamedTuple):
     token: str
 
 
-def manual(start: str, **words: object) -> str:
-    """Return the manual's command that begins so, without sudo, and with ``words`` for its placeholders."""
-    line = re.search(
-        rf"^\$ sudo ({re.escape(start)}[^#\n]*)", (ROOT / "docs/guides/deploy.md").read_text(), re.M
-    )
+def manual(start: str, guide: str = "deploy", **words: object) -> str:
+    """Return a guide's command that begins so, without sudo, and with ``words`` for its placeholders."""
+    page = (ROOT / f"docs/guides/{guide}.md").read_text()
+    line = re.search(rf"^\$ (?:sudo )?({re.escape(start)}[^#\n]*)", page, re.M)
     assert line, start
-    return re.sub(r"synod-\S*…\S*", lambda _: str(words["it"]), line[1].strip())
+    return re.sub(r"synod-\S*…\S*|FILE", lambda _: str(words["it"]), line[1].strip())
 
 
 def machines(host: Host) -> dict[str, dict[str, object]]:
@@ -99,18 +98,23 @@ def is_steady(host: Host) -> bool:
     return "steady" in host.ok("synod service list").out and len(tasks(host)) == 2
 
 
-@contextmanager
-def installed(folder: Path, *, shared: bool = False) -> Iterator[tuple[list[Host], Path]]:
-    """Give four machines on which Synod is installed, and its installer. ``shared``: only one unpacks it."""
-    command, quick = [sys.executable, ROOT / "scripts/dist.py", folder], {**os.environ, "CFLAGS": "-O0"}
+def build_installer(source: Path, folder: Path) -> Path:
+    command, quick = [sys.executable, source / "scripts/dist.py", folder], {**os.environ, "CFLAGS": "-O0"}
     built = subprocess.run(command, env=quick, capture_output=True, text=True)
     assert built.returncode == 0, built.stderr
-    installer = Path(built.stdout.strip())
+    return Path(built.stdout.strip())
+
+
+@contextmanager
+def installed(folder: Path, *, shared: bool = False, count: int = 4) -> Iterator[tuple[list[Host], Path]]:
+    """Give machines on which Synod is installed, and its installer. ``shared``: only one unpacks it."""
+    installer = build_installer(ROOT, folder)
     with ExitStack() as stack:
         if shared:
             stack.enter_context(small_disk(folder / "opt", 1024))
         switch = stack.enter_context(closing(Switch()))
-        hosts = [stack.enter_context(closing(Host(folder, switch, n, systemd=n == 3))) for n in (1, 2, 3, 4)]
+        numbers = range(1, count + 1)
+        hosts = [stack.enter_context(closing(Host(folder, switch, n, systemd=n == 3))) for n in numbers]
         for host in hosts:
             if shared:
                 host.ok(f"mkdir /opt/synod && mount --bind {folder}/opt /opt/synod && chmod 755 /opt/synod")
@@ -120,15 +124,14 @@ def installed(folder: Path, *, shared: bool = False) -> Iterator[tuple[list[Host
 
 
 @pytest.fixture
-def site(tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureRequest) -> Iterator[Site]:
-    """The machines share an installation and a fork server, except in ``make test-hosts``."""
-    shared = request.path == Path(__file__)
-    with installed(tmp_path_factory.mktemp("machines"), shared=shared) as (hosts, installer):
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+    """The machines share an installation and a fork server."""
+    with installed(tmp_path_factory.mktemp("machines"), shared=True) as (hosts, installer):
         m1, m2, m3, m4 = hosts
         m2.ok(f"mkdir -p {DATA}/node {DISK}/lost+found && mount --bind {DISK} {DATA}/node")
         m3.ok(f"mkdir -p {DATA} {DISK} && ln -s {DISK} {DATA}/node")
         python = [*m4.with_its_files, m4.ok("ls /opt/synod/*/bin/python").out.strip()]
-        with forked(hosts, python) if shared else nullcontext():
+        with forked(hosts, python):
             created = m1.said(m1.start(manual("synod machine create")))
             [token] = re.findall(r"sudo synod join (\S+)", created)
             yield Site(m1, m2, m3, m4, installer, token)
