@@ -10,7 +10,7 @@ import os
 import stat
 import time
 from collections import Counter, defaultdict
-from collections.abc import Collection, Generator, Iterator, Mapping, Sequence
+from collections.abc import Collection, Generator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import field
 from typing import NamedTuple
@@ -22,6 +22,7 @@ from agent.disk.created import born_at, file_id
 from agent.disk.places import Kind
 from agent.disk.writers import OpenFile, open_files, written_bytes
 from agent.host.counters import Processes
+from agent.host.trees import entries as entries
 from journal.lazy import dataclass
 
 PAGE_BYTES = 4096
@@ -233,25 +234,3 @@ def advance_all(subjects: Mapping[Meter, Subject], watched: Collection[int], bud
         meter.advance(
             subjects[meter], pids, watched, now + max((end - now) / (len(subjects) - done), SLICE_S_MIN)
         )
-
-
-def entries(top: str, skipped: Collection[str] = ()) -> Iterator[tuple[str, os.stat_result]]:
-    """Yield what is below a directory, on its file system. What cannot be read, or has gone, is left out."""
-    directories, device = [], 0
-    with suppress(OSError):
-        if not os.path.islink(top):  # noqa: PTH114
-            directories, device = [top], os.lstat(top).st_dev
-    while directories:
-        with suppress(OSError), os.scandir(directories.pop()) as listing:
-            for entry in listing:
-                try:
-                    facts = entry.stat(follow_symlinks=False)
-                except OSError:
-                    continue
-                if (
-                    entry.is_dir(follow_symlinks=False)
-                    and facts.st_dev == device
-                    and entry.path not in skipped
-                ):
-                    directories.append(entry.path)
-                yield entry.path, facts

@@ -1,10 +1,11 @@
-"""Recognizes and deletes directories that tasks have written to."""
+"""Walks, recognizes and deletes directories that tasks have written to."""
 
 from __future__ import annotations
 
 import os
 import shutil
 import subprocess
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
@@ -58,3 +59,25 @@ def remove(directory: Path) -> None:
             if os.geteuid() != 0:
                 subprocess.run(["chmod", "-R", "u+rwX", "--", directory], capture_output=True, check=False)
             subprocess.run(["rm", "-rf", "--", directory], capture_output=True, check=False)
+
+
+def entries(top: str, skipped: Collection[str] = ()) -> Iterator[tuple[str, os.stat_result]]:
+    """Yield what is below a directory, on its file system. What cannot be read, or has gone, is left out."""
+    directories, device = [], 0
+    with suppress(OSError):
+        if not os.path.islink(top):  # noqa: PTH114
+            directories, device = [top], os.lstat(top).st_dev
+    while directories:
+        with suppress(OSError), os.scandir(directories.pop()) as listing:
+            for entry in listing:
+                try:
+                    facts = entry.stat(follow_symlinks=False)
+                except OSError:
+                    continue
+                if (
+                    entry.is_dir(follow_symlinks=False)
+                    and facts.st_dev == device
+                    and entry.path not in skipped
+                ):
+                    directories.append(entry.path)
+                yield entry.path, facts

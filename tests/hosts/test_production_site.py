@@ -59,6 +59,8 @@ class Story:
         nodes = {name: machine["node"] for name, machine in machines(self.machines[1]).items()}
         [host] = (host for host in self.machines if nodes[host.name] == f"{leader} (voter)")
         host.ok("kill -9 $(ss -Hltnp sport 7401 | grep -oP 'pid=\\K\\d+')")
+        if host is self.machines[2]:  # the stand-in for systemd restarts nothing by itself
+            host.ok("systemctl restart synod-node.service")
 
 
 @pytest.fixture
