@@ -22,6 +22,7 @@ class Saved(Record):
     checkpoint_bytes: int = 0
     failure: str = ""
     """Why the task has not succeeded, whatever its exit code: ``Name: message``."""
+    not_kept: str = ""
     lost_inputs: Mapping[str, str] = empty_map()
 
 
@@ -48,6 +49,7 @@ def with_saved(local: LocalTask, status: TaskStatus, saved: Saved) -> TaskStatus
         output_bytes=saved.output_bytes or None,
         output_copy=saved.output_copy,
         checkpoint_bytes=saved.checkpoint_bytes or None,
+        not_kept=saved.not_kept,
         lost_inputs=saved.lost_inputs if status.stop_code is StopCode.TASK_FAILED_TO_START else {},
     )
     if not saved.failure:

@@ -93,7 +93,7 @@ class FileProvider:
         check_room(home, sum(on_disk(entry.size) for entry in manifest.entries))
 
         def unpack() -> None:
-            if task.keeps_written:
+            if task.script is not None:
                 (home / SENT).write_bytes(manifest.packed)
             # An image's entry point may change to any user.
             top_mode = 0o755 if local.is_process else 0o777

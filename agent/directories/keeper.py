@@ -32,7 +32,7 @@ from agent.directories.running import RunningCheckpoints
 from agent.directories.shared import SharedStore
 from agent.directories.sources import JobGone, Sources
 from agent.directories.store import Full, LocalStore
-from agent.directories.written import written_in, written_paths
+from agent.directories.written import not_kept, written_in, written_paths
 from agent.host.job_access import mark_due
 from agent.host.job_directories import (
     BOOT,
@@ -267,10 +267,10 @@ class DirectoryKeeper:
             contents = [it for it in Content if wanted[it] and _has_entries(f"{home}/{it}")]
             for content in contents:
                 saved = await self._save(local, content, home, saved)
-            if wanted[Content.OUTPUT] and Content.OUTPUT not in contents and not saved.failure:
+            if wanted[Content.OUTPUT] and not saved.failure:
                 saved = await self._save_written(local, home, saved)
             try:
-                if contents or saved.output_bytes:
+                if contents or saved.output_bytes or saved.not_kept:
                     await self._in_thread(partial(_write, home, saved))
             except OSError:
                 is_recorded = False  # the next agent may have to save them again
@@ -312,22 +312,26 @@ class DirectoryKeeper:
         return replace(saved, failure=saved.failure or f"JobDirectoryError: {VARIABLES[content]} {why}")
 
     async def _save_written(self, local: LocalTask, home: Path, saved: Saved) -> Saved:
-        """Make an output of what a task without one has written in place of its job's directory.
+        """Make an output of what a task has written in place of its job's directory, or say why not.
 
         That may be mere scratch, so it neither fails the task nor takes the room of other data.
         """
-        task = local.task.job
+        task, paths = local.task.job, set[str]()
         if task is None or (directory := written_in(local, home)) is None:
             return saved
         archive = Archive(task.job, task.step, task.index, task.attempt, Content.OUTPUT)
+        find = partial(written_paths, directory, task.script or "", trio.from_thread.check_cancelled)
         try:
-            if paths := await self._in_thread(
-                partial(written_paths, directory, task.script, trio.from_thread.check_cancelled)
-            ):
+            if not (paths := await self._in_thread(find)):
+                return saved
+            if task.is_result and not saved.output_bytes:
                 return replace(saved, output_bytes=await self._store(archive, directory, local, only=paths))
-        except (Invalid, Full, OverQuota, OSError, StoreError) as error:
-            self.log.warning("output.not_saved", task=local.id, job=task.job, reason=_text(error))
-        return saved
+            why = "write it to $SYNOD_OUTPUT to keep it"
+        except Invalid as error:
+            why = f"it {error}"
+        except (Full, OSError, StoreError) as error:
+            why = _text(error)
+        return replace(saved, not_kept=not_kept(paths or {"."}, why))
 
     async def _store(
         self,

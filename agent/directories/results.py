@@ -27,7 +27,7 @@ from agent.directories.model import Archive, Content, Source, batches
 from agent.directories.sources import Sources
 from agent.directories.store import Full, Store
 from agent.sessions.frames import Kind, numbered
-from agent.store.blobs import Owner
+from agent.store.blobs import OverQuota, Owner
 from agent.store.manifest import StoreError
 from agent.store.request import BundleRequest, Operation
 from agent.volumes.channel import Channel, Forbidden, Misdirected, upgrade
@@ -158,7 +158,7 @@ class ResultServer:
             # Among the copies, an original would be the first to go on a full disk. One that is only
             # missing does go there: it may have been evicted, to free its team's quota.
             if self._damaged.get(source.archive) is fetcher.store:
-                with suppress(Full):
+                with suppress(Full, OverQuota):
                     fetcher.store.save(source.archive, write, Owner(results.team))
                     del pending[source]
             if source in pending:

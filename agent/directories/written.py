@@ -2,6 +2,7 @@
 
 A script that writes its results beside itself expects them to stay. On a machine without its directory it
 runs in a copy of the job's files, or else in an empty directory, so what is new there becomes its output.
+If that cannot be, the job says what was lost.
 """
 
 from __future__ import annotations
@@ -16,16 +17,17 @@ from agent.decide.model import LocalTask
 from agent.directories.archives import link_within
 from agent.host.job_directories import FILES
 from agent.host.trees import is_local
-from agent.store.manifest import ENTRIES_MAX, Entry, Manifest, Type
+from agent.store.manifest import ENTRIES_MAX, Entry, Manifest, Type, shown
 
+NAMES_SHOWN = 3
 SENT = "files.list"
-"""In a task's home: the manifest of its copy, if what it writes there is to be kept."""
+"""In a task's home: the manifest of its copy, if it expected to run in the original."""
 
 
 def written_in(local: LocalTask, home: Path) -> Path | None:
     """Return the directory that may have a stopped task's results. It is quick."""
     task = local.task.job
-    if task is None or not task.keeps_written:
+    if task is None or task.script is None:
         return None
     if os.access(f"{home}/{SENT}", os.F_OK):
         return home / FILES
@@ -63,6 +65,14 @@ def written_paths(top: Path, script: str, tick: Callable[[], None]) -> set[str]:
                         written.add(path)
                         path = path.rpartition("/")[0]
     return written
+
+
+def not_kept(paths: set[str], why: str) -> str:
+    """Return the end of a sentence about a step that wrote these."""
+    names = sorted(paths - {path.rpartition("/")[0] for path in paths})
+    listed = ", ".join(shown(os.fsencode(name[-60:])) for name in names[:NAMES_SHOWN])
+    more = f" and {len(names) - NAMES_SHOWN:,} more" if len(names) > NAMES_SHOWN else ""
+    return f"what it wrote there is lost ({listed}{more}): {why}"
 
 
 def _is_new(file: os.DirEntry[str], sent: Entry | None) -> bool:

@@ -168,7 +168,10 @@ class Starter:
         found = found or await self.api.inspect(container_id) or {}
         if found and found["State"]["Status"] == "created":
             await options.complete(self.api, container, found, local.given.texts)
-        await hand_over(local, self.folder / "tasks" / local.id, partial(owner_of, self.api, container_id))
+        find_owner = partial(
+            owner_of, self.api, container_id, has_own_entry_point=bool(container.entry_point)
+        )
+        await hand_over(local, self.folder / "tasks" / local.id, find_owner)
         if local.task.service and (paths := image_volumes(found)):
             why = (
                 "the image declares a VOLUME, whose data goes with the task unless a volume is mounted there"

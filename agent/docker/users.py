@@ -13,13 +13,15 @@ from agent.host.tars import TarReader
 PASSWD_BYTES_MAX = 1 << 20
 
 
-async def owner_of(api: DockerApi, container: str) -> Owner | None:
+async def owner_of(api: DockerApi, container: str, *, has_own_entry_point: bool) -> Owner | None:
     """Return its user and group id. None: they are unknown, or the engine maps them to others."""
     options = " ".join((await api.info()).get("SecurityOptions") or ())
     if "name=userns" in options or "name=rootless" in options:
         return None
-    user = ((await api.inspect(container) or {}).get("Config") or {}).get("User") or "0"
-    name, _, group = user.partition(":")
+    config = (await api.inspect(container) or {}).get("Config") or {}
+    name, _, group = (config.get("User") or "0").partition(":")
+    if name in ("0", "root") and config.get("Entrypoint") and not has_own_entry_point:
+        return None  # an image's entry point often changes to another user
     ids = (name, "0") if name.isdecimal() else await _look_up(api, container, name)
     with suppress(ValueError):
         owner = int(ids[0]), int(group if group.isdecimal() else ids[1])

@@ -85,6 +85,7 @@ def _step_row(view: JobView, step: Step, tally: Tally, waits: str) -> Json:
         "ended_at": None if is_open else progress.ended_at,
         "waiting": waits if tally.waiting else "",
         "reason": progress.reason if has_trouble else "",
+        "not_kept": progress.not_kept,
     }
 
 

@@ -143,8 +143,11 @@ class Step(Record):
     """MiB. After a kill for memory the next attempt gets twice as much, up to this."""
     files: FilesUse | None = None
     """How its tasks get the job's files, if that has any."""
-    script: str = ""
-    """The file in which its tasks save their script before they run it. It is none of their results."""
+    script: str | None = None
+    """Set if its tasks expect to write in the job's directory: the name of their script's file, or "".
+
+    Elsewhere, all else that they write is kept as their output, or reported.
+    """
     checkpoint_every_s: float | None = None
     """How often a running task's checkpoint is saved. 0: never. None: the default."""
     max_wait_s: float | None = None
@@ -382,6 +385,8 @@ class StepProgress(Record):
     highest_attempt: int = 0
     outputs: int = 0
     """How many of its attempts have succeeded and left an output."""
+    not_kept: str = ""
+    """As the first of its tasks reported that succeeded and lost files."""
     recomputed_at: float | None = None
     """When tasks of it were last set back to waiting because their output was lost."""
     suspects: tuple[Suspect, ...] = ()

@@ -56,12 +56,10 @@ class JobTask(Record):
     """The same, for steps of which it needs only the task with its own index."""
     is_result: bool | None = None
     """Whether its output is kept on two machines: no step goes on from it."""
-    keeps_written: bool | None = None
-    """Whether what it writes in place of its job's directory becomes its output, if it leaves no other."""
     lender: str = ""
     """The claimant that waited for its team's quota when it started, and may stop it to get that."""
     files: FilesUse | None = None
-    script: str = ""
+    script: str | None = None
     checkpoint_every_s: float | None = None
     """As its step has them."""
     files_bytes: int | None = None
@@ -326,6 +324,8 @@ class TaskStatus(Record):
     cpu_s: float | None = None
     peak_memory_bytes: int | None = None
     """What a task of a job has used, if that was measured."""
+    not_kept: str = ""
+    """Which files that it wrote in place of its job's directory are lost, and why."""
     lost_inputs: Mapping[str, str] = empty_map()
     """If it could not start: by step, the tasks whose output is gone (``cluster.syntax.index_sets``)."""
 

@@ -306,6 +306,9 @@ class Progress:
             step.record = replace(step.record, outputs=step.record.outputs + 1)
             if task is not None and task.task.job is not None and task.task.job.is_result:
                 self._note_result(attempt)
+        if attempt.outcome is Outcome.SUCCEEDED and task and task.status and task.status.not_kept:
+            not_kept = step.record.not_kept or task.status.not_kept[: outcomes.REASON_CHARACTERS_MAX]
+            step.record = replace(step.record, not_kept=not_kept)
         if attempt.output_bytes or attempt.checkpoint_bytes:
             self._note_data(attempt)
 

@@ -31,6 +31,7 @@ ATTEMPT_COLUMNS = (
 USAGE_COLUMNS = (*ATTEMPT_COLUMNS[:4], "time", "cpu time", "peak memory")
 NUMBERS = ("index", "attempt", "exit")
 AFTER_SHOWN = 4
+LOSSES_SHOWN = 5
 STEPS_SHOWN = 40
 """Of a job with more, steps that need no attention are only counted."""
 REPEAT_S = 10.0
@@ -81,6 +82,8 @@ def show(job: Json) -> None:
         next_table(ATTEMPT_COLUMNS, map(attempt_cells, job["running"]), right=NUMBERS)
         if (more := job["tasks"]["running"] - len(job["running"])) > 0:
             click.echo(f"… and {more} more running")
+    for step in [step for step in job["steps"] if step.get("not_kept")][:LOSSES_SHOWN]:
+        _say(f"warning: step {step['step']} used a private directory, and {step['not_kept']}")
     for failure in job["failures"]:
         _show_failure(failure)
     if job["tasks"]["failed"] > len(job["failures"]):

@@ -19,6 +19,8 @@ from synod.jobs.launch import SAVED, Script
 _POSIX_SHELLS = ("sh", "dash", "ash", "bash")
 _PYTHON = re.compile(r"(python|pypy)[0-9.]*t?")
 _OWN_PATH = re.compile(r"\$\{?(?:0|BASH_SOURCE)")
+_MOVE = re.compile(r"(?m)(?:^|[;&|{]|then|do)[ \t]*+(?:cd|pushd)\b[^\n;&|]*+")
+"""A change of directory that is not the start of a subshell."""
 _PATH_ONLY = re.compile(r"\b(?:dirname|basename) [^\n;|&)]*+|\$\{(?:0|BASH_SOURCE(?:\[0])?)[#%]")
 _AS_MAIN = """\
 import os, sys
@@ -68,6 +70,8 @@ def _under_name(script: Script, original: str, *, starts_there: bool) -> str:
         return ""
     asks_bash = "BASH_SOURCE" in script.text
     reads_profile = any(re.fullmatch(r"-[a-z]*l[a-z]*|--login", word) for word in words)  # it may cd
+    if asks_bash and _moves_before_using_path(script):
+        return ""
     if starts_there and (asks_bash or (program == "bash" and not reads_profile)):
         # BASH_SOURCE cannot be set: it is the path that was opened. So bash opens ./NAME where the text is
         # saved, and the first line moves to where that path means the original.
@@ -78,8 +82,15 @@ def _under_name(script: Script, original: str, *, starts_there: bool) -> str:
             f'mv {SAVED}.new {SAVED} && cd "${{synod_script%/*}}" && '
             f'exec {interpreter} ./{shlex.quote(script.name)} "$@"; exit'
         )
-    source = shlex.quote('synod_saved=$1; shift; . "$synod_saved"')
+    # Not `.`: scripts test whether they are being sourced, and then do nothing.
+    source = shlex.quote('eval "shift; $(cat "$1")"')
     return "" if asks_bash else f'exec {interpreter} -c {source} {path} {SAVED} "$@"'
+
+
+def _moves_before_using_path(script: Script) -> bool:
+    """Say whether a relative path of a shell script may have become wrong by the time that it is used."""
+    move = _MOVE.search(script.text)
+    return move is not None and _OWN_PATH.search(script.text, move.end()) is not None
 
 
 def _may_read_itself(script: Script) -> bool:

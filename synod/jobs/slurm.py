@@ -79,10 +79,10 @@ def read_directives(text: str, source: str, warn: Callable[[str], object]) -> Di
 
 
 def _for_all_tasks(keys: dict[str, tuple[Any, str, int]]) -> Directives:
-    """Multiply what is asked for each of Slurm's tasks, or for each of its nodes, by their number."""
+    """Multiply what is asked for each of Slurm's tasks by their number on one node."""
     nodes = keys.pop("nodes", (1,))[0]
     per_node, total = keys.pop("tasks_per_node", None), keys.pop("tasks", None)
-    asked = total or (per_node and (per_node[0] * nodes, *per_node[1:]))
+    asked = (-(-total[0] // nodes), *total[1:]) if total else per_node
     if not asked:
         return Directives(keys)
     tasks = asked[0]
@@ -183,7 +183,9 @@ def _number(key: str, value: str) -> dict[str, Any]:
 def _nodes(value: str) -> dict[str, Any]:
     """Read a number, or the least and the most."""
     given = _number("nodes", value.partition("-")[0])
-    return given | ({"": "the script gets one machine; see gang in the manual"} if given["nodes"] > 1 else {})
+    return given | (
+        {"": "the script gets one node's share; see gang in the manual"} if given["nodes"] > 1 else {}
+    )
 
 
 def _name(value: str) -> dict[str, Any]:

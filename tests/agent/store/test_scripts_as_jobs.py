@@ -153,11 +153,18 @@ def test_what_a_lone_script_writes_far_away_is_fetched_but_not_its_scratch(proje
 
 
 @pytest.mark.parametrize(
-    ("command", "top", "fetched"), [("touch a $SYNOD_OUTPUT/b", "", ["b"]), ("touch a", "files: true", [])]
+    ("command", "top", "fetched", "why"),
+    [
+        ("touch a $SYNOD_OUTPUT/b", "", ["b"], "write it to $SYNOD_OUTPUT to keep it"),
+        ("truncate -s 2G a", "", [], "it is over 1024 MiB"),
+        ("touch a", "files: true", [], ""),
+    ],
 )
-def test_a_copy_is_scratch_for_a_task_that_has_an_output_or_asks_for_the_copy(
-    project, synod, tmp_path, command, top, fetched
+def test_a_job_names_what_it_wrote_far_away_and_lost_unless_it_asked_for_a_copy(
+    project, synod, tmp_path, command, top, fetched, why
 ):
     run_without(project, synod, job_file(project, f"command: '{command}', {on(PLAIN)}", top))
+    ended = synod("job", "wait", "job")
+    assert ended.code == 0 and (f"is lost ('a'): {why}" in ended.out) is bool(why)
     synod("job", "fetch", "job", "--to", "out")
     assert [path.name for path in tmp_path.glob("out/main/*")] == fetched

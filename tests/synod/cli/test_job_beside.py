@@ -84,3 +84,14 @@ def test_in_a_directory_that_the_task_can_only_read(top, language, is_edited, is
         output, errors = task.communicate("\n")
     assert output == f"{script if is_beside else top / script.name} an argument\nsubmitted\n"
     assert errors == "" if is_beside else "has changed, and its directory is read-only" in errors
+
+
+@pytest.mark.parametrize("head", ["#!/bin/bash", "#!/bin/bash -l", "#!/bin/bash\n#SYNOD working_directory=/"])
+@pytest.mark.parametrize("own", ["$0", "${BASH_SOURCE[0]}"])
+def test_bash_is_not_sourced_and_finds_its_directory_after_it_has_left(top, head, own):
+    script, command = submit(
+        top, f'{head}\ncd /\n(return 0 2>/dev/null) || echo $LINENO >"$(dirname "{own}")/n"'
+    )
+    with start(top, command) as task:
+        task.communicate()
+    assert script.with_name("n").read_text() == f"{head.count('#') + 2}\n"

@@ -83,6 +83,8 @@ def test_slurms_times(time, seconds):
         ("--ntasks=16 --mem-per-cpu=2G", 16, 32_768, 0, "16 1"),
         ("-n 2 -c 3 --mem=1G --gpus-per-task=2", 6, 1_024, 4, "2 3"),
         ("--nodes=1 --ntasks-per-node=4 --gpus=1", 4, 0, 1, "4 1"),
+        ("--nodes=4 --ntasks=14 --mem-per-cpu=1G", 4, 4_096, 0, "4 1"),
+        ("--nodes=4 --ntasks-per-node=2", 2, 0, 0, "2 1"),
         ("--ntasks=1", 0, 0, 0, "1 1"),
         ("--gres=gpu:2080ti:2", 0, 0, 2, "1"),
         ("--gres=gpu:1g.10gb:1", 0, 0, 1, "1"),
@@ -102,7 +104,7 @@ def test_slurms_amounts(options, cores, mib, gpus, variables, tmp_path):
 @pytest.mark.parametrize(
     ("text", "warning"),
     [
-        ("#SBATCH -N 2", "a.sh:1: #SBATCH --nodes: the script gets one machine"),
+        ("#SBATCH -N 2", "a.sh:1: #SBATCH --nodes: the script gets one node's share"),
         (" #SBATCH -t 1", "a.sh:1: #SBATCH is ignored if it is indented"),
         ("#SBATCH -t 1", "but in Slurm it would start here: for that, add #SYNOD working_directory=.."),
         ("#SBATCH -t 1\n#SYNOD working_directory=..", ""),
