@@ -45,6 +45,7 @@ from cluster.reports.invalid import logging_invalid
 from journal.client import Journal, LeaseLost, OfferRejected
 from journal.client.reach import delayed
 from journal.errors import JournalError, PermissionDenied
+from journal.files import write_synced
 from journal.lazy import dataclass
 from journal.offers import Offer, Put
 
@@ -62,8 +63,8 @@ FIRST_CHECKS_S = 3.0
 """How long a reload waits at most for the first checks of a new group's targets."""
 TTL_S = 10.0
 TROUBLES_MAX = 20
-STRICT = "refuses-plaintext"
-"""In the folder, unless an earlier release left it to a balancer that lacks a tunnel: ``Tunnels.judge``."""
+EXEMPT = "machines-without-tunnel"
+"""The ``exempt`` of ``Tunnels.judge``, which only shrinks. A folder of an earlier release lacks this file."""
 
 
 @dataclass(eq=False)
@@ -99,7 +100,9 @@ class Balancing:
         self._checked_by: float | None = None
         self._is_warm = False
         """Whether every target was tried since HAProxy started."""
-        self._is_lenient = not (self.folder / STRICT).exists()
+        self._exempt: frozenset[str] | None = None
+        with suppress(FileNotFoundError):
+            self._exempt = frozenset((self.folder / EXEMPT).read_text(errors="replace").split())
         self._tunnels = Tunnels(self.feed.state, own_addresses, None)
         self._tunnelled: frozenset[str] = frozenset()
         self._wanted = Wanted((), {}, {}, ())
@@ -146,12 +149,15 @@ class Balancing:
         machine = Machine(socket.gethostname(), own_addresses, source_for, self.name)
         self._tunnels = Tunnels(state, own_addresses, self._tunnels)
         self._tunnelled = self._read_routes()
-        if self._is_lenient and not self._tunnels.lacks_tunnel:
+        exempt = self._tunnels.lacking
+        if self._exempt is not None:
+            exempt &= self._exempt
+        if exempt != self._exempt:
             with suppress(OSError):  # it is tried again
-                (self.folder / STRICT).touch()
-                self._is_lenient = False
+                write_synced(self.folder / EXEMPT, "\n".join(sorted(exempt)).encode(), f"{EXEMPT}.new")
+                self._exempt = exempt
         wanted = with_groups(state, wanted, machine)
-        self._wanted = self._tunnels.judge(wanted, self._tunnelled, is_lenient=self._is_lenient)
+        self._wanted = self._tunnels.judge(wanted, self._tunnelled, exempt)
         self._holds = Holds(state, self._wanted, self.name)
 
     def _read_routes(self) -> frozenset[str]:

@@ -20,7 +20,7 @@ import trio
 from balancer.address import follow_address
 from balancer.haproxy import Haproxy, HaproxyError, find_haproxy
 from balancer.holds import releases
-from balancer.loop import STRICT, Balancing
+from balancer.loop import EXEMPT, Balancing
 from balancer.meter import Meter
 from balancer.metrics import metrics_of
 from balancer.network import why_not_free
@@ -115,7 +115,7 @@ async def _run(options: BalancerOptions) -> None:
         raise Refused(f"--bind {bind}: {why}")
     with _locked(folder):
         if not (folder / NAME).exists():
-            (folder / STRICT).touch()
+            (folder / EXEMPT).touch()
         async with open_program("balancer", options) as program:
             watched, log = program.watched, program.log
             watched.reasons = [lambda: "the cluster's state is being read"]

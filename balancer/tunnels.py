@@ -6,8 +6,8 @@ nowhere else: if the tunnel is down, a connection fails. Only HAProxy and the pr
 health and security groups keep the machine's address, so a target stays the same one when its path changes.
 
 A target without a tunnel is refused, unless its group uses TLS. Three kinds are served with a warning, since
-an upgrade would otherwise cut them off: those whose agent is of an earlier release, those of a balancer that
-an earlier release left without a tunnel, and addresses outside the cluster.
+an upgrade would otherwise cut them off: those whose agent is of an earlier release, those on a machine that
+had no tunnel when this balancer was upgraded, and addresses outside the cluster.
 """
 
 from __future__ import annotations
@@ -98,12 +98,12 @@ class Tunnels:
         return bool(self._required)
 
     @property
-    def lacks_tunnel(self) -> bool:
-        """Whether a machine that must be reached by a tunnel cannot be."""
-        return any(
-            self._requires(address) and self._obstacle(worker)
+    def lacking(self) -> frozenset[str]:
+        """The addresses of the machines that must be reached by a tunnel, and cannot be."""
+        return frozenset(
+            address
             for address, worker in self._by_address.items()
-            if self._is_remote(address)
+            if self._is_remote(address) and self._requires(address) and self._obstacle(worker)
         )
 
     def to_gateways(self, slots: Iterable[Slot]) -> list[Slot]:
@@ -117,16 +117,17 @@ class Tunnels:
             for group, each in slots.items()
         }
 
-    def judge(self, wanted: Wanted, tunnelled: Set[str], *, is_lenient: bool) -> Wanted:
+    def judge(self, wanted: Wanted, tunnelled: Set[str], exempt: Set[str]) -> Wanted:
         """Add the gateways, refusals and warnings.
 
-        ``tunnelled``: the subnets that this machine routes into its tunnel now. ``is_lenient``: an earlier
-        release has run this balancer, and it has lacked a tunnel ever since.
+        ``tunnelled``: the subnets that this machine routes into its tunnel now. ``exempt``: the addresses
+        of machines that have lacked a tunnel ever since an earlier release ran this balancer.
         """
         refused: dict[Place, str] = {}
         names: dict[tuple[bool, str], set[str]] = {}
-        for target, name, cause in self._without_tunnel(wanted, tunnelled):
-            is_refused = cause == _NO_ROUTE or (cause in _OBSTACLES and not is_lenient)
+        for target, worker, cause in self._without_tunnel(wanted, tunnelled):
+            address, name = (worker.record.reached_at, worker.label) if worker else (target.address,) * 2
+            is_refused = cause == _NO_ROUTE or (cause in _OBSTACLES and address not in exempt)
             names.setdefault((is_refused, cause), set()).add(name)
             if is_refused:
                 refused[place_of(target)] = _message({name}, cause, is_refused=True)
@@ -137,8 +138,10 @@ class Tunnels:
             troubles=(*wanted.troubles, *troubles),
         )
 
-    def _without_tunnel(self, wanted: Wanted, tunnelled: Set[str]) -> Iterator[tuple[Target, str, str]]:
-        """Yield each target that needs a tunnel and has none, with its machine's name and the cause."""
+    def _without_tunnel(
+        self, wanted: Wanted, tunnelled: Set[str]
+    ) -> Iterator[tuple[Target, _Worker | None, str]]:
+        """Yield each target that needs a tunnel and has none, with its machine and the cause."""
         for group, targets in wanted.targets.items() if self.is_used else ():
             has_tls = wanted.groups[group].protocol in TLS_PROTOCOLS
             for target in targets:
@@ -148,7 +151,7 @@ class Tunnels:
                     continue
                 cause = self._cause(target, worker, tunnelled) if self._requires(address) else ""
                 if cause and not has_tls:
-                    yield target, worker.label if worker else address, cause
+                    yield target, worker, cause
 
     def _cause(self, target: Target, worker: _Worker | None, tunnelled: Set[str]) -> str:
         if worker is None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import suppress
 from ipaddress import IPv4Network
@@ -156,8 +157,16 @@ class Firewall(Feature):
         if not (is_required or network.has_tunnel):
             return Balanced()
         held = frozenset(port for port in agent.traffic.held_ports() if 0 < port <= PORT_MAX)
-        if not (held and is_required):
-            return Balanced(held)
+        if not held:
+            return Balanced()
+        bound = defaultdict[str, set[int]](set)
+        for (task, _), state in agent.machine.containers.items():
+            bindings = state.network_bindings if state.phase is Phase.RUNNING else ()
+            bound[task].update(port for binding in bindings for _, port in binding.pairs() if port)
+        # A target's health may be checked at another of its ports.
+        reached = held.union(*(ports for ports in bound.values() if not held.isdisjoint(ports)))
+        if not is_required:
+            return Balanced(reached)
         dynamic = (
             port
             for (task, name), state in agent.machine.containers.items()
@@ -167,7 +176,7 @@ class Firewall(Feature):
             for _, port in binding.pairs()
             if binding.protocol == "tcp" and is_dynamic(local.container(name), binding.protocol, port)
         )
-        return Balanced(held, held.intersection(dynamic), self._known_peers(network))
+        return Balanced(reached, held.intersection(dynamic), self._known_peers(network))
 
     def _publishing(self) -> Iterator[tuple[ContainerDefinition, ContainerState]]:
         agent = self.context.agent

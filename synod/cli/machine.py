@@ -254,7 +254,9 @@ def _remove_self(folder: MachineFolder, it: Machine) -> None:
 
 
 @machine.command(epilog=examples("sudo sh synod-1.0.0-x86_64-python3.11.run && sudo synod machine upgrade"))
-@option("--force", is_flag=True, help="Go on even if another server is not healthy, or is being upgraded.")
+@option(
+    "--force", is_flag=True, help="Go on even if another server or a tunnel is unhealthy, or being upgraded."
+)
 def upgrade(force: bool) -> None:
     """Restart this machine's programs with the installed version.
 

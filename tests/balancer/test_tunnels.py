@@ -41,12 +41,10 @@ def tunnels(here: Tunnel | None, there: Tunnel | bytes | None, cluster="default"
     return Tunnels(state, lambda: {HERE}, before)
 
 
-def judged(
-    tunnels: Tunnels, address=THERE, protocol="HTTP", routes=(SUBNET,), is_lenient=False, task=""
-) -> Wanted:
+def judged(tunnels: Tunnels, address=THERE, protocol="HTTP", routes=(SUBNET,), exempt=(), task="") -> Wanted:
     group = TargetGroup(name="g", id="0", protocol=protocol)
     wanted = Wanted((), {"g": group}, {"g": [Target("g", address, address, 80, task=task)]}, ())
-    return tunnels.judge(wanted, set(routes), is_lenient=is_lenient)
+    return tunnels.judge(wanted, set(routes), set(exempt))
 
 
 @pytest.mark.parametrize(
@@ -67,15 +65,16 @@ def test_either_end_can_require_the_tunnel(here, there, gateways):
     ("machines", "target", "outcome", "cause"),
     [
         ((AUTO, ALWAYS), {"routes": ()}, REFUSED, "has no tunnel"),
-        ((AUTO, ALWAYS), {"routes": (), "is_lenient": True}, REFUSED, "has no tunnel"),
+        ((AUTO, ALWAYS), {"routes": (), "exempt": [THERE]}, REFUSED, "has no tunnel"),
         ((AUTO, OLD), {"routes": (), "address": "10.5.2.7"}, REFUSED, "has no tunnel"),
         ((None, ALWAYS), {}, REFUSED, "role worker"),
         ((None, ALWAYS), {"address": "10.5.2.7"}, REFUSED, "role worker"),
-        ((None, ALWAYS), {"is_lenient": True}, WARNED, "role worker"),
+        ((None, ALWAYS), {"exempt": [THERE]}, WARNED, "role worker"),
         ((ALWAYS, AUTO, "other"), {}, REFUSED, "no agent of their cluster"),
         ((ALWAYS, None), {}, REFUSED, "--task-subnet"),
         ((ALWAYS, OFF), {}, REFUSED, "no WireGuard"),
-        ((OFF, ALWAYS), {"is_lenient": True}, WARNED, "no WireGuard"),
+        ((OFF, ALWAYS), {"exempt": ["10.0.0.3"]}, REFUSED, "no WireGuard"),
+        ((OFF, ALWAYS), {"exempt": [THERE]}, WARNED, "no WireGuard"),
         ((AUTO, OLD), {}, WARNED, "too old"),
         ((ALWAYS, ALWAYS), {"address": "192.0.2.9"}, WARNED, "HTTPS or TLS"),
     ],
@@ -93,9 +92,9 @@ def test_a_local_target_needs_no_tunnel(address):
     assert not judged(tunnels(ALWAYS, ALWAYS), address, routes=()).troubles
 
 
-def test_only_a_lasting_lack_of_a_tunnel_keeps_an_upgraded_balancer_lenient():
-    assert tunnels(None, OLD).lacks_tunnel
-    assert not any(tunnels(*pair).lacks_tunnel for pair in ((AUTO, OLD), (None, AUTO), (ALWAYS, ALWAYS)))
+def test_only_a_lasting_lack_of_a_tunnel_keeps_a_machine_exempt():
+    assert tunnels(None, OLD).lacking == {THERE}
+    assert not any(tunnels(*pair).lacking for pair in ((AUTO, OLD), (None, AUTO), (ALWAYS, ALWAYS)))
 
 
 @pytest.mark.parametrize("there", [OLD, b"damaged"])
