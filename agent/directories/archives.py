@@ -195,11 +195,18 @@ def unpack(archive: Path, target: Path, use: Use, tick: Callable[[], None] = lam
         remove(staging)
 
 
-def link_old_paths(output: Path) -> None:
-    """Make the entries of an array's only output, ``STEP/0``, appear in ``STEP`` too."""
-    for entry in output.iterdir():
-        if entry.name != output.name:
-            (output.parent / entry.name).symlink_to(f"{output.name}/{entry.name}")
+def as_array(output: Path) -> None:
+    """Make an array's only output, which 1.0.0 had in ``STEP``, appear in ``STEP/0`` too.
+
+    One link does that. With a link for each entry ``cp -r`` would copy links, and with hard links ``find``
+    would see every file twice.
+    """
+    if os.path.lexists(output / "0"):
+        (array := Path(tempfile.mkdtemp(dir=output.parent))).chmod(0o755)
+        output.rename(array / "0")
+        array.rename(output)
+    else:
+        (output / "0").symlink_to(".")
 
 
 @contextmanager

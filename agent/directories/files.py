@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import stat
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -67,6 +66,10 @@ class FileProvider:
         if task.files is FilesUse.DEFAULT and await look():
             if not await trio.to_thread.run_sync(_is_same, files, abandon_on_cancel=True):
                 return f"starting in this machine's own {files.directory}; files: true gives a copy"
+            if user is not None and not await trio.to_thread.run_sync(
+                _may_write, files, user, abandon_on_cancel=True
+            ):
+                return f"this task's user cannot write to {files.directory}: write results to $SYNOD_OUTPUT"
             remember(self._real_until, (task.job, task.step), trio.current_time() + REAL_S)
             return ""
         name = Name(files_key(keeper.cluster, local.task.team, files.digest), local.task.team, files.digest)
@@ -127,7 +130,7 @@ def is_real(files: JobFiles, user: User | None) -> bool:
     directory = Path(files.directory)
     try:
         resolved = directory.resolve()
-        if not all(_may_enter(each, user) for each in (resolved, *resolved.parents)):
+        if not all(_may(os.X_OK, each, user) for each in (resolved, *resolved.parents)):
             return False
     except PermissionError:  # a file server may refuse root, and let a user in that it knows
         return user is not None and user[0] < FIRST
@@ -146,15 +149,19 @@ def _is_same(files: JobFiles) -> bool:
     return True
 
 
-def _may_enter(directory: Path, user: User | None) -> bool:
+def _may_write(files: JobFiles, user: User) -> bool:
+    with suppress(OSError):
+        return _may(os.W_OK, Path(files.directory), user)
+    return True
+
+
+def _may(access: int, directory: Path, user: User | None) -> bool:
+    """``access``: as for ``os.access``, whose bits are those of a mode."""
     facts = directory.stat()
     if user is None or user[0] == 0:
-        return os.access(directory, os.X_OK)
+        return os.access(directory, access)
     with suppress(OSError):
-        if os.getxattr(
-            directory, "system.posix_acl_access"
-        ):  # in doubt the task tries, and says what it finds
-            return True
-    if facts.st_uid == user[0]:
-        return bool(facts.st_mode & stat.S_IXUSR)
-    return bool(facts.st_mode & (stat.S_IXGRP if facts.st_gid in (user[1], *user[2]) else stat.S_IXOTH))
+        if os.getxattr(directory, "system.posix_acl_access"):
+            return True  # in doubt the task tries, and says what it finds
+    shift = 6 if facts.st_uid == user[0] else 3 if facts.st_gid in (user[1], *user[2]) else 0
+    return bool(facts.st_mode >> shift & access)

@@ -23,7 +23,7 @@ from structlog.typing import FilteringBoundLogger
 from agent.decide.directories import NOTHING_SAVED, RESTARTED, Saved, has_run, may_have_succeeded, with_saved
 from agent.decide.disk import BYTES, claim_bytes
 from agent.decide.model import LocalTask
-from agent.directories.archives import MIB, Invalid, TooLarge, link_old_paths, pack
+from agent.directories.archives import MIB, Invalid, TooLarge, as_array, pack
 from agent.directories.copies import CopySender
 from agent.directories.fetcher import Fetcher, Lost
 from agent.directories.files import FileProvider
@@ -195,12 +195,12 @@ class DirectoryKeeper:
         staging = home / f"{INPUTS}.partial"
         remove(staging)
         _open_directory(staging)
-        for source, (place, has_old_path) in places.items():
+        for source, (place, is_array) in places.items():
             if not (staging / place).parent.exists():
                 _open_directory((staging / place).parent)
             shutil.copytree(self.fetcher.tree(source), staging / place, symlinks=True, copy_function=copy)
-            if has_old_path:
-                link_old_paths(staging / place)
+            if is_array:
+                as_array(staging / place)
         staging.rename(home / INPUTS)
 
     async def _note_lost(self, lost: Lost, home: Path) -> str:

@@ -50,8 +50,7 @@ class Place(NamedTuple):
     """Where an output is below ``SYNOD_INPUTS``."""
 
     path: str
-    has_old_path: bool = False
-    """Whether 1.0.0 had its entries one directory higher."""
+    is_array_of_one: bool
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -168,12 +167,6 @@ def place_of(archive: Archive, count: int) -> str:
 def is_array_of_one(step: Step) -> bool:
     """Say whether a step's only output is laid out as an array's: tomorrow it may have more values."""
     return step.count == 1 and step.value(0) is not None
-
-
-def input_place(archive: Archive, step: Step) -> Place:
-    if is_array_of_one(step):
-        return Place(f"{archive.step}/0", has_old_path=True)
-    return Place(place_of(archive, step.count))
 
 
 def batches(sources: Iterable[Source]) -> list[tuple[Source, ...]]:

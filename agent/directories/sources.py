@@ -7,7 +7,15 @@ from typing import NamedTuple, TypeVar
 
 import trio
 
-from agent.directories.model import Place, Source, checkpoints, input_place, outputs, without_failed
+from agent.directories.model import (
+    Place,
+    Source,
+    checkpoints,
+    is_array_of_one,
+    outputs,
+    place_of,
+    without_failed,
+)
 from cluster import keys
 from cluster.batch.jobs import decoded_attempts, ended_attempts
 from cluster.kinds import Kind
@@ -67,7 +75,8 @@ class Sources:
                 sources = await step_outputs(self._journal, self._cluster, task.job, name, _own(task))
             if own.when is not When.SUCCESS:  # any other task must not start with a part of its inputs
                 sources = without_failed(sources, StepProgress.unpack(progress.value))
-            places.update({source: input_place(source.archive, step) for source in sources})
+            for source in sources:
+                places[source] = Place(place_of(source.archive, step.count), is_array_of_one(step))
         return places
 
     async def outputs(self, job: str, name: str) -> Sequence[Source]:

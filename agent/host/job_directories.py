@@ -81,6 +81,8 @@ def for_process(
     paths = create(local, task_folder)
     if paths and user is not None:
         home = home_of(task_folder)
+        for name in (CHECKPOINT, OUTPUT):  # `cp -a` and `tar` set the times of the directory that they fill
+            os.chown(paths[name], user[0], user[1])
         os.chown(home, -1, user[1])
         home.chmod(0o710 if len({each.user for each in local.containers}) == 1 else 0o711)
     return {VARIABLES[name]: path for name, path in paths.items()}

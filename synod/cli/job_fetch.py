@@ -17,7 +17,7 @@ from functools import cached_property
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from agent.directories.archives import Invalid, Use, link_old_paths, unpack
+from agent.directories.archives import Invalid, Use, as_array, unpack
 from cluster.kinds import NAME, digest
 from cluster.syntax import index_sets
 from journal.text import printable
@@ -124,9 +124,7 @@ class Download:
             self._miss({"place": part["place"], "trouble": f"its archive {error}", "lost": True})
         else:
             if part.get("is_array"):
-                (array := self._staging / "array").mkdir()
-                link_old_paths(output.rename(array / "0"))
-                output = array
+                as_array(output)
             output.rename(target)
             self.fetched += 1
 

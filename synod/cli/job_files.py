@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 import re
+import stat
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import IO
@@ -27,6 +29,8 @@ from synod.cli.client import AnyTarget, call
 from synod.cli.failures import FAILED, UNAVAILABLE, CommandFailed, code_of, misuse, unwrap
 from synod.cli.output import progress, warn
 from synod.jobs.files import Choice, TooMany
+from synod.machine.folder import MachineError, MachineFolder
+from synod.machine.plan import WORKER
 
 READINGS_MAX = 3
 """Of files that change while they are sent."""
@@ -106,6 +110,12 @@ def _send_all(
         warn(f"the cluster has {_described(manifest)} already")
     if not target.as_json:
         _explain(submission, choice.left_out, is_asked=is_asked, is_lone=is_lone)
+        if not is_asked and _is_read_only_here(Path(directory)):
+            warn(
+                printable(
+                    f"warning: tasks on this machine run as other users, who cannot write to {directory}"
+                )
+            )
     if is_lone:
         return None
     names = sorted({own, *(it for it in choice.paths if "/" not in it and it.isprintable())} - {""})
@@ -128,6 +138,16 @@ def _explain(submission: Submission, left_out: Sequence[str], *, is_asked: bool,
     has_code = not is_lone or any(each.step.script for each in submission.steps)
     if has_code and not any("SYNOD_OUTPUT" in str(each.definition) for each in submission.steps):
         warn(ONLY_OUTPUT if is_asked else FETCH_WRITTEN)
+
+
+def _is_read_only_here(directory: Path) -> bool:
+    """Say whether this machine confines its tasks, which could start in a directory but not write."""
+    with suppress(MachineError, OSError):
+        machine = MachineFolder().read()
+        is_open = all(each.stat().st_mode & stat.S_IXOTH for each in (directory, *directory.parents))
+        is_confined = WORKER in machine.roles and not machine.no_confine
+        return is_confined and is_open and not directory.stat().st_mode & stat.S_IWOTH
+    return False
 
 
 def keep(

@@ -4,8 +4,8 @@ Scripts find their neighbours, and the place for their results, by their own pat
 the script's directory, that path must lead there. Running the file itself is not enough: it may be edited
 while the task waits or runs, as by a loop that rewrites and submits it, and shells read it line by line.
 
-A shell or Python therefore reads the submitted text and is told the file's path. Any other script runs as a
-hidden file in that directory, and so does one that may read its own file, if that has changed.
+A shell or Python therefore reads the submitted text and is told the file's path. An interpreter that reads a
+whole file at once gets the file, if that is unchanged. All else runs as a hidden file in the directory.
 """
 
 from __future__ import annotations
@@ -18,6 +18,8 @@ from synod.jobs.launch import SAVED, Script
 
 _POSIX_SHELLS = ("sh", "dash", "ash", "bash")
 _PYTHON = re.compile(r"(python|pypy)[0-9.]*t?")
+_READS_WHOLE = re.compile(r"(perl|ruby|node|nodejs|deno|bun|php|[gm]?awk|lua|luajit|tclsh|julia|uv)[0-9.]*")
+"""Interpreters that have read all of a script before they run any of it."""
 _OWN_PATH = re.compile(r"\$\{?(?:0|BASH_SOURCE)")
 _MOVE = re.compile(r"(?m)(?:^|[;&|{]|then|do)[ \t]*+(?:cd|pushd)\b[^\n;&|]*+")
 """A change of directory that is not the start of a subshell."""
@@ -51,10 +53,9 @@ def start_beside(script: Script, directory: str, *, starts_there: bool) -> str:
         start = f"{is_unchanged} || {{ {hidden}}}; " * _may_read_itself(script) + f"{renamed}; "
     else:
         note = f"synod: {original} has changed, and its directory is read-only: running a copy elsewhere"
-        start = (
-            f'{hidden}{is_unchanged} && exec {interpreter} {shlex.quote(original)} "$@"; '
-            f"printf '%s\\n' {shlex.quote(note)} >&2; "
-        )
+        itself = f'{is_unchanged} && exec {interpreter} {shlex.quote(original)} "$@"; '
+        start = itself + hidden if _READS_WHOLE.fullmatch(_program_of(script)) else hidden + itself
+        start += f"printf '%s\\n' {shlex.quote(note)} >&2; "
     return f'if [ -z "$SYNOD_FILES" ] && [ -d {shlex.quote(directory)}/. ]; then {start}fi; '
 
 

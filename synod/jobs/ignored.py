@@ -22,6 +22,17 @@ _OWN = (("cluster.json", "cluster.lock"), ("agent.json", "tasks"), ("machine.jso
 _KEYS = ("identity.pem", "sealing.keys")
 """What Synod's own directories have, and the files of its keys wherever they are."""
 _NEVER_MISSED = (".git", GIT_IGNORE, OWN_IGNORE, ".gitattributes", ".github", ".DS_Store")
+_CLASSES = {
+    "digit": "0-9",
+    "lower": "a-z",
+    "upper": "A-Z",
+    "alpha": "A-Za-z",
+    "alnum": "A-Za-z0-9",
+    "xdigit": "0-9A-Fa-f",
+    "blank": " \t",
+    "space": " \t-\r",
+}
+"""POSIX's, which Git knows and the library does not."""
 
 
 class Verdict(Enum):
@@ -193,6 +204,7 @@ def _read(path: str, directory: str, *, is_own: bool = False) -> Iterator[_Rules
         try:
             # To the library `a/**` is the directory too; to Git, only what is in it.
             pattern = re.sub(r"(^!?|/)\*\*(/?) *$", r"\1**/*\2", os.fsdecode(line))
+            pattern = re.sub(r"\[:([a-z]+):]", lambda name: _CLASSES.get(name[1], name[0]), pattern)
             patterns += GitIgnoreSpec.from_lines([pattern]).patterns
         except (ValueError, re.error) as error:
             if is_own:

@@ -16,6 +16,7 @@ _READ = re.compile(rf"""\$\{{?({_NAME})|(?:environ|getenv|ENV)(?:\.get)?[\[({{]\
 _ASSIGNED = re.compile(rf"(?<![\w$-])({_NAME})=(?![\"']?\$\{{?\1\b)|\b(?:for|read(?: -r)?) ({_NAME})")
 """Not ``A=${A:-1}``, which is how scripts take an option from their environment."""
 _ABOVE = re.compile(r"""[\s"'/=]\.\.(?:[/"']|$)|\.parent\.parent\b|\.parents\[[1-9]""", re.MULTILINE)
+_GIT = re.compile(r"""\bgit["', ]++(?:rev-parse|describe|log|status|diff|show|ls-files)\b""")
 _PROVIDED = re.compile(
     r"(?:SYNOD|SLURM)_.*|PATH|HOME|USER|LANG|LC_ALL|TZ|TMPDIR|(?:OLD)?PWD|HOSTNAME|SHLVL|_"
 )
@@ -28,6 +29,8 @@ def surprises(
     code = re.sub(r"(?m)^[ \t]*+#.*", "", script.text)
     if _ABOVE.search(code) and definition.starts_beside_file(task):
         yield f"it uses a path above its directory, but only what is in {directory} is sent to other machines"
+    if _GIT.search(code) and definition.starts_beside_file(task):
+        yield "it runs git, but the repository itself is not sent to other machines"
     if lacking := _lacking(code, task, variables):
         names = ", ".join([*lacking[:NAMES_SHOWN], *["…"][: len(lacking) > NAMES_SHOWN]])
         option = f'-e {lacking[0]}="${lacking[0]}"'

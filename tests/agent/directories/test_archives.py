@@ -181,3 +181,9 @@ def test_a_path_that_might_not_be_unpacked_is_refused(tmp_path, source):
     (source / f"{longest}!").touch()
     with pytest.raises(Invalid, match="a path of more than 1024 bytes"):
         packed(source)
+
+
+def test_an_only_output_that_has_an_entry_named_0_is_still_an_array(source):
+    (source / "0").write_text("zero")
+    archives.as_array(source)
+    assert [path.read_text() for path in source.glob("*/0")] == ["zero"] and (source / "0/d").is_dir()

@@ -3,7 +3,9 @@
 import shutil
 import stat
 import subprocess
+import tempfile
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -112,6 +114,7 @@ def test_modes_links_and_paths_outlast_files_checkpoints_inputs_and_a_fetch(proj
 show() { stat -c %a "$1" "$1/in.txt" | xargs; [ -O "$1/in.txt" ]; cat "$1/in.txt" >/dev/null; }
 if [ $SYNOD_STEP = join ]; then
     show "$SYNOD_INPUTS"/make/*/data; cmp "$SYNOD_INPUTS"/make/*/latest "$SYNOD_INPUTS/make/data/in.txt"
+    [ "$(find "$SYNOD_INPUTS" -name data)" = "$SYNOD_INPUTS/make/data" ] && [ ! -L "$SYNOD_INPUTS/make/data" ]
 elif [ $SYNOD_ATTEMPT = 1 ]; then
     show data; echo more >> data/in.txt; cp -a data "$SYNOD_CHECKPOINT"
     ln -s "$SYNOD_CHECKPOINT/data/in.txt" "$SYNOD_CHECKPOINT/latest"
@@ -168,3 +171,18 @@ def test_a_job_names_what_it_wrote_far_away_and_lost_unless_it_asked_for_a_copy(
     assert ended.code == 0 and (f"is lost ('a'): {why}" in ended.out) is bool(why)
     synod("job", "fetch", "job", "--to", "out")
     assert [path.name for path in tmp_path.glob("out/main/*")] == fetched
+
+
+def test_a_directory_that_confined_tasks_can_only_read_is_named_before_and_in_the_log(
+    project, synod, monkeypatch
+):
+    worker = Mock(roles=["worker"], no_confine=False)
+    monkeypatch.setattr("synod.cli.job_files.MachineFolder", lambda: Mock(read=lambda: worker))
+    with tempfile.TemporaryDirectory() as top:  # other users do not get through pytest's directories
+        Path(top).chmod(0o755)
+        shared = shutil.copytree(project, Path(top, "project"))
+        ended = synod(
+            "job", "run", job_file(shared, f"command: cp -a data/. $SYNOD_OUTPUT, {on(CONFINED)}"), "--wait"
+        )
+    assert ended.code == 0 and f"who cannot write to {shared}" in ended.err
+    assert f"this task's user cannot write to {shared}" in synod("job", "logs", "job").out

@@ -52,7 +52,7 @@ def test_edits_of_its_file_change_nothing(top, language, is_edited_before):
     if is_edited_before:
         script.write_text(edited)
     with start(top, command) as task:
-        hidden = ".synod-7-" * (language == "perl" or (is_edited_before and language == "python"))
+        hidden = ".synod-7-" * (is_edited_before and language in ("perl", "python"))
         assert task.stdout.readline() == f"{script.parent}/{hidden}{script.name} an argument\n"
         script.write_text(edited)
         assert task.communicate("\n") == ("submitted\n", "")

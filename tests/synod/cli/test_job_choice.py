@@ -111,7 +111,7 @@ def test_the_clones_excludes_count_and_a_line_that_git_passes_over_does_not(tmp_
 def test_the_choice_is_that_of_git(tmp_path, seed):
     rng, names = random.Random(seed), ("a", "b.log", "lib", "log", "x y")
     patterns = ("log*", "*.log", "/a", "lib/", "lib/a", "**/log", "lib/*", "a/**", "x y", "b\\", "[", "*")
-    patterns += ("*/", "**/", "**", "lib/**/", "lib/**/a", "l?[bg]", "a/*/", "log ")
+    patterns += ("*/", "**/", "**", "lib/**/", "lib/**/a", "l?[bg]", "a/*/", "log ", "[[:lower:]]")
 
     def git(*words, directory=tmp_path):
         return subprocess.check_output(["git", "-C", directory, *words], text=True).split("\0")[:-1]

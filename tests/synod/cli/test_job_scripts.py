@@ -116,6 +116,7 @@ def test_slurms_amounts(options, cores, mib, gpus, variables, tmp_path):
         ("TOKEN=1; echo $TOKEN $HOME $UNSET", ""),
         ("#SYNOD environment.TOKEN=1\necho $TOKEN", ""),
         ('cd "$(dirname "$0")/.."', "it uses a path above its directory"),
+        ("v=$(git rev-parse HEAD)", "it runs git"),
         ("# ../a $TOKEN\necho {1..3} wait...", ""),
     ],
 )
