@@ -66,6 +66,7 @@ from agent.volumes.store import Store
 from cluster.containers.confinement import CONFINES
 from cluster.containers.runtimes import DOCKER, PROCESS, RUNTIME, RUNTIMES
 from cluster.fit.demands import (
+    BORROWED_VOLUMES,
     FILE_SYSTEM,
     HOOKS,
     JOB_DIRECTORIES,
@@ -311,6 +312,7 @@ def registration_of(
         PROBES.attribute: "",
         OPTIONS.attribute: "",
         HOOKS.attribute: "",
+        BORROWED_VOLUMES.attribute: "",
         RELAYS: "",
         DNS_ATTRIBUTE: dns.value,
         **{FILE_SYSTEM + name: folder for name, folder in options.task_file_systems.items()},

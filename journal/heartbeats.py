@@ -26,7 +26,9 @@ ERRORS_MAX = 10
 PREFIXES_MAX = 64
 """Reported as followed by older clients; the shortest come first."""
 LEVEL, FIRST_LEVEL = 2, 1
-"""Of this release, and of those that sent none. Raise it for records that earlier programs would misread."""
+"""Of release 1.0.0, and of those that sent none."""
+LATEST_LEVEL = 3
+"""Of this release. Raise it for records that earlier programs would misread."""
 
 
 class Heartbeat(NamedTuple):

@@ -130,6 +130,7 @@ def image_mounts(local: LocalTask, container: ContainerDefinition, paths: Iterab
     """Return, by name, the paths of an image's ``VOLUME`` that get a pinned volume.
 
     Not those that the definition mounts something at, nor those that cannot be written as a bind.
+    Raises ``Unfit``.
     """
     inherited = (posixpath.normpath(mount.container_path) for mount in mounts_of(local, container))
     free = {posixpath.normpath(path) for path in paths} - {*container.mounted_paths(), *inherited}
@@ -138,10 +139,11 @@ def image_mounts(local: LocalTask, container: ContainerDefinition, paths: Iterab
         for path in sorted(free)
         if path.startswith("/") and ":" not in path
     }
-    if local.task.confined and not local.task.image_volumes_of:
+    vouched = (local.task.image_volumes_of, local.task.borrows_from)
+    if local.task.confined and image_project(local, container) not in vouched:
         # A tenant can write any label. Only the names of a definition's volumes are checked to be its own.
-        listed = {volume.name for volume in local.definition.volumes}
-        return {name: path for name, path in mounts.items() if name in listed}
+        for name in sorted(mounts.keys() - {volume.name for volume in local.definition.volumes}):
+            raise Unfit(f"no scheduler has granted this task its service's volume at {mounts[name]}")
     return mounts
 
 

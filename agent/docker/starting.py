@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -37,7 +38,9 @@ from agent.host.job_access import hand_over
 from agent.mesos import fetching
 from agent.task_hooks import ProvideVolumes
 from cluster.containers.runtimes import ATTACH_LABEL
+from cluster.records.pins import RUNS_BEFORE
 from cluster.records.tasks import INTERRUPTED
+from cluster.syntax.entry_points import entry_point_for
 from journal.lazy import dataclass
 
 EXIT_NOT_STARTED = 128
@@ -157,6 +160,8 @@ class Starter:
         image = await self.pulls.provide(local, container, held) if found is None else ""
         if found is None and image_project(local, container):
             local = await self._with_image_volumes(local, name, image)
+        if found is None and RUNS_BEFORE in container.docker_labels:
+            local = await self._with_whole_command(local, name, image)
         await held.enter_async_context(self.pauses.hold(local))
         if local.task.security_groups and fetching.has_downloads(local):
             await self.announce(local, name)  # its fetcher is the first to run in that network
@@ -191,6 +196,21 @@ class Starter:
         if isinstance(provided, str):
             raise Failed(provided)
         return provided
+
+    async def _with_whole_command(self, local: LocalTask, name: str, image: str) -> LocalTask:
+        """Return the task of a command before a release, so that its image's entry point drops none of it."""
+        container = local.container(name)
+        if container.entry_point or container.options.no_entrypoint:
+            return local
+        of_image = tuple(((await self.api.image(image) or {}).get("Config") or {}).get("Entrypoint") or ())
+        try:
+            entry_point = entry_point_for(of_image, container.command)
+        except ValueError as error:
+            raise Unfit(str(error)) from None
+        if entry_point == of_image:
+            return local
+        containers = (replace(container, entry_point=entry_point),)
+        return replace(local, definition=replace(local.definition, container_definitions=containers))
 
     async def _digest(self, local: LocalTask, name: str, found: Mapping[str, Any]) -> str:
         """Return the digest of a container's image. Its tag may have moved since it was created."""

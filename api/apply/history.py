@@ -136,7 +136,7 @@ def _proven_members(state: ClusterState, cluster: str, project: Project) -> tupl
         view = state.service(cluster, member.service)
         if view is None or (primary := view.service.primary) is None or not member.settings:
             return ()
-        if project.releases and _is_unproven(view, project):
+        if _is_unproven(view, project) and (project.releases or not _is_promising(view)):
             return ()
         if primary.created_at > project.updated_at:  # deployed by hand since, and perhaps still on trial
             known = (
@@ -153,6 +153,13 @@ def _proven_members(state: ClusterState, cluster: str, project: Project) -> tupl
         )
         members.append(replace(member, release=release))
     return tuple(members)
+
+
+def _is_promising(view: ServiceView) -> bool:
+    """Say whether a release runs and has had no failure. That will do while there is none to return to."""
+    progress = progress_of(view)
+    has_failed = progress.failed_tasks or progress.rollout_state is RolloutState.FAILED
+    return progress.was_running and not has_failed
 
 
 def _is_unproven(view: ServiceView, project: Project) -> bool:

@@ -17,7 +17,7 @@ from api.compose.project import Member
 from api.compose.translate.section import listed
 from api.ecs.amended import as_release, is_deployed
 from cluster import keys, offers
-from cluster.deployments.before import definition_before, project_command, unshared_paths
+from cluster.deployments.before import borrows_volumes, definition_before, notes_on, project_command
 from cluster.deployments.projects import is_active
 from cluster.deployments.revisions import digests_by_image, kept_digests, resumed, with_primary
 from cluster.offers.tasks import stopping
@@ -137,6 +137,8 @@ class MemberPlanning:
         new = self._without(self._as_member(new, member, moves), moves)
         if before.outgoing or is_deployed(before, new):
             new = replace(new, outgoing=self._draft.outgoing.get(view.name, {}))
+        if is_deployed(before, new):
+            self._draft.plan.held_for_hosts.update(new.outgoing)
         found += changes(_rules(before), _rules(new))
         if not found and new.deployments == before.deployments and _givers(new) <= _givers(before):
             return replace(step, action=KEEP, changes=())
@@ -191,10 +193,9 @@ class MemberPlanning:
             params = definition_before(self._state, self._cluster, service, member.definition, member.before)
         except ValueError as error:
             raise PlanInvalid(f"{member.name}: {error}") from None
-        for path in unshared_paths(service, self._draft.wanted[service.service_name]):
-            self._draft.plan.notes.append(
-                f"{member.name}: each task has its own {path}, and the command before a release runs once"
-            )
+        notes = notes_on(self._state, self._cluster, service, params)
+        self._draft.plan.notes += (f"{member.name}: {note}" for note in notes)
+        self._draft.plan.lends_volumes |= borrows_volumes(params)
         there = await self._do.describe_definition(params["family"])
         if params["family"] in self._draft.members:
             raise PlanInvalid(f"{member.name}: its command needs the family of service {params['family']}")

@@ -26,6 +26,10 @@ class Plan:
     notes: list[str] = field(default_factory=list)
     definitions: list[TaskDefinition] = field(default_factory=list)
     runs_jobs: bool = False
+    lends_volumes: bool = False
+    """Whether one of those gets its service's volumes at its image's ``VOLUME``."""
+    held_for_hosts: set[str] = field(default_factory=set)
+    """The hosts that must move before a member is updated."""
     hands_over: bool = False
     """Whether a member must wait for another writer of its data to stop."""
     givers: set[str] = field(default_factory=set)

@@ -27,7 +27,7 @@ from api.ecs.definitions import checked_definition, register
 from api.ecs.rights import RIGHTS
 from api.ecs.services import COUNT_MAX
 from api.ecs.staging import check_stageable, has_old_release, share_of
-from cluster.deployments.before import definition_before, standing_command
+from cluster.deployments.before import borrows_volumes, definition_before, notes_on, standing_command
 from cluster.deployments.revisions import kept_digests, resumed, with_primary
 from cluster.keys import check_name
 from cluster.ops import find_definition, find_service
@@ -41,6 +41,7 @@ from cluster.secrets import store
 from cluster.secrets.references import SecretMissing
 from cluster.state import ServiceView
 from cluster.status.lifecycle import progress_of
+from journal.heartbeats import LATEST_LEVEL
 
 COUNTS = range(COUNT_MAX + 1)
 SECONDS = range(3_601)
@@ -185,8 +186,13 @@ async def edit_service(
         command, runs_in = (before, container) if before else standing_command(state, view, record)
         if command:
             params = await _parameters(session, record)
+            service = view.service if count is None else replace(view.service, desired_count=count)
             with validating():
-                params = definition_before(state, cluster, view.service, params, command, runs_in)
+                params = definition_before(state, cluster, service, params, command, runs_in)
+            if borrows_volumes(params):
+                await session.require_new_schedulers(["the command before a release"], LATEST_LEVEL)
+            for note in notes_on(state, cluster, service, params):
+                session.note(f"synod: {note}")
             job = await _register(session, params)
     is_pulled_again = force or (edits is not None and edits.image is not None)
     digests = {} if is_pulled_again else kept_digests(state, view.service, record)

@@ -45,7 +45,8 @@ from cluster.records import ServiceStatus
 from cluster.records.projects import Project
 from cluster.state import ClusterState, ServiceView
 from cluster.status.health import running_count, service_health
-from cluster.status.processes import may_have_older_scheduler
+from cluster.status.processes import may_have_older_scheduler, older_schedulers
+from journal.heartbeats import LATEST_LEVEL, LEVEL
 from journal.offers import Offer
 from journal.status import NodeStatus
 from schedulers.service.placing import desired_count
@@ -181,7 +182,10 @@ async def _apply(session: Session, cluster: str, spec: ProjectSpec, wishes: Wish
                 raise Rejected(why, f"{UNCHANGED} {way_out}")
             plan.notes.append(why)
         if plan.runs_jobs:
-            await session.require_new_schedulers(["the command before a release"])
+            level = LATEST_LEVEL if plan.lends_volumes else LEVEL
+            await session.require_new_schedulers(["the command before a release"], level)
+        if plan.held_for_hosts:
+            await _check_held_updates(session, plan, is_rollback=bool(wishes.releases))
         if wishes.take_over:
             await session.require_new_schedulers(["--take-over"])
         if plan.hands_over and plan.offer is not None:
@@ -245,6 +249,19 @@ def _refuse_renaming(session: Session, state: ClusterState, cluster: str, spec: 
                     f"{UNCHANGED} To keep its data, apply its file with `-p {former}`."
                     f" To start a new project, give `-p {spec.name}`.",
                 )
+
+
+async def _check_held_updates(session: Session, plan: Plan, *, is_rollback: bool) -> None:
+    """Refuse a label's move if a scheduler would ignore ``Service.outgoing``. A rollback only notes it."""
+    statuses = await session.statuses_until("scheduler")
+    if older_schedulers(statuses, LATEST_LEVEL) or may_have_older_scheduler(statuses):
+        gap = (
+            f"{min(plan.held_for_hosts)} is unavailable until its new service is healthy, because a scheduler"
+            " of an earlier release updates the old one at once"
+        )
+        if not is_rollback:
+            raise Rejected(gap, f"{UNCHANGED} Upgrade or stop that scheduler, or move only the label first.")
+        plan.notes.append(gap)
 
 
 async def _require_new_schedulers(session: Session) -> None:

@@ -26,6 +26,7 @@ from cluster.keys import DEFAULT_CLUSTER
 from cluster.ops import ClusterError, find_cluster, near
 from journal.client import Journal
 from journal.errors import JournalError
+from journal.heartbeats import LEVEL
 
 if TYPE_CHECKING:
     from agent.client.logs import LogReader
@@ -206,11 +207,11 @@ class Session(ABC):
             return alarm.text
         return NO_JOB_SCHEDULER if for_jobs and lacks_job_scheduler(statuses) else ""
 
-    async def require_new_schedulers(self, keys: Sequence[str]) -> None:
+    async def require_new_schedulers(self, keys: Sequence[str], level: int = LEVEL) -> None:
         """Raise ``Rejected`` if a scheduler runs that would ignore what these keys of a job ask for."""
         from cluster.status.processes import older_schedulers
 
-        if keys and (older := older_schedulers(await self.statuses_until("scheduler"))):
+        if keys and (older := older_schedulers(await self.statuses_until("scheduler"), level)):
             raise Rejected(
                 f"scheduler {older[0]} is of an earlier release, and would ignore {', '.join(keys)}",
                 "Nothing was changed. Upgrade or stop it.",

@@ -5,26 +5,27 @@
 
 from __future__ import annotations
 
-import posixpath
-import re
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from cluster.containers.runtimes import RUNTIME_LABEL
+from cluster.containers.runtimes import RUNTIME_LABEL, needs_container
 from cluster.deployments.projects import projects_of
-from cluster.records import Deployment, Service, TaskDefinition
+from cluster.fit.demands import BORROWED_VOLUMES
+from cluster.records import Deployment, InstanceStatus, Service, TaskDefinition
 from cluster.records.container_options import OPTIONS_LABEL, options_in
 from cluster.records.definitions import EXCLUSIVE, PINNED, YES
-from cluster.records.pins import BEFORE_SUFFIX, BORROWS_FROM, SHARES_DATA, pinned_volumes
+from cluster.records.pins import BEFORE_SUFFIX, BORROWS_FROM, RUNS_BEFORE, SHARES_DATA, pinned_volumes
 from cluster.state import ClusterState, ServiceView
 from cluster.storage.image_volumes import keeping_project, with_kept_volumes
 from cluster.storage.volumes import locate
+from cluster.syntax.commands import check_words
+from cluster.syntax.entry_points import entry_point_for
 from cluster.syntax.networks import INTERNAL_LABEL, NETWORKS_LABEL, names_in, networks_label
 
 Json = Mapping[str, Any]
 _OF_SERVING = ("portMappings", "dependsOn", "links", "volumesFrom", "restartPolicy", "essential", "hostname")
-_SHELLS = ("sh", "bash", "ash", "dash", "zsh")
 
 
 def definition_before(
@@ -40,8 +41,10 @@ def definition_before(
     It runs beside the old release, so it has that one's data, but none of its ports and names.
     Raises ``ValueError`` if the command would not run as written, or not on the service's data.
     """
-    if "&&" in command:  # as an earlier release has split and stored it
-        raise ValueError("the command before a release runs without a shell; for && use sh -ec '…'")
+    try:
+        check_words(command)
+    except ValueError as error:
+        raise ValueError(f"the command before a release: {error}") from None
     containers = {each["name"]: each for each in params["containerDefinitions"]}
     main = containers[container or next(iter(containers))]
     definition = TaskDefinition.from_map({**params, "revision": 1, "cpu": None, "memory": None})
@@ -51,11 +54,11 @@ def definition_before(
     volumes = [*(params.get("volumes") or ()), *(volume.to_map() for volume in kept)]
     own = {name: value for name, value in main.items() if name not in (*_OF_SERVING, "healthCheck")} | {
         "command": list(command),
-        "dockerLabels": _labels(main) | ({BORROWS_FROM: project} if project else {}),
+        "dockerLabels": _labels(main) | {RUNS_BEFORE: ""} | ({BORROWS_FROM: project} if project else {}),
         "mountPoints": _mounts(containers, main),
     }
-    if _would_drop(main.get("entryPoint") or (), command):
-        own |= {"entryPoint": list(command[:1]), "command": list(command[1:])}
+    if main.get("entryPoint"):  # otherwise its agent does this with the image's
+        own["entryPoint"] = list(entry_point_for(main["entryPoint"], command))
     family = params["family"] + BEFORE_SUFFIX
     return {**params, "family": family, "containerDefinitions": [own], "volumes": [*map(_shared, volumes)]}
 
@@ -80,15 +83,6 @@ def _mounts(containers: Mapping[str, Json], container: Json) -> list[Json]:
             is_read_only = bool(mount.get("readOnly") or source.get("readOnly"))
             mounts.setdefault(mount["containerPath"], {**mount, "readOnly": is_read_only})
     return list(mounts.values())
-
-
-def _would_drop(entry_point: Sequence[str], command: Sequence[str]) -> bool:
-    """Say whether an entry point is a shell with ``-c`` whose script would not run the whole command."""
-    if len(entry_point) < 2 or posixpath.basename(entry_point[0]) not in _SHELLS:
-        return False
-    script, *arguments = *entry_point[2:], *command
-    has_script = re.fullmatch(r"-[a-z]*c[a-z]*", entry_point[1])
-    return bool(has_script and arguments) and not re.search(r"\$\{?[@*0-9]", script)
 
 
 def _shared(volume: Json) -> Json:
@@ -116,14 +110,31 @@ def _check_volumes(state: ClusterState, cluster: str, definition: TaskDefinition
             )
 
 
-def unshared_paths(service: Service, definition: TaskDefinition) -> Iterator[str]:
-    """Yield the paths at which the command cannot reach the data of all tasks: each has its own."""
+def borrows_volumes(job: Json) -> bool:
+    """Say whether a ``definition_before`` gets its service's volumes at its image's ``VOLUME``."""
+    return BORROWS_FROM in job["containerDefinitions"][0]["dockerLabels"]
+
+
+def notes_on(state: ClusterState, cluster: str, service: Service, job: Json) -> Iterator[str]:
+    """Yield where a ``definition_before`` cannot reach the data of all tasks, and whether it has to wait."""
+    definition = TaskDefinition.from_map({**job, "revision": 1, "cpu": None, "memory": None})
     volumes = {volume.name: volume for volume in definition.volumes}
     for mount in definition.container_definitions[0].mount_points:
         volume = volumes[mount.source_volume]
-        is_of_task = volume.host is not None and not volume.host.source_path
-        if not mount.read_only and (is_of_task or not service.is_replica):
-            yield mount.container_path
+        if volume.file_system or mount.read_only:
+            continue
+        docker, host = volume.docker_volume_configuration, volume.host
+        outlives_task = docker.scope == "shared" if docker else host and host.source_path
+        if not (outlives_task and service.is_replica):
+            yield f"each task has its own {mount.container_path}, and the command before a release runs once"
+    if borrows_volumes(job):
+        machines = (view for view in state.instances(cluster) if view.status is InstanceStatus.ACTIVE)
+        refusals = [BORROWED_VOLUMES.refusal(view.attributes) for view in machines]
+        if any(refusals):
+            whose = "an agent is upgraded" if all(refusals) else "it can run on an upgraded agent"
+            yield f"the command before a release waits until {whose}: older ones cannot give it its data"
+    elif needs_container(definition):
+        yield "if the image has a VOLUME with nothing mounted, the command before a release gets an empty one"
 
 
 def project_command(state: ClusterState, view: ServiceView) -> tuple[str, ...]:
@@ -165,6 +176,9 @@ def standing_command(
     if at := state.definition(unfinished_command(state, view, definition.name)):
         job = at.record.container_definitions[0]
         for container in definition.container_definitions:
-            if (container.name, container.entry_point) == (job.name, job.entry_point):
+            entry_points = {container.entry_point}
+            with suppress(ValueError):  # ``definition_before`` says so
+                entry_points.add(entry_point_for(container.entry_point, job.command))
+            if container.name == job.name and job.entry_point in entry_points:
                 return job.command, job.name
     return project_command(state, view), None

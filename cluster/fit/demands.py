@@ -26,6 +26,7 @@ from cluster.records import NetworkMode, TaskDefinition, TaskOverride
 from cluster.records.bundles import ProjectFiles
 from cluster.records.container_hooks import has_hooks
 from cluster.records.container_options import OPTIONS_LABEL
+from cluster.records.pins import BORROWS_FROM
 from cluster.records.preparations import PREPARES
 from cluster.storage.bundles import KEEPS_FILES
 from cluster.syntax.networks import REACH
@@ -86,6 +87,9 @@ PROBES = Demand("synod.health-probes", None, reason="cannot make this health che
 PROJECT_FILES = Demand(PREPARES, None, reason="cannot mount a project's files: its agent is too old")
 NEWER_OPTIONS = Demand(PREPARES, None, reason="knows no secretFiles or neverPulls: its agent is too old")
 HOOKS = Demand("synod.hooks", None, reason="cannot run a drain step or idle probe: its agent is too old")
+BORROWED_VOLUMES = Demand(
+    "synod.lends-volumes", None, reason="cannot give the command its service's data: its agent is too old"
+)
 OPTIONS = Demand(
     "synod.container-options", None, reason="cannot set a container's options: its agent is too old"
 )
@@ -259,6 +263,8 @@ def _newer(definition: TaskDefinition) -> Iterator[Demand]:
         yield NEWER_OPTIONS
     if any(has_hooks(it.docker_labels) for it in definition.container_definitions):
         yield HOOKS
+    if any(BORROWS_FROM in container.docker_labels for container in definition.container_definitions):
+        yield BORROWED_VOLUMES
 
 
 def _runtime(definition: TaskDefinition) -> Iterator[Demand]:

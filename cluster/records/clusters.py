@@ -99,7 +99,8 @@ class QueuedRun(Record):
     membership: Membership | None = None
     image_digests: Mapping[str, str] = empty_map()
     project_files: ProjectFiles | None = None
-    """Both as in its tasks."""
+    borrows_from: str = ""
+    """These three as in its tasks."""
     team: str = ""
     """Who is charged; empty: the operator. The run of a job's step has the job's team."""
     confined: bool = False

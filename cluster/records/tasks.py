@@ -148,6 +148,8 @@ class Task(Record):
     """By task-scoped volume of its definition, the pinned volume that it mounts instead."""
     image_volumes_of: str = ""
     """The project whose pinned volumes it mounts at its images' ``VOLUME``; empty: it has its own."""
+    borrows_from: str = ""
+    """Of the command before a release: its label ``BORROWS_FROM``, which a scheduler has checked."""
     team: str = ""
     """Who it is charged to; empty: the operator."""
     confined: bool = False

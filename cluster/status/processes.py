@@ -41,10 +41,10 @@ def may_have_older_scheduler(statuses: Collection[NodeStatus]) -> bool:
     return any(SCHEDULERS_TAIL in status.followed_by_older_clients for status in statuses)
 
 
-def older_schedulers(statuses: Collection[NodeStatus]) -> list[str]:
-    """Return the names of those that start jobs, and would ignore ``cluster.batch.jobs.newer_keys``."""
+def older_schedulers(statuses: Collection[NodeStatus], level: int = LEVEL) -> list[str]:
+    """Return the names of those that start jobs, and are below a level of ``journal.heartbeats``."""
     heard = (each for status in statuses for each in status.processes)
-    return sorted({each.name for each in heard if each.program == "scheduler" and 0 < each.level < LEVEL})
+    return sorted({each.name for each in heard if each.program == "scheduler" and 0 < each.level < level})
 
 
 def warnings(statuses: Collection[NodeStatus], now: float) -> Iterator[Alarm]:

@@ -21,7 +21,7 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from journal.client.reach import Reach
-from journal.heartbeats import LEVEL, Heartbeat, abridged
+from journal.heartbeats import LATEST_LEVEL, Heartbeat, abridged
 from journal.http import Door, HttpServer, Reply, Request, by_path, listeners, text
 from journal.program.clock import Clock
 from journal.program.process import free_cycles
@@ -49,7 +49,7 @@ class Watched:
             program,
             name or f"{socket.gethostname()}:{os.getpid()}",
             is_listed=program in ALWAYS_LISTED,
-            level=LEVEL,
+            level=LATEST_LEVEL,
         )
         self.metrics: list[Callable[[], Iterable[Metric]]] = []
         """What makes further metrics, at the time of a scrape."""

@@ -9,6 +9,7 @@ from cluster.offers.jobs import cancel_job, submit_job
 from cluster.records import QueuedRun, ServiceStatus
 from cluster.records.jobs import Cancellation, Job, JobState, Step
 from cluster.status.lifecycle import job_before
+from cluster.storage.image_volumes import keeping_project
 from schedulers.service import events
 from schedulers.service.making import Making
 from schedulers.service.preparing import is_resolved
@@ -56,6 +57,7 @@ def run(making: Making) -> None:
     making.awaited_jobs = [*state.unfinished_jobs_from(making.cluster, source)]
     if not (making.is_held() or making.awaited_jobs) and is_resolved(making):
         network = primary.extra.get("networkConfiguration")
+        at = state.definition(primary.task_definition)
         queued = QueuedRun(
             task_definition=primary.before,
             count=1,
@@ -66,6 +68,7 @@ def run(making: Making) -> None:
             membership=primary.membership,
             image_digests=primary.image_digests,
             project_files=primary.project_files,
+            borrows_from=keeping_project(state, making.cluster, service, at.record) if at else "",
             team=service.team,
             confined=service.confined,
         )

@@ -2,18 +2,26 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from functools import partial
+
 import pytest
 import trio
 
+from api.commands.session import Session
+from cluster.containers.runtimes import CONTAINER, DOCKER, RUNTIME, RUNTIME_LABEL
+from cluster.fit.demands import BORROWED_VOLUMES
+from journal.heartbeats import LEVEL, Heartbeat
 from tests.support.api.project_site import SETTLED_S, site
 from tests.support.api.projects import member
 from tests.support.api.tenants import KINDS, Refused
 
 pytestmark = pytest.mark.slow
+IN_DOCKER = {"dockerLabels": {RUNTIME_LABEL: CONTAINER}}
 
 
-def migrated(release, before=("migrate",)):
-    plain = member("web", environment=[{"name": "RELEASE", "value": release}])
+def migrated(release, before=("migrate",), **options):
+    plain = member("web", environment=[{"name": "RELEASE", "value": release}], **options)
     return lambda project: plain(project) | {"before": before}
 
 
@@ -76,6 +84,17 @@ async def test_a_change_by_hand_runs_the_files_command_with_its_variables(tmp_pa
         assert running(shop) == ["migrate 2", "x 1"]
 
 
+async def test_a_pending_command_gets_new_variables_though_it_replaced_a_script(tmp_path, autojump_clock):
+    async with site(tmp_path, KINDS) as shop:
+        await shop.apply(migrated("1", (), entryPoint=["sh", "-c", "serve"]))
+        edit = partial(shop.command, "admin", "EditService", name="shop-web")
+        await edit(edits={"environment": {"RELEASE": "2"}}, before=["migrate"])
+        await trio.sleep(SETTLED_S)
+        await edit(edits={"environment": {"RELEASE": "3"}})
+        await end_command(shop, 0)
+        assert running(shop) == ["migrate 3", "x 1"]
+
+
 async def test_a_new_or_changed_command_runs_though_nothing_else_changes(tmp_path, autojump_clock):
     async with site(tmp_path, KINDS) as shop:
         await shop.apply(migrated("1", ()))
@@ -94,6 +113,45 @@ async def test_a_project_is_not_rolled_back_past_a_command_that_never_succeeded(
         await end_command(shop, 1)
         await shop.apply(migrated("2"))
         await end_command(shop, 1)
-        await shop.command("admin", "RollBackProject", name="shop")
+        with pytest.raises(Refused, match="no earlier release"):
+            await shop.command("admin", "RollBackProject", name="shop")
+
+
+async def test_a_command_that_borrows_volumes_waits_for_an_agent_that_lends_them(tmp_path, autojump_clock):
+    async with site(tmp_path, KINDS) as shop:
+        await shop.start("old", **{RUNTIME: DOCKER})
+        await shop.apply(migrated("1", **IN_DOCKER), name="data-shop", by="data")
+        assert "until an agent is upgraded" in str(shop.said["notes"]) and not shop.running()
+        await shop.start("d", **{RUNTIME: DOCKER, BORROWED_VOLUMES.attribute: ""})
         await trio.sleep(SETTLED_S)
-        assert running(shop) == ["migrate 1"]
+        [job] = shop.running()
+        assert (job.instance, job.task.confined, job.task.borrows_from) == ("i-d", True, "data-shop")
+
+
+async def test_both_ways_say_that_replicas_do_not_share_an_images_volume(tmp_path, autojump_clock):
+    async with site(tmp_path, KINDS) as shop:
+        await shop.start("d", **{RUNTIME: DOCKER})
+        await shop.apply(migrated("1", count=2, **IN_DOCKER))
+        assert "gets an empty one" in str(shop.said["notes"])
+        await shop.command("admin", "EditService", name="shop-web", force=True, before=["other"])
+        assert "gets an empty one" in str(shop.shared.notes)
+
+
+async def test_a_scheduler_of_1_0_0_is_given_nothing_that_it_would_ignore(
+    tmp_path, autojump_clock, monkeypatch
+):
+    async def statuses(session, _program):
+        status = await session.journal.status(session.journal.endpoints[0])
+        return [replace(status, processes=(Heartbeat("scheduler", "old", level=LEVEL),))]
+
+    monkeypatch.setattr(Session, "statuses_until", statuses)
+    async with site(tmp_path, KINDS) as shop:
+        await shop.apply(migrated("1", ()))
+        await shop.apply(migrated("2"))
+        with pytest.raises(Refused, match="would ignore the command"):
+            await shop.apply(migrated("3", **IN_DOCKER))
+        monkeypatch.setattr("api.apply.routes.outgoing", lambda *_: {"shop-web": {"a.example": "group"}})
+        with pytest.raises(Refused, match=r"a\.example is unavailable"):
+            await shop.apply(migrated("3", ()))
+        result = await shop.command("admin", "RollBackProject", name="shop")
+        assert "a.example is unavailable" in str(result["notes"])

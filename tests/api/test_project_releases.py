@@ -67,6 +67,10 @@ async def test_a_release_that_never_worked_is_not_listed(tmp_path, autojump_cloc
         await release(shop, "c", more=nowhere)
         await release(shop, "d")
         assert await listed(shop) == "4pres 1prev"
+    async with site(tmp_path / "first") as shop:
+        await release(shop, "a", more=nowhere)
+        await release(shop, "b")
+        assert await listed(shop) == "2pres"
 
 
 async def test_the_history_is_bounded_and_keeps_the_previous_release(tmp_path, autojump_clock, monkeypatch):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import shlex
 import subprocess
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -141,21 +143,23 @@ def test_data_stays_with_its_service_through_releases_a_drain_and_a_move(site: M
         assert not site.data(other, name).exists() and name not in site.volumes("--all")
 
 
-def image_with_volumes(site: Machines) -> str:
-    image = "with-volumes:1"
+def image_with_volumes(site: Machines, entry_point: tuple[str, ...] = ()) -> str:
+    image = f"with-volumes:{len(entry_point)}"
+    changes = ["-c", "VOLUME /d/ /tmp", "-c", f"ENTRYPOINT {json.dumps(entry_point)}"]
     for engine in site.engines:
-        words = ["docker", "-H", f"unix://{engine.socket}", "import", "-c", "VOLUME /d/ /tmp", "-", image]
+        words = ["docker", "-H", f"unix://{engine.socket}", "import", *changes, "-", image]
         subprocess.run(words, input=image_tar(), check=True, capture_output=True)
     return image
 
 
 @pytest.mark.parametrize("project", in_ci(1, ["unlisted", "listed"]))
 def test_the_command_before_a_release_sees_anonymous_volumes(site: Machines, project: str) -> None:
-    image, volumes = image_with_volumes(site), ["/d"] if project == "listed" else []
+    image, volumes = image_with_volumes(site, ("sh", "-e", "-c")), ["/d"] if project == "listed" else []
 
     def release(row: str) -> None:
         labels = {"io.synod.before-release": f"sh -c 'echo before-{row} >> /d/rows'"}
-        db = {"image": image, "command": command(row, "/d"), "network_mode": "none", "tmpfs": "/tmp"}
+        script = shlex.join(["exec", *command(row, "/d")])
+        db = {"image": image, "command": [script], "network_mode": "none", "tmpfs": "/tmp"}
         site.apply({"name": project, "services": {"db": db | {"labels": labels, "volumes": volumes}}})
 
     release("1")
