@@ -193,7 +193,7 @@ class Restic:
         """Return the volume's snapshots, the oldest first. A lost machine's lock is not in the way."""
         output = await self._output("snapshots", *self._listing)
         try:
-            return dict(sorted(map(_parsed, json.loads(output) or ()), key=lambda pair: pair[0].created_at))
+            return dict(sorted(map(_parsed, json.loads(output) or ()), key=lambda pair: pair[0].sort_key))
         except (ValueError, KeyError, TypeError, AttributeError):
             raise VolumeError("restic's list of snapshots cannot be read") from None
 
@@ -207,14 +207,22 @@ class Restic:
         sizes = {hit[2]: int(hit[1]) for hit in hits}
         return [replace(snapshot, size=sizes.get(snapshot.id)) for snapshot in snapshots]
 
-    async def save(self, export: Export, copy: str, origin: Origin, baseline: int | None = None) -> str:
+    async def save(
+        self,
+        export: Export,
+        copy: str,
+        origin: Origin,
+        baseline: int | None = None,
+        position: int | None = None,
+    ) -> str:
         """Save a stream, all of it or nothing, and return the beginning of the snapshot's id.
 
         ``export`` is called only when restic has opened and locked the repository.
         """
         labels = base64.urlsafe_b64encode(json.dumps(origin.labels).encode()).decode()
         tags = (*self._tags, f"series={self.plan.series}", f"copy={copy}", f"runtime={origin.runtime}")
-        tags += (f"labels={labels}", *([] if baseline is None else [f"baseline={baseline}"]))
+        optional = {"labels": labels, "baseline": baseline, "position": position}
+        tags += tuple(f"{tag}={value}" for tag, value in optional.items() if value is not None)
         name = DUMP if self.plan.load else ARCHIVE
         options = ("--stdin", "--stdin-filename", name, "--tag", ",".join(tags))
 
@@ -400,6 +408,7 @@ def _parsed(listed: Mapping[str, Any]) -> tuple[Snapshot, Origin]:
         copy=tags.get("copy", "")[:64],
         is_dump=listed["paths"] == [f"/{DUMP}"],
         baseline=int(tags["baseline"][:18]) if "baseline" in tags else None,
+        position=int(tags["position"][:18]) if "position" in tags else None,
     )
     labels = json.loads(base64.urlsafe_b64decode(tags.get("labels", "")) or "{}")
     return snapshot, Origin(runtime=tags.get("runtime", ""), labels={**labels})

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import random
+import time
 from collections.abc import Awaitable, Callable, Set
 from contextlib import suppress
 from dataclasses import replace
@@ -25,7 +26,7 @@ from agent.volumes.archive import piped
 from agent.volumes.store import Found, Send, VolumeError
 from cluster.containers.runtimes import PROCESS
 from cluster.records.backups import Snapshot, Step
-from cluster.storage.snapshots import expired, next_baseline
+from cluster.storage.snapshots import expired, next_baseline, next_position
 from journal.errors import JournalError
 
 T = TypeVar("T")
@@ -52,7 +53,8 @@ class Backup(Work):
             with trio.move_on_after(limit_s) as saving:
                 earlier = await self._earlier_snapshots()
                 baseline = 0 if order.run.accepts_size else next_baseline(earlier, self._plan.series)
-                saved = await self._when_unlocked(partial(self._save, baseline), inf)
+                position = next_position(earlier, time.time())
+                saved = await self._when_unlocked(partial(self._save, baseline, position), inf)
         if saving.cancelled_caught:
             raise VolumeError(f"it did not end within {limit_s} s (--time-limit)")
         order.note(snapshots=(saved,), dump_errors=self._dump_errors if saved.has_shrunk else "")
@@ -71,17 +73,18 @@ class Backup(Work):
         await self._restic.create()
         return []
 
-    async def _save(self, baseline: int | None) -> Snapshot:
+    async def _save(self, baseline: int | None, position: int) -> Snapshot:
         volume = await self._whole_volume()
         origin = Origin(runtime=self._runtime, labels=volume.labels)
         return Snapshot(
-            id=await self._restic.save(partial(self._export, volume), volume.id, origin, baseline),
+            id=await self._restic.save(partial(self._export, volume), volume.id, origin, baseline, position),
             created_at=self._order.run.created_at,
             series=self._plan.series,
             copy=volume.id,
             is_dump=bool(self._plan.load),
             size=self._size,
             baseline=baseline,
+            position=position,
         )
 
     async def _prune(self, earlier: list[Snapshot], saved: Snapshot, wait_until: float) -> None:

@@ -125,8 +125,15 @@ class Snapshot(Record):
     size: int | None = None
     """In bytes, before restic compresses it. None: unknown."""
     baseline: int | None = None
-    """The size of the last snapshot before it that had not shrunk. 0: none, or its own was accepted.
-    None: its agent did not know."""
+    """The size of the largest snapshot before it, since one was last accepted. 0: none, or its own was
+    accepted. None: its agent did not know."""
+    position: int | None = None
+    """Its time in seconds, raised above those of all earlier snapshots, whatever the clocks said.
+    None: an agent of 1.0.0 made it."""
+
+    @property
+    def sort_key(self) -> float:
+        return self.created_at if self.position is None else self.position
 
     @property
     def has_shrunk(self) -> bool:

@@ -1,7 +1,7 @@
 """Which of a volume's snapshots are restored, kept and listed. Sequences are oldest first. PURE.
 
 Each snapshot is tagged with the size that was expected of it. So the repository alone shows which ones have
-shrunk, also after their predecessors were pruned or the cluster was lost.
+shrunk, also after their predecessors were pruned or the cluster was lost. Another tag gives their order.
 """
 
 from __future__ import annotations
@@ -17,6 +17,12 @@ from cluster.syntax.sizes import size
 
 _PERIODS = ("%F", "%G-%V", "%Y-%m")
 """The formats that name a day, an ISO week and a month."""
+CLOCK_SKEW_S = 3_600
+
+
+def next_position(snapshots: Sequence[Snapshot], now: float) -> int:
+    """Return a new snapshot's position. It is a time, so that snapshots without one sort among the others."""
+    return int(max([now, *(snapshot.sort_key for snapshot in snapshots)])) + 1
 
 
 def with_baselines(snapshots: Sequence[Snapshot]) -> list[Snapshot]:
@@ -37,7 +43,7 @@ def next_baseline(snapshots: Sequence[Snapshot], series: str) -> int | None:
     last = next((snapshot for snapshot in reversed(snapshots) if snapshot.series == series), None)
     if last is None:
         return 0
-    return (last.baseline or None) if last.size is None or last.has_shrunk else last.size
+    return (last.baseline or None) if last.size is None else max(last.size, last.baseline or 0)
 
 
 def shrinkage(volume: str, report: BackupReport | None) -> str:
@@ -90,7 +96,7 @@ def to_restore(snapshots: Sequence[Snapshot], run: BackupRun, copy: str | None) 
     """
     options = "" if run.plan.series else " --repository … --secret …"
     try:
-        return _named(snapshots, run.snapshot) if run.snapshot else _latest(snapshots, run.plan.series, copy)
+        return _named(snapshots, run.snapshot) if run.snapshot else _latest(snapshots, run, copy)
     except BackupRefused as refused:
         command = f"synod volume snapshots {run.source or run.plan.volume}{options}"
         raise BackupRefused(f"{refused}; see `{command}`") from None
@@ -103,11 +109,11 @@ def _named(snapshots: Sequence[Snapshot], prefix: str) -> Snapshot:
     return matching[0]
 
 
-def _latest(snapshots: Sequence[Snapshot], series: str, copy: str | None) -> Snapshot:
+def _latest(snapshots: Sequence[Snapshot], run: BackupRun, copy: str | None) -> Snapshot:
     """Raise ``BackupRefused`` if the latest is probably not the one that the user means."""
     if not snapshots:
         raise BackupRefused("the repository has no snapshot of it")
-    own = [snapshot for snapshot in snapshots if series in ("", snapshot.series)]
+    own = [snapshot for snapshot in snapshots if run.plan.series in ("", snapshot.series)]
     if not own:
         raise BackupRefused("this cluster has no snapshot of it: name another's with --snapshot")
     latest, good = own[-1], [snapshot for snapshot in own if not snapshot.has_shrunk]
@@ -125,5 +131,9 @@ def _latest(snapshots: Sequence[Snapshot], series: str, copy: str | None) -> Sna
     if latest.size is None and latest.baseline:
         raise BackupRefused(f"{choose}, but its size cannot be read")
     if latest.has_shrunk and good:
-        raise BackupRefused(f"{choose}, but has less than half the size of {good[-1].id[:SHOWN]}")
+        is_double = 2 * (latest.size or 0) < (good[-1].size or 0)
+        shrank = "has less than half the size of" if is_double else "has shrunk further since"
+        raise BackupRefused(f"{choose}, but {shrank} {good[-1].id[:SHOWN]}")
+    if latest.position is None and latest.created_at > run.created_at + CLOCK_SKEW_S and len(own) > 1:
+        raise BackupRefused(f"{choose} by its date, but that is in the future")
     return latest

@@ -17,6 +17,7 @@ from synod.cli.options import WholeDuration, examples, option
 from synod.cli.output import clock, emit, emit_table, shortened, warn
 
 COUNT = click.IntRange(0, KEEP_MAX)
+WITH_YEAR = "%Y-%m-%d %H:%M:%S"
 repository_option = option("--repository", metavar="URL", help="Repository to read, as in a new cluster.")
 secret_option = option("--secret", metavar="NAME", help="Secret with the password of --repository.")
 
@@ -56,8 +57,8 @@ def backup(target: AnyTarget, name: str, off: bool, accept: bool, cluster_name: 
     Without --dump, the tasks that write to it are stopped while it is saved. Settings that are not given
     stay as they are. If the command is interrupted, the backup goes on.
 
-    A backup of less than half the last one's size raises the alarm, and removes no snapshot. The exit code is
-    then 1, unless --dump has just changed.
+    A backup of less than half the size of the largest since --accept raises the alarm, and removes no
+    snapshot. The exit code is then 1, unless --dump has just changed.
     """
     given = {key: value for key, value in settings.items() if value is not None}
     given |= {key: _words(key, given[key]) for key in ("dump", "load") if key in given}
@@ -133,7 +134,7 @@ def snapshots(target: AnyTarget, name: str, on: str, cluster_name: str, **source
     cells = [
         (
             row["id"][:SHOWN],
-            clock(row["created_at"], "%Y-%m-%d %H:%M:%S"),
+            clock(row["created_at"], WITH_YEAR),
             "dump" if row["is_dump"] else "files",
             row["copy"][:SHOWN] or "-",
             "these settings" if row["is_own"] else "others",
@@ -177,7 +178,7 @@ def restore(target: AnyTarget, name: str, cluster_name: str, **how: Any) -> None
 
 def _named(snapshot: Json) -> str:
     sized = f", {_size(snapshot)}" if snapshot.get("size") else ""
-    return f": snapshot {snapshot['id'][:SHOWN]} of {clock(snapshot['created_at'])}{sized}"
+    return f": snapshot {snapshot['id'][:SHOWN]} of {clock(snapshot['created_at'], WITH_YEAR)}{sized}"
 
 
 COMMANDS = (backup, backups, snapshots, restore)

@@ -19,7 +19,7 @@ class Repository:
         self._series, self.opened_at = plan.series, trio.current_time()
         return self
 
-    async def save(self, export, copy, origin, baseline):
+    async def save(self, export, copy, origin, baseline, position):
         pieces = []
 
         async def send(piece):
@@ -30,7 +30,12 @@ class Repository:
         name = f"{self._rng.getrandbits(256):064x}"
         self.archives[name] = b"".join(pieces)
         snapshot = Snapshot(
-            id=name, created_at=trio.current_time(), series=self._series, copy=copy, baseline=baseline
+            id=name,
+            created_at=trio.current_time(),
+            series=self._series,
+            copy=copy,
+            baseline=baseline,
+            position=position,
         )
         self._snapshots[snapshot] = origin
         self.saved += 1

@@ -15,6 +15,7 @@ import trio
 from agent.backups.restic import Locked, NoRepository, Origin, Restic
 from agent.volumes.store import VolumeError
 from cluster.records.backups import BackupPlan
+from cluster.storage.snapshots import next_position
 from synod.local.state import free_ports
 from tests.support.waiting import until
 from tests.volumes.repository import create_repository
@@ -118,6 +119,16 @@ def test_a_rest_server_gets_the_user_of_the_url_and_the_password_of_the_secret(s
                 trio.run(refused.save, None, "copy", Origin(runtime="", labels={}))
         finally:
             server.kill()
+
+
+async def test_snapshots_are_listed_as_they_were_made_whatever_the_clock_said(saved, install):
+    restic, real = saved[0], shutil.which("restic")
+    for year in (2099, 2001):
+        dated = f'*" backup "*) exec {real} "$@" --time "{year}-01-01 00:00:00"'
+        install("restic", f'case "$*" in {dated};; esac; exec {real} "$@"')
+        position = next_position(list(await restic.snapshots()), (year - 1970) * 365 * 86_400)
+        await restic.save(lambda send: send(b"x"), str(year), Origin(runtime="", labels={}), 0, position)
+    assert [snapshot.copy for snapshot in await restic.snapshots()] == ["copy", "2099", "2001"]
 
 
 async def test_the_reason_that_ssh_gives_is_shown(saved, install):

@@ -55,7 +55,9 @@ def test_a_snapshot_pushes_out_only_those_of_its_own_plan_and_copy():
         ([100, 101, 20, 21, 22], [100, 101, 20, 21, 22]),
         ([100, 101, 20, 21, 102], [101, 20, 21, 102]),
         ([100, 101, 20, 21, 102, 103], [102, 103]),
-        ([100, 50, 30, 20], [30, 20]),
+        ([100, 70, 60, 50], [60, 50]),
+        ([1024, 600, 330, 180], [1024, 600, 330, 180]),
+        ([100, 70, 60, 50, 40, 30], [60, 50, 40, 30]),
         ([100, None, 20, 21], [100, None, 20, 21]),
     ],
 )
@@ -77,6 +79,19 @@ def test_hollow_snapshots_from_before_an_upgrade_are_recognized():
 def test_a_snapshot_of_unknown_size_is_restored_only_by_name():
     with pytest.raises(BackupRefused, match="its size cannot be read"):
         to_restore(after_hourly_backups([100, None]), RESTORE, None)
+
+
+def test_an_accepted_size_replaces_the_largest():
+    largest, small = after_hourly_backups([100, 10])
+    assert next_baseline([largest, replace(small, baseline=0)], "ours") == 10
+
+
+def test_a_snapshot_that_is_last_only_by_a_future_date_is_restored_only_by_name():
+    fresh, stale = snapshots("ours a fresh", "ours a stale")
+    stale = replace(stale, created_at=1e9)
+    with pytest.raises(BackupRefused, match="in the future"):
+        to_restore([fresh, stale], RESTORE, "a")
+    assert to_restore([fresh, replace(stale, position=1)], RESTORE, "a").id == stale.id
 
 
 def test_the_last_snapshots_of_days_weeks_and_months_are_kept_in_the_plans_zone():
