@@ -14,10 +14,11 @@ import trio
 
 from agent.backups import room
 from agent.backups.restic import Origin
-from agent.backups.staging import Filling, Staging, filling_of, name_of
+from agent.backups.staging import Filling, Staging, filling_of, name_of, old_data_of
 from agent.backups.work import INTERRUPTED, Work, through_outages
 from agent.host.folder import volume_directory
 from agent.volumes.archive import piped
+from agent.volumes.directories import has_directory, rename
 from agent.volumes.engine import ID
 from agent.volumes.keeper import RETRY_S
 from agent.volumes.mounts import ID_CHARACTERS, mount_points
@@ -47,6 +48,15 @@ class Restore(Work):
                 await (self._resume() if step is Step.FILLING else self._accept())
         else:
             raise VolumeError(INTERRUPTED)
+        try:
+            await Staging(self._keeper, self._old_data).remove()
+        except VolumeError as error:
+            remains = volume_directory(self._keeper.folder, self._old_data).parent
+            self._order.note(warning=f"some of its old data is left in {remains}: {error}")
+
+    @property
+    def _old_data(self) -> str:
+        return old_data_of(self._order.report_key)
 
     async def _begin(self) -> None:
         await self._read_secret()
@@ -145,6 +155,8 @@ class Restore(Work):
             try:
                 if self._order.report.step is Step.FILLED:
                     return await self._accept()
+                if self._order.report.copy or has_directory(self._keeper.folder, filling.staging):
+                    return await self._rename_into_place(filling)
                 return await self._fill(filling, copy)
             except StoreUnavailable:
                 if trio.current_time() >= deadline:
@@ -193,8 +205,28 @@ class Restore(Work):
         while await receive():  # the stream ends only when its source has succeeded
             pass
 
-    async def _fill(self, filling: Filling, write: Callable[[], Awaitable[None]]) -> None:
-        keeper, name, origin = self._keeper, self._name, filling.origin
+    async def _rename_into_place(self, filling: Filling) -> None:
+        """The staged copy's id is reported first: by that, a restarted agent tells it from the old data."""
+        keeper, name = self._keeper, self._name
+        if staged := await keeper.find(filling.staging):
+            self._order.note(copy=staged.id)
+            was_partial = await self._mark_partial(filling)
+            if has_directory(keeper.folder, name):
+                try:
+                    await Staging(keeper, self._old_data).take(name)
+                except VolumeError:
+                    if not was_partial and has_directory(keeper.folder, name):  # the old data is untouched
+                        await self._adopt()
+                    raise
+            elif not has_directory(keeper.folder, self._old_data):
+                await self._delete_old_data(was_partial)
+            await rename(keeper.folder, filling.staging, name)
+        await through_outages(partial(self._order.tell, Step.FILLED))
+        await self._accept()
+
+    async def _mark_partial(self, filling: Filling) -> bool:
+        """Return whether the volume was partial already."""
+        keeper, name = self._keeper, self._name
         for task in sorted(await keeper.store.holders(name)):
             if not await keeper.release(task):
                 raise VolumeError(f"task {task[:SHOWN]} still holds it")
@@ -205,12 +237,24 @@ class Restore(Work):
         await keeper.mark(name, filling.pack())
         if unfinished and unfinished.staging not in ("", filling.staging):  # its room may be needed
             await Staging(keeper, unfinished.staging).remove()
+        return was_partial
+
+    async def _delete_old_data(self, was_partial: bool) -> None:
         try:
-            await keeper.store.remove(name)
+            await self._keeper.store.remove(self._name)
+        except StoreUnavailable:
+            raise
         except VolumeError as error:
+            if has_directory(self._keeper.folder, self._name):  # a file that stays must not end the restore
+                await Staging(self._keeper, self._old_data).take(self._name)
+                return
             if "volume is in use" in str(error) and not was_partial:  # by a stopped container of another's
                 await self._adopt()
             raise
+
+    async def _fill(self, filling: Filling, write: Callable[[], Awaitable[None]]) -> None:
+        keeper, name, origin = self._keeper, self._name, filling.origin
+        await self._delete_old_data(await self._mark_partial(filling))
         await through_outages(keeper.report)
         await keeper.store.create(name, DockerVolume(labels=origin.labels), origin.runtime)
         await write()

@@ -1,8 +1,9 @@
 """A staging volume, in which a restore unpacks its snapshot while the old data is still in use.
 
-Docker cannot rename a volume, so the staged files are then copied into place. A staging volume is always
-marked as partial: no inventory lists it, and its mark shows a restarted agent what is left to delete.
-Once the old data is gone it is the machine's only copy, so it outlives a restore that fails.
+A directory is then renamed into place, and the old data becomes a staging volume that is deleted last. Docker
+cannot rename a volume, so there the staged files are copied. A staging volume is always marked as partial: no
+inventory lists it, and its mark shows a restarted agent what is left to delete. Once the old data is gone it
+is the machine's only copy, so it outlives a restore that fails.
 """
 
 from __future__ import annotations
@@ -17,10 +18,11 @@ from typing import NamedTuple
 from agent.backups import room
 from agent.backups.restic import Origin
 from agent.host.room import NoRoom, spare_bytes
-from agent.volumes import archive
+from agent.volumes import archive, directories
 from agent.volumes.archive import PIECE_BYTES, piped, verified
 from agent.volumes.keeper import STAGING, VolumeKeeper
 from agent.volumes.store import Export, Found, Send, StoreUnavailable, VolumeError
+from cluster.containers.runtimes import PROCESS
 from cluster.records import DockerVolume
 
 
@@ -54,9 +56,9 @@ class Staging:
         await self.remove()  # an earlier agent process may have begun
         old_bytes = await room.tree_bytes(present.directory)
         free, capacity = await room.disk_usage(present.directory)
-        # Each byte is written twice, the second time in place of the old data.
         spare = spare_bytes(free, capacity)
-        allowed = min(spare, (spare + (old_bytes or 0)) // 2)
+        # With Docker each byte is written twice, the second time in place of the old data.
+        allowed = spare if runtime == PROCESS else min(spare, (spare + (old_bytes or 0)) // 2)
         unchecked_bytes = 0
 
         async def send_if_room(send: Send, piece: bytes) -> None:
@@ -84,6 +86,8 @@ class Staging:
         """Say whether it can still be read, and the disk has room for a copy of it in place of ``target``."""
         if (staged := await self._keeper.find(self._name)) is None:
             return False
+        if directories.has_directory(self._keeper.folder, self._name):  # it is renamed, not copied
+            return True
         try:
             await piped(partial(self._keeper.store.export, self._name), archive.require_whole)
         except StoreUnavailable:
@@ -97,6 +101,11 @@ class Staging:
     async def export(self, send: Send) -> None:
         await verified(partial(self._keeper.store.export, self._name), send)
 
+    async def take(self, volume: str) -> None:
+        """Move a volume's directory here, to be deleted later."""
+        await self._keeper.mark(self._name)
+        await directories.rename(self._keeper.folder, volume, self._name)
+
     async def remove(self) -> None:
         if self._keeper.is_partial(self._name):
             await self._keeper.store.remove(self._name)
@@ -109,11 +118,23 @@ async def remove_unused(keeper: VolumeKeeper, report_keys: Collection[bytes]) ->
     Raises ``VolumeError`` and ``OSError``.
     """
     fillings = filter(None, (filling_of(keeper, volume) for volume in keeper.partial_volumes()))
-    needed = {*map(name_of, report_keys), *(filling.staging for filling in fillings)}
+    needed = {*map(name_of, report_keys), *map(old_data_of, report_keys)}
+    needed.update(filling.staging for filling in fillings)
+    errors = []
     for name in sorted(keeper.staging_volumes() - needed):
-        await Staging(keeper, name).remove()
+        try:
+            await Staging(keeper, name).remove()
+        except VolumeError as error:  # one that cannot be deleted must not keep the others
+            errors.append(error)
+    if errors:
+        raise errors[0]
     return bool(keeper.staging_volumes())
 
 
 def name_of(report_key: bytes) -> str:
     return STAGING + hashlib.sha256(report_key).hexdigest()[:32]
+
+
+def old_data_of(report_key: bytes) -> str:
+    """Return the name of the staging volume for the data that a run replaces."""
+    return name_of(report_key + b"/old")

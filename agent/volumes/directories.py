@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import shutil
-import stat
 import uuid
 from collections.abc import Callable, Set
 from functools import partial
@@ -14,6 +13,7 @@ from typing import TypeVar
 import trio
 
 from agent.decide.model import LocalTask
+from agent.host import trees
 from agent.host.folder import VOLUMES, volume_directory
 from agent.volumes import archive
 from agent.volumes.mounts import ID_CHARACTERS, id_at, mount_points
@@ -93,18 +93,27 @@ class DirectoryStore:
             await _on_disk(partial(_delete, directory))
 
 
+def has_directory(folder: Path, name: str) -> bool:
+    """Say whether the agent's directory has a volume, or the remains of one."""
+    return volume_directory(folder, name).parent.is_dir()
+
+
+async def rename(folder: Path, name: str, new_name: str) -> None:
+    """Rename a volume durably. It keeps its id. Raises ``VolumeError``."""
+    source, target = (volume_directory(folder, each).parent for each in (name, new_name))
+    await _on_disk(partial(source.rename, target))
+    await flush(str(target.parent))
+
+
 def _written_id(data: Path) -> str:
     file = data.with_name("id")
     return file.read_text("ascii", "replace")[:ID_CHARACTERS] if file.exists() else ""
 
 
 def _delete(directory: Path) -> None:
-    if os.geteuid() != 0:  # nobody else deletes files in a directory that is read-only
-        for parent, names, _ in os.walk(directory):
-            for path in (Path(parent, name) for name in names):
-                if not path.is_symlink():
-                    path.chmod(stat.S_IRWXU)
-    shutil.rmtree(directory)
+    trees.remove(directory)
+    if os.path.lexists(directory):
+        shutil.rmtree(directory)  # it raises the reason
 
 
 async def _on_disk(run: Callable[[], T]) -> T:

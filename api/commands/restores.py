@@ -53,7 +53,10 @@ async def restore_volume(
     load: tuple[str, ...] = (),
     container: str = "",
 ) -> Json:
-    """Restore a volume, and wait for that. It cancels a backup; with ``overwrite``, another restore too."""
+    """Restore a volume, and wait for that. It cancels a backup.
+
+    With ``overwrite`` it cancels another restore too, unless that is writing: this one may yet fail.
+    """
     plan = await _plan_to_read(session, cluster, name, repository, secret)
     if snapshot and not SNAPSHOT_ID.fullmatch(snapshot):
         raise Misused(f"--snapshot: expected at least 8 hexadecimal digits of an id, got {snapshot[:70]!r}")
@@ -88,6 +91,9 @@ async def restore_volume(
         for view in busy:
             if view.instance == target and _request(view.run) == _request(run):
                 return None, (target, view.id)
+            writer = state.instance(cluster, view.instance)
+            if view.is_replacing and writer and writer.connected:
+                raise Rejected(f"another restore is writing volume {plan.volume}", "Wait until it has ended.")
             if view.run.action is Action.RESTORE and not overwrite:
                 raise Rejected(
                     f"another restore of volume {plan.volume} is in progress", "--overwrite replaces it."

@@ -159,7 +159,7 @@ class BackupReport(Record):
     snapshots: tuple[Snapshot, ...] = ()
     """The one that was saved or is restored, or those that were listed."""
     copy: str = ""
-    """The id of the volume that a restore has written."""
+    """The id of the volume that a restore has written, or is renaming into place."""
     error: str = ""
     warning: str = ""
     dump_errors: str = ""

@@ -14,7 +14,7 @@ from cluster import keys
 from cluster.keys import Kind
 from cluster.offers.common import label_of, put_if
 from cluster.records import ContainerDefinition, DesiredStatus, InstanceStatus, LastStatus, ServiceStatus
-from cluster.records.backups import BACKUPS_2, Action, BackupPlan, BackupReport, BackupRun
+from cluster.records.backups import BACKUPS_2, Action, BackupPlan, BackupReport, BackupRun, Step
 from cluster.records.pins import Pinned
 from cluster.state import At, ClusterState, TaskView
 from cluster.storage.volumes import SHOWN, copies, locate, tasks_using, volumes_of_task
@@ -48,6 +48,12 @@ class RunView(NamedTuple):
         return (
             self.is_busy and self.run.action is Action.BACKUP and bool(self.report and self.report.snapshots)
         )
+
+    @property
+    def is_replacing(self) -> bool:
+        """Whether it is a restore that may have given up the old data."""
+        is_loading = self.report is not None and self.report.step is Step.LOADING
+        return self.is_busy and self.run.action is Action.RESTORE and (self.run.is_cleared or is_loading)
 
     @property
     def unpruned(self) -> int:

@@ -11,6 +11,7 @@ from functools import partial
 from types import SimpleNamespace
 
 import pytest
+import trio
 
 from agent.backups.restic import Restic, variables_of
 from agent.volumes import archive
@@ -481,3 +482,19 @@ def test_an_unused_copy_is_mentioned_while_it_could_be_deleted(status):
     }
     [row] = volume_rows(world.state, "c")
     assert "rm data --on b`" in row.reason if status is InstanceStatus.ACTIVE else not row.reason
+
+
+@pytest.mark.parametrize(("is_cleared", "step"), [(True, Step.FILLING), (False, Step.LOADING)])
+async def test_a_restore_that_is_writing_is_not_cancelled_by_another(tmp_path, is_cleared, step):
+    async with shared_cluster(tmp_path, schedulers=0, teams=(), agents="a") as cluster:
+        await cluster.app.api.live.latest()
+        [home] = (view.id for view in cluster.state.instances(CLUSTER))
+        run = BackupRun(action=Action.RESTORE, plan=PLAN, created_at=0, is_cleared=is_cleared)
+        for key, record in {
+            keys.backup_plan(CLUSTER, "data"): PLAN,
+            Kind.BACKUP_REPORT.key(CLUSTER, home, "first"): BackupReport(step=step),
+            Kind.BACKUP_RUN.key(CLUSTER, home, "first"): run,
+        }.items():
+            await cluster.here.journal.put(key, record.pack())
+        with trio.fail_after(30), pytest.raises(Refused, match="another restore is writing"):
+            await cluster.command("admin", "RestoreVolume", name="data", snapshot="deadbeef", overwrite=True)

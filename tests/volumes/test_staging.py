@@ -16,11 +16,19 @@ MIB = 1 << 20
 
 
 @pytest.mark.parametrize(
-    ("old_mib", "free_mib", "fits"), [(8, 10, True), (0, 10, False), (0, 20, True), (8, 4, False)]
+    ("runtime", "old_mib", "free_mib", "fits"),
+    [
+        ("docker", 8, 10, True),
+        ("docker", 0, 10, False),
+        ("docker", 0, 20, True),
+        ("docker", 8, 4, False),
+        ("process", 0, 10, True),
+        ("process", 8, 4, False),
+    ],
 )
 @pytest.mark.parametrize("known_mib", [8, 0])
 async def test_a_snapshot_is_staged_only_if_its_second_copy_will_fit_too(
-    tmp_path, monkeypatch, old_mib, free_mib, fits, known_mib
+    tmp_path, monkeypatch, runtime, old_mib, free_mib, fits, known_mib
 ):
     for name, mib in (("old", old_mib), ("new", 8), ("agent", 0)):
         (tmp_path / name).mkdir()
@@ -33,7 +41,7 @@ async def test_a_snapshot_is_staged_only_if_its_second_copy_will_fit_too(
     stage, read = staging.Staging(keeper, staging.name_of(b"run")), partial(archive.pack, tmp_path / "new")
 
     present = Found(directory=str(tmp_path / "old"))
-    assert await stage.unpack(read, known_mib * MIB, "process", present) == fits
+    assert await stage.unpack(read, known_mib * MIB, runtime, present) == fits
     assert await staging.remove_unused(keeper, [b"run"]) == fits
     await staging.remove_unused(keeper, [])
     assert not any(folder.glob("*/*"))
