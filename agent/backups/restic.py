@@ -38,9 +38,12 @@ STALL_S, STALL_LOOKS = 120.0, 12
 """How long restic may neither take nor give a byte, unless it transfers ``PROGRESS_BYTES`` itself."""
 PROGRESS_BYTES = 256 * 1024
 """More than its status lines and retries amount to in that time."""
-OPENING_S, OPENING_FAILURES_MAX, LOOK_S = 60.0, 3, 0.5
+OPENING_S, RETRIES_MAX, LOOK_S = 60.0, 3, 0.5
 OPENING_FAILED = re.compile(r"(Stat\(<config|Save\(<lock)/\w*>\) returned error")
 """restic 0.18 retries these for 15 minutes, even for wrong credentials or a bucket that does not exist."""
+PACK_MISSING = re.compile(r"Load\(<data/.* returned error.*(no such file|does not exist|not found|404)", re.I)
+"""restic retries this for minutes, for each piece of the pack."""
+CHECK_FAILED = re.compile(r"repository contains errors|LoadIndex returned errors")
 OOM_SCORE_ADJ = 1000
 """When memory runs out, restic is killed before any task. It would inherit the agent's protection."""
 UNLOCKED_READS_MAX = 2
@@ -73,8 +76,12 @@ class NoRepository(VolumeError):
     """It does not exist, or cannot be reached."""
 
 
-class _NotOpened(VolumeError):
-    """restic keeps failing to open or lock the repository, and has printed why."""
+class RepositoryDamaged(VolumeError):
+    """Some of its files are missing or corrupt."""
+
+
+class _Retrying(VolumeError):
+    """restic keeps failing to open or lock the repository, or to find a pack, and has printed why."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -121,8 +128,10 @@ class _Call:
             with trio.move_on_after(LOOK_S):
                 return bytes(await self.process.stdout.receive_some(1024 * 1024))
             is_opening = trio.current_time() < self.started_at + OPENING_S
-            if is_opening and len(OPENING_FAILED.findall(_end_of(self.errors))) >= OPENING_FAILURES_MAX:
-                raise _NotOpened
+            printed = _end_of(self.errors)
+            failures = PACK_MISSING.findall(printed) + (OPENING_FAILED.findall(printed) if is_opening else [])
+            if len(failures) >= RETRIES_MAX:
+                raise _Retrying
 
     async def send(self, piece: bytes) -> None:
         rest = memoryview(piece)
@@ -282,10 +291,19 @@ class Restic:
 
     async def forget(self, snapshots: Sequence[Snapshot]) -> None:
         """The caller limits its time: deleting many packs transfers almost nothing."""
-        ids = (snapshot.id for snapshot in snapshots)
-        async with self._running("forget", "--prune", "--quiet", *ids) as call:
-            while await call.read():
-                pass
+        await self._wait_for("forget", "--prune", "--quiet", *(snapshot.id for snapshot in snapshots))
+
+    async def count_packs(self) -> int:
+        return len((await self._output("list", "packs", "--no-lock", "--quiet")).split())
+
+    async def check(self, subset: str = "", *, locks: bool = False) -> None:
+        """Raise ``RepositoryDamaged`` if a pack is missing, or one in ``subset`` (as "2/8") is corrupt.
+
+        Its lock stops all other backups to the repository, but without it another's prune can look like
+        damage. The caller limits the time.
+        """
+        options = ("--no-cache", f"--read-data-subset={subset}") if subset else ("--with-cache",)
+        await self._wait_for("check", "--quiet", *options, *(() if locks else ("--no-lock",)))
 
     async def unlock(self) -> None:
         """Remove the locks of processes that are gone."""
@@ -298,6 +316,11 @@ class Restic:
     @property
     def _listing(self) -> tuple[str, ...]:
         return "--json", "--no-lock", "--tag", ",".join(self._tags)
+
+    async def _wait_for(self, *arguments: str) -> None:
+        async with self._running(*arguments) as call:
+            while await call.read():
+                pass
 
     async def _output(self, *arguments: str) -> bytes:
         output = bytearray()
@@ -343,7 +366,7 @@ class Restic:
                     is_cut_off = False
                 if await call.unless_stalled(process.wait) or is_cut_off:
                     raise self._failure(arguments[0], process.returncode, errors)
-            except _NotOpened:
+            except _Retrying:
                 raise self._failure(arguments[0], None, errors) from None
             finally:
                 with suppress(ProcessLookupError):
@@ -366,6 +389,9 @@ class Restic:
             text = str(json.loads(text.splitlines()[-1])["message"])  # from 0.18 on
         is_absent = "Is there a repo" in text or "bucket does not exist" in text
         kind = Locked if "already locked" in text else NoRepository if is_absent else VolumeError
+        if PACK_MISSING.search(printed) or CHECK_FAILED.search(printed):
+            kind = RepositoryDamaged
+            text = next((line for line in printed.splitlines() if "pack " in line.lower()), text)
         text = re.split(r"Fatal: |returned error, retrying after \S+ ", text.partition("Is there a repo")[0])[
             -1
         ]

@@ -1,4 +1,4 @@
-"""A backup: saves a volume or its dump as a snapshot, then removes the snapshots that have expired."""
+"""A backup: saves a volume or its dump, checks the repository, and removes expired snapshots."""
 
 from __future__ import annotations
 
@@ -18,14 +18,15 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 import trio
 
 from agent.backups.compression import is_empty_stream
-from agent.backups.restic import Locked, NoRepository, Origin
+from agent.backups.restic import Locked, NoRepository, Origin, RepositoryDamaged
 from agent.backups.work import INTERRUPTED, Work
 from agent.decide.volumes import start_problem
 from agent.volumes import archive
 from agent.volumes.archive import piped
 from agent.volumes.store import Found, Send, VolumeError
 from cluster.containers.runtimes import PROCESS
-from cluster.records.backups import Snapshot, Step
+from cluster.records.backups import RepositoryCheck, Snapshot, Step
+from cluster.storage import repository_checks
 from cluster.storage.snapshots import expired, next_baseline, next_position
 from journal.errors import JournalError
 
@@ -35,6 +36,7 @@ LOCKED_PAUSE_S, LOCKED_PAUSE_S_MAX = 5.0, 30.0
 LOCKED_TRIES_MIN = 3
 SMALL_BYTES = 256 * 1024
 """A longer archive is taken to have a file in it."""
+READING_S_MAX = 600.0
 NOT_PRUNED = "old snapshots were not removed"
 
 
@@ -58,9 +60,15 @@ class Backup(Work):
         if saving.cancelled_caught:
             raise VolumeError(f"it did not end within {limit_s} s (--time-limit)")
         order.note(snapshots=(saved,), dump_errors=self._dump_errors if saved.has_shrunk else "")
+        order.note(check=order.run.last_check)
+        wait_until = began_at + order.run.lock_wait_s
         try:
             with trio.fail_at(saving.deadline):
-                await self._prune(earlier, saved, began_at + order.run.lock_wait_s)
+                saved = await self._as_listed(saved)
+                with suppress(JournalError):
+                    await order.tell(Step.SAVING)
+                await self._check(wait_until)
+                await self._prune(earlier, saved, wait_until)
         except (VolumeError, trio.TooSlowError) as error:
             order.note(warning=f"{NOT_PRUNED}: {str(error) or 'the time was up'}")
 
@@ -87,17 +95,47 @@ class Backup(Work):
             position=position,
         )
 
-    async def _prune(self, earlier: list[Snapshot], saved: Snapshot, wait_until: float) -> None:
+    async def _as_listed(self, saved: Snapshot) -> Snapshot:
+        """Return the new snapshot with its whole id, and restic's time."""
         for snapshot in await self._restic.snapshots():
-            if snapshot.id.startswith(saved.id):  # now with its whole id, and restic's time
+            if snapshot.id.startswith(saved.id):
                 self._order.note(snapshots=(saved := replace(snapshot, size=saved.size),))
+        return saved
+
+    async def _check(self, wait_until: float) -> None:
+        """Look for missing packs, and read a part of the data if that is due. Raises ``VolumeError``."""
+        run = self._order.run
+        check = run.last_check or RepositoryCheck()
+        try:
+            await self._verify("", inf, wait_until)
+            if repository_checks.is_reading_due(run):
+                check = repository_checks.to_read(check, await self._restic.count_packs())
+                limit_s = min(READING_S_MAX, (trio.current_effective_deadline() - trio.current_time()) / 2)
+                if await self._verify(f"{check.part + 1}/{check.parts}", limit_s, wait_until):
+                    check = repository_checks.after_reading(check, run.created_at)
+                else:
+                    check = repository_checks.after_timeout(check, run.created_at)
+        except RepositoryDamaged as error:
+            check = replace(check, damage=str(error))
+        self._order.note(check=check)
+        if check.damage:
+            raise RepositoryDamaged(f"the repository is damaged: {check.damage}")
+
+    async def _verify(self, subset: str, limit_s: float, wait_until: float) -> bool:
+        """Return False if ``limit_s`` was too short. The repository is locked only to confirm damage."""
+        with suppress(RepositoryDamaged):
+            with trio.move_on_at(trio.current_time() + limit_s) as checking:
+                await self._restic.check(subset)
+            return not checking.cancelled_caught
+        await self._when_unlocked(partial(self._restic.check, subset, locks=True), wait_until)
+        return True
+
+    async def _prune(self, earlier: list[Snapshot], saved: Snapshot, wait_until: float) -> None:
         try:
             zone = ZoneInfo(self._plan.timezone) if any(self._plan.kept_periods) else UTC
         except (ZoneInfoNotFoundError, ValueError):
             raise VolumeError(f"this machine does not know the time zone {self._plan.timezone}") from None
         if old := expired(earlier, saved, self._plan, zone):
-            with suppress(JournalError):
-                await self._order.tell(Step.SAVING)
             await self._when_unlocked(partial(self._restic.forget, old), wait_until)
 
     async def _when_unlocked(self, call: Callable[[], Awaitable[T]], wait_until: float) -> T:

@@ -23,6 +23,7 @@ from cluster.state import At, ClusterState
 from cluster.status.volume_rows import partial_copies, wanted_volumes
 from cluster.storage import backups
 from cluster.storage.backups import BackupRefused, RunView
+from cluster.storage.repository_checks import damage
 from cluster.storage.snapshots import shrinkage
 from cluster.storage.volumes import SHOWN, volumes_of_service, why_out_of_reach
 from cluster.update import change
@@ -170,7 +171,7 @@ async def back_up_volume(
     def undo(state: ClusterState) -> tuple[Offer | None, bool]:
         saved = backups.plans(state, cluster).get(name)
         success = tried and backups.history(tried, backups.runs(state, cluster)).success
-        if success and success.run.plan == tried:  # they work, and the backup has only shrunk
+        if success and success.run.plan == tried:  # they work, and the backup has its snapshot
             return None, False
         if not (saved and working and saved.record == tried):
             return None, False
@@ -263,6 +264,8 @@ async def wait_backup(session: Session, *, cluster: str, instance: str, run: str
     name = view.run.plan.volume
     if view.run.error or view.report is None:
         raise Failed(f"the {view.run.action} of volume {name} failed: {view.run.error}", _hint(state, view))
+    if damaged := damage(view.report):
+        raise Failed(f"the backup of volume {name} {damaged}")
     if warning := _warning(state, view):
         session.note(f"synod: {warning}")
     snapshots = [

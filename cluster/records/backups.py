@@ -79,6 +79,18 @@ class Action(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class RepositoryCheck(Record):
+    """How far a plan's backups are with reading their repository back. Each passes it on to the next."""
+
+    read_at: float = 0.0
+    part: int = 0
+    """The one to read next, counted from 0."""
+    parts: int = 1
+    damage: str = ""
+    """What restic has reported, until a check succeeds."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class BackupRun(Record):
     """An order to one agent. Until it has ended, that agent may open the plan's secret."""
 
@@ -96,6 +108,7 @@ class BackupRun(Record):
     """How long removing old snapshots may wait for other users of the repository."""
     unpruned_before: int = 0
     """How many backups in a row, just before this one, could not remove old snapshots."""
+    last_check: RepositoryCheck | None = None
     source: str = ""
     """The volume whose snapshot is restored, if that is not the plan's."""
     task: str = ""
@@ -164,3 +177,4 @@ class BackupReport(Record):
     warning: str = ""
     dump_errors: str = ""
     """What the dump command printed to standard error, if its snapshot has shrunk."""
+    check: RepositoryCheck | None = None

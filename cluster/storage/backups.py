@@ -14,7 +14,15 @@ from cluster import keys
 from cluster.keys import Kind
 from cluster.offers.common import label_of, put_if
 from cluster.records import ContainerDefinition, DesiredStatus, InstanceStatus, LastStatus, ServiceStatus
-from cluster.records.backups import BACKUPS_2, Action, BackupPlan, BackupReport, BackupRun, Step
+from cluster.records.backups import (
+    BACKUPS_2,
+    Action,
+    BackupPlan,
+    BackupReport,
+    BackupRun,
+    RepositoryCheck,
+    Step,
+)
 from cluster.records.pins import Pinned
 from cluster.state import At, ClusterState, TaskView
 from cluster.storage.volumes import SHOWN, copies, locate, tasks_using, volumes_of_task
@@ -54,6 +62,10 @@ class RunView(NamedTuple):
         """Whether it is a restore that may have given up the old data."""
         is_loading = self.report is not None and self.report.step is Step.LOADING
         return self.is_busy and self.run.action is Action.RESTORE and (self.run.is_cleared or is_loading)
+
+    @property
+    def last_check(self) -> RepositoryCheck | None:
+        return (self.report and self.report.check) or self.run.last_check
 
     @property
     def unpruned(self) -> int:
@@ -152,6 +164,7 @@ def next_backup(
         created_at=now,
         may_create=past.success is None,
         unpruned_before=past.success.unpruned if past.success else 0,
+        last_check=past.success.last_check if past.success else None,
         task=task,
         container=container,
     )

@@ -22,6 +22,7 @@ from cluster.records.backups import Action, BackupPlan, BackupReport, Step
 from cluster.state import ClusterState, TaskView
 from cluster.storage import backups
 from cluster.storage.backups import BackupRefused, History, RunView
+from cluster.storage.repository_checks import damage
 from cluster.storage.snapshots import shrinkage
 from cluster.storage.volumes import SHOWN, as_service_runs, copies, tasks_using
 from journal.offers import Offer, prefix_range
@@ -161,8 +162,8 @@ def trouble(
 
 def _flaw(success: RunView) -> str:
     """Say what is wrong with a backup that has its snapshot, in words that follow "the backup"."""
-    if shrank := shrinkage(success.run.plan.volume, success.report):
-        return shrank
+    if flaw := damage(success.report) or shrinkage(success.run.plan.volume, success.report):
+        return flaw
     if success.report and success.unpruned >= UNPRUNED_ALARM:
         return f"has not pruned {success.unpruned} times in a row: {success.report.warning}"
     return ""

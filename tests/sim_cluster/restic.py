@@ -58,3 +58,9 @@ class Repository:
         await trio.sleep(1)
         for snapshot in snapshots:
             del self._snapshots[replace(snapshot, size=None)]
+
+    async def count_packs(self):
+        return len(self._snapshots)
+
+    async def check(self, subset=""):
+        await trio.sleep(1)

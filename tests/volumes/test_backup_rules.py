@@ -46,7 +46,16 @@ from cluster.records import (
     resources,
     task_of,
 )
-from cluster.records.backups import BACKUPS_2, Action, BackupPlan, BackupReport, BackupRun, Snapshot, Step
+from cluster.records.backups import (
+    BACKUPS_2,
+    Action,
+    BackupPlan,
+    BackupReport,
+    BackupRun,
+    RepositoryCheck,
+    Snapshot,
+    Step,
+)
 from cluster.records.pins import Pinned
 from cluster.records.secrets import SecretVersion, StoredSecret
 from cluster.secrets.access import why_not
@@ -335,6 +344,13 @@ async def test_an_option_that_an_old_agent_would_ignore_is_refused(
             await cluster.here.journal.put(key, record.pack())
         with pytest.raises(Refused, match=f"too old {refusal}"):
             await cluster.command("admin", operation, name="data", **options)
+
+
+def test_damage_is_an_alarm_at_once_and_is_passed_to_the_next_backup():
+    world, check = World(), RepositoryCheck(damage="pack 12: does not exist")
+    world.step(0)
+    world.report(1, check=check)
+    assert check.damage in world.trouble(2) and world.step(DAY)[0].run.last_check == check
 
 
 def test_a_third_failed_prune_in_a_row_is_an_alarm_until_one_succeeds():

@@ -293,6 +293,27 @@ def test_a_snapshot_is_tried_in_another_volume_and_restored_before_a_first_start
     until(lambda: rows(site.data(other, "wiki_data")) == ["start", "start"])
 
 
+def test_a_backup_into_a_damaged_repository_raises_the_alarm_and_removes_nothing(
+    site: Machines, tmp_path: Path
+) -> None:
+    data, repository = site.serve("rotten"), tmp_path / "repository"
+    (data / "large").write_bytes(os.urandom(100_000))
+    create_repository(repository, PASSWORD)
+    options = "--repository", str(repository), "--dump", f"tar -C {data} -c large", "--keep", "1"
+    assert site.back_up("rotten", *options).code == 0
+    pack = max(repository.glob("data/*/*"), key=lambda path: path.stat().st_size)
+    whole = pack.read_bytes()
+    pack.chmod(0o600)
+    pack.write_bytes(bytes(8) + whole[8:])
+    assert fails(site.synod("volume", "backup", "rotten"), "its repository is damaged")
+    until(lambda: "damaged" in site.alarm("rotten")[1])
+    assert len(list(repository.glob("snapshots/*"))) == 2
+    pack.write_bytes(whole)
+    site.must("volume", "backup", "rotten")
+    until(lambda: site.alarm("rotten")[0] == "OK")
+    assert len(list(repository.glob("snapshots/*"))) == 1
+
+
 def test_a_tasks_dump_makes_no_set_id_program(site: Machines) -> None:
     data = site.serve("tarred")
     (data / "tool").write_text("#!/bin/sh\n")

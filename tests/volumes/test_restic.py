@@ -12,7 +12,7 @@ import psutil
 import pytest
 import trio
 
-from agent.backups.restic import Locked, NoRepository, Origin, Restic
+from agent.backups.restic import Locked, NoRepository, Origin, RepositoryDamaged, Restic
 from agent.volumes.store import VolumeError
 from cluster.records.backups import BackupPlan
 from cluster.storage.snapshots import next_position
@@ -129,6 +129,19 @@ async def test_snapshots_are_listed_as_they_were_made_whatever_the_clock_said(sa
         position = next_position(list(await restic.snapshots()), (year - 1970) * 365 * 86_400)
         await restic.save(lambda send: send(b"x"), str(year), Origin(runtime="", labels={}), 0, position)
     assert [snapshot.copy for snapshot in await restic.snapshots()] == ["copy", "2099", "2001"]
+
+
+def largest_pack(restic):
+    return max(Path(restic.plan.repository).glob("data/*/*"), key=lambda pack: pack.stat().st_size)
+
+
+async def test_a_missing_pack_fails_a_check_and_is_not_waited_for_by_a_read(saved):
+    restic, snapshot = saved
+    (pack := largest_pack(restic)).unlink()
+    with pytest.raises(RepositoryDamaged, match=pack.name[:8]):
+        await restic.check()
+    with trio.fail_after(60), pytest.raises(RepositoryDamaged, match="no such file"):
+        await read(restic, snapshot)
 
 
 async def test_the_reason_that_ssh_gives_is_shown(saved, install):
