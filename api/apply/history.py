@@ -162,6 +162,16 @@ def _is_promising(view: ServiceView) -> bool:
     return progress.was_running and not has_failed
 
 
+def state_of_present(views: Iterable[ServiceView], project: Project) -> str:
+    """Return what the list of releases calls the last one that was applied."""
+    primaries = [
+        view.service.deployments[0] for view in views if view.service.primary and _is_unproven(view, project)
+    ]
+    if any(primary.rolls_back for primary in primaries):
+        return "failed"
+    return "unproven" if primaries else "present"
+
+
 def _is_unproven(view: ServiceView, project: Project) -> bool:
     """Say whether the last apply has changed a service, and that never worked. No other failure counts."""
     primary, progress = view.service.deployments[0], progress_of(view)

@@ -9,7 +9,7 @@ import trio
 
 from api.apply.adoption import earlier_services, runs_as_processes
 from api.apply.difference import without_secrets
-from api.apply.history import find_release, numbered, spec_of
+from api.apply.history import find_release, numbered, spec_of, state_of_present
 from api.apply.plan import Plan, Wishes
 from api.apply.project import MEMBERS_MAX, check_spec, plan_project
 from api.apply.rehearsal import Rehearsal
@@ -396,7 +396,8 @@ def _releases(state: ClusterState, cluster: str, project: Project) -> list[Json]
         it.name: views[it.service].service.task_definition for it in project.members if it.service in views
     }
     applied = {release.number: release.applied_at or None for release in (*project.releases, present)}
-    states = {present.previous: "previous", present.number: "present"}
+    members = (views[member.service] for member in project.members if member.service in views)
+    states = {present.previous: "previous", present.number: state_of_present(members, project)}
     return [
         {
             "release": number,

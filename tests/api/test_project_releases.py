@@ -63,6 +63,7 @@ async def test_a_release_that_never_worked_is_not_listed(tmp_path, autojump_cloc
     async with site(tmp_path) as shop:
         await release(shop, "a")
         await release(shop, "b", more=nowhere)
+        assert await listed(shop) == "2unpr 1prev"
         assert await roll_back(shop) == (1, "a")
         await release(shop, "c", more=nowhere)
         await release(shop, "d")
@@ -71,6 +72,21 @@ async def test_a_release_that_never_worked_is_not_listed(tmp_path, autojump_cloc
         await release(shop, "a", more=nowhere)
         await release(shop, "b")
         assert await listed(shop) == "2pres"
+
+
+async def test_a_release_that_was_rolled_back_is_listed_as_failed(tmp_path, autojump_clock):
+    breaker = {"deploymentCircuitBreaker": {"enable": True, "rollback": True}}
+    async with site(tmp_path) as shop:
+        await release(shop, "a")
+        changed = member("web", command=["b"], more={"deploymentConfiguration": breaker})
+        await shop.apply(changed, settle=False)
+        with trio.fail_after(600):
+            while not shop.service("shop-web").primary.rolls_back:
+                for task in shop.running("shop-web"):
+                    if (task.task.task_definition, task.last_status) == ("shop-web:2", "RUNNING"):
+                        shop.runtimes[task.instance].finish(task.id, "web", exit_code=1)
+                await trio.sleep(0.5)
+        assert await listed(shop) == "2fail 1prev"
 
 
 async def test_the_history_is_bounded_and_keeps_the_previous_release(tmp_path, autojump_clock, monkeypatch):
