@@ -38,6 +38,8 @@ from cluster.syntax.networks import NETWORKS_LABEL, TRAEFIK_NETWORK, internal_in
 
 CLUSTER, NETWORK, KEY, TENANT = (LABEL + name for name in ("cluster", "network", "key", "tenant"))
 """Labels of a network. Agents find it by its key."""
+OWN_NAMES = ("synod_", "synod-")
+"""How the names of these networks, and of routed ones, begin."""
 SWEEP_S = 30.0
 CREATE_TRIES, CREATE_AGAIN_S = 5, 0.2
 """Another agent may be creating the same network, or taking the same addresses."""
@@ -114,6 +116,8 @@ class Bridges:
         if not (names_in(labels) and (found := await self._api.inspect(container))):
             return
         provided = await self._provide_all(labels, found["HostConfig"], tenant)
+        if (first := found["HostConfig"]["NetworkMode"]) not in (network["Name"] for network, _ in provided):
+            await self._provide_placeholder(first)
         for network, aliases in provided:
             await self._connect(found, network, aliases)
         if not found["State"]["Running"]:
@@ -228,6 +232,25 @@ class Bridges:
                 await trio.sleep(CREATE_AGAIN_S * (tries - 1))
             self._know(await self._list())
         return found[0]
+
+    async def _provide_placeholder(self, name: str) -> None:
+        """Ensure that a network has the name of the one that a container was created in.
+
+        That name stays its ``NetworkMode``, and newer engines neither start nor connect it unless the name
+        exists. The placeholder has no bridge and no addresses, and is swept like any unused network.
+        """
+        if not name.startswith(OWN_NAMES):
+            return
+        body = {"Name": name, "ConfigOnly": True, "Labels": {CLUSTER: self._cluster}}
+        async with self._lock:
+            if network := await self._api.network(name):
+                self._idle.discard(network["Id"])
+                return
+            try:
+                await self._api.create_network(body)
+            except DockerRefused:
+                if not await self._api.network(name):  # else another agent was first
+                    raise
 
     def _check_share(self, network: str, tenant: str, free: int) -> None:
         held = sum(each["Labels"].get(TENANT) == tenant for each in self._known.values())

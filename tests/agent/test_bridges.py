@@ -117,6 +117,27 @@ async def test_an_unused_network_is_removed_and_comes_back_for_a_restart(
         assert (state.attempt, state.exit_code, state.reason) == (1, 0, None)
 
 
+async def test_a_container_restarts_although_its_first_network_came_back_under_another_name(
+    docker: Dockerd, tmp_path: Path
+) -> None:
+    async with host(docker, tmp_path) as on:
+        runtime = agent(on, "nine", "first")
+        local = member(on, "f=one", "nslookup -type=a one. | grep -q ^Name")
+        await started(runtime, local)
+        await ended(runtime, local)
+        first = (await on.found(local))["HostConfig"]["NetworkMode"]
+
+        runtime = agent(on, "nine", "restored")
+        for attempt in (1, 2):
+            await runtime.bridges.sweep()
+            await runtime.bridges.sweep()
+            assert not await on.api.network(first)
+            await runtime.start(local, "main", attempt)
+            state = await ended(runtime, local)
+            assert (state.attempt, state.exit_code, state.reason) == (attempt, 0, None)
+            assert (await on.api.network(first))["ConfigOnly"]  # which only newer engines need
+
+
 async def test_an_agent_that_died_after_creating_a_container_connects_it_to_the_rest(
     docker: Dockerd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
