@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from dataclasses import replace
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 
 import psutil
@@ -164,6 +164,12 @@ class Project:
     async def cannot_reach(self, name: str, other: str) -> None:
         assert not await self.reaches(name, other, 1), (name, other)
 
+    def add_default_route(self, name: str) -> None:
+        """Newer engines give none in an internal network, but NET_RAW lets a container send to its bridge."""
+        ip = ("nsenter", "--net", "--target", str(self.pids[name]), "ip")
+        (route,) = json.loads(run(*ip, "-json", "route", "show", "scope", "link"))
+        run(*ip, "route", "replace", "default", "via", str(IPv4Network(route["dst"])[1]))
+
     def heard(self, receiver: str, address: str, *senders: str) -> set[str]:
         """Return whose datagrams arrive, by the time that the last sender's has arrived ten times.
 
@@ -293,6 +299,7 @@ async def the_networks_of_one_engine_are_closed_too(machines: Engines) -> None:
             await it.run()
             await feed.until(lambda _: bool((found := it.container("process")) and found.runtime_id))
             it.pids |= {"process": int(it.container("process").runtime_id), "outside": os.getpid()}
+            it.add_default_route("safe")
 
             assert it.heard("peer", it.address("peer"), "process", "safe", "web") == {"web"}
             assert await it.finds("web", "safe") == [it.address("safe")]
