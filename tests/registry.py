@@ -47,10 +47,10 @@ class Registry:
             {
                 "architecture": "amd64",
                 "os": "linux",
-                "author": version,
                 "config": {
                     "Cmd": ["sleep", "600"],
                     "Env": ["FROM_IMAGE=yes"],
+                    "Labels": {"version": version},
                     "Volumes": {path: {} for path in volumes},
                 },
                 "rootfs": {"type": "layers", "diff_ids": [_digest(tar)]},

@@ -33,6 +33,8 @@ CREATE_S_MAX = 240.0
 START_S_MAX = 180.0
 SECOND_NS = 1_000_000_000
 BAD_REQUEST = 400
+CONFLICT, CONFLICT_AGAIN_S = 409, 0.2
+CONFIGS_MAX = 1000
 OTHER_VERSION = b"client version"
 """In the words of an engine that does not speak the version it was asked in."""
 MESSAGE_BYTES_MAX = 4 * 1024 * 1024
@@ -105,6 +107,9 @@ class DockerApi(trio.abc.AsyncResource):
         )
         self._http = httpx.AsyncClient(transport=transport, base_url="http://docker", timeout=CALL_S_MAX)
         self._prefix: str | None = None
+        self._configs: dict[str, dict[str, Any]] = {}
+        """Of the images that the engine does not describe, by id."""
+        self._configs_lock = trio.Lock()
 
     async def aclose(self) -> None:
         await self._http.aclose()
@@ -145,7 +150,34 @@ class DockerApi(trio.abc.AsyncResource):
         """Return an image that is on this machine; None where it is not."""
         if not all(map(_PART_OF_NAME.fullmatch, name.split("/"))):
             raise DockerRefused(BAD_REQUEST, f"invalid reference format: {name[:200]!r}")
-        return await self._find(f"/images/{name}/json")
+        image = await self._find(f"/images/{name}/json")
+        if image is None or image.get("Os") != "":
+            return image
+        # With containerd's store, a pull skips the layers that are unpacked already. The engine then runs
+        # the image, but reports an empty configuration: no volumes, entry point or environment.
+        async with self._configs_lock:
+            if image["Id"] not in self._configs:
+                if len(self._configs) >= CONFIGS_MAX:
+                    self._configs.clear()
+                self._configs[image["Id"]] = await self._inherited_config(image["Id"])
+            return {**image, "Config": self._configs[image["Id"]]}
+
+    async def _inherited_config(self, image_id: str) -> dict[str, Any]:
+        """Return an image's configuration but for ``Cmd``, from a container that is never started."""
+        name = f"synod-image-{image_id.rpartition(':')[2]}"  # so the next agent removes one that was left
+        body = {"Image": image_id, "Cmd": ["none"], "HostConfig": {"NetworkMode": "none"}}
+        with trio.move_on_after(CREATE_S_MAX):
+            while (container := await self.inspect(name)) is None:
+                try:
+                    await self.create(name, body)
+                except DockerRefused as refused:
+                    if refused.status != CONFLICT:
+                        raise
+                    await trio.sleep(CONFLICT_AGAIN_S)  # another agent is creating it
+            with suppress(DockerRefused):  # or is removing it
+                await self.remove(container["Id"], force=True)
+            return {**container["Config"], "Cmd": None}
+        raise DockerTimeout(CREATE_S_MAX)
 
     async def images(self) -> list[dict[str, Any]]:
         """Return all images on this machine, the intermediate ones of builds too."""

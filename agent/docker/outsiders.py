@@ -16,6 +16,7 @@ from agent.decide.volumes import Unfit
 from agent.docker import spec
 from agent.docker.answers import UNNAMED_VOLUME, data_directory, digest_of
 from agent.docker.api import DockerApi
+from agent.docker.storage import has_containerd_store
 from cluster.records.pins import COMPOSE_PROJECT, SHARES_DATA
 from cluster.records.volumes import ComposeContainer
 
@@ -108,7 +109,10 @@ async def _described(api: DockerApi, listed: Mapping[str, Any]) -> ComposeContai
     # The list has an id in place of a tag that has moved.
     image = ((await api.inspect(listed["Id"]) or {}).get("Config") or {}).get("Image") or ""
     try:
-        digest = digest_of(spec.Image.parse(image), await api.image(listed["ImageID"]) or {})
+        cached = await api.image(listed["ImageID"]) or {}
+        digest = digest_of(spec.Image.parse(image), cached)
+        if cached and not digest and has_containerd_store(await api.info()):
+            digest = cached["Id"]  # there it loses its digests with its tag, but its id is one
     except Unfit:
         digest = ""
     unnamed = (it for it in listed.get("Mounts") or () if UNNAMED_VOLUME.fullmatch(it.get("Name") or ""))

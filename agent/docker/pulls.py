@@ -192,6 +192,9 @@ class Pulls:
                 return str(found["Id"])  # not its tag, which another pull may move
         if never_pulls:
             if await self.api.image(str(image)) is None:
+                if digest and await self._hold_untagged(digest, held):
+                    note(isLocalImage=not self.images.has_pulled(digest))
+                    return digest
                 raise Failed(
                     f"CannotPullContainerError: {image} is not on this machine, and pull_policy is never"
                 )
@@ -201,9 +204,21 @@ class Pulls:
         queue.watchers.append(show)
         try:
             await self._pull_in_turn(wanted, image, queue, asked_at)
+        except Failed as failed:
+            if not digest or behaviour is Pull.ALWAYS or not await self._hold_untagged(digest, held):
+                raise
+            self.log.warning("image.cached_used", image=str(image), reason=str(failed))
+            note(isLocalImage=_NO_REPOSITORY in str(failed) and not self.images.has_pulled(digest))
+            return digest
         finally:
             queue.watchers.remove(show)
         return str(image)
+
+    async def _hold_untagged(self, digest: str, held: AsyncExitStack) -> bool:
+        """With containerd's image store, an image whose tag has moved is found only by its id: the digest."""
+        await held.enter_async_context(self.images.needed(digest))
+        cached = await self.api.image(digest)
+        return cached is not None and cached["Id"] == digest and not cached.get("RepoTags")
 
     async def _pull_in_turn(self, wanted: _Wanted, image: Image, queue: _Queue, asked_at: float) -> None:
         behaviour = wanted.behaviour

@@ -13,13 +13,17 @@ CONTAINERD_CONFIG, CONTAINERD_ROOT = Path("/etc/containerd/config.toml"), "/var/
 _SNAPSHOTTER = ["driver-type", "io.containerd.snapshotter.v1"]
 
 
+def has_containerd_store(info: Mapping[str, Any]) -> bool:
+    return _SNAPSHOTTER in (info.get("DriverStatus") or ())
+
+
 def layers_directory(info: Mapping[str, Any]) -> str:
     """Return it for an engine's ``info``. With containerd's image store, ``data-root`` does not move it."""
     own = str(info.get("DockerRootDir", ""))
     address = (info.get("Containerd") or {}).get("Address", "")
     is_child = address.endswith("/docker/containerd/containerd.sock")  # the engine has started it
     is_child |= not address and os.path.isdir(f"{own}/containerd/daemon")  # noqa: PTH112
-    if is_child or _SNAPSHOTTER not in (info.get("DriverStatus") or ()):
+    if is_child or not has_containerd_store(info):
         return own
     root = CONTAINERD_ROOT
     with suppress(OSError, ValueError):

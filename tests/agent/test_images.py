@@ -204,6 +204,41 @@ async def test_a_container_runs_the_digest_that_it_reports_although_its_tag_move
         assert runs == (first if is_pinned else second) and state.image_digest == digests[runs]
 
 
+@pytest.mark.parametrize("labels", [{}, NEVER_PULLS], ids=["refused", "never-pulls"])
+async def test_a_pinned_image_whose_tag_has_moved_needs_no_registry(
+    docker: Dockerd, tmp_path: Path, labels: dict[str, str]
+) -> None:
+    async with machine(docker, tmp_path) as it:
+        digest = it.source.push(uuid.uuid4().hex)
+        old = await it.run("app", is_new=False, is_removed=False)
+        await it.run("app")
+        it.source.authorization = "Basic unknown"
+        local = it.here.task("sleep", "600", image=it.source.image("app"), docker_labels=labels)
+        local = replace(local, task=replace(local.task, image_digests={"main": digest}))
+        assert not (await started(it.here.agent(Pull.DEFAULT), local)).reason
+        assert (await it.here.found(local))["Image"] == old
+
+
+async def test_an_image_whose_layers_were_here_before_has_its_configuration(
+    docker: Dockerd, tmp_path: Path
+) -> None:
+    async with machine(docker, tmp_path) as it, DockerApi(docker.socket) as other:
+        it.source.push(uuid.uuid4().hex, volumes=("/data",))
+        name, volumes = it.source.image("app"), await other.volumes()
+        await other.pull(*name.rsplit(":", 1))
+
+        async def check(api: DockerApi) -> None:
+            image = await api.image(name)
+            assert (image["Config"]["Volumes"], image["Config"]["Env"]) == ({"/data": {}}, ["FROM_IMAGE=yes"])
+
+        await check(other)
+        assert len(await other.volumes()) == len(volumes)
+        async with DockerApi(docker.socket) as third, trio.open_nursery() as nursery:
+            for api in (it.here.api, third):
+                nursery.start_soon(check, api)
+        assert not [each for each in await other.containers([]) if "synod-image" in each["Names"][0]]
+
+
 async def test_an_image_that_is_never_pulled_is_not_pinned(docker: Dockerd, tmp_path: Path) -> None:
     async with machine(docker, tmp_path) as it, AsyncExitStack() as held:
         await it.run("app")  # so the engine has a digest for it

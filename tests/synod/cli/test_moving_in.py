@@ -57,6 +57,10 @@ class Shop(Site):
         [task] = (arn.rpartition("/")[2] for arn in self.ecs.list_tasks(serviceName=service)["taskArns"])
         return self.docker("ps", "-q", "--no-trunc", "--filter", f"name=synod-{task}")
 
+    def image_version(self, service):
+        """Return the version that was pushed to the tests' registry."""
+        return json.loads(self.docker("inspect", self.container(service)))[0]["Config"]["Labels"]["version"]
+
     def read(self, service, *paths):
         return self.docker("exec", self.container(service), "cat", *paths).split()
 
@@ -156,8 +160,7 @@ def test_a_stopped_project_keeps_the_volume_of_its_image(shop):
         )
         until(lambda: shop.synod("apply").code == 0)
         assert shop.read("notes-app", "/data/rows") == ["row"]
-        image = shop.docker("inspect", "-f", "{{.Image}}", shop.container("notes-app"))
-        assert shop.docker("inspect", "-f", "{{.Author}}", image) == ""
+        assert shop.image_version("notes-app") == ""
 
 
 @pytest.mark.parametrize("source", in_ci(1, ["bound", "shared", "host-path"]))
@@ -194,23 +197,22 @@ def test_only_a_release_that_can_start_and_was_asked_for_stops_a_task(shop):
         shop.must("service", "rollback", "tags-app")
         assert shop.container("tags-app") == first
 
-        def author():
-            image = shop.docker("inspect", "-f", "{{.Image}}", shop.container("tags-app"))
-            return shop.docker("inspect", "-f", "{{.Author}}", image)
-
         images.push("newer")
         shop.docker("pull", app["image"])
         assert shop.applied("tags", {"app": {**app, "environment": {"LEVEL": "2"}}}).code == 0
-        assert author() == ""
+        assert shop.image_version("tags-app") == ""
         shop.must("service", "update", "tags-app", "--env", "LEVEL=3", "--detach")
-        assert author() == ""
+        assert shop.image_version("tags-app") == ""
         app["environment"] = {"LEVEL": "3"}
-        assert shop.applied("tags", {"app": app}, "--pull").code == 0 and author() == "newer"
+        assert (
+            shop.applied("tags", {"app": app}, "--pull").code == 0
+            and shop.image_version("tags-app") == "newer"
+        )
         before = shop.container("tags-app")
         assert shop.applied("tags", {"app": {**app, "pull_policy": "always"}}, "--wait").code == 0
         assert shop.container("tags-app") == before
         shop.must("project", "rollback")
-        assert author() == ""
+        assert shop.image_version("tags-app") == ""
         assert shop.docker("exec", shop.container("tags-app"), "sh", "-c", "echo $LEVEL") == "3"
 
 
@@ -554,4 +556,4 @@ def test_a_command_runs_before_a_release_and_a_project_is_rolled_back(shop):
     shop.until_steady("steps-app")
     shop.must("service", "update", "steps-app", "-e", "RELEASE=5", "--before", "sleep 600", "--detach")
     shop.must("service", "update", "steps-app", "-e", "RELEASE=6", "--detach")
-    assert "runs first" in shop.must("service", "show", "steps-app").out
+    until(lambda: "runs first" in shop.must("service", "show", "steps-app").out)  # after its image
