@@ -88,9 +88,9 @@ def plans(state: ClusterState, cluster: str) -> dict[str, At[BackupPlan]]:
 
 
 def runs(state: ClusterState, cluster: str) -> list[RunView]:
-    """Return a cluster's runs, the oldest first."""
+    """Return a cluster's runs in the order of their last changes, which depends on no clock."""
     views = (run_of(state, *names) for names, _ in state.records_below(Kind.BACKUP_RUN, cluster))
-    return sorted(filter(None, views), key=lambda view: (view.run.created_at, view.id))
+    return sorted(filter(None, views), key=lambda view: (view.revision, view.run.created_at, view.id))
 
 
 def run_of(state: ClusterState, cluster: str, instance: str, run_id: str) -> RunView | None:

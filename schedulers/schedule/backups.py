@@ -23,7 +23,7 @@ from cluster.state import ClusterState, TaskView
 from cluster.storage import backups
 from cluster.storage.backups import BackupRefused, History, RunView
 from cluster.storage.repository_checks import damage
-from cluster.storage.snapshots import shrinkage
+from cluster.storage.snapshots import CLOCK_SKEW_S, shrinkage
 from cluster.storage.volumes import SHOWN, as_service_runs, copies, tasks_using
 from journal.offers import Offer, prefix_range
 from journal.types import Revision
@@ -143,6 +143,12 @@ def trouble(
     past, what = backups.history(plan, views), f"The backup of volume {plan.volume} in cluster {cluster}"
     if past.latest and past.latest.run.error:
         return f"{what} failed: {past.latest.run.error}", inf
+    if past.success and now < (plausible_at := (past.success.run.ended_at or 0.0) - CLOCK_SKEW_S):
+        command = f"synod volume backup {plan.volume}"
+        return (
+            f"{what} is dated in the future, so none is due: correct the clocks, and run `{command}`",
+            plausible_at,
+        )
     try:
         missed_at = due_at(plan, past) + LATE_S
     except ExpressionInvalid as error:

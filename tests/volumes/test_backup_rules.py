@@ -353,6 +353,17 @@ def test_damage_is_an_alarm_at_once_and_is_passed_to_the_next_backup():
     assert check.damage in world.trouble(2) and world.step(DAY)[0].run.last_check == check
 
 
+def test_a_backup_with_a_future_date_is_an_alarm_until_the_next():
+    world = World()
+    world.step(365 * DAY)
+    run = world.report(365 * DAY)
+    assert "dated in the future" in world.trouble(DAY)
+    records = [(key, record.pack(), 1) for key, record in world.records.items()]
+    later = Kind.BACKUP_RUN.key("c", "a", "later"), replace(run, created_at=DAY, ended_at=DAY).pack(), 2
+    (state := ClusterState()).load([*records, later], 2)
+    assert not trouble(state, "c", PLAN, backups.runs(state, "c"), DAY)[0]
+
+
 def test_a_third_failed_prune_in_a_row_is_an_alarm_until_one_succeeds():
     world, states = World(), []
     for day, warning in enumerate(["locked", "locked", "", "denied", "denied", "denied", "denied", ""]):

@@ -140,7 +140,7 @@ async def test_a_missing_pack_fails_a_check_and_is_not_waited_for_by_a_read(save
     (pack := largest_pack(restic)).unlink()
     with pytest.raises(RepositoryDamaged, match=pack.name[:8]):
         await restic.check()
-    with trio.fail_after(60), pytest.raises(RepositoryDamaged, match="no such file"):
+    with trio.fail_after(60), pytest.raises(VolumeError, match="no such file"):
         await read(restic, snapshot)
 
 
