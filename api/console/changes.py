@@ -43,6 +43,14 @@ class _Found(NamedTuple):
     """For a tenant. The state does not say whose they were, so they are not among the parts."""
 
 
+def _is_same_epoch(epoch: str, scope: str, history: str) -> bool:
+    try:
+        earlier = bytes.fromhex(epoch.removeprefix(scope)).decode()
+    except ValueError:
+        return False
+    return epoch.startswith(scope) and is_same_history(earlier, history)
+
+
 async def changes(past: Past, timeline: Timeline, visit: Visit) -> Reply:
     viewer = wire.viewer_of(visit)
     visit.require(viewer.entry)
@@ -50,9 +58,8 @@ async def changes(past: Past, timeline: Timeline, visit: Visit) -> Reply:
     # Rows of another history, cluster or set of rights are nothing to build on.
     source = viewer.cluster, visit.who.statements, visit.who.tenant_of(viewer.cluster)
     scope, history = hashlib.sha256(repr(source).encode()).hexdigest()[:16], visit.api.journal.history
-    epoch = f"{scope}:{history}"
-    last_scope, _, last_history = visit.request.query.get("epoch", "").partition(":")
-    if last_scope != scope or not is_same_history(last_history, history):
+    epoch = scope + history.encode().hex()  # clients put it into a URL as it is
+    if not _is_same_epoch(visit.request.query.get("epoch", ""), scope, history):
         have = None
 
     async def since(have: int | None) -> tuple[Json, Iterator[Json]]:
