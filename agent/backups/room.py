@@ -13,14 +13,12 @@ from pathlib import Path
 import psutil
 import trio
 
-from agent.host.trees import entries
+from agent.host.trees import BLOCK_BYTES, entries
 from agent.volumes import archive
 from agent.volumes.archive import piped
 from agent.volumes.store import Export, Send, VolumeError
 from cluster.syntax.sizes import size
 
-BLOCK_BYTES = 512
-"""The unit of ``st_blocks``."""
 SAMPLE_BYTES = 32 * 1024
 """Of each piece of a snapshot, to estimate how well it compresses."""
 

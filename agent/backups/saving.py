@@ -36,7 +36,7 @@ LOCKED_PAUSE_S, LOCKED_PAUSE_S_MAX = 5.0, 30.0
 LOCKED_TRIES_MIN = 3
 SMALL_BYTES = 256 * 1024
 """A longer archive is taken to have a file in it."""
-READING_S_MAX = 600.0
+CHECK_S_MAX = 600.0
 NOT_PRUNED = "old snapshots were not removed"
 
 
@@ -106,28 +106,37 @@ class Backup(Work):
         """Look for missing packs, and read a part of the data if that is due. Raises ``VolumeError``."""
         run = self._order.run
         check = run.last_check or RepositoryCheck()
+        is_reading = False
         try:
-            await self._verify("", inf, wait_until)
-            if repository_checks.is_reading_due(run):
+            check = repository_checks.after_listing(check, is_skipped=not await self._verify("", wait_until))
+            if is_reading := not check.is_skipped and repository_checks.is_reading_due(run):
                 check = repository_checks.to_read(check, await self._restic.count_packs())
-                limit_s = min(READING_S_MAX, (trio.current_effective_deadline() - trio.current_time()) / 2)
-                if await self._verify(f"{check.part + 1}/{check.parts}", limit_s, wait_until):
+                if await self._verify(f"{check.part + 1}/{check.parts}", wait_until):
                     check = repository_checks.after_reading(check, run.created_at)
                 else:
                     check = repository_checks.after_timeout(check, run.created_at)
         except RepositoryDamaged as error:
-            check = replace(check, damage=str(error))
+            check = repository_checks.after_damage(check, str(error), is_reading=is_reading)
         self._order.note(check=check)
         if check.damage:
             raise RepositoryDamaged(f"the repository is damaged: {check.damage}")
 
-    async def _verify(self, subset: str, limit_s: float, wait_until: float) -> bool:
-        """Return False if ``limit_s`` was too short. The repository is locked only to confirm damage."""
+    async def _verify(self, subset: str, wait_until: float) -> bool:
+        """Return False if the check was too slow: it must leave time to prune.
+
+        The repository is locked only to confirm damage.
+        """
+        remaining_s = max(0.0, trio.current_effective_deadline() - trio.current_time())
         with suppress(RepositoryDamaged):
-            with trio.move_on_at(trio.current_time() + limit_s) as checking:
+            with trio.move_on_after(min(CHECK_S_MAX, remaining_s / 3)) as checking:
                 await self._restic.check(subset)
             return not checking.cancelled_caught
-        await self._when_unlocked(partial(self._restic.check, subset, locks=True), wait_until)
+        try:
+            await self._when_unlocked(partial(self._restic.check, subset, locks=True), wait_until)
+        except RepositoryDamaged:
+            with suppress(VolumeError):  # restic may have been killed: its lock would stop others' backups
+                await self._restic.unlock()
+            raise
         return True
 
     async def _prune(self, earlier: list[Snapshot], saved: Snapshot, wait_until: float) -> None:

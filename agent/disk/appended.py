@@ -11,9 +11,9 @@ from collections.abc import Collection, Generator, Mapping
 from contextlib import suppress
 
 from agent.disk.writers import OpenFile, open_files
+from agent.host.trees import BLOCK_BYTES
 from journal.lazy import dataclass
 
-BLOCK_BYTES = 512
 Inode = tuple[int, int]
 
 

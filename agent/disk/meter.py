@@ -16,12 +16,12 @@ from dataclasses import field
 from typing import NamedTuple
 
 from agent.decide.disk import BYTES, INODES, MIB, Resource, Use
-from agent.disk.appended import BLOCK_BYTES as BLOCK_BYTES
 from agent.disk.appended import Appended, Inode
 from agent.disk.created import born_at, file_id
 from agent.disk.places import Kind
 from agent.disk.writers import OpenFile, open_files, written_bytes
 from agent.host.counters import Processes
+from agent.host.trees import BLOCK_BYTES as BLOCK_BYTES
 from agent.host.trees import entries as entries
 from journal.lazy import dataclass
 

@@ -10,6 +10,8 @@ from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 
+BLOCK_BYTES = 512
+"""The unit of ``st_blocks``."""
 FEW_ENTRIES, FEW_BYTES = 200, 64 << 20
 _LOCAL_MARKS = ("pyvenv.cfg", "conda-meta", "CACHEDIR.TAG")
 

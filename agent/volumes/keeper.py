@@ -222,13 +222,18 @@ class VolumeKeeper:
         await self.unmark(name)
 
     async def mark(self, name: str, note: bytes = b"") -> None:
-        """Record, durably, that a volume is partial. The ``note`` is for whoever completes it."""
+        """Record, durably, that a volume is partial. The ``note`` is for whoever completes it.
+
+        A full disk loses the note, as a power cut may. Failing then would leave intact data marked.
+        """
         try:
             self._seeding.mkdir(exist_ok=True)
-            if not self.is_partial(name) or self.note_of(name) != note:
-                (self._seeding / name).write_bytes(note)
+            (self._seeding / name).touch()
         except OSError as error:
             raise VolumeError(str(error)) from None
+        with suppress(OSError):
+            if self.note_of(name) != note:
+                (self._seeding / name).write_bytes(note)
         await flush(str(self._seeding))
 
     async def unmark(self, name: str) -> None:

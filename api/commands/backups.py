@@ -23,8 +23,8 @@ from cluster.state import At, ClusterState
 from cluster.status.volume_rows import partial_copies, wanted_volumes
 from cluster.storage import backups
 from cluster.storage.backups import BackupRefused, RunView
-from cluster.storage.repository_checks import damage
-from cluster.storage.snapshots import shrinkage
+from cluster.storage.repository_checks import UNCHECKED, damage
+from cluster.storage.snapshots import CLOCK_SKEW_S, shrinkage
 from cluster.storage.volumes import SHOWN, volumes_of_service, why_out_of_reach
 from cluster.update import change
 from journal.offers import Offer
@@ -90,7 +90,10 @@ def _warning(state: ClusterState, view: RunView) -> str:
         why := backups.why_all_kept(state, view.cluster, run.plan, view.instance)
     ):
         return f"{why}, so it removes no snapshot"
-    return view.report.warning if view.report else ""
+    if view.report is None:
+        return ""
+    is_unchecked = view.report.check is not None and view.report.check.is_skipped
+    return view.report.warning or (UNCHECKED if is_unchecked else "")
 
 
 async def back_up_volume(
@@ -206,7 +209,8 @@ def _changed(old: BackupPlan, changes: Json, now: float) -> BackupPlan:
         is_due_anew = any(
             getattr(plan, name) != getattr(old, name) for name in ("schedule", "timezone", "repository")
         )
-        plan = replace(plan, changed_at=now) if is_due_anew or not old.changed_at else plan
+        if is_due_anew or not 0 < old.changed_at <= now + CLOCK_SKEW_S:
+            plan = replace(plan, changed_at=now)
         if problem := plan.problem():
             raise Misused(problem)
         if plan.keep + sum(plan.kept_periods) > KEEP_MAX:

@@ -88,6 +88,10 @@ class RepositoryCheck(Record):
     parts: int = 1
     damage: str = ""
     """What restic has reported, until a check succeeds."""
+    is_part_corrupt: bool = False
+    """Reading ``part`` has shown damage, so only reading it again can show the repair."""
+    is_skipped: bool = False
+    """The last backup had too little time even to look for missing packs."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -15,6 +15,10 @@ PACKS_PER_PART = 16
 """A pack has up to about 16 MiB."""
 PARTS_MAX = 256
 """restic divides packs by the first byte of their names."""
+UNCHECKED = (
+    "its repository was not checked, because that took too long: raise --time-limit, or run `restic check`"
+    " near the repository"
+)
 
 
 def is_reading_due(run: BackupRun) -> bool:
@@ -23,6 +27,19 @@ def is_reading_due(run: BackupRun) -> bool:
     if last is None or last.damage or not run.lock_wait_s:
         return True
     return abs(run.created_at - last.read_at) >= READ_EVERY_S  # a clock may have been ahead
+
+
+def after_listing(last: RepositoryCheck, *, is_skipped: bool) -> RepositoryCheck:
+    """Note a search for missing packs that found none, or ran out of time."""
+    return replace(
+        last, is_skipped=is_skipped, damage=last.damage if is_skipped or last.is_part_corrupt else ""
+    )
+
+
+def after_damage(check: RepositoryCheck, damage: str, *, is_reading: bool) -> RepositoryCheck:
+    return replace(
+        check, damage=damage, is_part_corrupt=is_reading or check.is_part_corrupt, is_skipped=False
+    )
 
 
 def to_read(last: RepositoryCheck, packs: int) -> RepositoryCheck:

@@ -117,7 +117,11 @@ def due_at(plan: BackupPlan, past: History) -> float:
     """
     if past.success is None:
         return plan.changed_at
-    return due_after(plan, max(past.success.run.ended_at or 0.0, plan.changed_at))
+    return due_after(plan, _counted_from(plan, past))
+
+
+def _counted_from(plan: BackupPlan, past: History) -> float:
+    return max(plan.changed_at, (past.success and past.success.run.ended_at) or 0.0)
 
 
 def _lock_wait_s(plan: BackupPlan, now: float) -> float:
@@ -143,7 +147,7 @@ def trouble(
     past, what = backups.history(plan, views), f"The backup of volume {plan.volume} in cluster {cluster}"
     if past.latest and past.latest.run.error:
         return f"{what} failed: {past.latest.run.error}", inf
-    if past.success and now < (plausible_at := (past.success.run.ended_at or 0.0) - CLOCK_SKEW_S):
+    if now < (plausible_at := _counted_from(plan, past) - CLOCK_SKEW_S):
         command = f"synod volume backup {plan.volume}"
         return (
             f"{what} is dated in the future, so none is due: correct the clocks, and run `{command}`",

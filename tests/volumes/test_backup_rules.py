@@ -16,7 +16,7 @@ import trio
 from agent.backups.restic import Restic, variables_of
 from agent.volumes import archive
 from agent.volumes.store import VolumeError
-from api.commands.backups import _hint, backup_rows
+from api.commands.backups import _changed, _hint, backup_rows
 from cluster import keys
 from cluster.controller import Context
 from cluster.keys import Kind
@@ -362,6 +362,21 @@ def test_a_backup_with_a_future_date_is_an_alarm_until_the_next():
     later = Kind.BACKUP_RUN.key("c", "a", "later"), replace(run, created_at=DAY, ended_at=DAY).pack(), 2
     (state := ClusterState()).load([*records, later], 2)
     assert not trouble(state, "c", PLAN, backups.runs(state, "c"), DAY)[0]
+
+
+def test_a_plan_with_a_future_date_is_an_alarm_until_a_backup_by_command():
+    plan = replace(PLAN, changed_at=365 * DAY)
+    assert "dated in the future" in World(plan).trouble(DAY)
+    assert World(_changed(plan, {}, DAY)).step(DAY)
+    assert _changed(plan, {}, 366 * DAY) == plan
+
+
+def test_a_repository_that_was_not_checked_is_shown_without_an_alarm():
+    world = World()
+    world.step(0)
+    world.report(1, check=RepositoryCheck(is_skipped=True))
+    [row] = backup_rows(world.state, "c", 2)
+    assert row["state"] == "ok" and "was not checked" in row["reason"]
 
 
 def test_a_third_failed_prune_in_a_row_is_an_alarm_until_one_succeeds():

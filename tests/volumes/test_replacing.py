@@ -1,5 +1,6 @@
 """A restore over a process's volume: real directories and a stand-in for restic, with faults on the way."""
 
+import errno
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
@@ -67,6 +68,17 @@ async def test_a_snapshot_that_could_be_unpacked_is_not_copied_again(machine, mo
     monkeypatch.setattr(machine.keeper.store, "export", AsyncMock(side_effect=VolumeError("too deep")))
     assert not (await machine.restore()).warning and machine.files() == ["new"]
     assert not await staging.remove_unused(machine.keeper, [])
+
+
+async def test_a_disk_too_full_for_the_marks_note_does_not_stop_a_restore(machine, monkeypatch):
+    def write_bytes(path, _note):
+        path.touch()
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(staging, "spare_bytes", lambda *_: 0)
+    monkeypatch.setattr(Path, "write_bytes", write_bytes)
+    await machine.restore()
+    assert machine.files() == ["new"]
 
 
 @pytest.mark.parametrize("has_room", [True, False])

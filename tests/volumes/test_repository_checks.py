@@ -1,5 +1,6 @@
 """Which part of a repository a backup reads back, and when."""
 
+from contextlib import suppress
 from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
@@ -48,16 +49,44 @@ def test_data_is_read_daily_by_command_and_while_it_is_damaged():
         assert is_reading_due(replace(run, **change))
 
 
-@pytest.mark.parametrize(("fault", "parts"), [("another's prune", 1), ("slow link", 2)])
-async def test_neither_anothers_prune_nor_a_slow_link_is_damage(autojump_clock, fault, parts):
-    async def check(subset, *, locks=False):
-        if fault == "another's prune" and not locks:
-            raise RepositoryDamaged("pack 12")
-        await trio.sleep(DAY if fault == "slow link" and subset else 1)
-
-    order = Order(None, b"", BackupRun(action=Action.BACKUP, plan=PLAN, created_at=DAY))
+async def checked(check, last=None, unlock=None):
+    """Return what a backup with 300 s left reports, when ``check`` stands in for restic's."""
+    order = Order(None, b"", BackupRun(action=Action.BACKUP, plan=PLAN, created_at=DAY, last_check=last))
     backup = Backup(Site(*[None] * 6), order, None)
-    backup._restic = SimpleNamespace(check=check, count_packs=AsyncMock(return_value=1))
-    with trio.fail_after(100):
+    backup._restic = SimpleNamespace(check=check, count_packs=AsyncMock(return_value=1), unlock=unlock)
+    with trio.fail_after(300), suppress(RepositoryDamaged):
         await backup._check(0)
-    assert order.report.check == RepositoryCheck(read_at=DAY, parts=parts)
+    return order.report.check
+
+
+async def over_slow_link(subset, *, locks=False):
+    await trio.sleep(DAY if subset else 1)
+
+
+async def test_anothers_prune_is_no_damage(autojump_clock):
+    async def check(subset, *, locks=False):
+        if not locks:
+            raise RepositoryDamaged("pack 12")
+
+    assert await checked(check) == RepositoryCheck(read_at=DAY)
+
+
+@pytest.mark.parametrize("damage", ["", "pack 12"])
+async def test_a_check_that_is_too_slow_leaves_time_to_prune_and_clears_no_damage(autojump_clock, damage):
+    async def check(subset):
+        await trio.sleep(DAY)
+
+    last = RepositoryCheck(damage=damage)
+    assert await checked(check, last) == replace(last, is_skipped=True) and trio.current_time() <= 150
+
+
+@pytest.mark.parametrize("is_pack_missing", [False, True])
+async def test_damage_ends_when_the_check_that_found_it_passes(autojump_clock, is_pack_missing):
+    async def check(subset, *, locks=False):
+        if subset or is_pack_missing:
+            raise RepositoryDamaged("pack 12")
+
+    damaged = await checked(check, unlock=(unlock := AsyncMock()))
+    assert damaged.damage == "pack 12" and unlock.await_count == 1
+    repaired = RepositoryCheck(read_at=DAY, parts=2)
+    assert await checked(over_slow_link, damaged) == (repaired if is_pack_missing else damaged)
