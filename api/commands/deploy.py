@@ -188,7 +188,9 @@ async def edit_service(
             params = await _parameters(session, record)
             service = view.service if count is None else replace(view.service, desired_count=count)
             with validating():
-                params = definition_before(state, cluster, service, params, command, runs_in)
+                params = definition_before(
+                    state, cluster, service, params, command, runs_in, is_stored=not before
+                )
             if borrows_volumes(params):
                 await session.require_new_schedulers(["the command before a release"], LATEST_LEVEL)
             for note in notes_on(state, cluster, service, params):

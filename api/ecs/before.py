@@ -34,7 +34,9 @@ def with_command(state: ClusterState, view: ServiceView, new: Service) -> tuple[
         return new, []
     try:
         job = TaskDefinition.from_map(
-            definition_before(state, view.cluster, new, at.record.to_map(), command, container)
+            definition_before(
+                state, view.cluster, new, at.record.to_map(), command, container, is_stored=True
+            )
         )
     except ValueError as error:
         raise invalid(str(error)) from None

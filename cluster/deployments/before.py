@@ -35,14 +35,18 @@ def definition_before(
     params: Json,
     command: Sequence[str],
     container: str | None = None,
+    *,
+    is_stored: bool = False,
 ) -> dict[str, Any]:
     """Return the parameters of RegisterTaskDefinition for a service's first container, or the one named.
 
     It runs beside the old release, so it has that one's data, but none of its ports and names.
     Raises ``ValueError`` if the command would not run as written, or not on the service's data.
+    ``is_stored``: the command comes from the journal, where 1.0.0 may have put it.
     """
+    family = params["family"] + BEFORE_SUFFIX
     try:
-        check_words(command)
+        check_words(command, is_unchecked=is_stored and not _was_accepted(state, family, command))
     except ValueError as error:
         raise ValueError(f"the command before a release: {error}") from None
     containers = {each["name"]: each for each in params["containerDefinitions"]}
@@ -59,8 +63,14 @@ def definition_before(
     }
     if main.get("entryPoint"):  # otherwise its agent does this with the image's
         own["entryPoint"] = list(entry_point_for(main["entryPoint"], command))
-    family = params["family"] + BEFORE_SUFFIX
     return {**params, "family": family, "containerDefinitions": [own], "volumes": [*map(_shared, volumes)]}
+
+
+def _was_accepted(state: ClusterState, family: str, command: Sequence[str]) -> bool:
+    """Only releases that check a command's operators set the label."""
+    latest = state.definition(family)
+    job = latest.record.container_definitions[0] if latest else None
+    return job is not None and RUNS_BEFORE in job.docker_labels and job.command == tuple(command)
 
 
 def _labels(container: Json) -> dict[str, str]:

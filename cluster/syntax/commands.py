@@ -27,21 +27,22 @@ def words_without_shell(command: str) -> list[str]:
     for above, line in pairwise(filter(str.strip, unquoted.split("\n"))):
         follows_options = above.lstrip().startswith("-") and line[0].isspace()
         if not (line.lstrip().startswith("-") or follows_options):
-            _refuse("a second line")
+            _refuse("a second line", as_data="end the first line with \\")
     return words
 
 
-def check_words(words: Sequence[str]) -> None:
-    """Raise ``ValueError`` for the operators in a command that an earlier release has split.
+def check_words(words: Sequence[str], *, is_unchecked: bool = True) -> None:
+    """Raise ``ValueError`` for the operators in a command that an earlier release may have split.
 
-    Its quotes are gone, so what may have been quoted passes: a sentence, or the value of an option.
+    Its quotes are gone, so what was likely quoted passes: a sentence, or the value of an option. Unless it
+    ``is_unchecked`` by ``words_without_shell``, only && and || are refused, which are hardly ever data.
     """
     for previous, word in pairwise(("", *words)):
         is_value = previous == "{}" or (previous.startswith("-") and not word.startswith("-"))
         ends_step = word.endswith(";") and not words[-1].endswith(";")
         is_suspect = ends_step or re.match(r"[0-9]?[&|<>]|;.", word)
-        if word in ("&&", "||") or (is_suspect and not is_value and len(word.split()) == 1):
-            _refuse(_operator_in(word))
+        if word in ("&&", "||") or (is_unchecked and is_suspect and not is_value and len(word.split()) == 1):
+            _refuse(_operator_in(word), as_data="quote it within that")
 
 
 def _without_continuations(quoted: re.Match[str]) -> str:
@@ -60,10 +61,9 @@ def _operator_in(word: str) -> str:
     return ""
 
 
-def _refuse(operator: str) -> None:
+def _refuse(operator: str, as_data: str = "quote it") -> None:
     if operator:
         shell = "bash -o pipefail -c" if operator == "|" else "sh -ec"
-        as_data = "end the first line with \\" if " " in operator else "quote it"
         raise ValueError(
             f"it runs without a shell, so {operator} would be an argument; use {shell} '…',"
             f" or {as_data} if it is one"

@@ -107,6 +107,15 @@ async def test_a_new_or_changed_command_runs_though_nothing_else_changes(tmp_pat
             await shop.apply(migrated("2", ["first", "&&", "second"]))
 
 
+async def test_quoted_operators_are_data_now_and_in_later_updates(tmp_path, autojump_clock):
+    async with site(tmp_path, KINDS) as shop:
+        await shop.apply(migrated("1", ["mysql", "--execute=COMMIT;", "app", "|"]))
+        await end_command(shop, 0)
+        await shop.command("admin", "EditService", name="shop-web", force=True)
+        await trio.sleep(SETTLED_S)
+        assert running(shop) == ["mysql 1", "x 1"]
+
+
 async def test_a_project_is_not_rolled_back_past_a_command_that_never_succeeded(tmp_path, autojump_clock):
     async with site(tmp_path, KINDS) as shop:
         await shop.apply(migrated("1"))

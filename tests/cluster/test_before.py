@@ -80,12 +80,12 @@ def test_a_backslash_continues_a_line():
 )
 def test_operators_are_refused_in_a_command_that_was_stored_as_words(line):
     with pytest.raises(ValueError, match="without a shell"):
-        job_of(definition("shop-web", ("web", [], {})), command=shlex.split(line))
+        job_of(definition("shop-web", ("web", [], {})), command=shlex.split(line), is_stored=True)
 
 
-def job_of(params, project="", command=("migrate", "up")):
+def job_of(params, project="", command=("migrate", "up"), **options):
     service = Service(service_name="shop-web", task_definition="shop-web:1", project=project)
-    job = definition_before(ClusterState(), CLUSTER, service, params, command)
+    job = definition_before(ClusterState(), CLUSTER, service, params, command, **options)
     return TaskDefinition.from_map({**job, "revision": 1})
 
 
