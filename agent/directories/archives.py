@@ -201,12 +201,14 @@ def as_array(output: Path) -> None:
     One link does that. With a link for each entry ``cp -r`` would copy links, and with hard links ``find``
     would see every file twice.
     """
-    if os.path.lexists(output / "0"):
+    if not os.path.lexists(only := output / "0"):
+        only.symlink_to(".")
+    elif not (only.is_symlink() and only.readlink() == Path()):  # else a step has passed its input on
         (array := Path(tempfile.mkdtemp(dir=output.parent))).chmod(0o755)
+        for name in {entry.name for entry in output.iterdir()} - {"0"}:
+            (array / name).symlink_to(f"0/{name}")
         output.rename(array / "0")
         array.rename(output)
-    else:
-        (output / "0").symlink_to(".")
 
 
 @contextmanager

@@ -79,12 +79,13 @@ def _under_name(script: Script, original: str, *, starts_there: bool) -> str:
         first = f"cd {shlex.quote(posixpath.dirname(original))} || exit; "
         first += "" if asks_bash else f"BASH_ARGV0={path}; "
         return (
-            f"""printf '%s%s\\n' {shlex.quote(first)} "$(cat {SAVED})" >{SAVED}.new && """
+            f"synod_text=$(cat {SAVED}) && "
+            f"""printf '%s%s\\n' {shlex.quote(first)} "$synod_text" >{SAVED}.new && """
             f'mv {SAVED}.new {SAVED} && cd "${{synod_script%/*}}" && '
             f'exec {interpreter} ./{shlex.quote(script.name)} "$@"; exit'
         )
     # Not `.`: scripts test whether they are being sourced, and then do nothing.
-    source = shlex.quote('eval "shift; $(cat "$1")"')
+    source = shlex.quote('synod_text=$(cat "$1") || exit; eval "unset synod_text; shift; $synod_text"')
     return "" if asks_bash else f'exec {interpreter} -c {source} {path} {SAVED} "$@"'
 
 

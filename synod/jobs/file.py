@@ -21,7 +21,7 @@ from journal.text import printable
 from synod.jobs import definition, slurm, step, values
 from synod.jobs.launch import Script
 from synod.jobs.script import is_script, read_script
-from synod.jobs.surprises import surprises
+from synod.jobs.surprises import single_values, surprises
 from synod.jobs.values import Fields
 
 KEYS = ("name", "team", "priority", "keep", "stop_after_failures", "files")
@@ -78,7 +78,10 @@ def read_job(
     if len(documents) != 1:
         raise InputInvalid(f"{source}: expected one job, got {len(documents)} documents")
     with _placed(source, lines):
-        return _of_document(documents[0], given, stem, directory, partial(_place, source, lines))
+        submission = _of_document(documents[0], given, stem, directory, partial(_place, source, lines))
+    for note in single_values(submission):
+        warn(note)
+    return submission
 
 
 def _of_script(

@@ -1,4 +1,4 @@
-"""Warnings about a script that would behave otherwise as a job than in its caller's shell. PURE."""
+"""Warnings about a script or job file that would not behave as its author expects. PURE."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import posixpath
 import re
 from collections.abc import Collection, Iterator
 
+from cluster.batch.submission import Submission
 from synod.jobs import definition, slurm
 from synod.jobs.launch import Script
 from synod.jobs.values import Fields
@@ -41,6 +42,21 @@ def surprises(
             f"it starts in {directory}, but in Slurm it would start here: for that, add "
             f"#SYNOD working_directory={posixpath.relpath(caller, directory)}"
         )
+
+
+def single_values(submission: Submission) -> Iterator[str]:
+    """Warn of inputs that have two paths: no layout offers both without showing some tool a file twice."""
+    steps = submission.steps
+    inputs = {
+        each.step for later in steps if later.step.directories for each in later.step.after if not each.job
+    }
+    for submitted in steps:
+        name = (step := submitted.step).name
+        if name in inputs and step.count == 1 and step.value(0) is not None:
+            yield (
+                f"{submitted.place}: it has one value, so {name}/0 is a link to {name}: a search that follows"
+                " links, such as Python's **, finds each of its files many times"
+            )
 
 
 def _lacking(code: str, task: Fields, variables: Collection[str]) -> list[str]:

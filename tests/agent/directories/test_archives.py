@@ -187,3 +187,10 @@ def test_an_only_output_that_has_an_entry_named_0_is_still_an_array(source):
     (source / "0").write_text("zero")
     archives.as_array(source)
     assert [path.read_text() for path in source.glob("*/0")] == ["zero"] and (source / "0/d").is_dir()
+    assert (source / "d").is_dir()
+
+
+def test_an_only_output_that_was_copied_with_its_link_keeps_both_paths(source):
+    for _ in range(2):
+        archives.as_array(source)
+    assert (source / "0").readlink().parts == () and not (source / "d").is_symlink()

@@ -59,6 +59,14 @@ def test_edits_of_its_file_change_nothing(top, language, is_edited_before):
     assert (task.returncode, [*script.parent.iterdir()]) == (0, [script])
 
 
+@pytest.mark.parametrize("shell", ["/bin/sh -e", "/bin/bash"])
+def test_a_script_that_cannot_be_read_back_fails(top, shell):
+    _, command = submit(top, f"#!{shell}\necho ran\n")
+    (top / "cat").symlink_to("/bin/false")
+    task = subprocess.run(command, cwd=top, env={"PATH": f"{top}:/usr/bin:/bin"}, capture_output=True)
+    assert task.returncode and not task.stdout
+
+
 def test_a_hidden_copy_gets_to_finish_after_a_stop_and_is_removed(top):
     script, command = submit(
         top,
@@ -95,3 +103,12 @@ def test_bash_is_not_sourced_and_finds_its_directory_after_it_has_left(top, head
     with start(top, command) as task:
         task.communicate()
     assert script.with_name("n").read_text() == f"{head.count('#') + 2}\n"
+
+
+@pytest.mark.parametrize(("values", "is_warned"), [("[north]", True), ("[north, south]", False)])
+def test_an_input_with_two_paths_is_warned_of(values, is_warned):
+    text, warnings = f"tasks:\n  a: {{command: x, values: {values}}}\n  b: {{command: y, after: [a]}}\n", []
+    read_job(text.encode(), "job.yaml", "/job.yaml", warn=warnings.append)
+    assert [warning.startswith("job.yaml:2: tasks.a: it has one value") for warning in warnings] == [
+        True
+    ] * is_warned
