@@ -34,7 +34,8 @@ from agent.docker.spec import Image
 from agent.docker.turns import STARTS_A_CORE, Turns
 from agent.docker.users import owner_of
 from agent.host.folder import container_folder
-from agent.host.job_access import hand_over
+from agent.host.job_access import hand_over, mark_due
+from agent.host.job_directories import home_of
 from agent.mesos import fetching
 from agent.task_hooks import ProvideVolumes
 from cluster.containers.runtimes import ATTACH_LABEL
@@ -176,7 +177,10 @@ class Starter:
         find_owner = partial(
             owner_of, self.api, container_id, has_own_entry_point=bool(container.entry_point)
         )
-        await hand_over(local, self.folder / "tasks" / local.id, find_owner)
+        task_folder = self.folder / "tasks" / local.id
+        if local.has_directories and len(local.containers) == 1 and (found.get("Config") or {}).get("User"):
+            mark_due(home_of(task_folder))  # also if empty: `cp -a` and `tar` set a directory's times
+        await hand_over(local, task_folder, find_owner)
         if local.task.service and (paths := image_volumes(found)):
             why = (
                 "the image declares a VOLUME, whose data goes with the task unless a volume is mounted there"

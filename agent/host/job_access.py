@@ -21,11 +21,11 @@ import trio
 
 from agent.decide.model import LocalTask
 from agent.decide.volumes import Unfit
-from agent.host.job_directories import CHECKPOINT, FILES, INPUTS, home_of
+from agent.host.job_directories import CHECKPOINT, FILES, INPUTS, OUTPUT, home_of
 from agent.host.room import NoRoom, check_room
 
 _DUE = "unowned"
-"""In a task's home, from its unpacking until its hand-over."""
+"""In a task's home, while its directories are yet to be handed over."""
 
 Owner = tuple[int, int]
 
@@ -46,7 +46,7 @@ def mark_due(home: Path) -> None:
 async def hand_over(
     local: LocalTask, task_folder: Path, find_owner: Callable[[], Awaitable[Owner | None]]
 ) -> None:
-    """Give a task's files, checkpoint and inputs to its user, unless that is done. Raises ``Unfit``."""
+    """Give a task's directories to its user, unless that is done. Raises ``Unfit``."""
     if not (local.has_directories and os.access((home := home_of(task_folder)) / _DUE, os.F_OK)):
         return
     has_one_user = len(local.containers) == 1 or (
@@ -64,7 +64,7 @@ def _give_all(home: Path, owner: Owner | None) -> None:
     agent = os.geteuid()
     if owner is None or owner[0] != agent:
         owner = owner if agent == 0 else None
-        for entry in chain(_entries(home / FILES), _entries(home / CHECKPOINT)):
+        for entry in chain.from_iterable(_entries(home / name) for name in (FILES, CHECKPOINT, OUTPUT)):
             _give(entry.path, entry.facts.st_mode, owner, shared=0o7)
         _give_inputs(home, owner)
     (home / _DUE).unlink(missing_ok=True)
