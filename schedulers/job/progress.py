@@ -440,7 +440,7 @@ class Progress:
             ends = [(each, self._dependency(step, each)) for each in step.step.after]
             if skipped := self._dropped(step, step.judge((end for _, end in ends), job.submitted_at)):
                 step.skipped |= skipped
-                step.blame(_why_skipped(step, [it for it, end in ends if skipped & ~end.succeeded]))
+                step.blame(self._why_skipped(step, [it for it, end in ends if skipped & ~end.succeeded]))
             called_off, why = self._called_off(step)
             if cancelled := self._dropped(step, called_off):
                 step.cancelled |= cancelled
@@ -503,6 +503,16 @@ class Progress:
         is_retried = other.observed is not None and other.observed.record.retries != other.job.retries
         return end._replace(over=end.succeeded) if is_retried else end
 
+    def _why_skipped(self, step: StepDraft, unmet: Sequence[Dependency]) -> str:
+        if step.step.when is When.FAILURE:
+            return "nothing before it failed"
+        if not unmet:
+            return "an earlier task of it did not succeed"
+        if not (other := unmet[0].job):
+            return f"{unmet[0].step} did not succeed"
+        is_gone = self._state.job(self._view.cluster, other) is None
+        return f"job {other} {'has expired or was deleted' if is_gone else 'did not succeed'}"
+
     def _end(self) -> None:
         cancellation, state, reason = self._view.job.cancellation, JobState.SUCCEEDED, ""
         # A failure first: it may be why others were cancelled.
@@ -539,11 +549,3 @@ def _failures(count: int) -> str:
 
 def _given_up(instance: str) -> str:
     return f"{outcomes.STOPS[Outcome.LOST][1]}: instance {instance} is unreachable or was deregistered"
-
-
-def _why_skipped(step: StepDraft, unmet: Sequence[Dependency]) -> str:
-    if step.step.when is When.FAILURE:
-        return "nothing before it failed"
-    if not unmet:
-        return "an earlier task of it did not succeed"
-    return f"{f'job {unmet[0].job}' if unmet[0].job else unmet[0].step} did not succeed"

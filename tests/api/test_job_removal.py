@@ -67,6 +67,17 @@ async def test_a_team_deletes_its_own_ended_jobs_that_nothing_waits_for(tmp_path
         assert (await shared.command("admin", "ListUsage"))["teams"] == used["teams"] != []
 
 
+async def test_a_retry_says_that_the_job_it_waited_for_is_gone(tmp_path, autojump_clock):
+    async with shared_cluster(tmp_path, agents="a") as shared:
+        first = await submit(shared)
+        second = await submit(shared, after=[first])
+        for job_id in (second, first):
+            await end(shared, job_id)
+        await shared.command("data", "DeleteJob", job=first)
+        retried = await shared.command("data", "RetryJob", job=second, wait=True)
+        assert retried["reason"] == f"a: job {first} has expired or was deleted"
+
+
 async def test_a_job_that_takes_many_offers_is_deleted_whole(tmp_path, autojump_clock, monkeypatch):
     monkeypatch.setattr("schedulers.job.collect.KEYS_AT_ONCE", 2)
     async with shared_cluster(tmp_path, agents="a") as shared:
