@@ -65,17 +65,20 @@ def cancel_job(
             run_operation(target, "WaitJob", cluster_name, {"job": each})
 
 
-def _require_jobs(target: AnyTarget, cluster: str, names: tuple[str, ...], done: str, hint: str) -> None:
-    """Other commands take a step after the job: that slip must not hit the whole job."""
-    known = set[str]()
+def _require_jobs(
+    target: AnyTarget, cluster: str, names: tuple[str, ...], done: str, hint: str
+) -> tuple[str, ...]:
+    """Return the id for each name, or refuse them all.
 
-    def on_page(page: Json) -> None:
-        known.update(row[field] for row in page["jobs"] for field in ("job", "name"))
-
-    call(target, "synod", "ListJobs", {"cluster": cluster}, on_part=on_page)
-    if missing := [name for name in names if name not in known]:
+    Other commands take a step after the job: that slip must not hit the whole job.
+    """
+    rows = list[Json]()
+    call(target, "synod", "ListJobs", {"cluster": cluster}, on_part=lambda page: rows.extend(page["jobs"]))
+    ids = {row[field]: row["job"] for field in ("name", "job") for row in rows}  # the newest comes last
+    if missing := [name for name in names if name not in ids]:
         said = printable(f"cluster {cluster} has no job {missing[0]}; nothing was {done}")
         raise CommandFailed(said, hint=hint)
+    return tuple(ids[name] for name in names)
 
 
 @click.command("hold", epilog=examples("synod job hold nightly"))
@@ -156,10 +159,11 @@ def retry_job(
 def remove_jobs(target: AnyTarget, names: tuple[str, ...], cluster_name: str) -> None:
     """Delete jobs that have ended, with their data.
 
-    Outputs, checkpoints, logs and files are deleted permanently. A name means only its newest job.
+    Outputs, checkpoints and files are deleted permanently; logs follow when their tasks expire, by default
+    within 3 hours. A name means only its newest job.
     """
-    if len(names) > 1:
-        _require_jobs(target, cluster_name, names, "deleted", "Only whole jobs can be deleted.")
+    if len(names) > 1:  # after one deletion, a name could mean an older job
+        names = _require_jobs(target, cluster_name, names, "deleted", "Only whole jobs can be deleted.")
     for name in dict.fromkeys(names):
         result = call(target, "synod", "DeleteJob", {"cluster": cluster_name, "job": name})
         emit(target.as_json, result, f"job {result['removed']} is deleted")

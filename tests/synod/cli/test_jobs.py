@@ -386,6 +386,12 @@ def test_waiting_for_cancelled_tasks_of_several_jobs_leaves_the_others(job):
     assert job(f"rm {' '.join(ids)}").out == "".join(f"job {each} is deleted\n" for each in ids)
 
 
+def test_a_job_that_is_named_twice_is_deleted_once_and_spares_its_namesake(job):
+    older, newer = (job("run twice.sh --id --wait", "true").out.strip() for _ in range(2))
+    assert job(f"rm {newer} twice").out == f"job {newer} is deleted\n"
+    assert job(f"show {older}").code == 0
+
+
 def test_a_change_that_would_do_nothing_says_so(job):
     assert (
         job("run idle.yaml", "tasks: {a: {command: 'true'}, b: {command: exec sleep 600, after: a}}").code
