@@ -267,8 +267,9 @@ class DirectoryKeeper:
             contents = [it for it in Content if wanted[it] and _has_entries(f"{home}/{it}")]
             for content in contents:
                 saved = await self._save(local, content, home, saved)
-            if wanted[Content.OUTPUT] and not saved.failure:
-                saved = await self._save_written(local, home, saved)
+            if has_run(status):
+                has_failed = bool(saved.failure) or not wanted[Content.OUTPUT]
+                saved = await self._save_written(local, home, saved, has_failed=has_failed)
             try:
                 if contents or saved.output_bytes or saved.not_kept:
                     await self._in_thread(partial(_write, home, saved))
@@ -311,7 +312,7 @@ class DirectoryKeeper:
             return replace(saved, output_bytes=size) if is_output else replace(saved, checkpoint_bytes=size)
         return replace(saved, failure=saved.failure or f"JobDirectoryError: {VARIABLES[content]} {why}")
 
-    async def _save_written(self, local: LocalTask, home: Path, saved: Saved) -> Saved:
+    async def _save_written(self, local: LocalTask, home: Path, saved: Saved, *, has_failed: bool) -> Saved:
         """Make an output of what a task has written in place of its job's directory, or say why not.
 
         That may be mere scratch, so it neither fails the task nor takes the room of other data.
@@ -324,9 +325,11 @@ class DirectoryKeeper:
         try:
             if not (paths := await self._in_thread(find)):
                 return saved
-            if task.is_result and not saved.output_bytes:
+            if task.is_result and not (saved.output_bytes or has_failed):
                 return replace(saved, output_bytes=await self._store(archive, directory, local, only=paths))
             why = "write it to $SYNOD_OUTPUT to keep it"
+            if has_failed:
+                why = "after a failure only $SYNOD_CHECKPOINT is kept"
         except Invalid as error:
             why = f"it {error}"
         except (Full, OSError, StoreError) as error:

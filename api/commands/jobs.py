@@ -235,6 +235,8 @@ async def _description(session: Session, view: JobView) -> Json:
         state = (await session.shown()).state
         for row, more in zip(document["failures"], await last_lines(session, view, failed), strict=True):
             row.update(more, command=_command_of(session, state, view.job.step(row["step"])))
+            if (task := state.task(cluster, row["task"])) and task.status and task.status.not_kept:
+                row["not_kept"] = task.status.not_kept
     return document
 
 

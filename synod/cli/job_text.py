@@ -139,6 +139,8 @@ def _show_failure(failure: Json) -> None:
         _say(f"  | {line.rstrip().expandtabs()}")
     if failure["log_trouble"] or not failure["lines"]:
         _say(f"  ({failure['log_trouble'] or 'no output'})")
+    if not_kept := failure.get("not_kept"):
+        _say(f"  It used a private directory, and {not_kept}")
 
 
 def _state(job: Json) -> str:

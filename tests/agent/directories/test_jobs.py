@@ -283,6 +283,18 @@ def test_a_damaged_result_is_rewritten_from_its_copy_and_a_deleted_copy_is_made_
     assert [*cluster.folder.glob("**/job-copies/mended-*/*/*")] == [copy]
 
 
+def test_a_damaged_result_of_a_team_over_its_quota_is_rewritten_too(submit, synod, cluster):
+    assert synod("quota", "set", "full", "--files", "2M").code == 0
+    make = {"command": 'head -c 1200000 /dev/urandom > "$SYNOD_OUTPUT/f"', **on(ALONE)}
+    submit("full", "--team", "full", "--wait", make=make)
+    assert synod("quota", "set", "full", "--files", "1M").code == 0
+    [original] = cluster.agent_folder(ALONE).glob("jobs/full-*/*/*")
+    good = original.read_bytes()
+    original.write_bytes(good[:9000] + b"evil" + good[9004:])
+    assert synod("job", "fetch", "full", "--to", ".").code == 0
+    until(lambda: original.exists() and original.read_bytes() == good)
+
+
 @pytest.mark.parametrize(("lost", "made"), [(ALONE, 2), (SHARING, 1)])
 def test_what_a_lost_machine_had_is_computed_again_unless_it_was_shared(submit, synod, cluster, lost, made):
     name, gate = f"lost-{lost}", Path("gate").resolve()

@@ -142,6 +142,14 @@ fi
     assert stat.S_IMODE(Path("out/make/latest").stat().st_mode) == 0o600
 
 
+@pytest.mark.parametrize("files", ["true", "false"])
+def test_a_containers_user_owns_its_output_and_checkpoint(project, synod, files):
+    """``cp -a`` and ``tar`` set the mode and times of the directory that they fill."""
+    step = f"command: chmod 755 $SYNOD_OUTPUT $SYNOD_CHECKPOINT, {USERS['a name in an image']}"
+    ended = synod("job", "run", job_file(project, step, f"files: {files}"), "--wait")
+    assert ended.code == 0, ended
+
+
 def test_what_a_lone_script_writes_far_away_is_fetched_but_not_its_scratch(project, synod):
     shutil.rmtree(project)
     project.mkdir()
@@ -160,6 +168,7 @@ def test_what_a_lone_script_writes_far_away_is_fetched_but_not_its_scratch(proje
     [
         ("touch a $SYNOD_OUTPUT/b", "", ["b"], "write it to $SYNOD_OUTPUT to keep it"),
         ("truncate -s 2G a", "", [], "it is over 1024 MiB"),
+        ("touch a; exit 1", "", [], "after a failure only $SYNOD_CHECKPOINT is kept"),
         ("touch a", "files: true", [], ""),
     ],
 )
@@ -168,7 +177,7 @@ def test_a_job_names_what_it_wrote_far_away_and_lost_unless_it_asked_for_a_copy(
 ):
     run_without(project, synod, job_file(project, f"command: '{command}', {on(PLAIN)}", top))
     ended = synod("job", "wait", "job")
-    assert ended.code == 0 and (f"is lost ('a'): {why}" in ended.out) is bool(why)
+    assert ended.code == ("exit 1" in command) and (f"is lost ('a'): {why}" in ended.out) is bool(why)
     synod("job", "fetch", "job", "--to", "out")
     assert [path.name for path in tmp_path.glob("out/main/*")] == fetched
 
