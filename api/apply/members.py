@@ -26,7 +26,7 @@ from cluster.records.bundles import ProjectFiles
 from cluster.records.preparations import NOT_PREPARED, PREPARES
 from cluster.records.services import Condition, Dependency
 from cluster.state import ServiceView
-from cluster.status.lifecycle import progress_of
+from cluster.status.lifecycle import progress_of, rolled_back_from
 from cluster.storage.handover import Handover, lingering, unstopped, uses_in
 from journal.offers import Offer, prefix_range
 
@@ -223,9 +223,17 @@ class MemberPlanning:
         if view.name in self._draft.taken:
             return "it takes over from Docker Compose"
         primary, release = view.service.deployments[0], self._draft.wishes.releases.get(view.name)
-        if release and release.image_digests not in ({}, primary.image_digests):
+        if release and _has_other_images(release, primary):
             return "it ran another image"
         if primary.before and progress_of(view).rollout_state is RolloutState.FAILED:
+            return "the command before it failed"
+        failed = rolled_back_from(view)
+        # Without --pull, the command of a release that had a newer image would run on the old one.
+        if (
+            failed
+            and failed.before
+            and (release or not (failed.refreshes or _has_other_images(failed, primary)))
+        ):
             return "the command before it failed"
         if member.before and not release and member.before != project_command(self._state, view):
             return "the command before it has changed"
@@ -270,6 +278,10 @@ class MemberPlanning:
         no_new_task = prefix_range(keys.service_tasks_of(self._cluster, name))
         self._do.offers.append(Offer(mutations=(), ranges=(no_new_task,), at=state.revision))
         return replace(service, deployments=kept)
+
+
+def _has_other_images(deployment: Deployment, other: Deployment) -> bool:
+    return deployment.image_digests not in ({}, other.image_digests)
 
 
 def _differ(before: ProjectFiles | None, now: ProjectFiles) -> bool:

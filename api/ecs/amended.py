@@ -17,6 +17,7 @@ from cluster.deployments.before import project_command
 from cluster.deployments.revisions import resumed, with_primary
 from cluster.records import Deployment, Service
 from cluster.state import ServiceView
+from cluster.status.lifecycle import precedes
 
 CREATE, UPDATE = "CreateService", "UpdateService"
 Require = Callable[[Iterable[Need]], Awaitable[None]]
@@ -59,16 +60,12 @@ async def redeploy(call: Call[Any], view: ServiceView, release: Deployment, requ
         owed = release.before if release.id else new.deployments[0].before
         return resumed(call.state, view, as_release(new, replace(release, before=owed)))
 
-    is_new = not release.id and not _precedes(release.task_definition, view.service.task_definition)
+    migrated = (deployment for deployment in view.service.deployments if not deployment.before)
+    is_new = not (release.id or any(precedes(release.task_definition, it.task_definition) for it in migrated))
     needs_command = is_new and project_command(call.state, view)
     await update_amended(
         call, view, to_redeploy(call, view, release), None if needs_command else amend, require
     )
-
-
-def _precedes(definition: str, other: str) -> bool:
-    (family, revision), (other_family, other_revision) = definition.split(":"), other.split(":")
-    return family == other_family and int(revision) < int(other_revision)
 
 
 def to_redeploy(call: Call[Any], view: ServiceView, release: Deployment) -> dict[str, Any]:

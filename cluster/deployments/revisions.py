@@ -15,7 +15,7 @@ from cluster.network.targets import group_of_arn, has_group
 from cluster.records import Deployment, Service, TaskDefinition
 from cluster.records.preparations import NOT_PREPARED
 from cluster.state import ClusterState, ServiceView
-from cluster.status.lifecycle import progress_of
+from cluster.status.lifecycle import progress_of, rolled_back_from
 
 REGISTRIES = "serviceRegistries"
 _CONNECT = "serviceConnectConfiguration"
@@ -73,12 +73,15 @@ def digests_by_image(
 
 def resumed(state: ClusterState, view: ServiceView, new: Service) -> Service:
     """Return a newly deployed service. If that only takes back a release which never got to stop a task, as
-    after a mistyped tag, the deployment that still runs is PRIMARY again."""
+    after a mistyped tag or a failed migration, the deployment that still runs is PRIMARY again."""
     known, wanted = progress_of(view), as_deployed(new)
     is_unprepared = view.rollout.preparing or known.last_failure.startswith(NOT_PREPARED)
     awaits_others = (view.service.starts_after or view.service.outgoing) and not known.is_released
-    if known.was_running or not (is_unprepared or awaits_others):
+    last = rolled_back_from(view) or view.service.primary
+    drops_command = last is not None and last.before and not wanted.before
+    if not drops_command and (known.was_running or not (is_unprepared or awaits_others)):
         return new
+    unstarted = last.id if last and drops_command else known.id
     running = {task.task.started_by for task in state.service_tasks(view.cluster, view.name)}
 
     def content(deployment: Deployment) -> tuple[object, ...]:
@@ -92,9 +95,12 @@ def resumed(state: ClusterState, view: ServiceView, new: Service) -> Service:
 
     for back in new.deployments[1:]:
         has_digests = wanted.image_digests in ({}, back.image_digests)
-        if running == {back.id} != {known.id} and has_digests and content(back) == content(wanted):
+        if running == {back.id} != {unstarted} and has_digests and content(back) == content(wanted):
             others = (it for it in new.deployments[1:] if it.id != back.id)
-            return replace(new, deployments=(replace(back, task_definition=wanted.task_definition), *others))
+            restored = replace(
+                back, task_definition=wanted.task_definition, rolls_back="", updated_at=wanted.updated_at
+            )
+            return replace(new, deployments=(restored, *others))
     return new
 
 

@@ -126,7 +126,10 @@ def _wait_for(state: ClusterState, cluster: str, dependency: Dependency, since: 
         and view.service.deployments[0].updated_at > since
     ):
         return wait("the command before its release failed")  # its old tasks prove nothing
-    if _count(state, view, condition) >= view.service.desired_count:
+    if _has_abandoned_command(view, since):
+        return wait("its release was taken back before its command had succeeded")
+    has_migrated = not (view.service.primary and view.service.primary.before)  # it may have no replicas
+    if has_migrated and _count(state, view, condition) >= view.service.desired_count:
         return None
     if progress.given_up:
         return wait(f"it exited with code {progress.exit_code}")
@@ -137,6 +140,24 @@ def _wait_for(state: ClusterState, cluster: str, dependency: Dependency, since: 
     if condition is Condition.HEALTHY and progress.succeeded:
         return wait("it has exited")
     return wait()
+
+
+def _has_abandoned_command(view: ServiceView, since: float) -> bool:
+    """Say whether a service is behind a release that was given up, unmigrated, after ``since``."""
+    service = view.service
+    given_up = [outcome.deployment for outcome in view.rollout.outcomes if outcome.updated_at > since]
+    if service.primary and service.primary.updated_at > since:  # their outcomes may not be recorded yet
+        given_up += service.deployments[1:]
+    return any(
+        deployment.before and precedes(service.task_definition, deployment.task_definition)
+        for deployment in given_up
+    )
+
+
+def precedes(definition: str, other: str) -> bool:
+    """Say whether a task definition is an earlier revision of another's family."""
+    (family, _, revision), (other_family, _, other_revision) = definition.partition(":"), other.partition(":")
+    return family == other_family and (len(revision), revision) < (len(other_revision), other_revision)
 
 
 def _wait_for_handover(state: ClusterState, cluster: str, name: str) -> Wait | None:

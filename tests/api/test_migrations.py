@@ -11,6 +11,7 @@ import trio
 from api.commands.session import Session
 from cluster.containers.runtimes import CONTAINER, DOCKER, RUNTIME, RUNTIME_LABEL
 from cluster.fit.demands import BORROWED_VOLUMES
+from cluster.records.services import Condition
 from journal.heartbeats import LEVEL, Heartbeat
 from tests.support.api.project_site import SETTLED_S, site
 from tests.support.api.projects import member
@@ -23,6 +24,11 @@ IN_DOCKER = {"dockerLabels": {RUNTIME_LABEL: CONTAINER}}
 def migrated(release, before=("migrate",), **options):
     plain = member("web", environment=[{"name": "RELEASE", "value": release}], **options)
     return lambda project: plain(project) | {"before": before}
+
+
+def worker(release):
+    variables = [{"name": "RELEASE", "value": release}]
+    return member("worker", command=["work"], environment=variables, after={"web": Condition.STARTED})
 
 
 def running(shop):
@@ -164,3 +170,62 @@ async def test_a_scheduler_of_1_0_0_is_given_nothing_that_it_would_ignore(
             await shop.apply(migrated("3", ()))
         result = await shop.command("admin", "RollBackProject", name="shop")
         assert "a.example is unavailable" in str(result["notes"])
+
+
+async def test_a_new_command_that_failed_runs_again_with_the_same_file(tmp_path, autojump_clock):
+    async with site(tmp_path, KINDS) as shop:
+        await shop.apply(migrated("1", ()))
+        for code in (1, 0):
+            await shop.apply(migrated("1"))
+            assert running(shop) == ["migrate 1", "x 1"]
+            await end_command(shop, code)
+        assert (await shop.row())["state"] == "up"
+        assert await shop.apply(migrated("1")) == {}
+
+
+@pytest.mark.parametrize(("release", "has_failed"), [("1", True), ("2", True), ("2", False)])
+async def test_taking_back_a_release_that_never_started_restarts_nothing(
+    tmp_path, autojump_clock, release, has_failed
+):
+    async with site(tmp_path, KINDS) as shop:
+        await shop.apply(migrated("1", ()), worker("1"))
+        tasks = {task.id for task in shop.running()}
+        await shop.apply(migrated(release), worker(release))
+        if has_failed:
+            await end_command(shop, 1)
+        await shop.command("admin", "RollBackProject", name="shop")
+        await trio.sleep(SETTLED_S)
+        assert {task.id for task in shop.running() if not task.task.job} == tasks
+        assert (await shop.row())["state"] == "up"
+        await shop.apply(migrated("2"), worker("2"))
+        assert "migrate 2" in running(shop) or not has_failed
+        assert not {"x 2", "work 2"} & {*running(shop)}
+
+
+@pytest.mark.parametrize("way", ["no replicas", "restart", "rollback"])
+async def test_a_dependent_service_starts_only_after_the_command(tmp_path, autojump_clock, way):
+    async with site(tmp_path, KINDS) as shop:
+        release = migrated("2", count=0 if way == "no replicas" else 1), worker("2")
+        await shop.apply(migrated("1", ()), worker("1"))
+        await shop.apply(*release)
+        if way == "rollback":
+            await update(shop, way, 1)
+        await end_command(shop, 1)
+        if way == "restart":
+            await shop.aws("admin", "UpdateService", service="shop-web", forceNewDeployment=True)
+            await trio.sleep(SETTLED_S)
+        assert "work 1" in running(shop) and "work 2" not in running(shop)
+        await shop.apply(*release)
+        assert "work 2" not in running(shop)
+        await end_command(shop, 0)
+        assert "work 2" in running(shop)
+
+
+async def test_a_rollback_to_a_forgotten_release_that_never_ran_runs_the_command(tmp_path, autojump_clock):
+    async with site(tmp_path, KINDS) as shop:
+        await shop.apply(migrated("1", ()))
+        await shop.aws("admin", "RegisterTaskDefinition", **migrated("2")("shop")["definition"])
+        await shop.apply(migrated("3"))
+        await update(shop, "rollback", 2)
+        await end_command(shop, 1)
+        assert running(shop) == ["migrate 2", "x 1"]
