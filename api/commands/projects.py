@@ -282,6 +282,7 @@ async def list_projects(session: Session, *, cluster: str, name: str = "") -> Js
     rows = [_row(state, cluster, project) for project in found]
     if name:
         rows[0]["releases"] = _releases(state, cluster, found[0])
+        rows[0]["outgoing"] = _former_members(state, cluster, found[0])
     return {"cluster": cluster, "revision": state.revision, "projects": rows}
 
 
@@ -411,6 +412,18 @@ def _releases(state: ClusterState, cluster: str, project: Project) -> list[Json]
 
 def _outgoing(state: ClusterState, cluster: str, name: str) -> list[ServiceView]:
     return [view for view in services_of(state, cluster, name) if is_active(view) and view.service.outgoing]
+
+
+def _former_members(state: ClusterState, cluster: str, project: Project) -> list[Json]:
+    """Return the services that have left the file, and run on until their routes have moved."""
+    members = {member.service for member in project.members}
+    return [
+        {"name": view.name.removeprefix(f"{project.name}-"), "service": view.name}
+        | _member(state, view, set(), None)
+        | {"health_reason": f"runs on until {min(view.service.outgoing)} has moved"}
+        for view in _outgoing(state, cluster, project.name)
+        if view.name not in members
+    ]
 
 
 def _row(state: ClusterState, cluster: str, project: Project, earlier: dict[str, int] | None = None) -> Json:

@@ -48,7 +48,7 @@ def show(target: AnyTarget, name: str | None, cluster_name: str) -> None:
     _show(target, found, [found])
     if not target.as_json:
         columns = ("name", "service", "definition", "running", "desired", "health")
-        rows = map(itemgetter(*columns, "health_reason"), found["members"])
+        rows = map(itemgetter(*columns, "health_reason"), (*found["members"], *found.get("outgoing", ())))
         next_table((*columns, "reason"), rows, right=("running", "desired"))
         if releases := found.get("releases"):  # an earlier API has none
             next_table(("release", "state", "applied", "definitions"), map(_release_cells, releases))

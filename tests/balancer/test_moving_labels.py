@@ -76,6 +76,10 @@ def test_a_rename_and_its_rollback_lose_no_request(site, tmp_path):
         assert "news-old runs on until news.example has moved" in str(news.apply(new=news.server(gate)))
         assert {step["action"] for step in news.apply(new=news.server(gate))["steps"]} == {"keep"}
         assert news.services() == {"old", "backend", "new"}
+        assert {row["name"] for row in news.synod("project", "show", "news")["outgoing"]} == {
+            "old",
+            "backend",
+        }
         gate.write_text("")
         news.apply("--wait", new=news.server(gate))
         assert news.services() == news.groups() == {"new"}
