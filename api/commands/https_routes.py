@@ -9,18 +9,20 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from dataclasses import replace
 
+from api.apply.history import labels_of
 from api.apply.steps import CREATE, REMOVE, UPDATE, Step
+from api.aws.errors import ApiError
 from api.commands import expose
 from api.commands.expose import Exposure
 from api.commands.removal import exposed_groups
 from api.commands.services import permitted_service
-from api.commands.session import Failed, Misused, Session, validating
+from api.commands.session import Failed, Misused, Rejected, Session, validating
 from api.compose.https import LABEL, sites_in
 from api.compose.project import Member, ProjectSpec
 from api.console.viewer import BALANCERS
 from api.ecs.amended import update_amended
 from api.elbv2.moves import PROJECT_TAG, destinations_of, is_moving
-from cluster.deployments.projects import is_active, service_name, services_of
+from cluster.deployments.projects import is_active, projects_of, service_name, services_of
 from cluster.network.https import secured_routes, secured_rules, settings_of
 from cluster.network.targets import balanced_services, group_of_arn, used_groups
 from cluster.records import Tag, TaskDefinition
@@ -66,7 +68,39 @@ def stalled_move(session: Session, state: ClusterState, view: ServiceView) -> tu
 
 
 async def apply(session: Session, cluster: str, spec: ProjectSpec, *, dry_run: bool) -> list[Step]:
-    """Make, move and remove a project's routes; return what that changes."""
+    """Make, move and remove a project's routes; return what that changes.
+
+    Raises ``Rejected`` if a later apply has asked for other routes meanwhile: those must not be undone.
+    """
+    if dry_run:
+        return await _apply(session, cluster, spec, dry_run=True)
+    try:
+        steps = await _apply(session, cluster, spec, dry_run=False)
+    except ApiError:  # the later apply may have removed a service
+        await _require_latest(session, cluster, spec)
+        raise
+    await _require_latest(session, cluster, spec)
+    return steps
+
+
+async def _require_latest(session: Session, cluster: str, spec: ProjectSpec) -> None:
+    project, idle = projects_of((await session.feed()).state, cluster).get(spec.name), _idle(spec)
+    members = (member for member in project.record.members if member.service not in idle) if project else ()
+    labels = {service_name(spec.name, member.name): member.https for member in spec.members if member.https}
+    if labels_of(members) != labels:
+        raise Rejected(
+            f"another command has changed project {spec.name} and its routes since this one changed it",
+            "Apply the file that you want again.",
+        )
+
+
+def _idle(spec: ProjectSpec) -> set[str]:
+    """Return the services of profiles that are not active."""
+    inactive = {service_name(spec.name, name) for name in spec.inactive} | {*spec.inactive}
+    return inactive - {service_name(spec.name, member.name) for member in spec.members}
+
+
+async def _apply(session: Session, cluster: str, spec: ProjectSpec, *, dry_run: bool) -> list[Step]:
     call, wishes, steps = await session.context(), _wishes(cluster, spec), []
     before = dict(_routes_of(call.state, f"{cluster}/{spec.name}"))
     served = dict(_routes_of(call.state))
@@ -75,19 +109,19 @@ async def apply(session: Session, cluster: str, spec: ProjectSpec, *, dry_run: b
         if dry_run:
             group = _group(session, call.state, cluster, spec, member, wish, "")
         else:
+            await _require_latest(session, cluster, spec)
             view = await permitted_service(session, cluster, name, "UpdateService")
             group = await expose.expose(session, call, view, wish)
             if any(host == wish.host and is_moving(rule) for host, rule in secured_routes(call.state)):
                 session.note(f"synod: {wish.host} moves to {name} once that is healthy: see `synod lb list`")
         if served.get(place) != group:
             steps.append(_step(place, UPDATE if place in before else CREATE))
-    idle = {service_name(spec.name, name) for name in spec.inactive} | {*spec.inactive}
-    idle -= {service_name(spec.name, member.name) for member in spec.members}
-    kept = {group for name in idle for group in _groups_of(call.state, cluster, name)}
+    kept = {group for name in _idle(spec) for group in _groups_of(call.state, cluster, name)}
     for (host, port), group in before.items():
         if (host, port) not in wishes and group not in kept:
             steps.append(_step((host, port), REMOVE))
             if not dry_run:
+                await _require_latest(session, cluster, spec)
                 await expose.remove_route(session, call, Exposure(port, host), spec.name, {group})
     if not dry_run:
         await delete_left_groups(session, cluster, spec.name, before.values())

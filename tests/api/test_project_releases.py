@@ -8,8 +8,10 @@ import pytest
 import trio
 
 from api.apply.history import RELEASES_MAX
+from api.commands import https_routes
 from cluster.deployments.projects import projects_of
 from cluster.keys import Kind
+from cluster.network.https import secured_routes
 from tests.agent.world import CLUSTER
 from tests.support.api.project_site import SETTLED_S, site
 from tests.support.api.projects import member
@@ -34,6 +36,11 @@ async def roll_back(shop, **params):
 
 async def listed(shop):
     return " ".join(f"{row['release']}{row['state'][:4]}" for row in (await shop.row())["releases"])
+
+
+def labelled(name, host):
+    plain = member(name, portMappings=[{"containerPort": 80}])
+    return lambda project: plain(project) | {"https": host}
 
 
 def record_of(shop):
@@ -121,13 +128,24 @@ async def test_the_changes_of_an_older_process_are_numbered(tmp_path, autojump_c
 
 
 async def test_moving_a_label_is_a_release_though_no_service_changes(tmp_path, autojump_clock):
-    def labelled(name, host):
-        plain = member(name, portMappings=[{"containerPort": 80}])
-        return lambda project: plain(project) | {"https": host}
-
     async with site(tmp_path) as shop:
         for hosts in (("a.example", "b.example"), ("b.example", "a.example")):
             await shop.apply(*map(labelled, ("web", "side"), hosts))
         assert await listed(shop) == "2pres 1prev"
         result = await shop.command("admin", "RollBackProject", name="shop")
         assert [step["action"] for step in result["steps"] if step["kind"] == "route"] == ["update"] * 2
+
+
+@pytest.mark.parametrize("host", ["a.example", ""])
+async def test_an_overtaken_apply_leaves_the_later_ones_routes(tmp_path, autojump_clock, monkeypatch, host):
+    async def overtaken(*arguments, **options):
+        monkeypatch.setattr(https_routes, "apply", make_routes)
+        await shop.apply(labelled("web", "b.example"), settle=False)
+        return await make_routes(*arguments, **options)
+
+    make_routes = https_routes.apply
+    async with site(tmp_path) as shop:
+        monkeypatch.setattr(https_routes, "apply", overtaken)
+        with pytest.raises(Refused, match="another command has changed project shop"):
+            await shop.apply(labelled("web", host))
+        assert {name for name, _ in secured_routes(shop.shared.state)} == {"b.example"}
