@@ -32,6 +32,8 @@ _UNREACHED = ("dns", "connection", "unauthorized", "incorrectResponse")
 """The errors of a challenge that did not get our answer."""
 _PASSING = ("serverInternal", "badNonce", "blank")
 """The errors after which an order may still succeed. The last has no type, as that of a proxy."""
+_GONE = (404, 410)
+"""The statuses that end an order whatever the body says. Otherwise its URL would be asked for ever."""
 
 
 def thumbprint_of(account_key: bytes) -> str:
@@ -44,11 +46,13 @@ class _Session:
     def __init__(self, settings: AcmeSettings, host: str, account: JWKEC | None = None) -> None:
         self._settings, self._host = settings, host
         self._net = client.ClientNetwork(account, alg=ES256, user_agent="synod", timeout=REQUEST_TIMEOUT_S)
-        self._net.session.hooks["response"].append(self._note_pause)
+        self._net.session.hooks["response"].append(self._note_response)
+        self._is_gone = False
         self.retry_after_s = 0.0
         """What the CA's last response asked for."""
 
-    def _note_pause(self, response: requests.Response, **_options: Any) -> None:
+    def _note_response(self, response: requests.Response, **_options: Any) -> None:
+        self._is_gone = response.status_code in _GONE
         self.retry_after_s = retry_after_s(
             response.headers.get("Retry-After", ""), response.headers.get("Date", "")
         )
@@ -70,7 +74,7 @@ class _Session:
                 raise OrderFailed(f"the CA at {self._settings.directory} cannot be reached: {why}") from None
             except (errors.Error, JoseError, ValueError, LookupError, TypeError, AttributeError) as error:
                 why = f"{self._settings.directory} does not answer as an ACME CA does: {error!r}"
-                raise OrderFailed(why, self.retry_after_s) from None
+                raise OrderFailed(why, self.retry_after_s, ends_order=self._is_gone) from None
 
     def _refusal(self, error: messages.Error) -> OrderFailed:
         code = str(error.typ).rpartition(":")[2]
@@ -80,7 +84,7 @@ class _Session:
         if code in _UNREACHED:
             port = self._settings.http_port
             why += f". Does {self._host} point to the balancers, and is their port {port} open?"
-        return OrderFailed(why, self.retry_after_s, ends_order=code not in _PASSING)
+        return OrderFailed(why, self.retry_after_s, ends_order=self._is_gone or code not in _PASSING)
 
 
 class RenewalInfo(_Session):
@@ -154,8 +158,10 @@ class Order(_Session):
             if order.status == messages.STATUS_READY:
                 self._client.begin_finalization(messages.OrderResource(body=order, csr_pem=self._request))
             elif order.status != messages.STATUS_PROCESSING:
+                order_pause_s = self.retry_after_s
                 for authorization in order.authorizations:
                     self._prove(messages.Authorization.from_json(self._post(authorization).json()))
+                self.retry_after_s = max(self.retry_after_s, order_pause_s)
                 if order.status != messages.STATUS_PENDING:
                     raise order.error or OrderFailed("the CA has given the order up", ends_order=True)
             return None

@@ -41,7 +41,16 @@ def validity_of(chain: bytes, key: bytes, host: str) -> tuple[float, float]:
     leaf = x509.load_pem_x509_certificate(chain) if host in names_in(chain) else None
     if leaf is None or leaf.public_key() != private_key(key).public_key():
         raise OrderFailed("the CA's certificate is not for this host and its key", ends_order=True)
+    if not _is_whole(chain):
+        raise OrderFailed("the CA's certificate chain is damaged", ends_order=True)
     return leaf.not_valid_before_utc.timestamp(), leaf.not_valid_after_utc.timestamp()
+
+
+def _is_whole(chain: bytes) -> bool:
+    try:
+        return len(x509.load_pem_x509_certificates(chain)) == chain.count(b"-----BEGIN")
+    except (ValueError, x509.InvalidVersion):
+        return False
 
 
 def certificate_id(chain: bytes) -> str:

@@ -24,6 +24,7 @@ class Boulder:
     def __init__(self, stack, tls=None):
         self.orders, self.answers, self.looks, self.chain = [], 0, 0, b""
         self.window, self.refuses_replacing = (59, 61), 0
+        self.retry_after_by_path = {}
         server = stack.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), _Handler))
         server.ca = self
         if tls:
@@ -98,6 +99,8 @@ class _Handler(BaseHTTPRequestHandler):
         self.send_header("Replay-Nonce", "AAAA")
         self.send_header("Location", f"{ca.url}/order")
         self.send_header("Link", f'<{ca.url}/authorization>;rel="up"')
+        if self.path in ca.retry_after_by_path:
+            self.send_header("Retry-After", ca.retry_after_by_path[self.path])
         self.end_headers()
         if self.command != "HEAD":
             self.wfile.write(body)

@@ -5,7 +5,7 @@ from contextlib import ExitStack
 import pytest
 
 from api.elbv2.acme_client import Order, RenewalInfo
-from api.elbv2.acme_keys import OrderFailed, certificate_id, new_key
+from api.elbv2.acme_keys import OrderFailed, certificate_id, new_key, validity_of
 from cluster.network.https import DAY_S
 from cluster.records.certificates import AcmeSettings
 from tests.balancer.boulder import FIRST_ID, Boulder
@@ -17,8 +17,8 @@ def ca():
         yield Boulder(stack)
 
 
-def attempt(ca):
-    order = Order(AcmeSettings(directory=ca.directory), new_key(), "shop.example", new_key())
+def attempt(ca, key=None):
+    order = Order(AcmeSettings(directory=ca.directory), new_key(), "shop.example", key or new_key())
     order.log_in()
     return order
 
@@ -49,3 +49,27 @@ def test_the_renewal_window_is_read_by_the_cas_clock(ca):
     for name in (FIRST_ID, "unknown"):
         with pytest.raises(OrderFailed):
             info.renewal_in_s(name, now=0)
+
+
+@pytest.mark.parametrize("body", [b"<html>", {"type": "about:blank"}])
+@pytest.mark.parametrize(("status", "ends_order"), [(404, True), (410, True), (502, False)])
+def test_an_order_that_is_gone_is_given_up_whatever_the_body(ca, body, status, ends_order):
+    url = (order := attempt(ca)).place()
+    ca.respond = lambda *_: (status, body)
+    with pytest.raises(OrderFailed) as failure:
+        order.advance(url)
+    assert failure.value.ends_order == ends_order
+
+
+def test_a_chain_that_is_cut_short_is_refused(ca):
+    url = (order := attempt(ca, key := new_key())).place()
+    leaf = next(filter(None, (order.advance(url) for _ in range(6))))
+    assert validity_of(leaf + leaf, key, "shop.example")
+    with pytest.raises(OrderFailed, match="damaged"):
+        validity_of(leaf + leaf[:200], key, "shop.example")
+
+
+def test_a_pending_order_is_asked_no_sooner_than_the_ca_wants(ca):
+    ca.retry_after_by_path["/order"] = "7"
+    order = attempt(ca)
+    assert order.advance(order.place()) is None and order.retry_after_s == 7
