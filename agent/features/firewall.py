@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from ipaddress import IPv4Network
 from typing import Self
@@ -103,22 +103,8 @@ class Firewall(Feature):
             guards = rules.guards_ports
             return not may_wait(self._mended_for, self._inputs(), guards_ports=guards, starting=starting)
 
-        async def until_changed() -> None:
-            await trio.sleep(POLL_S)
-            while not is_due():  # noqa: ASYNC110
-                await trio.sleep(POLL_S)
-
         try:
-            for container in list(agent.machine.unseen):  # or the rules of their ports would be removed
-                await agent.machine.adopted(container)
-            await keep_repaired(
-                repair,
-                source="firewall",
-                set_trouble=agent.presence.set_trouble,
-                log=context.log,
-                takes_processes=bool(context.runtimes.processes),
-                is_due=until_changed,
-            )
+            await self._keep("firewall", repair, is_due, takes_processes=bool(context.runtimes.processes))
         finally:
             if not any(state.phase in LEFT for state in agent.machine.containers.values()):
                 with trio.CancelScope(shield=True), suppress(OSError):
@@ -136,19 +122,33 @@ class Firewall(Feature):
                 bridges = [bridge.name for bridge in self._rules.bridges] if self._rules else []
                 await trio.to_thread.run_sync(table.keep, balanced_rules(self._name, kept, bridges))
 
+        await context.surroundings.was_heard.wait()
+        await self._keep("firewall of host ports", repair, lambda: self._balanced(network) != kept)
+
+    async def _keep(
+        self,
+        source: str,
+        repair: Callable[[], Awaitable[None]],
+        is_due: Callable[[], bool],
+        *,
+        takes_processes: bool = False,
+    ) -> None:
+        """Repair a set of rules at intervals, and sooner whenever ``is_due``."""
+        agent = self.context.agent
+
         async def until_changed() -> None:
             await trio.sleep(POLL_S)
-            while self._balanced(network) == kept:  # noqa: ASYNC110
+            while not is_due():  # noqa: ASYNC110
                 await trio.sleep(POLL_S)
 
-        await context.surroundings.was_heard.wait()
-        for container in list(agent.machine.unseen):
+        for container in list(agent.machine.unseen):  # or the rules of their ports would be removed
             await agent.machine.adopted(container)
         await keep_repaired(
             repair,
-            source="firewall of host ports",
+            source=source,
             set_trouble=agent.presence.set_trouble,
-            log=context.log,
+            log=self.context.log,
+            takes_processes=takes_processes,
             is_due=until_changed,
         )
 

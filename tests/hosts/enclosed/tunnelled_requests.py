@@ -49,7 +49,7 @@ cat >cgi-bin/who <<'END'
 case $HTTP_HOST in 10.5.?.1:*) printf 'Status: 400 Unknown host\\r\\n';; esac
 printf 'Content-Type: text/plain\\r\\n\\r\\n%s %s %s' $REMOTE_ADDR $SYNOD_TASK "$HTTP_COOKIE"
 END
-chmod +x cgi-bin/who; exec busybox httpd -f -p {}
+chmod +x cgi-bin/who; {}exec busybox httpd -f -p {}
 """
 """Like many frameworks, it refuses a Host that it does not know: here, a gateway."""
 
@@ -62,6 +62,8 @@ class Site(NamedTuple):
     listens_at: str = ""
     published_at: str = ""
     count: int = 1
+    check_port: int = 0
+    """A second port of the task, at which its health is checked."""
 
 
 SITES = {
@@ -72,6 +74,8 @@ SITES = {
     "awsvpc": Site(4, "awsvpc", 8080),
     "process": Site(3, "bridge", 8080, listens_at="0.0.0.0:$SYNOD_PORT_8080"),
     "bound-process": Site(3, "host", 9004, 9004, listens_at=f"{ADDRESSES[3]}:9004"),
+    "checked-process": Site(3, "host", 9005, 9005, check_port=9006),
+    "checked": Site(4, "bridge", 8080, check_port=9007),
 }
 HTTP = {name: 1000 + number for number, name in enumerate(SITES)}
 PORTS = [*HTTP.values(), *(port + 1000 for port in HTTP.values())]
@@ -208,9 +212,12 @@ def plaintext() -> Iterator[list[bytes]]:
 
 
 async def deploy(stage: Stage, name: str, site: Site) -> None:
-    definition = defined(name, SERVES.format(site.listens_at or f"0.0.0.0:{site.port}"), site.mode)
+    second = f"busybox httpd -f -p 0.0.0.0:{site.check_port} & " if site.check_port else ""
+    definition = defined(name, SERVES.format(second, site.listens_at or f"0.0.0.0:{site.port}"), site.mode)
     [main] = definition.container_definitions
-    main = replace(main, port_mappings=(PortMapping(container_port=site.port, host_port=site.host_port),))
+    ports = (site.port, site.host_port), (site.check_port, site.check_port)
+    mappings = (PortMapping(container_port=inner, host_port=outer) for inner, outer in ports if inner)
+    main = replace(main, port_mappings=tuple(mappings))
     if site.published_at:
         addresses = {port_key(site.host_port, site.port, "tcp"): (site.published_at,)}
         main = replace(main, docker_labels={OPTIONS_LABEL: json.dumps({"hostAddresses": addresses})})
@@ -223,6 +230,7 @@ async def deploy(stage: Stage, name: str, site: Site) -> None:
             protocol=protocol,
             target_type=TargetType.IP,
             health_check_protocol=protocol,
+            health_check_port=str(site.check_port or "traffic-port"),
             health_check_path="/cgi-bin/who",
             health_check_interval_seconds=2,
             healthy_threshold_count=2,
@@ -313,7 +321,8 @@ async def targets_notice_no_difference(cluster: Cluster) -> None:
     tasks = {on_machine(4, get, "127.0.0.1", HTTP["dynamic"], cookie)[0].split()[1] for _ in range(4)}
     assert tasks == {body.split()[1]}
 
-    # The tunnel opens none of the machine's other ports.
+    # The tunnel opens the port of a health check, and none of the machine's others.
+    assert on_machine(1, get, "10.5.3.1", SITES["checked-process"].check_port)[0]
     with on_machine(3, socket.create_server, ("", 9099)), on_machine(1, socket.socket) as client:
         client.settimeout(0.5)
         assert client.connect_ex(("10.5.3.1", 9099)) != 0
