@@ -1,13 +1,13 @@
-"""Recorded histories of a journal's clients, and the check of them.
+"""Records and checks histories of the journal's clients, in the style of Jepsen.
 
-``Recorder`` writes what clients saw, ``load`` reads it back, ``check`` judges it;
-``python -m synod.history FILE...`` does both from the command line. The format is in
-``docs/reference/history-format.md``. The judge shares no code with the journal it judges.
+``Recorder`` writes each operation's invocation and completion, ``load`` parses the files, and ``check`` looks
+for anomalies; ``python -m synod.history FILE...`` runs the last two from the command line. The format is in
+``docs/reference/history-format.md``. The checker shares no code with the journal under test.
 
-* ``record``, ``format``, ``client``: what is written, read back, and the client that writes it.
-* ``load``, ``kinds``, ``etcd``: clients that do what is worth checking. ``invariants``, ``placements``: what
-  must hold of their keys, and of the cluster's.
-* ``check``, with ``model``, ``seen`` and ``tails``: the judge. ``report``: what it found.
+* ``record``, ``format``, ``client``: the recorder, the file format, and a client that records its operations.
+* ``load``, ``kinds``, ``etcd``: workloads. ``invariants``, ``placements``: invariants of the workloads' keys
+  and of the scheduler's keys.
+* ``check``, with ``model``, ``seen`` and ``tails``: the checker. ``report``: its results.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ EXIT_MISUSE = 64
 
 
 def main(arguments: list[str]) -> int:
-    """Print the report. 0: all holds; 1: a violation; 64: the files say too little to judge."""
+    """Print the report. Return 0 if the history is valid, 1 on a violation, 64 if it cannot be checked."""
     if not arguments or arguments[0] in ("-h", "--help"):
         print(__doc__, file=sys.stderr)
         return 0 if arguments else EXIT_MISUSE

@@ -1,18 +1,18 @@
-"""The check of a whole recorded history: strict serializability, and honest tails.
+"""The checker: verifies that a recorded history is strictly serializable and that its tails are correct.
 
-The journal makes this cheap, because it says at which revision each accepted offer
-stands: no order has to be searched for, only checked. In this order:
+The journal reports the revision of each accepted offer, so the checker only has to verify that
+order, and need not search for one. The steps:
 
-1. the tails, which give the final history (revision by revision);
-2. offers against it: each acknowledged one is there, once, where it was told;
-3. real time: what was seen before an operation began is below it;
-4. the replay: every commit's conditions and effects against a naive model;
-5. rejections: each receipt was true at some moment between question and answer;
-6. reads: fresh enough, never backwards for a client, and exactly the model's state;
-7. leases: none ends before its term, or is said to be gone while it lives.
+1. Tails: they must agree, and they yield the commit log, revision by revision.
+2. Offers: each acknowledged offer is in the log exactly once, at its acknowledged revision.
+3. Real-time order: an offer commits above every revision observed before its invocation.
+4. Replay: every commit's conditions and effects match a simple reference model.
+5. Rejections: each reason was true at some point between invocation and completion.
+6. Reads: they are not stale, are monotonic per client, and equal the model's state.
+7. Leases: none expires before its TTL has elapsed, or is reported as gone while it exists.
 
-The report's first violation is the earliest in time, as one fault often has many
-consequences.
+The report leads with the earliest violation, because one bug often causes many
+anomalies.
 """
 
 from __future__ import annotations
@@ -53,18 +53,18 @@ from synod.history.seen import Seen, observations
 from synod.history.tails import filter_fault, shape_fault
 
 EXPIRY_LABEL = re.compile(r"lease (\d+) expired")
-"""How a leader labels the one kind of offer that is nobody's."""
+"""The label of a lease expiry, which the leader commits without a client id."""
 EMPTY_LABELS = ("above the forgotten clients", "etcd")
-"""Of the revisions that change nothing: a leader's, so that new clients are believed
-(``journal.node.floor``), and a node's, so that etcd's clients never see revision 0."""
+"""Labels of empty commits. The leader makes one so that new clients are not mistaken for evicted ones
+(``journal.node.floor``); a node makes one so that etcd clients never see revision 0."""
 DEFAULTS = OfferAsked("bound the history", ({"put": "synod/retention", "value": "{}"},))
 """The first revision of a cluster whose history is bounded (``journal.node.history``)."""
 
 
 def check(history: History, *, clock_rates: float = 0.0) -> Report:
-    """Check all rules; ``HistoryInvalid`` if the history does not say enough to judge by.
+    """Check all rules. Raise ``HistoryInvalid`` if the history is too incomplete to check.
 
-    ``clock_rates``: how far any clock may run from true, as a fraction: a term may be shorter by that.
+    ``clock_rates`` is the maximum clock drift, as a fraction; a lease may expire that much earlier.
     """
     return _Check(history, clock_rates).run()
 
@@ -74,12 +74,12 @@ class _Check:
         self.history = history
         self.clock_rates = clock_rates
         self.report = Report(history)
-        self.commits: dict[int, Commit] = {}  # the final history
+        self.commits: dict[int, Commit] = {}  # the commit log, by revision
         self.last = history.base.revision
         self.offers: dict[str, Operation] = {}  # by label
-        self.committed: list[tuple[int, int, Operation]] = []  # (invoked, revision, operation), in time
-        self.lowest_later: list[int] = []  # by index of an invocation: the lowest revision from there on
-        self.observations = [each for operation in history.operations for each in observations(operation)]
+        self.committed: list[tuple[int, int, Operation]] = []  # (invoked, revision, operation), by invocation
+        self.lowest_later: list[int] = []  # [i]: the lowest revision in committed[i:]
+        self.observations = [seen for operation in history.operations for seen in observations(operation)]
         self.seen = Seen(self.observations)
         self.base = history.base.revision
         self.model = Model(self.base, history.base.items)
@@ -122,31 +122,31 @@ class _Check:
         source: dict[int, Operation] = {}
         finals: list[tuple[int, Operation]] = []
         covered = self.base
-        whole: list[Operation] = []
+        unfiltered: list[Operation] = []
         for operation in self.history.operations:
             asked = operation.asked
             if isinstance(asked, TailAsked):
                 self.report.counts["tails"] += 1
                 end, fault = shape_fault(operation, asked)
                 if fault is not None:
-                    lacking = self._offer_at(fault.expected)
-                    self.violated(fault.time, fault.rule, fault.text, operation, lacking)
+                    missing_offer = self._offer_at(fault.expected)
+                    self.violated(fault.time, fault.rule, fault.text, operation, missing_offer)
                 if not asked.is_filtered:
-                    whole.append(operation)
+                    unfiltered.append(operation)
                     if asked.final:
                         finals.append((end, operation))
-        for operation in whole:
+        for operation in unfiltered:
             for message in operation.messages:
                 self.last = max(self.last, message.last)
                 for commit in message.commits:
-                    known = self.commits.setdefault(commit.revision, commit)
+                    first_copy = self.commits.setdefault(commit.revision, commit)
                     source.setdefault(commit.revision, operation)
-                    if known != commit:
+                    if first_copy != commit:
                         other = source[commit.revision]
-                        text = f"revision {commit.revision}: {_difference(known, commit)}"
+                        text = f"revision {commit.revision}: {_difference(first_copy, commit)}"
                         self.violated(message.time, Rule.TAILS_EQUAL, text, other, operation)
         for start, end in sorted(
-            (message.first, message.last) for operation in whole for message in operation.messages
+            (message.first, message.last) for operation in unfiltered for message in operation.messages
         ):
             if start > covered + 1:
                 raise HistoryInvalid(
@@ -162,7 +162,7 @@ class _Check:
         self.report.counts["revisions"] = self.last
 
     def _offer_at(self, revision: int) -> Operation | None:
-        """Return the offer that was told it was accepted at ``revision``."""
+        """Return the offer that was acknowledged at ``revision``."""
         return next((offer for offer in self.offers.values() if offer.answer == Accepted(revision)), None)
 
     def _filtered_tails(self) -> None:
@@ -197,10 +197,10 @@ class _Check:
         for label, operation in self.offers.items():
             if isinstance(operation.answer, Accepted) and label not in labels:
                 revision = operation.answer.revision
-                there = self.commits.get(revision)
+                actual = self.commits.get(revision)
                 text = (
                     f"acknowledged at revision {revision}, where the history has "
-                    f"{_name(there) if there else 'nothing'}"
+                    f"{_name(actual) if actual else 'nothing'}"
                 )
                 self.violated(operation.completed or 0, Rule.LOST, text, operation)
 
@@ -295,15 +295,15 @@ class _Check:
         return effects
 
     def _leaders_own(self, commit: Commit, actual: dict[str, Change]) -> Effects | None:
-        """A commit of no client must be the end of a lease that says so: its keys are deleted, no more; or
-        one of ``EMPTY_LABELS``; or, as the first, the default retention."""
-        words = EXPIRY_LABEL.fullmatch(commit.label)
+        """Check a commit that has no client id. It must be a lease expiry that deletes exactly the lease's
+        keys, an empty commit with one of ``EMPTY_LABELS``, or the default retention at revision 1."""
+        expiry = EXPIRY_LABEL.fullmatch(commit.label)
         expected: Effects | Failure | None = Effects() if commit.label in EMPTY_LABELS else None
         if (commit.revision, commit.label) == (1, DEFAULTS.label):
             expected = effects_of(DEFAULTS, self.model.now)
-        elif words is not None:
+        elif expiry is not None:
             expected = effects_of(
-                OfferAsked(commit.label, ({"lease_revoke": int(words[1])},)), self.model.now
+                OfferAsked(commit.label, ({"lease_revoke": int(expiry[1])},)), self.model.now
             )
         if isinstance(expected, Effects) and expected.changes == actual:
             return expected
@@ -327,48 +327,48 @@ class _Check:
             self.report.counts["receipts not judged"] += 1
             return
         if receipt.reason == "compacted":
-            true = any(
+            is_justified = any(
                 isinstance(other.asked, CompactAsked)
                 and other.asked.revision > asked.at
                 and other.invoked < time
                 for other in self.history.operations
             )
         elif receipt.reason in ("read", "range"):
-            true = self._stays_false(asked, receipt, highest)
+            is_justified = self._stays_false(asked, receipt, highest)
         elif receipt.reason == "expect" and 0 < dict(asked.expect).get(receipt.key, 0) <= lowest:
-            true = self._moved_on(asked, receipt, highest)
+            is_justified = self._moved_on(asked, receipt, highest)
         else:
-            true = any(
+            is_justified = any(
                 self._refutes(asked, receipt, self.model.at(revision))
                 for revision in self._moments(asked, receipt, lowest, highest)
             )
-        if not true:
+        if not is_justified:
             text = (
                 f"{operation.name} was rejected ({receipt.reason} {receipt.key!r} at {receipt.revision}), "
                 f"which was not so at any revision from {lowest} to {highest}"
             )
             self.violated(time, Rule.RECEIPT, text, operation)
         winner = self.commits.get(receipt.revision)
-        told = receipt.label and receipt.revision > self.base
-        if told and (winner is None or winner.label != receipt.label):
+        names_winner = receipt.label and receipt.revision > self.base
+        if names_winner and (winner is None or winner.label != receipt.label):
             text = f"the receipt names {receipt.label!r} as the winner at revision {receipt.revision}"
             self.violated(time, Rule.RECEIPT, text, operation)
 
     def _stays_false(self, asked: OfferAsked, receipt: Rejected, highest: int) -> bool:
-        """A key that was modified after ``at`` stays so: any such modification is a true reason."""
+        """Check a read or range conflict. It is permanent, so any write after ``at`` justifies it."""
         key = receipt.key
-        named = (
+        was_read = (
             key in asked.reads
             if receipt.reason == "read"
             else any(start <= key and (not end or key < end) for start, end in asked.ranges)
         )
-        if receipt.revision <= self.base:  # of a key that is gone by now, perhaps
-            return named and receipt.revision > asked.at
-        return named and receipt.revision in self.model.modifications(key, asked.at, highest)
+        if receipt.revision <= self.base:  # the key may have been deleted before the recording began
+            return was_read and receipt.revision > asked.at
+        return was_read and receipt.revision in self.model.modifications(key, asked.at, highest)
 
     def _moved_on(self, asked: OfferAsked, receipt: Rejected, highest: int) -> bool:
-        """A key never returns to a modification revision that has been: any other state of it since
-        is a true reason."""
+        """Check a failed ``expect`` of a past revision. A key never returns to an earlier modification
+        revision, so any other state that it has had justifies the rejection."""
         key, expected = receipt.key, dict(asked.expect)[receipt.key]
         changes = self.model.modifications(key, 0, highest)
         if receipt.revision:
@@ -377,7 +377,7 @@ class _Check:
         return any(self.model.at(revision).get(key) is None for revision in moments if revision <= highest)
 
     def _moments(self, asked: OfferAsked, receipt: Rejected, lowest: int, highest: int) -> Iterable[int]:
-        """Yield the revisions of a window at which the receipt's truth may change."""
+        """Return the revisions in the window at which the rejection's reason may become true or false."""
         if any(
             {"delete_range", "lease_grant", "lease_revoke"} & m.keys() or m.get("lease")
             for m in asked.mutations
@@ -455,7 +455,7 @@ class _Check:
     def _content(
         self, operation: Operation, asked: GetAsked | ScanAsked, answer: GetAnswered | ScanAnswered
     ) -> None:
-        if answer.revision < self.base:  # nobody wrote down what was there
+        if answer.revision < self.base:  # the state before the base was not recorded
             self.report.counts["reads not judged"] += 1
             return
         state = self.model.at(answer.revision)
@@ -475,7 +475,7 @@ class _Check:
             text = f"{operation.name} at revision {answer.revision} got {did} instead of {should}"
             self.violated(operation.completed or operation.invoked, Rule.READ_CONTENT, text, operation)
 
-    # -- the rest ------------------------------------------------------------------------------
+    # -- outcome queries, leases and hash chains -----------------------------------------------
 
     def _outcomes(self) -> None:
         revisions = {commit.label: revision for revision, commit in self.commits.items()}
@@ -498,25 +498,25 @@ class _Check:
                 self.violated(operation.completed or 0, Rule.OUTCOME, text, offer, operation)
 
     def _leases(self) -> None:
-        """An expiry is decided before anybody can see it; so it must not be seen before the term ends
-        that began, at the earliest, when the grant or the keep-alive was sent."""
+        """Check that no lease expires early. A TTL starts no earlier than the invocation of the grant or
+        keep-alive, and an expiry is decided before it is observed, so none may be observed within the TTL."""
         expired = {
-            revision: int(words[1])
+            revision: int(expiry[1])
             for revision, commit in self.commits.items()
-            if not commit.client and (words := EXPIRY_LABEL.fullmatch(commit.label))
+            if not commit.client and (expiry := EXPIRY_LABEL.fullmatch(commit.label))
         }
         last_expiry = {lease: revision for revision, lease in sorted(expired.items())}
-        shown = self._shown()
+        first_observed = self._shown()
         for operation, lease, ttl_ms, (lowest, highest) in self._terms():
-            # An id may be granted again: the term is of one of the grants that existed meanwhile, and the
-            # last of them ends latest. A lease from before the recording has no known grant.
+            # A lease id may be reused. The TTL applies to one of the grants that existed during the window,
+            # and the last of those ends latest. A lease that predates the recording has no known grant.
             lifetimes = self.model.lifetimes(lease) or [(0, last_expiry.get(lease))]
             ends = [end for begin, end in lifetimes if begin <= highest and (end is None or end > lowest)]
             if isinstance(operation.answer, KeptAlive) and not ends:
                 text = f"lease {lease} was renewed, but existed at no revision from {lowest} to {highest}"
                 self.violated(operation.completed or 0, Rule.LEASE_TERM, text, operation)
             elif ends and all(end in expired for end in ends):
-                time, witness = shown(ends[-1] or 0)
+                time, witness = first_observed(ends[-1] or 0)
                 early = operation.invoked + int(ttl_ms * 1_000_000 / (1 + self.clock_rates)) - time
                 if early > 0:
                     text = (
@@ -526,7 +526,7 @@ class _Check:
                     self.violated(time, Rule.LEASE_TERM, text, operation, witness)
 
     def _terms(self) -> Iterator[tuple[Operation, int, int, tuple[int, int]]]:
-        """Yield each promised term: the operation, the lease, its TTL in ms, and the operation's window."""
+        """Yield (operation, lease, TTL in ms, window) for each committed grant and successful keep-alive."""
         for _invoked, revision, operation in self.committed:
             assert isinstance(operation.asked, OfferAsked)
             for mutation in operation.asked.mutations:
@@ -547,7 +547,7 @@ class _Check:
                         self.violated(operation.completed or 0, Rule.LEASE_GONE, text, operation)
 
     def _shown(self) -> Callable[[int], tuple[int, Operation]]:
-        """Return a function from a revision to when it was first seen to exist, and by whom."""
+        """Return a function from a revision to the time and operation that first showed it to exist."""
         seen = sorted(self.observations, key=itemgetter(1, 0))
         backwards = ((time, operation) for time, _, operation in reversed(seen))
         earliest: list[tuple[int, Operation]] = list(accumulate(backwards, partial(min, key=itemgetter(0))))
@@ -557,9 +557,11 @@ class _Check:
     def _chains(self) -> None:
         by_slot: dict[int, tuple[int, str]] = {}
         for chain in self.history.chains:
-            node, known = by_slot.setdefault(chain.slot, (chain.node, chain.chain))
-            if known != chain.chain:
-                text = f"slot {chain.slot}: node {node} has {known}, node {chain.node} has {chain.chain}"
+            node, first_chain = by_slot.setdefault(chain.slot, (chain.node, chain.chain))
+            if first_chain != chain.chain:
+                text = (
+                    f"slot {chain.slot}: node {node} has {first_chain}, node {chain.node} has {chain.chain}"
+                )
                 self.violated(chain.time, Rule.CHAINS, text)
         self.report.counts["chains"] = len(self.history.chains)
 

@@ -1,7 +1,7 @@
-"""A client that writes down what it does, and the collection of what the nodes hold at the end.
+"""A client that records its operations, and the final read of every node's tail and hash chain.
 
-The only module of this package that knows ``journal``. It translates and records; it
-decides nothing, so that what is checked is what the journal's own client did.
+It only translates calls of ``journal`` into history events and makes no decisions of its
+own, so the checker sees exactly what the journal's real client did.
 """
 
 from __future__ import annotations
@@ -40,13 +40,13 @@ from synod.history.record import Recorder
 T = TypeVar("T")
 
 TAIL_ATTEMPTS = 3
-"""A node drops a connection that is not read for 4 s, as when this process stalls on a loaded machine."""
+"""A node drops a connection that is not read for 4 s, which happens if this process stalls under load."""
 ETCD_LABEL_KEY = b"etcd/label"
-"""Where a transaction of etcd's API puts its label: its commit has none of its own."""
+"""The key to which an etcd transaction writes its label, since its commit has no label of its own."""
 
 
 def text(data: bytes) -> str:
-    """Return bytes as a history writes them."""
+    """Return bytes in the history's string representation (latin-1)."""
     return data.decode("latin-1")
 
 
@@ -104,16 +104,16 @@ def commit_json(commit: Commit) -> list[Any]:
         for change in commit.changes
     ]
     label = next(
-        (text(each.value or b"") for each in commit.changes if each.key == ETCD_LABEL_KEY), commit.label
+        (text(change.value or b"") for change in commit.changes if change.key == ETCD_LABEL_KEY), commit.label
     )
     return [commit.revision, commit.client.hex(), commit.sequence, label, changes, commit.slot]
 
 
 def error_json(error: JournalError) -> dict[str, Any]:
-    """Return what an operation that ended in ``error`` came to.
+    """Return the completion of an operation that raised ``error``.
 
-    The client promises: only ``OfferUnknown`` leaves it open; after any other error the
-    offer was not committed and never will be. The check holds it to that.
+    The client guarantees that only ``OfferUnknown`` is indeterminate: after any other error the
+    offer was not committed and never will be. The checker verifies this.
     """
     if isinstance(error, OfferUnknown):
         return {"unknown": str(error)}
@@ -132,7 +132,7 @@ def _asked(consistency: Consistency, at: int | None) -> dict[str, Any]:
 class RecordingClient:
     """A ``Journal`` whose offers and reads are recorded under ``name``.
 
-    One session in the sense of the check: what it sees never goes backwards.
+    The checker treats it as one session, whose reads must be monotonic.
     """
 
     def __init__(
@@ -143,8 +143,8 @@ class RecordingClient:
         patience_s: Callable[[], Timeout] = lambda: DEFAULT,
         nodes: Sequence[Connection] = (),
     ) -> None:
-        """``patience_s`` says for each offer how long it may take, where the caller does not.
-        ``nodes``: connections of its own to certain nodes, for what is asked of one of them."""
+        """``patience_s`` returns the timeout for each offer whose caller gives none.
+        ``nodes`` are direct connections, for requests that must go to a specific node."""
         self.journal = journal
         self.name = name
         self._recorder = recorder
@@ -154,9 +154,9 @@ class RecordingClient:
     async def offer(
         self, offer: Offer, *, timeout_s: Timeout = DEFAULT, on_answer: Callable[[], None] = lambda: None
     ) -> Verdict | JournalError:
-        """Make an offer under a label of its own. What went wrong is returned, not raised.
+        """Submit an offer under a unique label. Errors are returned, not raised.
 
-        An offer of unknown outcome is asked about after ``on_answer``; that answer is recorded too.
+        If the result is indeterminate, query the outcome after calling ``on_answer``, and record that too.
         """
         label, outcome = await self._offer(offer, timeout_s)
         on_answer()
@@ -165,24 +165,24 @@ class RecordingClient:
         return outcome.receipt if isinstance(outcome, OfferRejected) else outcome
 
     async def _offer(self, offer: Offer, timeout_s: Timeout) -> tuple[str, Revision | JournalError]:
-        """Return the label that it was given, and its revision or what was raised."""
-        number, named = self._invoke(offer)
+        """Submit and record an offer. Return its label, and its revision or the error."""
+        number, labelled = self._invoke(offer)
         outcome: Revision | JournalError
         try:
             outcome = await self.journal.offer(
-                named, timeout_s=self._patience_s() if timeout_s is DEFAULT else timeout_s
+                labelled, timeout_s=self._patience_s() if timeout_s is DEFAULT else timeout_s
             )
         except JournalError as error:
             outcome = error
         self._complete(number, outcome.receipt if isinstance(outcome, OfferRejected) else outcome)
-        return named.label, outcome
+        return labelled.label, outcome
 
     async def offer_many(self, offers: Sequence[Offer]) -> Sequence[Verdict | JournalError]:
-        """Make offers that travel together."""
+        """Submit several offers as one batch."""
         invoked = [self._invoke(offer) for offer in offers]
         outcomes: Sequence[Verdict | JournalError]
         try:
-            outcomes = await self.journal.offer_many([named for _, named in invoked])
+            outcomes = await self.journal.offer_many([labelled for _, labelled in invoked])
         except OffersUnresolved as unresolved:
             outcomes = unresolved.verdicts
         except JournalError as error:
@@ -193,9 +193,9 @@ class RecordingClient:
 
     def _invoke(self, offer: Offer) -> tuple[int, Offer]:
         number = self._recorder.number()
-        named = offer._replace(label=f"{self.name}/{number}")
-        self._recorder.invoke(self.name, number, "offer", **offer_json(named))
-        return number, named
+        labelled = offer._replace(label=f"{self.name}/{number}")
+        self._recorder.invoke(self.name, number, "offer", **offer_json(labelled))
+        return number, labelled
 
     def _complete(self, number: int, outcome: Verdict | JournalError) -> None:
         answer = error_json(outcome) if isinstance(outcome, JournalError) else verdict_json(outcome)
@@ -205,7 +205,7 @@ class RecordingClient:
     def _operation(
         self, name: str, kind: str, timeout_s: float = math.inf, **asked: Any
     ) -> Iterator[Callable[..., None]]:
-        """Record an invocation, and yield what records its result. A failure is recorded, not raised."""
+        """Record an invocation and yield a function to complete it. Errors are recorded, not raised."""
         number = self._recorder.number()
         self._recorder.invoke(name, number, kind, **asked)
         complete = partial(self._recorder.complete, name, number)
@@ -231,7 +231,7 @@ class RecordingClient:
     async def get(
         self, keys: Sequence[bytes], consistency: Consistency = LINEARIZABLE, at: int | None = None
     ) -> tuple[Revision, list[Record | None]] | None:
-        """Read keys; None: no answer (recorded as such)."""
+        """Read keys. Return None if the read failed; the failure is recorded."""
         with self._operation(
             self.name, "get", keys=[*map(text, keys)], **_asked(consistency, at)
         ) as complete:
@@ -243,7 +243,7 @@ class RecordingClient:
     async def scan(
         self, start: bytes, end: bytes, consistency: Consistency = LINEARIZABLE, at: int | None = None
     ) -> Revision | None:
-        """Read a whole range; returns its revision. None: no answer."""
+        """Read a whole range. Return the revision of the read, or None if it failed."""
         asked = {"start": text(start), "end": text(end), **_asked(consistency, at)}
         with self._operation(self.name, "scan", **asked) as complete:
             reply = await self.journal.scan(start, end, consistency=consistency, at=at)
@@ -254,8 +254,8 @@ class RecordingClient:
         return None
 
     async def get_from(self, node: Connection, keys: Sequence[bytes], timeout_s: float) -> None:
-        """Read linearizably at one certain node, whoever leads: nothing of the client library is
-        between it and us."""
+        """Send a linearizable read directly to one node, leader or not, bypassing the client library's
+        routing and retries."""
         asked = {"keys": [*map(text, keys)], "endpoint": node.endpoint, **_asked(LINEARIZABLE, None)}
         with self._operation(f"{self.name}-direct", "get", timeout_s, **asked) as complete:
             reply = await node.get(keys, at=None, consistency=LINEARIZABLE)
@@ -264,12 +264,14 @@ class RecordingClient:
     async def keep_alive(
         self, lease: int, node: Connection | None = None, timeout_s: float = 10.0
     ) -> bool | None:
-        """Give a lease a full term, at whoever leads or at one certain node; False: it is gone; None:
-        nobody knows."""
+        """Renew a lease, through the client library or directly at ``node``. Return False if the lease is
+        gone, and None if the request failed."""
         asked: dict[str, Any] = {} if node is None else {"endpoint": node.endpoint, "timeout_s": timeout_s}
         with self._operation(self.name, "keep_alive", lease=lease, **asked) as complete:
             try:
-                if lease % 2 and isinstance(node, CanRenew):  # as agents do, which must promise no more
+                if lease % 2 and isinstance(
+                    node, CanRenew
+                ):  # the agents' renewal; the same guarantee applies
                     ttl_ms, _generation = await node.lease_renew(lease)
                 else:
                     ttl_ms = await (node.lease_keep_alive if node else self.journal.keep_alive)(lease)
@@ -281,7 +283,7 @@ class RecordingClient:
         return None
 
     async def tail(self, after: int, prefixes: Sequence[bytes] = (), keys: Sequence[bytes] = ()) -> None:
-        """Follow until cancelled, or until the history before is compacted away."""
+        """Record a tail until cancelled, or until it fails because its position was compacted."""
         number = self._recorder.number()
         name = f"{self.name}-tail-{number}"
         asked = {"prefixes": [text(prefix) for prefix in prefixes], "keys": [text(key) for key in keys]}
@@ -297,8 +299,8 @@ class RecordingClient:
 
 
 class RecordedJournal(Journal):
-    """The journal of a ``RecordingClient`` for what is built on it: whatever that offers is recorded, under a
-    label of its own; what went wrong is raised, as ever."""
+    """A ``Journal`` for code built on top of it, such as recipes. Each offer is recorded through a
+    ``RecordingClient`` under a unique label; errors are raised as usual."""
 
     def __init__(self, client: RecordingClient) -> None:
         vars(self).update(vars(client.journal))
@@ -322,14 +324,14 @@ async def record_tail(
     prefixes: Sequence[bytes] = (),
     final: bool = False,
 ) -> None:
-    """Record one node's tail from ``after`` until it has covered ``upto``, and nothing after that: a lease
-    that expires meanwhile would be in the tail of one node, and not in that of another."""
+    """Record one node's tail from ``after`` to exactly ``upto``. Anything later is cut off: otherwise a lease
+    that expires in the meantime would appear in one node's tail but not in another's."""
     number = recorder.number()
     asked = {"after": after, "prefixes": [text(prefix) for prefix in prefixes], "node": node, "final": final}
     recorder.invoke(name, number, "tail", **asked)
     position = after
 
-    async def go_on() -> None:
+    async def resume() -> None:
         nonlocal position
         async with connection.tail(Revision(position), prefixes) as messages:
             async for message in messages:
@@ -342,7 +344,7 @@ async def record_tail(
                     break
 
     if position < upto:
-        await _again_if_dropped(go_on)
+        await _again_if_dropped(resume)
     recorder.complete(name, number, ended=True)
 
 
@@ -361,11 +363,11 @@ async def record_end(
     after: int = 0,
     timeout_s: float = 20.0,
 ) -> int:
-    """Record what every node holds now that all is over; return the last revision.
+    """Record the final state of every node; return the last revision.
 
-    The last revision is learned by a linearizable read; then each node's whole tail up to it (from
-    ``after`` on, where the history before is compacted), and each node's chain at some slots that
-    all of them have folded. Nobody may offer meanwhile.
+    A linearizable read gives the last revision. Then record each node's unfiltered tail up to it (from
+    ``after``, if earlier revisions are compacted), and each node's hash chain at a few slots that
+    all nodes have folded. No client may submit offers in the meantime.
     """
     with trio.fail_after(timeout_s):
         connections = {node: await connector.connect(endpoint) for node, endpoint in nodes.items()}
@@ -386,8 +388,8 @@ async def record_end(
 
 
 async def _first_told(connection: Connection, after: int) -> int:
-    """Return from where on this node can tell the history: one that caught up by a snapshot has no log
-    from before it. That all of it is told by somebody, the check demands."""
+    """Return the revision after which this node can serve a tail; a node that caught up from a snapshot has
+    no earlier log. The checker requires that the tails together cover every revision."""
     try:
         async with connection.tail(Revision(after), ()) as messages:
             async for _message in messages:

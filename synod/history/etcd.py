@@ -1,6 +1,6 @@
-"""The client kind ``etcd``: etcd's JSON gateway at any node, recorded as the offers and reads that it means.
+"""The ``etcd`` workload: calls etcd's JSON gateway on any node, and records the equivalent offers and reads.
 
-So the same rules judge it. etcd's transactions have no label: each puts its own to ``ETCD_LABEL_KEY``.
+The same checker therefore applies. etcd transactions have no label, so each writes one to ``ETCD_LABEL_KEY``.
 """
 
 from __future__ import annotations
@@ -28,17 +28,17 @@ KEYS = [PREFIX + b"k/%d" % number for number in range(4)]
 RANGE = PREFIX + b"k/", PREFIX + b"k0"
 WATCH_S = 1.0
 OUTCOME_OPEN = "etcdserver: request timed out"
-"""After any other error of the gateway, a write has not happened. The check holds it to that."""
+"""The gateway's only indeterminate error. After any other, a write has failed; the checker verifies this."""
 
 Fields = dict[str, Any]
 
 
 class NoResponse(Unavailable):
-    """The request may have been served."""
+    """An indeterminate failure: the request may have been served."""
 
 
 class WatchBroken(Exception):
-    """A watch skipped or repeated an event. It ends the process, which fails the run."""
+    """A watch skipped or repeated an event. This terminates the process, which fails the run."""
 
 
 class Etcd(Kind):
@@ -59,7 +59,7 @@ class Etcd(Kind):
                 await self._watch()
 
     async def _scan(self) -> dict[bytes, int] | None:
-        """Return the modification revision of each key; None: there was no response."""
+        """Return the modification revision of each key, or None if the request failed."""
         with self._recording("scan", start=text(RANGE[0]), end=text(RANGE[1])) as complete:
             response = await self._post("kv/range", _span(*RANGE))
             complete(revision=int(response["header"]["revision"]), items=_items(response), next=None)
@@ -95,7 +95,7 @@ class Etcd(Kind):
             complete_scan(revision=revision, items=_items(read), next=None)
 
     async def _watch(self) -> None:
-        """Go on where the last watch ended, at any node. Each event must have replaced the one before it."""
+        """Resume the watch on a random node. Each event's ``prev_kv`` must match the previous event."""
         create = {
             **_span(ETCD_LABEL_KEY),
             "start_revision": self.watched and self.watched + 1,
@@ -123,19 +123,19 @@ class Etcd(Kind):
 
     @asynccontextmanager
     async def _calling(self, path: str, request: Fields) -> AsyncIterator[httpx.Response]:
-        """Raises ``NoResponse``, or another ``Unavailable`` if the request was certainly not served."""
+        """Send a request. Raise ``NoResponse`` if it may have been served, else plain ``Unavailable``."""
         access, node = _access(), self.rng.choice(self.client.nodes)
         url = f"{'https' if access else 'http'}://{node.endpoint}/v3/{path}"
         verify = access.credentials.client_context() if access else False
-        named = {"sni_hostname": host_name_of(Role.NODE)}
+        extensions = {"sni_hostname": host_name_of(Role.NODE)}
         try:
             async with (
                 httpx.AsyncClient(verify=verify, trust_env=False, timeout=DIRECT_TIMEOUT_S) as http,
-                http.stream("POST", url, json=request, extensions=named) as response,
+                http.stream("POST", url, json=request, extensions=extensions) as response,
             ):
                 if not response.is_success:
-                    why = (await response.aread()).decode()
-                    raise (NoResponse if OUTCOME_OPEN in why else Unavailable)(why)
+                    body = (await response.aread()).decode()
+                    raise (NoResponse if OUTCOME_OPEN in body else Unavailable)(body)
                 yield response
         except (httpx.ConnectError, httpx.ConnectTimeout) as error:
             raise Unavailable(f"{node.endpoint}: {error!r}") from None

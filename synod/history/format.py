@@ -1,13 +1,12 @@
-"""What a recorded history is made of, and how it is read from JSON lines.
+"""The data model of a recorded history, and its parser for JSON lines.
 
 The format is described in ``docs/reference/history-format.md``. Keys and values are bytes; in
-JSON, and everywhere in this package, they are strings whose characters are the
-bytes' own numbers (latin-1): readable for plain text, reversible for the rest, and
-ordered as the bytes are. Client ids are hexadecimal. Times are nanoseconds of the
-machine's monotonic clock, which all processes of one machine share.
+JSON, and everywhere in this package, they are represented as latin-1 strings, which are readable
+for plain text, lossless for other data, and sort in byte order. Client ids are hexadecimal. Times are
+nanoseconds of the machine's monotonic clock, which all processes of one machine share.
 
-This package judges the journal, so it must not use what it judges: nothing but the
-recorder's client (``synod.history.client``) imports from ``journal``.
+The checker must be independent of the system under test: only the recording client and the
+workloads (``client``, ``load``, ``kinds``, ``etcd``) import from ``journal``.
 """
 
 from __future__ import annotations
@@ -23,10 +22,10 @@ VERSION = 1
 
 
 class HistoryInvalid(ValueError):
-    """The history itself cannot be read: nothing can be said about the journal."""
+    """The history is malformed or incomplete, so it says nothing about the journal's correctness."""
 
 
-# -- what was asked ---------------------------------------------------------------
+# -- requests ---------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +39,7 @@ class OfferAsked:
     expect: tuple[tuple[str, int], ...] = ()
     at: int = 0
     id: tuple[str, int] | None = None
-    """(client id, sequence) if the recording client knew it beforehand."""
+    """(client id, sequence), if the recording client knew it at invocation."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,11 +64,11 @@ class TailAsked:
     after: int
     prefixes: tuple[str, ...] = ()
     node: int | None = None
-    """The node that was asked, if the recorder chose one."""
+    """The node that the request was sent to, if the recorder chose one."""
     final: bool = False
-    """Taken when all was over: must reach the end of the history."""
+    """True for a tail read after the workload stopped: it must reach the end of the history."""
     keys: tuple[str, ...] = ()
-    """Single keys, beside what begins with the prefixes."""
+    """Exact keys to match, in addition to ``prefixes``."""
 
     @property
     def is_filtered(self) -> bool:
@@ -81,7 +80,7 @@ class TailAsked:
 
 @dataclass(frozen=True, slots=True)
 class OutcomeAsked:
-    """What became of the offer with this label?"""
+    """A query for the verdict of the offer with this label."""
 
     label: str
 
@@ -93,7 +92,7 @@ class CompactAsked:
 
 @dataclass(frozen=True, slots=True)
 class KeepAliveAsked:
-    """Give a lease a full term from now."""
+    """A request to renew a lease for its full TTL."""
 
     lease: int
 
@@ -101,7 +100,7 @@ class KeepAliveAsked:
 Asked = OfferAsked | GetAsked | ScanAsked | TailAsked | OutcomeAsked | CompactAsked | KeepAliveAsked
 
 
-# -- what was answered ------------------------------------------------------------
+# -- responses --------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,7 +110,7 @@ class Accepted:
 
 @dataclass(frozen=True, slots=True)
 class Rejected:
-    """A receipt. ``revision`` is the modification that won; ``label`` who made it, if told."""
+    """A rejection. ``revision`` is the conflicting write, and ``label`` its offer's label, if reported."""
 
     reason: str
     key: str = ""
@@ -122,14 +121,14 @@ class Rejected:
 
 @dataclass(frozen=True, slots=True)
 class Unknown:
-    """Nobody knows whether it had its effect (also: the client died)."""
+    """An indeterminate result (Jepsen's ``:info``): the operation may or may not have taken effect."""
 
     why: str
 
 
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """It certainly had no effect and never will."""
+    """A definite failure (Jepsen's ``:fail``): the operation had no effect and never will."""
 
     why: str
 
@@ -157,12 +156,12 @@ class ScanAnswered:
 
 @dataclass(frozen=True, slots=True)
 class Absent:
-    """An outcome query: not applied so far."""
+    """The response to an outcome query for an offer that has not been applied so far."""
 
 
 @dataclass(frozen=True, slots=True)
 class Ended:
-    """A tail was closed, or a compaction was done."""
+    """The completion of a tail or a compaction."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,7 +173,7 @@ class KeptAlive:
 
 @dataclass(frozen=True, slots=True)
 class LeaseGone:
-    """A keep-alive: there is no such lease any more."""
+    """The response to a keep-alive for a lease that no longer exists."""
 
 
 Answer = (
@@ -237,7 +236,7 @@ class Operation:
 
 @dataclass(frozen=True, slots=True)
 class Note:
-    """What somebody did to the cluster meanwhile; shown around a violation."""
+    """A nemesis event or another action on the cluster. Reports list the last ones before a violation."""
 
     time: int
     text: str
@@ -255,7 +254,7 @@ class Chain:
 
 @dataclass(frozen=True, slots=True)
 class Base:
-    """What the space held when the recording began, where that was not its own beginning."""
+    """The key space at the start of the recording, for a history that does not start at revision 0."""
 
     revision: int = 0
     items: tuple[tuple[str, Record], ...] = ()
@@ -267,7 +266,7 @@ class History:
     notes: list[Note] = field(default_factory=list)
     chains: list[Chain] = field(default_factory=list)
     foreign_any: bool = False
-    """Commits of clients that were not recorded are expected (demo: schedulers, agents)."""
+    """True if commits by unrecorded clients are expected, such as the demo's schedulers and agents."""
     base: Base = field(default_factory=Base)
 
 
@@ -333,7 +332,7 @@ def parse_commit(o: list[Any]) -> Commit:
 
 
 def _objects(path: Path) -> Iterator[tuple[str, Mapping[str, Any]]]:
-    """Yield (place, object) of a file. A torn last line is what a killed recorder leaves: ignored."""
+    """Yield (file:line, object) for each line. Ignore a torn last line, which a killed recorder can leave."""
     with path.open(encoding="utf-8") as lines:
         for number, line in enumerate(lines, 1):
             place = f"{path.name}:{number}"
@@ -349,7 +348,7 @@ def _objects(path: Path) -> Iterator[tuple[str, Mapping[str, Any]]]:
 
 
 def load(paths: Iterable[Path]) -> History:
-    """Read the files of one history: each process that took part wrote its own."""
+    """Parse the files of one history; each client process writes its own file."""
     history = History()
     running: dict[tuple[str, int], Operation] = {}
     for path in paths:

@@ -1,12 +1,12 @@
-"""What holds and Mesos frameworks promise, checked in the journal's history.
+"""Checker for the invariants of holds (capacity reservations) and Mesos frameworks, over the commit log.
 
-Like ``placements``, it reads the commits alone and shares no code with the scheduler or the master.
+Like ``placements``, it reads only the commits and shares no code with the scheduler or the master.
 
-* A resource offer is made of free room, to a framework that is subscribed, for at most ``OFFER_S``.
-* A hold goes when its time is up, and a resource offer also when its framework's subscription has gone.
-  Only the time counts in which a leader and a scheduler are seen to work.
-* No Mesos task is placed twice (if frameworks do not use an id again).
-* Nothing of a removed framework is left at the end: see ``leftovers``.
+* A resource offer covers only free capacity, goes to a subscribed framework, and lasts at most ``OFFER_S``.
+* A hold is released when it expires; a resource offer is also released when its framework's subscription
+  ends. Lateness counts only while the commits show that a leader and a scheduler are running.
+* No Mesos task is placed twice (provided that frameworks do not reuse task ids).
+* A removed framework leaves no records behind at the end: see ``leftovers``.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ from synod.history.model import decode
 
 OFFER_S = 60.0
 LATE_S = 15.0
-"""How much working time a scheduler may take to release a hold."""
+"""The time allowed for releasing a hold, counted only while a scheduler is running."""
 SILENCE_S = 1.0
-"""Of the time between two commits no more than this counts: there may have been no leader."""
+"""The most that a gap between two commits counts toward lateness: there may have been no leader."""
 FRAMEWORK = "framework/"
 
 _BY_FRAMEWORK = ("framework", "subscription", "notice", "filter", "launched", "executor")
@@ -32,93 +32,93 @@ _BY_TASK = ("task", "launch", "outbox", "inbox", "charge")
 
 @dataclass(slots=True)
 class FrameworkHistory:
-    """Folds the commits of one cluster, and remembers what was wrong."""
+    """Replays the commits of one cluster and collects violations."""
 
     cluster: str = "default"
     violations: list[str] = field(default_factory=list)
     placed: set[str] = field(default_factory=set)
-    """Mesos's ids of tasks."""
+    """The Mesos ids of all placed tasks."""
     acknowledged: set[str] = field(default_factory=set)
-    """Those that the master has forgotten although their framework was not removed."""
+    """Tasks whose record the master deleted while their framework still existed."""
     preempted: set[str] = field(default_factory=set)
-    """Those that were preempted, or whose executor was."""
+    """Tasks that were preempted, directly or with their executor."""
     removed: set[str] = field(default_factory=set)
-    """Frameworks."""
+    """The ids of removed frameworks."""
     offers: int = 0
     expired: int = 0
-    """Resource offers: all, and those that stood until their time was up."""
+    """The number of resource offers made, and the number that expired."""
     late_s_max: float = 0.0
     _records: dict[tuple[str, ...], Any] = field(default_factory=dict)
-    """By the parts of the key from the kind on."""
+    """Live records, keyed by the key's components from the record kind on."""
     _links: dict[str, dict[str, str]] = field(default_factory=dict)
-    """What each task of a framework has under ``framework``, by its own id."""
+    """The ``framework`` field of each framework task, by Synod's task id."""
     _late_s: dict[tuple[str, ...], float] = field(default_factory=dict)
-    """Of each hold."""
+    """The time for which each hold has been overdue."""
 
     def fold(self, timed: Sequence[tuple[float, Commit]]) -> FrameworkHistory:
-        """Take in a whole history: each commit with its time, in seconds of the wall clock."""
+        """Replay a whole history, given as (wall-clock seconds, commit) pairs."""
         spans, before = _schedulers(timed), -inf
         for now, commit in timed:
             is_working = any(first < commit.revision <= last for first, last in spans)
-            found = list(self._wait(now, min(max(now - before, 0.0), SILENCE_S) if is_working else 0.0))
-            # Holds last: they are judged by the capacity and the subscriptions that the commit leaves.
+            problems = list(self._wait(now, min(max(now - before, 0.0), SILENCE_S) if is_working else 0.0))
+            # Holds come last: they are checked against the capacity and subscriptions after the commit.
             for key, value, *_ in sorted(commit.changes, key=lambda change: "/hold/" in change[0]):
                 root, *parts = key.split("/")
                 if root in ("cluster", "launch") and parts[0] == self.cluster and len(parts) > 2:
-                    where = tuple(parts[1:]) if root == "cluster" else (root, *parts[1:])
-                    found += self._change(where, decode(value), now)
-            self.violations += (f"revision {commit.revision}: {text}" for text in found)
+                    path = tuple(parts[1:]) if root == "cluster" else (root, *parts[1:])
+                    problems += self._change(path, decode(value), now)
+            self.violations += (f"revision {commit.revision}: {text}" for text in problems)
             before = now
         return self
 
     def leftovers(self) -> list[str]:
-        """Return what the frameworks that were removed still have."""
+        """Return a violation for each record that still belongs to a removed framework."""
         return [
-            f"{'/'.join(where)} of the removed framework {owner} stays"
-            for where, record in self._records.items()
-            if (owner := self._owner(where, record)) in self.removed
+            f"{'/'.join(path)} of the removed framework {owner} stays"
+            for path, record in self._records.items()
+            if (owner := self._owner(path, record)) in self.removed
         ]
 
-    def _owner(self, where: tuple[str, ...], record: Any) -> str | None:
-        kind = where[0]
+    def _owner(self, path: tuple[str, ...], record: Any) -> str | None:
+        kind = path[0]
         if kind in _BY_FRAMEWORK:
-            return where[1]
+            return path[1]
         if kind == "hold":
             return str(record["claimant"].split("/")[1]) if record["claimant"].startswith(FRAMEWORK) else None
-        if kind == "task" and self._records.get(("status", *where[1:]), {}).get("lastStatus") == "STOPPED":
-            return None  # its agent deletes it in time
-        return self._links.get(where[2], {}).get("id") if kind in _BY_TASK else None
+        if kind == "task" and self._records.get(("status", *path[1:]), {}).get("lastStatus") == "STOPPED":
+            return None  # its agent will delete it eventually
+        return self._links.get(path[2], {}).get("id") if kind in _BY_TASK else None
 
     def _wait(self, now: float, worked_s: float) -> Iterator[str]:
-        for where, before_s in self._late_s.items():
-            hold = self._records[where]
+        for path, before_s in self._late_s.items():
+            hold = self._records[path]
             framework = _offered_to(hold)
             is_orphan = framework and ("subscription", framework) not in self._records
             due_s = worked_s if is_orphan else min(worked_s, max(0.0, now - hold["heldUntil"]))
-            self._late_s[where] = late_s = before_s + due_s
+            self._late_s[path] = late_s = before_s + due_s
             self.late_s_max = max(self.late_s_max, late_s)
             if before_s <= LATE_S < late_s:
                 what = "its framework's subscription" if is_orphan else "its limit"
-                yield f"{'/'.join(where)} for {hold['claimant']} has outlived {what} by {LATE_S:g} s"
+                yield f"{'/'.join(path)} for {hold['claimant']} has outlived {what} by {LATE_S:g} s"
 
-    def _change(self, where: tuple[str, ...], record: Any, now: float) -> Iterator[str]:
-        kind, old = where[0], self._records.pop(where, None)
+    def _change(self, path: tuple[str, ...], record: Any, now: float) -> Iterator[str]:
+        kind, old = path[0], self._records.pop(path, None)
         if record is not None:
-            self._records[where] = record
+            self._records[path] = record
         if kind == "framework" and (record is None or record.get("removedAt") is not None):
-            self.removed.add(where[1])
-        elif kind == "launched" and old and record is None and where[1] not in self.removed:
+            self.removed.add(path[1])
+        elif kind == "launched" and old and record is None and path[1] not in self.removed:
             self.acknowledged.add(old["taskId"])
         elif kind == "task" and record and "framework" in record:
-            yield from self._task(where[2], record)
+            yield from self._task(path[2], record)
         elif kind == "hold" and record is None:
-            self._late_s.pop(where, None)
+            self._late_s.pop(path, None)
             self.expired += bool(old and _offered_to(old) and now >= old["heldUntil"])
         elif kind == "hold":
             if old is None or old["heldUntil"] != record["heldUntil"]:
-                self._late_s[where] = 0.0
+                self._late_s[path] = 0.0
             if old is None and _offered_to(record):
-                yield from self._offered(where[1], record)
+                yield from self._offered(path[1], record)
             elif _offered_to(record) and record["heldUntil"] > old["heldUntil"]:
                 yield f"an offer to {record['claimant']} is prolonged"
 
@@ -130,8 +130,8 @@ class FrameworkHistory:
             self.placed.add(task)
         self._links[own_id] = link
         if record.get("stoppedReason", "").startswith("Preempted"):
-            inside = (it for it in self._links.values() if it.get("executor") == own_id)
-            self.preempted.update(it["taskId"] for it in (link, *inside) if it.get("taskId"))
+            inside = (member for member in self._links.values() if member.get("executor") == own_id)
+            self.preempted.update(member["taskId"] for member in (link, *inside) if member.get("taskId"))
 
     def _offered(self, instance: str, hold: dict[str, Any]) -> Iterator[str]:
         self.offers += 1
@@ -150,7 +150,7 @@ def _offered_to(hold: dict[str, Any]) -> str:
 
 
 def _schedulers(timed: Sequence[tuple[float, Commit]]) -> list[tuple[int, int]]:
-    """Return the first and the last revision of each client that is a scheduler: it has taken a hold."""
+    """Return the first and last revision of each scheduler, that is, each client that has taken a hold."""
     spans: dict[str, tuple[int, int]] = {}
     takers = set()
     for _, commit in timed:

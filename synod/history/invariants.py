@@ -1,11 +1,11 @@
-"""What must hold of each client kind's keys at every revision, judged from the commits alone.
+"""Invariants of each workload's keys, checked at every revision from the commits alone.
 
-The check (``synod.history.check``) judges every offer by the conditions that it named. This judges
-the outcome, and knows nothing of conditions: money is neither made nor lost, lists only grow, by one
-element that is new, counters stay in their bounds, capacity that is left and capacity that is claimed
-are all there is. Of what is built on the journal: nobody writes what a lock protects after a later
-holder, each item leaves its queue once, when it was done, and each count is one more than the one
-before. A fault that both the journal and the replay took for right would still show here.
+``synod.history.check`` verifies each offer against its own conditions. This module ignores conditions
+and checks the resulting state: the bank's total is constant, lists grow by one unique element at a
+time, counters stay within bounds, and free plus claimed capacity equals the total. For the recipes: no
+lock holder writes after a later holder, each item leaves the queue exactly once, when it is completed,
+and the counter rises by one at a time. This catches a bug that the journal and the reference model
+have in common.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ COUNTER_MAX = 20
 
 @dataclass(slots=True)
 class Invariants:
-    """Folds commits in revision order, and collects what was wrong."""
+    """Replays commits in revision order and collects violations."""
 
     space: dict[str, str] = field(default_factory=dict)
     violations: list[str] = field(default_factory=list)
     judged: int = 0
-    """How many commits touched keys that are judged here."""
+    """The number of commits that touched checked keys (a commit counts once per key group)."""
     _elements: set[str] = field(default_factory=set)
 
     def fold(self, commits: Iterable[Commit]) -> Invariants:
@@ -49,13 +49,13 @@ class Invariants:
                 else:
                     self.space[change.key] = change.value
                 kinds.add((kind, rest.partition("/")[0] if kind in ("capacity", "task") else ""))
-            judges = {"bank": self._bank, "capacity": self._instance, "task": self._instance}
+            checks = {"bank": self._bank, "capacity": self._instance, "task": self._instance}
             for kind, name in sorted(kinds):
-                if kind in judges:
-                    judges[kind](commit, name)
+                if kind in checks:
+                    checks[kind](commit, name)
                 if kind == "counter":
                     self._counters(commit)
-                self.judged += kind in judges or kind in ("counter", "guarded", "list", "queue", "tally")
+                self.judged += kind in checks or kind in ("counter", "guarded", "list", "queue", "tally")
         return self
 
     def _wrong(self, commit: Commit, text: str) -> None:
@@ -75,7 +75,7 @@ class Invariants:
         self._once(commit, element, f"{change.key}: {element!r} is appended a second time")
 
     def _built(self, commit: Commit, change: Change) -> None:
-        """Judge a write under a lock, a count, or a number that was got by counting."""
+        """Check a recipe's write: a lock-protected key, the counter, or a value that the counter returned."""
         before, after = self.space.get(change.key), change.value
         if change.key == "guarded/by" and int(after or 0) < int(before or 0):
             self._wrong(commit, f"holder {after} of the lock wrote after holder {before}")
@@ -85,7 +85,7 @@ class Invariants:
             self._once(commit, f"got {after}", f"two have counted to {after}")
 
     def _queue(self, commit: Commit) -> None:
-        """Judge what a commit does to the queue, before it is done."""
+        """Check a commit's changes to the queue. Call this before applying them to ``space``."""
         removed, done = [], []
         for key, value, *_lease in commit.changes:
             if key == "queue/done":

@@ -1,13 +1,13 @@
-"""What jobs and quotas promise, checked in the journal's history at every revision.
+"""Checker for the invariants of jobs and quotas, at every revision of the commit log.
 
-Like ``placements``, it reads the commits alone and shares no code with the scheduler.
+Like ``placements``, it reads only the commits and shares no code with the scheduler.
 
-* No team is over its maximum, and its quota is its maximum minus its charges (if nobody lowers it).
-* A team's task is charged exactly while it has a claim (if no agent is of an earlier release).
-* A task without one is placed only behind a task that has one.
-* No task of a job has two attempts that count at once, or an attempt after one that succeeded.
-* An attempt has one outcome, and has succeeded only if its task exited with 0.
-* When a job ends, every attempt of it has its outcome.
+* No team exceeds its maximum (unless that is lowered), and its quota is its maximum minus its charges.
+* A team's task is charged exactly while it has a capacity claim (unless an agent runs an earlier release).
+* A task without a claim is placed only as the relay successor of a task that has one.
+* No task of a job has two live attempts at once, or another attempt after a successful one.
+* An attempt has one outcome, and succeeds only if its task exited with 0.
+* When a job ends, each of its attempts has an outcome.
 """
 
 from __future__ import annotations
@@ -28,21 +28,21 @@ Which = tuple[str, str, int]
 
 @dataclass(slots=True)
 class JobHistory:
-    """Folds the commits of one cluster, and remembers what was wrong."""
+    """Replays the commits of one cluster and collects violations."""
 
     cluster: str = "default"
     violations: list[str] = field(default_factory=list)
     outcomes: dict[tuple[str, str, int, int], str] = field(default_factory=dict)
-    """By job, step, index and attempt."""
+    """Each attempt's outcome, by (job, step, index, attempt)."""
     attempts: dict[tuple[str, str, int, int], dict[str, Any]] = field(default_factory=dict)
-    """Their whole records."""
+    """Each attempt's full record, under the same key."""
     states: dict[str, str] = field(default_factory=dict)
-    """By job."""
+    """Each job's state."""
     followers: int = 0
     handed_back: int = 0
-    """How many tasks of relays were placed without a claim, and how many of those were deleted unreported."""
+    """The number of relay tasks placed without a claim, and of those deleted before reporting a status."""
     _records: dict[str, dict[str, Any]] = field(default_factory=dict)
-    """Shares, quotas, charges, tasks and statuses: by kind, and the last name in their key."""
+    """Shares, quotas, charges, tasks and statuses, by kind and then by the key's last component."""
     _open: dict[Which, int] = field(default_factory=dict)
     _succeeded: set[Which] = field(default_factory=set)
     _placed: set[str] = field(default_factory=set)
@@ -57,13 +57,15 @@ class JobHistory:
             begun = [
                 parts[-1] for parts, value in ours if parts[2] == "task" and parts[-1] not in self._placed
             ]
-            found = [
-                it for parts, value in ours for it in self._change(parts, decode(value) if value else None)
+            problems = [
+                problem
+                for parts, value in ours
+                for problem in self._change(parts, decode(value) if value else None)
             ]
-            found += self._judge_followers(begun)
+            problems += self._judge_followers(begun)
             if any(parts[2] in ("share", "quota", "charge", "task", "status") for parts, _ in ours):
-                found += self._judge_quotas()
-            self.violations += (f"revision {commit.revision}: {text}" for text in found)
+                problems += self._judge_quotas()
+            self.violations += (f"revision {commit.revision}: {text}" for text in problems)
         return self
 
     def _of(self, kind: str) -> dict[str, Any]:
@@ -78,7 +80,9 @@ class JobHistory:
             self.states[parts[3]] = state = record.get("state", "WAITING")
             if state not in ("WAITING", "RUNNING"):
                 yield from (
-                    f"{it} has no outcome, but its job has ended" for it in self._open if it[0] == parts[3]
+                    f"{task} has no outcome, but its job has ended"
+                    for task in self._open
+                    if task[0] == parts[3]
                 )
         elif parts[2] in ("share", "quota", "charge", "task", "status"):
             if record is None:
@@ -95,7 +99,7 @@ class JobHistory:
 
     def _hand_back(self, task: str, link: dict[str, Any]) -> None:
         which = link["job"], link["step"], link["index"]
-        if self._open.get(which) == link["attempt"]:  # else it was given up with its machine
+        if self._open.get(which) == link["attempt"]:  # otherwise it was abandoned with its machine
             del self._open[which]
             self._placed.remove(task)
             self.handed_back += 1
@@ -125,7 +129,7 @@ class JobHistory:
         if attempt["outcome"] == "SUCCEEDED":
             self._succeeded.add(which)
             status = self._of("status").get(attempt["task"], {})
-            if [each.get("exitCode") for each in status.get("containers", ())] != [0]:
+            if [container.get("exitCode") for container in status.get("containers", ())] != [0]:
                 yield f"{which} succeeded, but its task did not exit with 0"
 
     def _judge_quotas(self) -> Iterable[str]:

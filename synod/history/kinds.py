@@ -1,24 +1,24 @@
-"""The kinds of clients: each does one thing over and over, in the way that catches one kind of fault.
+"""Workloads. Each repeats one access pattern that is designed to expose one class of anomaly.
 
 ====================  =======================================================================
-kind                  what it is after
+workload              anomalies that it looks for
 ====================  =======================================================================
 register              lost, stale and reordered writes of single keys
-bank                  half an offer, a premise that was not checked: the sum of all accounts stays
-lists                 doubled, lost and reordered appends
-counters              bounds of ``adjust`` under contention
+bank                  partial commits and unchecked conditions: the total balance must be constant
+lists                 duplicated, lost and reordered appends
+counters              ``adjust`` exceeding its bounds under contention
 sets                  members added or removed twice
-leases                a lease that ends too early, or takes too much or too little with it
-schedulers            capacity and ports given out twice: optimistic claims as schedulers make them
-readers               stale reads: each node is asked by itself, not only who leads
-recipes               a lock that two hold, an item done twice or lost, a count that is off
-tails                 filtered tails that begin anywhere, and end, and begin again
-etcd                  etcd's API at any node: transactions, reads and watches (``etcd.Etcd``)
-mixed                 everything else at once (``load.Worker``)
+leases                a lease that expires early, or deletes the wrong set of keys
+schedulers            capacity or ports allocated twice by optimistic claims, as schedulers make them
+readers               stale reads: every node is queried directly, not only the leader
+recipes               a lock with two holders, a queue item lost or processed twice, a wrong count
+tails                 errors in short-lived filtered tails that start at random revisions
+etcd                  errors in etcd's transactions, reads and watches, on any node (``etcd.Etcd``)
+mixed                 all other operations, combined (``load.Worker``)
 ====================  =======================================================================
 
-What must hold of each kind's keys at every revision is judged by ``synod.history.invariants``, besides
-all that the check judges of every offer. Keys are reused, so that the judge's work stays bounded.
+``synod.history.invariants`` checks each workload's keys at every revision, in addition to the checker's
+rules for every offer. Keys are reused, so that the cost of checking stays bounded.
 """
 
 from __future__ import annotations
@@ -55,13 +55,13 @@ TAIL_S = 3.0
 RECIPE_TIMEOUT_S = 5.0
 RECIPE_TTL_S = (1.0, 2.0, 4.0)
 DIRECT_TIMEOUT_S = 8.0
-"""How long a certain node is waited for: a paused one answers when it wakes, and must be right then."""
+"""Timeout of a request to a specific node. A paused node responds when it resumes, and must be correct."""
 
 
 @dataclass(slots=True)
 class Kind:
-    """One worker: ``setup`` creates the keys that it needs, ``step`` does one thing. Its randomness is its
-    own, so a seed fixes what it tries."""
+    """Base class of a workload's worker: ``setup`` creates its keys, and ``step`` runs one iteration. Each
+    worker has its own random generator, so the seed determines its choices."""
 
     client: RecordingClient
     rng: random.Random
@@ -76,7 +76,7 @@ class Kind:
         raise NotImplementedError
 
     async def _create(self, items: dict[bytes, bytes]) -> None:
-        """Make these keys in one offer, unless another worker has made them."""
+        """Create these keys in one offer, unless another worker already has."""
         puts = tuple(Put(key, value) for key, value in items.items())
         await self.client.offer(Offer(puts, expect=tuple((key, 0) for key in items)))
 
@@ -86,12 +86,12 @@ class Kind:
     async def _get(
         self, keys: Sequence[bytes], consistency: Consistency = LINEARIZABLE
     ) -> list[Record | None]:
-        """Read; no records at all where there was no answer."""
-        found = await self.client.get(keys, consistency)
-        if found is None:
+        """Read keys. Return an empty list if the read failed."""
+        response = await self.client.get(keys, consistency)
+        if response is None:
             return []
-        self.seen = found[0]
-        return found[1]
+        self.seen = response[0]
+        return response[1]
 
 
 class Register(Kind):
@@ -103,9 +103,9 @@ class Register(Kind):
             await self._get([key], self._consistency())
         elif draw < 0.6:
             await self.client.offer(Offer((Put(key, value),)))
-        elif found := await self._get([key], self._consistency()):
+        elif records := await self._get([key], self._consistency()):
             await self.client.offer(
-                Offer((Put(key, value),), expect=((key, found[0].mod if found[0] else 0),))
+                Offer((Put(key, value),), expect=((key, records[0].mod if records[0] else 0),))
             )
 
 
@@ -118,16 +118,19 @@ class Bank(Kind):
             await self.client.scan(b"bank/", b"bank0", self._consistency())
             return
         source, target = self.rng.sample(BANK, 2)
-        found = await self._get([source, target], self._consistency())
-        if not found or found[0] is None or found[1] is None:
+        records = await self._get([source, target], self._consistency())
+        if not records or records[0] is None or records[1] is None:
             return
-        has, other = int(found[0].value), int(found[1].value)
-        amount = self.rng.randint(0, min(has, 20))
-        puts = (Put(source, b"%d" % (has - amount)), Put(target, b"%d" % (other + amount)))
+        source_balance, target_balance = int(records[0].value), int(records[1].value)
+        amount = self.rng.randint(0, min(source_balance, 20))
+        puts = (
+            Put(source, b"%d" % (source_balance - amount)),
+            Put(target, b"%d" % (target_balance + amount)),
+        )
         if self.rng.random() < 0.5:
             await self.client.offer(Offer(puts, reads=(source, target), at=self.seen))
         else:
-            await self.client.offer(Offer(puts, expect=((source, found[0].mod), (target, found[1].mod))))
+            await self.client.offer(Offer(puts, expect=((source, records[0].mod), (target, records[1].mod))))
 
 
 class Lists(Kind):
@@ -135,10 +138,10 @@ class Lists(Kind):
 
     async def step(self) -> None:
         key = b"list/%d/%d" % (self.rng.randrange(2), self.generation)
-        found = await self._get([key], self._consistency())
-        if not found:
+        records = await self._get([key], self._consistency())
+        if not records:
             return
-        record = found[0]
+        record = records[0]
         value = record.value if record else b""
         if value.count(b",") >= LIST_ELEMENTS_MAX:
             self.generation += 1
@@ -181,8 +184,8 @@ class Sets(Kind):
 
 
 class Leases(Kind):
-    """Grants, keeps alive for a while, then revokes, or forgets: that lease must end by itself, and
-    not before its term is over."""
+    """Grants a lease, renews it for a while, then revokes or abandons it. An abandoned lease must expire,
+    but not before its TTL has elapsed."""
 
     lease = 0
     renewals = 0
@@ -199,7 +202,7 @@ class Leases(Kind):
         await trio.sleep(self.rng.uniform(0.1, 0.6))
         if self.renewals > 0:
             self.renewals -= 1
-            # Half of them at one certain node: one that led a moment ago must not say yes any more.
+            # Send half of the renewals to a specific node: a deposed leader must not acknowledge them.
             nodes = self.client.nodes
             node = self.rng.choice(nodes) if nodes and self.rng.random() < 0.5 else None
             kept = await self.client.keep_alive(self.lease, node)
@@ -215,7 +218,7 @@ class Leases(Kind):
 
 
 class Scheduler(Kind):
-    """Claims capacity from what it has read, which may be old: the offer's bounds and sets decide."""
+    """Claims capacity based on possibly stale reads; the offer's bounds and sets catch conflicts."""
 
     async def setup(self) -> None:
         for instance in range(INSTANCES):
@@ -226,14 +229,14 @@ class Scheduler(Kind):
         task = b"%s-%d" % (self.name.encode(), self.rng.randrange(TASKS_MAX))
         capacities = [b"capacity/%d" % instance for instance in range(INSTANCES)]
         places = [b"task/%d/%s" % (instance, task) for instance in range(INSTANCES)]
-        found = await self._get([*capacities, *places], self._consistency())
-        if not found:
+        records = await self._get([*capacities, *places], self._consistency())
+        if not records:
             return
-        for instance, record in enumerate(found[INSTANCES:]):
+        for instance, record in enumerate(records[INSTANCES:]):
             if record is not None:
                 await self._stop(instance, places[instance], record)
                 return
-        left = [msgpack.unpackb(r.value)["cpu"] if r and r.value else 0 for r in found[:INSTANCES]]
+        left = [msgpack.unpackb(r.value)["cpu"] if r and r.value else 0 for r in records[:INSTANCES]]
         cpu = self.rng.randint(1, 4)
         fitting = [instance for instance in range(INSTANCES) if left[instance] >= cpu]
         instance = min(fitting, key=lambda i: left[i]) if fitting else self.rng.randrange(INSTANCES)
@@ -257,7 +260,7 @@ class Scheduler(Kind):
 
 
 class Readers(Kind):
-    """Asks each node by itself, whoever leads: a node that is cut off or behind must not answer."""
+    """Reads from each node directly: a partitioned or lagging node must not serve a stale read."""
 
     async def step(self) -> None:
         node = self.rng.choice(self.client.nodes)
@@ -266,14 +269,14 @@ class Readers(Kind):
 
 
 class Recipes(Kind):
-    """Works with ``journal.recipes``, and misuses them as programs do that stood still: what a lock protects
-    is offered again after the lock was given back, and counts only if nobody else has had it since."""
+    """Exercises ``journal.recipes``, and imitates a stalled lock holder: it repeats a fenced write after
+    releasing the lock. That write may commit only if no other client has acquired the lock since."""
 
     number = 0
 
     async def step(self) -> None:
         journal = RecordedJournal(self.client)
-        with suppress(JournalError):  # lost, late, refused or unknown: the judge decides if that was in order
+        with suppress(JournalError):  # rejected, timed out, failed or indeterminate: the checker validates it
             await self.rng.choice([self._guarded, self._enqueue, self._work, self._count])(journal)
 
     async def _guarded(self, journal: Journal) -> None:

@@ -1,9 +1,9 @@
-"""Load that is worth checking: clients that read, claim, create, delete and tail, all recorded.
+"""Load generator: runs clients that read, claim, create, delete and tail, and records their history.
 
-``python -m synod.history.load`` is one client process: several clients, each with a connection
-of its own and a few workers of one kind (``synod.history.kinds``), until SIGTERM. Few keys, so
-that conflicts are common; every kind of condition and mutation, so that the check has something to
-say about each; a pause between two operations of a worker, because the aim is many different
+``python -m synod.history.load`` is one client process that runs until SIGTERM. Each of its clients
+has its own connection and a few workers of one workload (``synod.history.kinds``). The workloads
+use few keys, so that conflicts are common, and every type of condition and mutation, so that the
+checker covers them all. Workers pause between operations, because the aim is many different
 interleavings, not throughput.
 """
 
@@ -52,11 +52,11 @@ CAPACITY = b"load/capacity"
 CAPACITY_CPU = 12
 VALUE_BYTES = 128
 TAIL_TIMEOUT_S = 20.0
-"""How far behind its own client's offers a tail may be in the end."""
+"""The time allowed at shutdown for a tail to catch up with its own client's offers."""
 
 
 class Worker(Kind):
-    """The kind ``mixed``."""
+    """The ``mixed`` workload."""
 
     claimed = 0
     lease = 0
@@ -85,12 +85,12 @@ class Worker(Kind):
         await step()
 
     async def _increment(self) -> None:
-        """Read, add one, write: what optimistic concurrency is for."""
+        """Increment a counter by an optimistic read-modify-write."""
         key = self.rng.choice(COUNTERS)
-        found = await self._get([key], self._consistency())
-        if not found:
+        records = await self._get([key], self._consistency())
+        if not records:
             return
-        (record,) = found
+        (record,) = records
         count = int(record.value) if record is not None and record.value else 0
         put = Put(key, b"%d" % (count + 1))
         if self.rng.random() < 0.5:
@@ -102,7 +102,7 @@ class Worker(Kind):
         await self.client.offer(Offer((Put(self.rng.choice(ITEMS), self._value()),)))
 
     async def _claim(self) -> None:
-        """Claim a part of the capacity, or give back what is held: bounds on both sides."""
+        """Claim some capacity, or release the current claim. This exercises both bounds."""
         amount = self.claimed if self.claimed else self.rng.randint(1, 4)
         delta = amount if self.claimed else -amount
         adjust = Adjust(CAPACITY, {"cpu": delta}, {"cpu": 0}, {"cpu": CAPACITY_CPU})
@@ -122,7 +122,7 @@ class Worker(Kind):
             await self.client.offer(Offer((Delete(key),), reads=(key,), at=self.seen))
 
     async def _alone_in_range(self) -> None:
-        """Write only if nothing of a range has changed since it was scanned."""
+        """Scan a range, then write on condition that the range is unchanged."""
         revision = await self.client.scan(*ITEM_RANGE)
         if revision is not None:
             self.seen = revision
@@ -135,13 +135,13 @@ class Worker(Kind):
         await self.client.offer(Offer((clear, Put(b"load/cleared", b"%d" % first))))
 
     async def _many(self) -> None:
-        """Some offers in one message, each with a verdict of its own."""
+        """Submit a batch of offers, each of which gets its own verdict."""
         offers = [Offer((Put(self.rng.choice(ITEMS), self._value()),)) for _ in range(6)]
         offers.append(Offer((Put(COUNTERS[0], b"0"),), reads=(COUNTERS[0],), at=self.seen))
         await self.client.offer_many(offers)
 
     async def _lease(self) -> None:
-        """Grant a lease with two bound keys, or revoke it: the keys go with it."""
+        """Grant a lease with two attached keys, or revoke it, which deletes the keys."""
         if self.lease:
             if isinstance(await self.client.offer(Offer((LeaseRevoke(self.lease),))), int):
                 self.lease = 0
@@ -167,7 +167,7 @@ ALL_KINDS: dict[str, type[Kind]] = {MIXED: Worker, **KINDS, "etcd": Etcd}
 
 
 def _patience(load: Load, seed: float) -> Callable[[], Timeout]:
-    """Let a part of the offers give up early: their outcome is unknown then, and asked about."""
+    """Return a timeout generator that cuts some offers short, to exercise indeterminate outcomes."""
     rng = random.Random(seed)
     return lambda: rng.uniform(0.05, 2.0) if rng.random() < load.impatient else DEFAULT
 
@@ -212,7 +212,7 @@ async def _work(worker: Kind, pause_s: float, rng: random.Random, stop: trio.Eve
 
 
 class Follower:
-    """The client's own tail, recorded: it goes on at another node when its node fails."""
+    """The client's recorded tail. It resumes on another node when its node fails."""
 
     def __init__(self, journal: Journal, recorder: Recorder, name: str, after: int = 0) -> None:
         self._journal = journal
@@ -242,7 +242,7 @@ class Follower:
 
 @dataclass(slots=True)
 class Load:
-    """What one process does."""
+    """The load settings of one process."""
 
     clients: int = 2
     workers: int = 2
@@ -251,11 +251,11 @@ class Load:
     tail: bool = True
     name: str = field(default="load")
     kinds: tuple[str, ...] = (MIXED,)
-    """What its clients are, in turn: each one of ``ALL_KINDS``."""
+    """Workload names from ``ALL_KINDS``, assigned to the clients round-robin."""
     after: int = 0
-    """From where its tails follow."""
+    """The revision after which the tails start."""
     impatient: float = 0.0
-    """Which part of the offers gives up within two seconds."""
+    """The fraction of offers that get a timeout of at most two seconds."""
 
 
 async def run(
@@ -263,26 +263,26 @@ async def run(
 ) -> None:
     """Run the clients of one process until SIGTERM or SIGINT.
 
-    ``leashed``: also until its standard input ends, which it does with the process at the other end. Then
-    nobody will judge the history, and what is under way is dropped.
+    With ``leashed``, also stop when standard input closes, which happens when the parent process exits. The
+    history will not be checked in that case, so operations in flight are abandoned.
     """
     stop = trio.Event()
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         async with trio.open_nursery() as nursery:
 
-            async def listen() -> None:
+            async def wait_for_signal() -> None:
                 await anext(signals)
                 stop.set()
 
-            async def hold_on() -> None:
-                async with trio.lowlevel.FdStream(os.dup(sys.stdin.fileno())) as leash:
-                    while await leash.receive_some():
+            async def wait_for_stdin_close() -> None:
+                async with trio.lowlevel.FdStream(os.dup(sys.stdin.fileno())) as stdin:
+                    while await stdin.receive_some():
                         pass
                 nursery.cancel_scope.cancel()
 
-            nursery.start_soon(listen)
+            nursery.start_soon(wait_for_signal)
             if leashed:
-                nursery.start_soon(hold_on)
+                nursery.start_soon(wait_for_stdin_close)
             async with trio.open_nursery() as clients:
                 for number in range(load.clients):
                     name = f"{load.name}{number}"

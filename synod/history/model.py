@@ -1,9 +1,9 @@
-"""A space so naive that it is plainly right: every version of every key, in lists.
+"""The checker's reference model of the key space: every version of every key, in plain lists.
 
-It is the checker's own idea of what the fold does, written from ``docs/`` and the
-design, and it imports nothing of ``journal``: two programs that agree were written
-twice. It never forgets a version, so it can be asked about any past revision, and it
-does not care about speed.
+It is an independent implementation of the fold, written from ``docs/`` and the design. It
+imports nothing from ``journal``, so that agreement between the two is meaningful. It keeps
+every version, so any past revision can be queried, and it is written to be obviously
+correct rather than fast.
 """
 
 from __future__ import annotations
@@ -24,38 +24,38 @@ _MOD = attrgetter("mod")
 
 
 class Version(NamedTuple):
-    """A key from revision ``mod`` on. ``record`` None: deleted at ``mod``."""
+    """A key's state from revision ``mod`` on. ``record`` is None if the key was deleted at ``mod``."""
 
     mod: int
     record: Record | None
 
 
 class Failure(NamedTuple):
-    """Why an offer cannot be accepted in some state. ``reason`` is the journal's word, lower case."""
+    """The cause of an offer's rejection in some state. ``reason`` is the journal's reason in lower case."""
 
     reason: str
     key: str
     revision: int
-    """What a receipt says of the key: the revision of its last modification, or, where its value
-    is in the way, of its present value (0: it is absent, or of this very offer)."""
+    """The revision that a rejection reports: that of the key's last modification or, if the value caused the
+    failure, that of the current value (0 if the key is absent or was written by this same offer)."""
     text: str
 
 
 @dataclass(slots=True)
 class Effects:
-    """What an offer does to a state: the final value of every key it touches."""
+    """An offer's effect on a state: the final value of every key that it touches."""
 
     changes: dict[str, Change] = field(default_factory=dict)
     computed: set[str] = field(default_factory=set)
-    """Keys whose value is a map the journal computed: compared decoded, not by bytes."""
+    """Keys whose value is a map computed by the journal. They are compared decoded, not byte by byte."""
     deleted: set[str] = field(default_factory=set)
-    """Keys that were deleted on the way: a later put of the same offer creates them anew."""
+    """Keys deleted at some point in the offer: a later put in the same offer recreates them."""
     granted: set[int] = field(default_factory=set)
     revoked: set[int] = field(default_factory=set)
 
 
 def decode(value: str | None) -> Any:
-    """Return a value as msgpack means it; the raw string where it is no msgpack."""
+    """Decode a value as msgpack; return the raw string if it is not valid msgpack."""
     if value is None:
         return None
     try:
@@ -70,10 +70,10 @@ def encode(value: Any) -> str:
 
 
 class Model:
-    """All revisions of a space."""
+    """All revisions of a key space."""
 
     def __init__(self, revision: int = 0, items: Iterable[tuple[str, Record]] = ()) -> None:
-        """Begin at ``revision``, where the space held ``items``."""
+        """Start at ``revision``, with ``items`` as the contents of the key space."""
         self.revision = revision
         self._versions = {key: [Version(record.mod, record)] for key, record in items}
         self._leases: dict[int, list[tuple[int, bool]]] = {}  # lease -> (revision, exists from there on)
@@ -87,14 +87,14 @@ class Model:
         return State(self, self.revision)
 
     def apply(self, revision: int, changes: Mapping[str, Change], effects: Effects | None = None) -> None:
-        """Make ``changes`` the next revision."""
+        """Apply ``changes`` as the next revision."""
         assert revision == self.revision + 1, (revision, self.revision)
         now = self.now
         deleted = effects.deleted if effects is not None else set()
         for key, change in changes.items():
             old = now.get(key)
             if change.value is None and old is None:
-                continue  # it came and went within the offer: nothing that others could read was changed
+                continue  # created and deleted within one offer: no visible change
             create, nth = (old.create, old.version + 1) if old and key not in deleted else (revision, 1)
             new = None if change.value is None else Record(create, revision, nth, change.lease, change.value)
             self._versions.setdefault(key, []).append(Version(revision, new))
@@ -106,7 +106,7 @@ class Model:
         self.revision = revision
 
     def lifetimes(self, lease: int) -> list[tuple[int, int | None]]:
-        """Return the revisions at which each known grant of ``lease`` began and ended; None: it has not."""
+        """Return the (start, end) revisions of each known grant of ``lease``; end is None if it is live."""
         events = [*self._leases.get(lease, ()), (None, False)]
         return [(begin, end) for (begin, exists), (end, _) in pairwise(events) if begin and exists]
 
@@ -118,14 +118,14 @@ class Model:
 
 
 class State:
-    """A model's space at one revision."""
+    """A view of the model's key space at one revision."""
 
     def __init__(self, model: Model, revision: int) -> None:
         self._model = model
         self.revision = revision
 
     def version(self, key: str) -> Version:
-        """Return the latest version, a deletion included. A key that never was counts as deleted at 0."""
+        """Return the latest version, including deletions. A key that never existed counts as deleted at 0."""
         versions = self._model._versions.get(key, [])
         index = bisect_right(versions, self.revision, key=_MOD)
         return versions[index - 1] if index else Version(0, None)
@@ -134,12 +134,12 @@ class State:
         return self.version(key).record
 
     def keys(self, start: str, end: str) -> Iterator[str]:
-        """Yield the keys of start <= key < end (end "": no bound) that ever were, in order."""
+        """Yield, in order, every key in [start, end) that has ever existed. An empty ``end`` is unbounded."""
         yield from sorted(key for key in self._model._versions if start <= key and (not end or key < end))
 
     def scan(self, start: str, end: str) -> list[tuple[str, Record]]:
-        found = ((key, self.get(key)) for key in self.keys(start, end))
-        return [(key, record) for key, record in found if record is not None]
+        records = ((key, self.get(key)) for key in self.keys(start, end))
+        return [(key, record) for key, record in records if record is not None]
 
     def lease_exists(self, lease: int) -> bool:
         exists = False
@@ -212,7 +212,7 @@ class _Overlay:
 
 
 def effects_of(offer: OfferAsked, state: State) -> Effects | Failure:
-    """Apply the mutations of ``offer`` in order; the first that cannot be is the failure."""
+    """Apply the mutations of ``offer`` in order. Return their effects, or the first failure."""
     overlay = _Overlay(state)
     for mutation in offer.mutations:
         failure = _mutate(overlay, mutation)
@@ -241,7 +241,7 @@ def _mutate(overlay: _Overlay, m: Mapping[str, Any]) -> Failure | None:
         return _members(overlay, m["remove"], m, add=False)
     elif "lease_grant" in m:
         lease = m["lease_grant"]
-        # One offer does not end a lease and renew it.
+        # An offer cannot revoke a lease and then grant it again.
         if overlay.lease_exists(lease) or lease in overlay.effects.revoked:
             return Failure("lease", "", 0, f"lease {lease} exists already")
         overlay.effects.granted.add(lease)
@@ -279,12 +279,12 @@ def _number(value: Any) -> bool:
 
 def _adjust(overlay: _Overlay, m: Mapping[str, Any]) -> Failure | None:
     key = m["adjust"]
-    found = _map_at(overlay, key)
-    if isinstance(found, Failure):
-        return found
+    fields = _map_at(overlay, key)
+    if isinstance(fields, Failure):
+        return fields
     mod = overlay.revision(key)
     for name, delta in m["deltas"].items():
-        present = found.get(name, 0)
+        present = fields.get(name, 0)
         if not _number(present):
             return Failure("type", key, mod, f"field {name!r} of {key!r} is {present!r}, not a number")
         result = present + delta
@@ -293,17 +293,17 @@ def _adjust(overlay: _Overlay, m: Mapping[str, Any]) -> Failure | None:
         if not low <= result <= high or (isinstance(result, int) and not INT_MIN <= result <= INT_MAX):
             text = f"field {name!r} of {key!r} would go from {present} to {result}, outside {low}..{high}"
             return Failure("bounds", key, mod, text)
-        found[name] = result
-    overlay.put(key, encode(found), overlay.lease(key), computed=True)
+        fields[name] = result
+    overlay.put(key, encode(fields), overlay.lease(key), computed=True)
     return None
 
 
 def _members(overlay: _Overlay, key: str, m: Mapping[str, Any], *, add: bool) -> Failure | None:
-    found = _map_at(overlay, key)
-    if isinstance(found, Failure):
-        return found
+    fields = _map_at(overlay, key)
+    if isinstance(fields, Failure):
+        return fields
     mod = overlay.revision(key)
-    present = found.get(m["field"], [])
+    present = fields.get(m["field"], [])
     if not isinstance(present, list):
         return Failure("type", key, mod, f"field {m['field']!r} of {key!r} is not a set")
     for member in m["members"]:
@@ -314,13 +314,13 @@ def _members(overlay: _Overlay, key: str, m: Mapping[str, Any], *, add: bool) ->
             present.append(member)
         else:
             present.remove(member)
-    found[m["field"]] = sorted(present, key=lambda member: (isinstance(member, str), member))
-    overlay.put(key, encode(found), overlay.lease(key), computed=True)
+    fields[m["field"]] = sorted(present, key=lambda member: (isinstance(member, str), member))
+    overlay.put(key, encode(fields), overlay.lease(key), computed=True)
     return None
 
 
 def same_value(expected: str | None, actual: str | None, *, computed: bool) -> bool:
-    """Compare a value that the model made with one that the journal made."""
+    """Compare a value from the model with one from the journal."""
     if not computed or expected is None or actual is None:
         return expected == actual
     same: bool = _canonical(decode(expected)) == _canonical(decode(actual))

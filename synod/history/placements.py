@@ -1,8 +1,8 @@
-"""What the cluster promises, checked in the journal's history: no oversubscription, nothing placed twice.
+"""Checker for the scheduler's invariants in the commit log: no oversubscription, no task placed twice.
 
-From the commits alone, revision by revision, and with an arithmetic of its own: what is left on an
-instance and what its tasks and holds claim is always what it registered, its tasks never claim more
-than that, no port is given out twice, and no task is on two instances.
+It replays the commits with its own arithmetic. At every revision, an instance's free capacity plus
+the claims of its tasks and holds equals its registered capacity, its tasks never claim more than
+that, no port is allocated twice, and no task is on two instances.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ STOPPED = "STOPPED"
 
 
 def claim_of(task: dict[str, Any]) -> str:
-    """Return the task whose claim a task of a relay uses; "" if it has its own."""
+    """Return the id of the task whose claim this relay task shares, or "" if it has its own claim."""
     return str(task.get("job", {}).get("claimOf", ""))
 
 
@@ -37,11 +37,11 @@ class Instance:
 
 @dataclass(slots=True)
 class Placements:
-    """Folds commits, and remembers what was wrong."""
+    """Replays commits and collects violations."""
 
     instances: dict[str, Instance] = field(default_factory=dict)
     placed: dict[str, int] = field(default_factory=dict)
-    """Task to the revision that placed it."""
+    """The revision at which each task was placed."""
     violations: list[str] = field(default_factory=list)
     claims_max: int = 0
     """The most tasks that held a claim at one revision."""
@@ -57,7 +57,7 @@ class Placements:
         return self
 
     def _change(self, commit: Commit, key: str, value: str | None) -> str | None:
-        """Take one change in; return the instance that it is about."""
+        """Apply one change; return the name of the instance that it concerns."""
         parts = key.split("/")
         if len(parts) < 4 or parts[0] != "cluster":
             return None

@@ -1,10 +1,10 @@
-"""The recorder: writes what clients saw, one JSON line an event, as it happens.
+"""The recorder, which appends each client event to a history file as one JSON line.
 
-A line is written (and flushed to the kernel) before an operation is sent and after
-it is answered, so a client process that is killed leaves a history in which its
-last operations have an unknown outcome, which is the truth. The clock is read
-before the invocation is written and after the answer has come: intervals are never
-recorded shorter than they were, so the checker never calls a correct journal wrong.
+A line is written (and flushed to the kernel) before a request is sent and after its
+response arrives, so a killed client process leaves a history whose last operations are
+correctly indeterminate. The clock is read before the invocation is written and after the
+response arrives. A recorded interval therefore contains the real one, and the checker's
+real-time constraints produce no false positives.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from synod.history.format import FORMAT, VERSION
 
 
 class Recorder:
-    """Writes one file. May be shared by the tasks and threads of one process."""
+    """Writer of one history file. The tasks and threads of a process may share it."""
 
     def __init__(
         self,
@@ -61,12 +61,12 @@ class Recorder:
             return self._next_op
 
     def invoke(self, client: str, op: int, kind: str, **asked: Any) -> None:
-        """Call this before the operation is sent."""
+        """Record an invocation. Call this before the request is sent."""
         now = self._clock_ns()
         self._write({"event": "invoke", "client": client, "op": op, "t": now, "kind": kind, **asked})
 
     def complete(self, client: str, op: int, **answer: Any) -> None:
-        """Call this after the answer has come."""
+        """Record a completion. Call this after the response has arrived."""
         now = self._clock_ns()
         self._write({"event": "complete", "client": client, "op": op, "t": now, **answer})
 
@@ -76,11 +76,11 @@ class Recorder:
         self._write({**event, "commits": commits})
 
     def note(self, text: str, **facts: Any) -> None:
-        """Say what was done to the cluster (a kill, a pause), for the reader of a report."""
+        """Record a nemesis event, such as a kill or a pause, as context for the report."""
         self._write({"event": "note", "t": self._clock_ns(), "text": text, **facts})
 
     def base(self, revision: int, items: list[Any]) -> None:
-        """Say what the space held before anything that is recorded here."""
+        """Record the contents of the key space before the first recorded operation."""
         self._write({"event": "base", "t": self._clock_ns(), "revision": revision, "items": items})
 
     def chain(self, node: int, slot: int, chain: str) -> None:

@@ -1,4 +1,4 @@
-"""What the check found, for a person: the first violation first, with what it involves."""
+"""The checker's report: the earliest violation, the operations involved and the preceding nemesis events."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ NOTES_SHOWN = 5
 
 
 class Rule(Enum):
-    """What must hold; the value is how a report says it."""
+    """The properties that the checker verifies. Each value is the wording used in reports."""
 
     TAIL_GAP = "a tail leaves no revision out"
     TAIL_DOUBLED = "a tail delivers each revision once"
@@ -65,13 +65,13 @@ class Violation:
 
 @dataclass(slots=True)
 class Report:
-    """``ok`` only if nothing was violated. ``counts`` says how much was looked at."""
+    """The checker's result. ``ok`` is true if there is no violation; ``counts`` tallies what was checked."""
 
     history: History
     violations: list[Violation] = field(default_factory=list)
     counts: Counter[str] = field(default_factory=Counter)
     commits: list[Commit] = field(default_factory=list)
-    """The final history, in revision order."""
+    """The commit log, in revision order."""
 
     @property
     def ok(self) -> bool:
@@ -85,10 +85,10 @@ class Report:
         return {violation.rule for violation in self.violations}
 
     def __str__(self) -> str:
-        looked = ", ".join(f"{count} {name}" for name, count in self.counts.items())
+        checked = ", ".join(f"{count} {name}" for name, count in self.counts.items())
         first = self.first
         if first is None:
-            return f"history check: all holds ({looked})"
+            return f"history check: all holds ({checked})"
         zero = min((operation.invoked for operation in self.history.operations), default=0)
         lines = [
             f"history check: VIOLATED: {first.rule.value} [{first.rule.name}]",
@@ -102,7 +102,7 @@ class Report:
         others = Counter(violation.rule.name for violation in self.violations if violation is not first)
         if others:
             lines.append("  and also: " + ", ".join(f"{count} {name}" for name, count in others.items()))
-        lines.append(f"  checked: {looked}")
+        lines.append(f"  checked: {checked}")
         return "\n".join(lines)
 
 
@@ -111,7 +111,7 @@ def seconds(time: int, zero: int) -> str:
 
 
 def describe(operation: Operation, zero: int = 0) -> str:
-    """Return one line: who, what, when, and what came of it."""
+    """Describe an operation in one line: its name, time span, request and response."""
     ended = seconds(operation.completed, zero) if operation.completed is not None else "never"
     span = f"{seconds(operation.invoked, zero)} to {ended}"
     return f"{operation.name} [{span}] {_asked(operation)} -> {_answered(operation)}"

@@ -1,4 +1,4 @@
-"""Who had seen which revision when: the floor under everything that begins later."""
+"""Revisions observed by clients over time: the lower bound for any operation invoked later."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from synod.history.format import Accepted, GetAnswered, Operation, Rejected, Sca
 
 
 class Seen:
-    """The highest revision seen before a time, and by which operation."""
+    """Index from a time to the highest revision observed before it, and the operation that observed it."""
 
     def __init__(self, observations: Iterable[tuple[int, int, Operation]]) -> None:
         ordered = sorted(observations, key=itemgetter(0))
@@ -21,13 +21,13 @@ class Seen:
         self._highest: list[tuple[int, Operation]] = list(accumulate(seen, partial(max, key=itemgetter(0))))
 
     def before(self, time: int) -> tuple[int, Operation | None]:
-        """Return the highest revision seen strictly before ``time`` (0, None: nothing was)."""
+        """Return the highest revision observed strictly before ``time`` and its operation, or (0, None)."""
         index = bisect_left(self._times, time)
         return self._highest[index - 1] if index else (0, None)
 
 
 def observations(operation: Operation) -> Iterable[tuple[int, int, Operation]]:
-    """Yield (time, revision, operation) for every revision that ``operation`` shows to exist."""
+    """Yield (time, revision, operation) for every revision that ``operation`` observed."""
     for message in operation.messages:
         if message.last >= message.first:
             yield message.time, message.last, operation

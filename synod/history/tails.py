@@ -1,4 +1,4 @@
-"""One tail by itself: contiguous, in order, nothing twice; and a filtered one against the history."""
+"""Checks of a single tail: no gaps, reordering or duplicates; a filtered tail must match the commit log."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ from synod.history.report import Rule
 
 
 class Fault(NamedTuple):
-    """The first thing that is wrong with a tail."""
+    """The first anomaly in a tail."""
 
     time: int
     rule: Rule
     text: str
     expected: int
-    """The revision that should have come."""
+    """The revision that should have been delivered."""
 
 
 def shape_fault(operation: Operation, asked: TailAsked) -> tuple[int, Fault | None]:
-    """Return (where the tail ends, its first fault)."""
+    """Return the tail's last revision and its first gap, duplicate or reordering, if any."""
     end = asked.after
     for message in operation.messages:
         if message.first != end + 1:
@@ -54,7 +54,7 @@ def _fault(time: int, operation: Operation, previous: int, got: int) -> Fault:
 
 
 def filter_fault(operation: Operation, commits: Mapping[int, Commit]) -> Fault | None:
-    """Return the first message of a filtered tail that does not carry what touches its prefixes and keys."""
+    """Return the first difference between a filtered tail and the commits that match its filter."""
     asked = operation.asked
     if not isinstance(asked, TailAsked) or not asked.is_filtered:
         return None
