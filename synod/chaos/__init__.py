@@ -1,7 +1,7 @@
-"""Harm done on purpose to real node processes under a recorded load, and the verdict on what came of it.
+"""Jepsen-style tests: fault injection on real node processes under a recorded workload, then a history check.
 
-``python -m synod.chaos`` (``make chaos``) runs in namespaces of its own: ``run`` is the program,
-``schedule`` draws from a seed what happens, ``arena`` holds the cluster and its clients, ``faults`` do
-and undo the harm, ``network`` is where nodes can be cut off, ``timeline`` and ``page`` draw the report.
-``live`` is the milder part for a local cluster: ``synod up --chaos``.
+``python -m synod.chaos`` (``make chaos``) runs in private Linux namespaces. ``run`` is the program,
+``schedule`` generates the faults from a seed, ``arena`` manages the cluster and its clients, ``faults`` is
+the nemesis, ``network`` creates partitions, and ``timeline`` and ``page`` render the report.
+``live`` is a milder variant for a local cluster: ``synod up --chaos``.
 """

@@ -1,8 +1,8 @@
-"""The cluster under test, its clients, and what is seen of both while harm is done.
+"""The cluster under test and its clients: operations for the nemesis, and monitoring.
 
-An ``Arena`` knows what was done on purpose: which nodes are down or paused, which links are cut, so
-that a node which ends by itself is noticed as what it is, a fault of ours. It asks every node twice a
-second how it is and writes that down beside the history (``samples.jsonl``), for the report's picture.
+An ``Arena`` tracks the injected faults (nodes that are down or paused, links that are cut), so that
+it can report any other exit of a node as a bug. It polls every node's status twice a second, and writes
+the samples next to the history (``samples.jsonl``) for the report's timeline.
 """
 
 from __future__ import annotations
@@ -49,16 +49,16 @@ SAMPLE_INTERVAL_S = 0.5
 SAMPLE_TIMEOUT_S = 0.4
 PROGRESS_OFFERS = 10
 PROGRESS_TIMEOUT_S = 20.0
-"""After all harm is undone, offers must be acknowledged again within so long."""
+"""After all faults are healed, offers must be acknowledged again within this time."""
 READY_TIMEOUT_S = 40.0
 FINISH_TIMEOUT_S = 60.0
 MEMBER_TIMEOUT_S = 20.0
 REJOIN_TIMEOUT_S = 40.0
-"""So long a node that was wiped may take until it votes again, when all harm is undone."""
+"""After all faults are healed, a wiped node must be a voter again within this time."""
 PROMOTION_TIMEOUT_S = 90.0
-"""So long the last promotion is tried again, when all harm is undone."""
+"""After all faults are healed, a pending promotion is retried for this long."""
 HISTORY_KEPT_S = 8.0
-"""Compaction leaves what is younger, for the clients' tails."""
+"""Compaction keeps revisions younger than this, for the clients' tails."""
 OVERLOAD_PER_CORE = 4.0
 """Above this load average a missed deadline says more about the machine than about the journal."""
 BULK_VALUE_BYTES = 64 * 1024
@@ -67,25 +67,25 @@ STORAGE_FAILED = 3
 
 
 class NoProgress(Exception):
-    """Harm was undone, and yet the journal does not go on."""
+    """The journal did not make progress in time: a liveness failure."""
 
 
 def overload() -> str:
-    """Say how overloaded this machine is; empty if it is not."""
+    """Describe this machine's load if it is overloaded; otherwise return an empty string."""
     load, cores = os.getloadavg()[0], len(os.sched_getaffinity(0))
     return f"load average {load:.0f} on {cores} cores" if load > OVERLOAD_PER_CORE * cores else ""
 
 
 FAILURES = NoProgress, ClientFailed, LocalClusterError, JournalError, trio.TooSlowError
-"""What ends a run early, and fails it."""
+"""The exceptions that abort a run and fail it."""
 
 
 class ChaosCluster(LocalCluster):
-    """A local cluster whose nodes are each in a network of its own, with a clock of its own."""
+    """A local cluster in which each node has its own network namespace and wall clock offset."""
 
     disks: Mapping[int, Path] = {}
     small_buffers: Collection[int] = ()
-    """Nodes that write tables often (``small_buffer``)."""
+    """Nodes that run with a small LevelDB write buffer, to flush tables often (``small_buffer``)."""
 
     def node_folder(self, node: int) -> Path:
         disk = self.disks.get(node)
@@ -109,7 +109,7 @@ class ChaosCluster(LocalCluster):
 
 
 class Arena:
-    """One run. All methods run under trio; what blocks is done in threads."""
+    """The state of one chaos run. Its methods run under trio, and blocking calls go to threads."""
 
     def __init__(
         self,
@@ -126,27 +126,27 @@ class Arena:
         self.network = network
         self.disks = dict(disks or {})
         self.fuse = dict(fuse or {})
-        """The disks in userspace, by node."""
+        """The FUSE disks, by node."""
         self.recorder = Recorder(folder / "chaos.jsonl", foreign_any=network is None)
         self.clients: list[ClientProcess] = []
         self.problems: list[str] = []
-        """What is wrong without any history having to be checked."""
+        """Failures found during the run, apart from the history check."""
         self.excused: list[str] = []
-        """Those of the problems that are deadlines missed on an overloaded machine."""
+        """The subset of ``problems`` that are deadlines missed on an overloaded machine."""
         self.down: set[int] = set()
         self.paused: set[int] = set()
         self.may_end: set[int] = set()
-        """Nodes that may end by themselves now, with ``STORAGE_FAILED``: their disk is full, or fails."""
+        """Nodes that are allowed to exit with ``STORAGE_FAILED`` now, because of an injected disk fault."""
         self.said: dict[int, NodeStatus] = {}
         self.numbers: dict[int, int] = {}
-        """The number in the cluster of the node in each place: another one where it was wiped."""
+        """Each node's current member id, which changes when the node rejoins after being wiped."""
         self.wiped: dict[int, int] = {}
-        """Nodes that have lost their folders and do not vote again yet, and the number that is lost."""
+        """Nodes that lost their data directory and are not voters again yet, with their old member ids."""
         self.put_back: set[int] = set()
-        """Those of them that are on an old copy."""
+        """The subset of ``wiped`` that was restored from a stale copy."""
         self.compacted = 0
         self.active: dict[int, str] = {}
-        """What is being done now, in words."""
+        """Descriptions of the active faults, by fault number."""
         self._say = say
         self._began = time.monotonic()
         self._samples = (folder / "samples.jsonl").open("a", encoding="utf-8")
@@ -154,14 +154,14 @@ class Arena:
         self._faults = 0
         self._revisions: list[tuple[float, int]] = []
         self.originals = tuple(cluster.nodes)
-        """Whom the clients know: enough of them stay."""
+        """The initial nodes. Clients know only their endpoints, so enough of them must remain members."""
         self.joining: int | None = None
-        """A node that is to vote, and does not yet."""
+        """A node that is being added and is not a voter yet."""
         self._newest = 0
         self._client_pauses: list[list[float]] = []
-        """From and to; a client is that far behind until it has caught up."""
+        """The [start, end] times of client pauses. A resumed client lags by that much until it catches up."""
 
-    # -- the record --------------------------------------------------------------------
+    # -- reporting ---------------------------------------------------------------------
 
     def say(self, text: str) -> None:
         self._say(f"[{time.monotonic() - self._began:7.1f}s] {text}")
@@ -172,7 +172,7 @@ class Arena:
         self.say(f"PROBLEM: {text}")
 
     def late(self, text: str) -> None:
-        """Note a problem that is a missed deadline."""
+        """Report a missed deadline; mark it as excused if the machine is overloaded."""
         if load := overload():
             text = f"{text} ({load})"
             self.excused.append(text)
@@ -185,7 +185,7 @@ class Arena:
 
     @contextlib.contextmanager
     def fault(self, kind: str, text: str, nodes: Sequence[int]) -> Iterator[int]:
-        """Note that harm is done, and when it is undone."""
+        """Record the start and end of a fault around a block; yield the fault's number."""
         self._faults += 1
         number = self._faults
         facts = {"number": number, "fault": kind, "nodes": list(nodes)}
@@ -205,8 +205,8 @@ class Arena:
         return self.cluster.nodes
 
     def leader(self) -> int | None:
-        """Return who leads by the highest ballot of what was sampled last."""
-        leaders = [(ballot_of(said), node) for node, said in self.said.items() if said.role == "leader"]
+        """Return the leader with the highest ballot in the latest status samples."""
+        leaders = [(ballot_of(status), node) for node, status in self.said.items() if status.role == "leader"]
         return max(leaders)[1] if leaders else None
 
     def by_rank(self, ranks: Sequence[int]) -> list[int]:
@@ -233,7 +233,7 @@ class Arena:
         self.down.discard(node)
 
     async def wipe(self, node: int) -> None:
-        """Kill a node that has said something, remove its folder, and start it with the same command."""
+        """Kill a node (its member id must be known), delete its directory, and restart it unchanged."""
         self.wiped[node] = self.numbers[node]
         await self.kill(node)
         await trio.to_thread.run_sync(self.cluster.mark_created, [node])
@@ -241,9 +241,9 @@ class Arena:
         await self.start(node)
 
     async def copy(self, node: int) -> Path:
-        """Copy a node's folder as it is at one moment: its process stands still for so long."""
+        """Take a point-in-time copy of a node's directory, pausing the node meanwhile."""
         copy = self.folder / f"copy-{node}"
-        if copy.exists():  # of a time when the node was gone before it could be put back
+        if copy.exists():  # left by an earlier fault, whose node went away before the restore
             await trio.to_thread.run_sync(_remove, copy)
         await self.pause(node)
         await trio.to_thread.run_sync(shutil.copytree, self.cluster.node_folder(node), copy)
@@ -251,7 +251,7 @@ class Arena:
         return copy
 
     async def restore(self, node: int, copy: Path) -> None:
-        """Kill a node that has said something, put its folder back, and start it with the same command."""
+        """Kill a node (its member id must be known), replace its directory with ``copy``, and restart it."""
         self.wiped[node] = self.numbers[node]
         self.put_back.add(node)
         await self.kill(node)
@@ -262,14 +262,14 @@ class Arena:
         await self.start(node)
 
     async def all_vote_again(self) -> None:
-        """Wait until those that were wiped have come back under other numbers. Raises ``NoProgress``."""
+        """Wait until all wiped nodes have rejoined as voters under new ids. Raises ``NoProgress``."""
         end = trio.current_time() + REJOIN_TIMEOUT_S
         while missing := [node for node in self.wiped if not self._votes_again(node)]:
             if trio.current_time() > end:
-                said = {node: f"{s.role} {s.health}" for node, s in sorted(self.said.items())}
+                states = {node: f"{s.role} {s.health}" for node, s in sorted(self.said.items())}
                 raise NoProgress(
                     f"nodes {missing} were wiped, and do not vote again {REJOIN_TIMEOUT_S:g} s after all"
-                    f" faults were healed; the nodes report {said}"
+                    f" faults were healed; the nodes report {states}"
                 )
             await trio.sleep(0.1)
         for node, number in self.wiped.items():
@@ -278,12 +278,12 @@ class Arena:
         self.put_back.clear()
 
     def _votes_again(self, node: int) -> bool:
-        said = self.said.get(node)
-        if said is None:
+        status = self.said.get(node)
+        if status is None:
             return False
-        if said.node == self.wiped[node]:  # it had told nobody of what its copy lacks, or was not told yet
-            return node in self.put_back and said.health == "ok"
-        return any(member.voter and member.node == said.node for member in said.members)
+        if status.node == self.wiped[node]:  # no peer saw what the copy lacks, or it has not noticed yet
+            return node in self.put_back and status.health == "ok"
+        return any(member.voter and member.node == status.node for member in status.members)
 
     async def pause(self, node: int) -> None:
         if node in self.nodes and node not in self.down | self.paused:
@@ -296,24 +296,24 @@ class Arena:
         self.paused.discard(node)
 
     async def cut(self, number: int, cuts: Cuts) -> None:
-        """Make the cuts of fault ``number`` these, beside those of the others."""
+        """Set the network cuts of fault ``number``. The cuts of other active faults stay in place."""
         assert self.network is not None
         self._cuts[number] = cuts
-        whole: dict[tuple[int, int], float] = {}
-        for each in self._cuts.values():
-            for way, part in each.items():
-                whole[way] = max(part, whole.get(way, 0.0))
-        await trio.to_thread.run_sync(self.network.cut, whole)
+        merged: dict[tuple[int, int], float] = {}
+        for fault_cuts in self._cuts.values():
+            for link, loss in fault_cuts.items():
+                merged[link] = max(loss, merged.get(link, 0.0))
+        await trio.to_thread.run_sync(self.network.cut, merged)
 
     async def heal(self) -> None:
-        """Undo everything that is still done."""
+        """Heal all faults that are still active."""
         self._cuts.clear()
         if self.network is not None:
             await trio.to_thread.run_sync(self.network.heal)
         for disk in self.disks.values():
             disk.empty()
-        for each in self.fuse.values():
-            await trio.to_thread.run_sync(each.heal)
+        for fuse_disk in self.fuse.values():
+            await trio.to_thread.run_sync(fuse_disk.heal)
         for node in sorted(self.paused):
             await self.resume(node)
         running = self.cluster.running()
@@ -322,7 +322,7 @@ class Arena:
                 await self.start(node)
         self.down.clear()
 
-    # -- what an operator does ---------------------------------------------------------------
+    # -- operator actions --------------------------------------------------------------------
 
     def journal(self) -> contextlib.AbstractAsyncContextManager[Journal]:
         return connect(self.cluster.endpoints, cluster=self.cluster.cluster_id)
@@ -333,12 +333,12 @@ class Arena:
             yield RecordingClient(journal, self.recorder, f"chaos-{self.recorder.number()}")
 
     async def compact(self) -> None:
-        """Forget history that every client's tail has had for some seconds."""
+        """Compact the revisions that every client's tail has had several seconds to receive."""
         before = time.monotonic() - HISTORY_KEPT_S
         for paused_at, resumed_at in reversed(self._client_pauses):
             if resumed_at > before:
                 before = min(before, paused_at - HISTORY_KEPT_S)
-        old = [revision for at, revision in self._revisions if at < before]
+        old = [revision for sampled_at, revision in self._revisions if sampled_at < before]
         revision = (old[-1] if old else 0) - 100
         if revision <= self.compacted:
             return
@@ -353,7 +353,7 @@ class Arena:
                 self.recorder.complete("chaos", number, **error_json(error))
 
     async def put(self, key: bytes) -> JournalError | None:
-        """Put a key, for the record too; return why that failed, if it did."""
+        """Put a key as a recorded operation; return the error, if it failed."""
         async with self.recording_client() as client:
             outcome = await client.offer(Offer((Put(key, b"1"),)))
         return outcome if isinstance(outcome, JournalError) else None
@@ -376,7 +376,7 @@ class Arena:
     # -- members -----------------------------------------------------------------------------
 
     async def grow(self) -> str:
-        """Add a node and let it vote; or, where an earlier one does not vote yet, go on with that."""
+        """Add a learner and promote it to voter, or resume an addition that is still unfinished."""
         assert isinstance(self.cluster, ChaosCluster)
         assert self.network is not None
         if self.joining is None:
@@ -384,40 +384,40 @@ class Arena:
             self.joining = self._newest
             self.network.join(self.joining)
             self.cluster.set_clock(self.joining, 0.0)
-        node, place = self.joining, place_of(self.joining)
+        node, endpoint = self.joining, place_of(self.joining)
         try:
             async with self.journal() as journal:
-                await ensure(journal, AddLearner(NodeId(node), place))
+                await ensure(journal, AddLearner(NodeId(node), endpoint))
                 if node not in self.nodes:
-                    self.down.add(node)  # it is planned, and not started yet
-                    self.cluster.add_joiner(node, place)
+                    self.down.add(node)  # configured but not started yet
+                    self.cluster.add_joiner(node, endpoint)
                 await self.start(node)
-                await promote(journal, node, place, MEMBER_TIMEOUT_S, lambda _text: None)
-        except InvalidRequest as error:  # a node that was wiped has, or had, this number
+                await promote(journal, node, endpoint, MEMBER_TIMEOUT_S, lambda _text: None)
+        except InvalidRequest as error:  # a wiped node took this id when it rejoined
             self.joining = None
             return f"node {node} is not added: {error}"
         except JournalError as error:
             return f"node {node} does not vote yet: {error}"
-        self.cluster.mark_created([node])  # so it is started with --rejoin, should it lose its folder
+        self.cluster.mark_created([node])  # so that it starts with --rejoin if it loses its directory
         self.joining = None
         return f"node {node} votes"
 
     async def promote_last(self) -> None:
-        """Have a node vote that is still joining; all harm is undone."""
+        """Finish promoting the node that is still joining, if any. Call this after healing all faults."""
         end = trio.current_time() + PROMOTION_TIMEOUT_S
         while self.joining is not None:
-            self.say(f"  {(said := await self.grow())}")
+            self.say(f"  {(result := await self.grow())}")
             if self.joining is None:
-                if "votes" not in said:
-                    self.problem(f"after all faults were healed: {said}")
+                if "votes" not in result:
+                    self.problem(f"after all faults were healed: {result}")
             elif trio.current_time() > end:
-                self.late(f"{PROMOTION_TIMEOUT_S:g} s after all faults were healed: {said}")
+                self.late(f"{PROMOTION_TIMEOUT_S:g} s after all faults were healed: {result}")
                 return
             else:
                 await trio.sleep(SAMPLE_INTERVAL_S)
 
     async def shrink(self, node: int) -> str:
-        """Remove a node for good, and stop it when it is no member any more."""
+        """Remove a node from the membership permanently, then stop it."""
         change = Remove(NodeId(self.numbers.get(node, node)))
         try:
             async with self.journal() as journal:
@@ -432,10 +432,10 @@ class Arena:
         self.said.pop(node, None)
         return f"node {node} is removed"
 
-    # -- watching ----------------------------------------------------------------------------
+    # -- monitoring --------------------------------------------------------------------------
 
     async def watch(self) -> None:
-        """Sample until cancelled."""
+        """Sample every node's status until cancelled."""
         connector = new_connector(cluster=self.cluster.cluster_id)
         connections: dict[int, Connection] = {}
         try:
@@ -487,7 +487,7 @@ class Arena:
         self._samples.flush()
 
     def _ended(self, node: int) -> None:
-        """A node does not run: is that our doing?"""
+        """Handle a node that is not running: report a problem unless a fault explains it."""
         if node in self.down:
             return
         self.down.add(node)
@@ -510,7 +510,7 @@ class Arena:
             seed=seed,
             pause_s=pause_s,
             first_op=self.first_op,
-            # What is older may be compacted before the tails of a client begin that starts late.
+            # A late client starts at the newest revision: older ones may be compacted before its tails begin.
             after=self._revisions[-1][1] if late and self._revisions else self.after,
         )
         self.clients.append(client)
@@ -532,7 +532,7 @@ class Arena:
             pause[1] = time.monotonic()
 
     def kill_client(self, number: int) -> ClientProcess:
-        """SIGKILL one of the clients that run: the outcome of what it has in flight is unknown."""
+        """SIGKILL a running client process, which leaves its operations in flight indeterminate."""
         client = self.running_client(number)
         client.killed = True
         client.kill()
@@ -544,27 +544,27 @@ class Arena:
     async def progress(
         self, offers: int = PROGRESS_OFFERS, when: str = "after all faults were healed"
     ) -> float:
-        """Wait until so many more offers are acknowledged; return after how many seconds.
+        """Wait until ``offers`` more offers are acknowledged; return the seconds that this took.
 
         Raises ``NoProgress``, ``ClientFailed``.
         """
-        began, at = self.accepted(), trio.current_time()
-        while (now := self.accepted()) < began + offers:
+        baseline, started = self.accepted(), trio.current_time()
+        while (accepted := self.accepted()) < baseline + offers:
             for client in self.clients:
                 client.require_alive()
-            if trio.current_time() > at + PROGRESS_TIMEOUT_S:
+            if trio.current_time() > started + PROGRESS_TIMEOUT_S:
                 states = {n: f"{s.role} {s.ballot} {s.health}" for n, s in sorted(self.said.items())}
                 raise NoProgress(
-                    f"{now - began} offers acknowledged in {PROGRESS_TIMEOUT_S:g} s {when}; "
+                    f"{accepted - baseline} offers acknowledged in {PROGRESS_TIMEOUT_S:g} s {when}; "
                     f"the nodes report {states}"
                 )
             await trio.sleep(0.05)
-        return trio.current_time() - at
+        return trio.current_time() - started
 
-    # -- the end -----------------------------------------------------------------------------
+    # -- shutdown ----------------------------------------------------------------------------
 
     async def finish(self) -> None:
-        """End the load in order, bring everything back, and record what every node holds."""
+        """Heal all faults, stop the clients gracefully, and record every node's final state."""
         await self.heal()
         await self.promote_last()
         for client in self.clients:
@@ -587,7 +587,7 @@ class Arena:
     after = 0
     """The revision at which the recording began."""
     first_op = 0
-    """From which number on its clients count their operations."""
+    """The number from which the clients count their operations."""
 
     def files(self) -> list[Path]:
         """Return the files of the history."""
@@ -603,7 +603,7 @@ class Arena:
 
 
 def _remove(folder: Path) -> None:
-    """Remove a folder for good: no loss of power brings it back."""
+    """Delete a directory durably, so that a simulated power loss cannot bring it back."""
     shutil.rmtree(folder)
     sync_path(folder.parent)
 

@@ -1,4 +1,4 @@
-"""A client of a local cluster's journal that works in a thread of its own."""
+"""Base class for a journal client that runs in a background thread against a local cluster."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from synod.local import LocalCluster
 
 
 class Background(ABC):
-    """Works from now until ``stop``."""
+    """A worker thread that runs from construction until ``stop``."""
 
     def __init__(self, cluster: LocalCluster) -> None:
         self._over = threading.Event()
@@ -26,7 +26,7 @@ class Background(ABC):
         return self._thread.is_alive()
 
     def stop(self) -> None:
-        """Raises what has ended the thread, if anything has."""
+        """Stop and join the thread. Re-raise its exception, if it failed."""
         self._over.set()
         self._thread.join()
         error, self._error = self._error, None
@@ -39,7 +39,7 @@ class Background(ABC):
     async def _work(self, journal: Journal, feed: Feed) -> None: ...
 
     async def _rest(self, seconds: float) -> bool:
-        """Wait; return whether the work is to end."""
+        """Sleep for up to ``seconds``; return True if ``stop`` was called."""
         return await trio.to_thread.run_sync(self._over.wait, seconds)
 
     def _run(self, cluster: LocalCluster) -> None:

@@ -1,4 +1,4 @@
-"""The client processes of a run: each a ``synod.history.load``, watched through what it records."""
+"""The client processes of a run. Each runs ``synod.history.load`` and is monitored by its history file."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 
 
 class ClientFailed(Exception):
-    """A client process ended by itself, or badly: the client library misbehaved."""
+    """A client process exited unexpectedly, failed or did not stop, which points to a client library bug."""
 
 
 class ClientProcess:
@@ -46,25 +46,25 @@ class ClientProcess:
             self.process = subprocess.Popen(
                 command,
                 env={**os.environ, "PYTHONPATH": source},
-                stdin=subprocess.PIPE,  # ends with this process, however that ends
+                stdin=subprocess.PIPE,  # closes when this process exits, even if it is killed
                 stdout=log,
                 stderr=subprocess.STDOUT,
                 start_new_session=True,
             )
 
     def names(self) -> dict[str, str]:
-        """Return the kind of each of its clients, as the history names them."""
+        """Return the workload of each of its clients, by the client's name in the history."""
         return {f"{self.name}{number}": kind for number, kind in enumerate(self.kinds)}
 
     def accepted(self) -> int:
-        """Return how many offers it has had acknowledged."""
+        """Return the number of this process's offers that have been acknowledged."""
         if self.file.exists():
             with self.file.open("rb") as file:
                 file.seek(self._counted)
                 new = file.read()
-            whole = new[: new.rfind(b"\n") + 1]
-            self._counted += len(whole)
-            self._accepted += whole.count(b'"accepted":')
+            complete_lines = new[: new.rfind(b"\n") + 1]
+            self._counted += len(complete_lines)
+            self._accepted += complete_lines.count(b'"accepted":')
         return self._accepted
 
     def require_alive(self) -> None:
@@ -72,7 +72,7 @@ class ClientProcess:
             raise ClientFailed(self._explain("exited unexpectedly"))
 
     def stop(self, timeout_s: float) -> None:
-        """Let it end what it has begun. Raises ``ClientFailed``."""
+        """Send SIGTERM and wait for operations in flight to finish. Raises ``ClientFailed``."""
         if self.killed:
             return
         self.process.terminate()

@@ -1,12 +1,12 @@
-"""``python -m synod.chaos.clock FILE ...``: the ``synod`` program with a wall clock that can be moved.
+"""``python -m synod.chaos.clock FILE ...``: the ``synod`` program with an adjustable wall clock offset.
 
-FILE holds how many seconds the wall clock is off; it may be rewritten at any time. Only
-``time.time`` and ``time.time_ns`` are moved: all that a node takes the wall clock for goes through
-them. The monotonic clock stays, as it does on a machine whose wall clock is set.
+FILE holds the offset in seconds, and may be rewritten at any time. Only ``time.time`` and
+``time.time_ns`` are patched, since a node reads the wall clock only through them. The monotonic
+clock is unaffected, as on a real machine whose wall clock is set.
 
-Why not libfaketime: under it gRPC's native threads wait for a wall clock of one kind with a kernel
-that has another. Measured with Debian 12's 0.9.10: an offer takes 150 ms in place of 2, and
-``time.sleep`` raises EINVAL. A time namespace moves only the monotonic clock, which must not jump.
+libfaketime is unsuitable: gRPC's native threads compute deadlines from the fake clock, while the
+kernel waits on the real one. Measured with Debian 12's 0.9.10, an offer takes 150 ms instead of 2, and
+``time.sleep`` raises EINVAL. A time namespace shifts only the monotonic clock, which must not jump.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from synod.cli.lean import import_libraries
 
 
 def move_clock(file: Path) -> None:
-    """From now on, in this process, the wall clock is off by what ``file`` says."""
+    """Offset this process's wall clock by the number of seconds in ``file``, reread on every call."""
     now_ns = time.time_ns
 
     def moved_ns() -> int:

@@ -1,31 +1,31 @@
-"""Chaos for the control plane: whatever manages tasks is killed at random, and the tasks must not notice.
+"""Control plane fault injection: kill its processes at random, and check that running tasks are unaffected.
 
-A cluster of real processes: nodes, agents in three zones, schedulers, the ECS API. Services are
-updated and scaled through the API with boto3 all the while, and agents, schedulers, nodes and the API
-get SIGKILL (or SIGSTOP for a while) at random and come back. Each task is a process that writes
-down when it begins and when it is asked to end. At the end:
+The cluster consists of real processes: nodes, agents in three zones, schedulers and the ECS API. Services
+are continuously updated and scaled through the API with boto3, while agents, schedulers, nodes and the API
+get SIGKILL (or a temporary SIGSTOP) at random and are restarted. Each task is a process that logs
+its start and its SIGTERM. The final checks are:
 
 * every service is steady;
-* nothing was oversubscribed and nothing placed twice at any revision of the history;
-* no task ran twice: each began once;
-* no running task was stopped by a fault: who was asked to end was asked by an update, a scaling or a move
-  between zones, and the service that is only updated never had too few or too many tasks at any revision;
-* moves made their service more even, and started a task before they stopped one;
+* at no revision was an instance oversubscribed or a task placed twice;
+* each task started exactly once;
+* no running task was stopped by a fault, only by an update, scaling or a move between zones; and the
+  service that is updated but never scaled had neither too few nor too many tasks at any revision;
+* each zone move improved its service's balance, and started the new task before stopping the old one;
 * every stopped task has a reason;
-* the jobs that two teams submitted all the while have succeeded, unless they were cancelled; at every
-  revision quotas added up and each attempt had one outcome, which is what its task did;
-* of the requests that went to two services all the while, through two balancers that are killed too, none
-  reached a task of another service, none hung, and none failed;
-* two Mesos masters and three frameworks, one of which hoards its offers, were killed too: no hold outlived
-  its limit, no terminal update was lost, no Mesos task began twice or had two ends, and nothing of a removed
-  framework stays.
+* the jobs that two teams kept submitting succeeded unless they were cancelled; at every revision
+  quotas added up, and each attempt had one outcome, which matches what its task did;
+* of the requests sent continuously to two services, through two balancers that are also killed, none
+  reached a task of another service, hung or failed;
+* with two Mesos masters and three frameworks (one hoards its resource offers) also being killed, no hold
+  outlived its limit, no terminal update was lost, no Mesos task started twice or had two terminal states,
+  and no removed framework left records behind.
 
-As root the cluster runs on ``machines``, whose disks fill, which reboot, and whose links are cut.
-``machines.outages`` has the few exceptions that those faults make to the list above. Afterwards
-``engines`` hangs and kills real Docker engines, under a small cluster of its own.
+As root, the cluster runs on simulated ``machines``, with full disks, reboots and network partitions.
+``machines.outages`` defines the few exceptions to the list above that those faults allow. Afterwards
+``engines`` hangs and kills real Docker engines, in a separate small cluster.
 
-``python -m synod.chaos.control --minutes 3 --seed 7``; the seed draws what happens, not how the
-machine's clock and scheduler mix it.
+Example: ``python -m synod.chaos.control --minutes 3 --seed 7``. The seed determines the random choices,
+but not their interleaving, which depends on timing and the OS scheduler.
 """
 
 from __future__ import annotations
@@ -146,7 +146,7 @@ __all__ = [
 REQUESTS_PER_S = 40
 ZONES = "abc"
 HEALTHY_AFTER_S = 1.0
-"""Schedulers take a running task for healthy after so long, so that many updates fit into a run."""
+"""Schedulers consider a task healthy after it has run this long; short, so that a run has many updates."""
 READY_S = 60.0
 STEADY_S = 180.0
 SCRIPT = (
@@ -157,7 +157,7 @@ SCRIPT = (
 
 @dataclass(slots=True)
 class Report:
-    """What happened, for people."""
+    """Statistics of a run, for the printed summary."""
 
     harm: Counter[str] = field(default_factory=Counter)
     updates: int = 0
@@ -167,19 +167,19 @@ class Report:
     steady_after_s: float = 0.0
     requests: int = 0
     attempts: Counter[str] = field(default_factory=Counter)
-    """Of jobs, by outcome."""
+    """The number of job attempts, by outcome."""
     frameworks: FrameworkHistory = field(default_factory=FrameworkHistory)
     moves: int = 0
-    """Of a framework to the other master."""
+    """The number of times that a framework switched to the other master."""
     rebalanced: int = 0
     """Tasks that were moved to another zone."""
     requests_lost: int = 0
-    """On connections to a machine whose power or link was cut."""
+    """Requests lost on connections to a machine whose power or link was cut."""
     followers: int = 0
     handed_back: int = 0
-    """Tasks of relays."""
+    """Relay tasks that were placed without a claim, and those of them that were deleted unstarted."""
     casualties: int = 0
-    """Tasks that ended with a fault of their machine."""
+    """Tasks that were killed by a fault of their machine."""
 
     def __str__(self) -> str:
         harm = ", ".join(f"{what} {number}" for what, number in sorted(self.harm.items()))
@@ -200,7 +200,7 @@ class Report:
 
 
 class ControlChaos:
-    """One run. ``tell`` is told what happens. ``machines``: harm those too; only inside an enclosure."""
+    """One run. ``tell`` logs progress. ``machines`` adds machine faults, and requires the sandbox."""
 
     def __init__(
         self,
@@ -308,15 +308,15 @@ class ControlChaos:
             "environment": [{"name": "WEB_BIND", "value": "0.0.0.0"}] if self._machines else [],
             "stopTimeout": 5,
         }
-        answer = self._call("register_task_definition", family=service, containerDefinitions=[container])
-        return str(answer["taskDefinition"]["taskDefinitionArn"])
+        response = self._call("register_task_definition", family=service, containerDefinitions=[container])
+        return str(response["taskDefinition"]["taskDefinitionArn"])
 
     def create(self, service: str, tasks: int | None) -> None:
-        wanted = {"desiredCount": tasks} if tasks is not None else {"schedulingStrategy": "DAEMON"}
-        self._call("create_service", serviceName=service, taskDefinition=self.define(service), **wanted)
+        scheduling = {"desiredCount": tasks} if tasks is not None else {"schedulingStrategy": "DAEMON"}
+        self._call("create_service", serviceName=service, taskDefinition=self.define(service), **scheduling)
 
     def update(self) -> None:
-        """Ask for something new; where the API is down, ask again later."""
+        """Deploy or scale a random service, retrying while the API is down."""
         service = self.rng.choice([WEB, WEB, WORKER, DAEMON])
         least = 3 if self._machines else 1  # so that it is never on one machine only
         count = (
@@ -329,10 +329,10 @@ class ControlChaos:
         self.report.updates += 1
         self.tell(f"update {service} {count or definition['taskDefinition'].rpartition('/')[2]}")
 
-    # -- harm -----------------------------------------------------------------------------
+    # -- faults ---------------------------------------------------------------------------
 
     def run(self, seconds: float) -> None:
-        """Harm and update for so long; then bring everything back."""
+        """Inject faults and update services for ``seconds``, then restore all processes."""
         end = time.monotonic() + seconds
         next_update = next_harm = time.monotonic()
         next_victim = next_harm + VICTIM_EVERY_S[0]
@@ -358,12 +358,12 @@ class ControlChaos:
         self.cluster.start()
         self.cluster.start_api()
 
-    # -- what must hold ---------------------------------------------------------------------
+    # -- checks -----------------------------------------------------------------------------
 
     def judge(self, *, awaits_expiry: bool = False) -> Report:
-        """Wait until everything is steady, and check what was promised. Raises ``Broken``.
+        """Wait until everything is steady, then check the invariants. Raises ``Broken``.
 
-        ``awaits_expiry``: take another minute, to see resource offers expire.
+        With ``awaits_expiry``, wait another minute to see resource offers expire.
         """
         self.cluster.wait_ready(READY_S)
         self.cluster.wait_agents(READY_S)
@@ -374,8 +374,8 @@ class ControlChaos:
         self.report.steady_after_s = time.monotonic() - began
         self._check_requests(self._load.stop() if self._load else [])
         trio.run(self._wait_for_ends, "jobs", unfinished_jobs)
-        if wrong := self._frameworks.finish(STEADY_S, awaits_expiry=awaits_expiry):
-            raise Broken(wrong[0])
+        if violations := self._frameworks.finish(STEADY_S, awaits_expiry=awaits_expiry):
+            raise Broken(violations[0])
         self._end_moves()
         if self._recording:
             self._recording.stop()
@@ -398,7 +398,7 @@ class ControlChaos:
             raise Broken("not steady: " + "; ".join(services))
 
     def _end_moves(self) -> None:
-        """A steady service can begin a move at any time, and processes must stand still to be counted."""
+        """Disable rebalancing and wait for moves to finish, so that the set of tasks is stable."""
         for service in sorted(self._services.keys() - {DAEMON}):
             self._call("update_service", service=service, availabilityZoneRebalancing="DISABLED")
         trio.run(self._wait_for_ends, "moves between zones", moving_services)
@@ -413,7 +413,7 @@ class ControlChaos:
 
     def _check_requests(self, outcomes: Sequence[Outcome]) -> None:
         wall = time.time() - time.monotonic()
-        requests = [each._replace(began=each.began + wall, ended=each.ended + wall) for each in outcomes]
+        requests = [sent._replace(began=sent.began + wall, ended=sent.ended + wall) for sent in outcomes]
         lost = lost_requests(requests, self._outages)
         self.report.requests, self.report.requests_lost = len(requests), len(lost)
         for request in requests:
@@ -426,24 +426,24 @@ class ControlChaos:
         self.report.attempts = Counter(history.outcomes.values())
         self.report.followers, self.report.handed_back = history.followers, history.handed_back
         greedy = probes.greedy_jobs(self._outages)
-        if wrong := [
+        if violations := [
             *history.violations,
             *probes.problems(history, self._outages),
             *problems(history, self._jobs_file.read_text().splitlines(), greedy),
             *unplanned_ends(history, {task.id for task in casualties}, greedy),
         ]:
-            raise Broken(wrong[0])
+            raise Broken(violations[0])
 
     def _check_frameworks(self, commits: Sequence[Commit], casualties: Sequence[TaskView]) -> None:
         history = self.report.frameworks = FrameworkHistory().fold(timed(commits))
         self.report.moves = mesos.moves(self._frameworks.notes())
         lost = {view.task.framework.task_id for view in casualties if view.task.framework}
-        heard = mesos.problems(history, self._frameworks.notes(), self._frameworks.written(), lost)
-        if wrong := [*history.violations, *history.leftovers(), *heard]:
-            raise Broken(wrong[0])
+        update_problems = mesos.problems(history, self._frameworks.notes(), self._frameworks.written(), lost)
+        if violations := [*history.violations, *history.leftovers(), *update_problems]:
+            raise Broken(violations[0])
 
     def _check_tasks(self, state: ClusterState) -> None:
-        """Compare what the tasks themselves wrote down."""
+        """Compare the tasks' own log with their recorded states and the running processes."""
         running = {view.id for view in state.tasks("default") if view.last_status == "RUNNING"}
         lines = [line.split() for line in self.file.read_text().splitlines()]
         begun = Counter(task for what, task in lines if what == "begin")
@@ -478,7 +478,7 @@ class ControlChaos:
 
 
 async def commits_of(cluster: LocalCluster) -> list[Commit]:
-    """Return every commit there ever was."""
+    """Return all of the cluster's commits."""
     commits: list[Commit] = []
     async with connect(cluster.endpoints, **cluster.terms) as journal:
         end = await journal.revision()
@@ -491,12 +491,12 @@ async def commits_of(cluster: LocalCluster) -> list[Commit]:
 
 
 def timed(commits: Sequence[Commit]) -> list[tuple[float, RecordedCommit]]:
-    """Return commits as the checkers read them, each with its time in seconds."""
+    """Convert commits to the checkers' format, each paired with its time in seconds."""
     return [(commit.time_ms / 1000, parse_commit(commit_json(commit))) for commit in commits]
 
 
 def client(endpoint: str) -> Any:
-    """Return a boto3 client that anybody could have."""
+    """Return an ordinary boto3 ECS client for ``endpoint``."""
     return aws.client_at(endpoint)
 
 
@@ -511,7 +511,7 @@ def _obstacle_to_machines() -> str:
 
 
 def _run_enclosed(*arguments: str) -> int:
-    """The enclosure ends with this process. Its first process is a shell, which collects orphans."""
+    """Rerun this program in a sandbox that dies with this process. Its PID 1 is a shell, to reap orphans."""
     command = ["sh", "-c", '"$@"; exit $?', "init", sys.executable, "-P", "-m", "synod.chaos.control"]
     environment = {**os.environ, network.INSIDE: "1", "PYTHONPATH": str(Path(__file__).resolve().parents[2])}
     enclosure = network.enclosed([*command, *arguments])

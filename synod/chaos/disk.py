@@ -1,7 +1,7 @@
-"""A small disk for one node or machine, that can be filled and emptied. Only inside an enclosure.
+"""A small disk for one node or machine, for disk-full faults. Use it only inside ``network.enclosed``.
 
-As root it is ext4 on a loop device; without (in a user namespace) a tmpfs of the same size. The mount
-is the enclosure's own and goes with it, and the loop device with the mount.
+As root it is ext4 on a loop device; in a user namespace it is a tmpfs of the same size. The mount belongs
+to the run's mount namespace and disappears with it, which also releases the loop device.
 """
 
 from __future__ import annotations
@@ -44,14 +44,14 @@ class SmallDisk:
         self.kind = "tmpfs"
 
     def unmount(self) -> None:
-        """The image of a loop device stays, for whoever wants to look into it."""
+        """Unmount the disk. A loop device's image file is kept for inspection."""
         _works(["umount", "--lazy", str(self.folder)])
 
     def sync(self) -> None:
         _works(["sync", "--file-system", str(self.folder)])
 
     def lose_power(self) -> None:
-        """Drop what was not synced; a tmpfs drops nothing. It needs ``has_journal``, and no file open."""
+        """Drop unsynced writes (a no-op on tmpfs). Requires ``has_journal``, and that no file is open."""
         assert self._has_journal
         if self.kind != EXT4:
             return
@@ -69,11 +69,11 @@ class SmallDisk:
         return _works(["mount", "-o", "loop", str(self._image), str(self.folder)])
 
     def fill(self, left_bytes: int = 0) -> int:
-        """Take all that is free but for ``left_bytes``; return how many bytes that was."""
+        """Fill the disk until only ``left_bytes`` are free; return the number of bytes added."""
         with self._ballast.open("ab") as file:
-            had = file.tell()
-            with contextlib.suppress(OSError):  # most of it at once; the writes take the rest
-                os.posix_fallocate(file.fileno(), had, self.free_bytes() - left_bytes - (2 << 20))
+            size_before = file.tell()
+            with contextlib.suppress(OSError):  # allocate most of it at once; the writes below fill the rest
+                os.posix_fallocate(file.fileno(), size_before, self.free_bytes() - left_bytes - (2 << 20))
             for block in (1 << 20, 1 << 12):
                 buffer = b"\0" * block
                 while self.free_bytes() > left_bytes or not left_bytes:
@@ -83,11 +83,11 @@ class SmallDisk:
                         if error.errno != errno.ENOSPC:
                             raise
                         break
-            return os.fstat(file.fileno()).st_size - had
+            return os.fstat(file.fileno()).st_size - size_before
 
     def free_bytes(self) -> int:
-        found = os.statvfs(self.folder)
-        return found.f_bavail * found.f_frsize
+        stats = os.statvfs(self.folder)
+        return stats.f_bavail * stats.f_frsize
 
     def empty(self) -> None:
         self._ballast.unlink(missing_ok=True)

@@ -1,8 +1,8 @@
 """A private Docker engine for chaos runs and tests, with its own socket, data and bridge.
 
-Debian's ``docker.io`` and ``busybox-static`` are enough, and root. The engine writes no firewall
-rule and forwards nothing; published ports go through its own proxy. Its one image is imported from
-busybox: nothing is pulled.
+It needs root and Debian's ``docker.io`` and ``busybox-static``. The engine writes no firewall
+rules and forwards no packets; published ports go through its userland proxy. Its only image is built
+from busybox, so nothing is pulled.
 """
 
 from __future__ import annotations
@@ -34,13 +34,13 @@ _numbers = itertools.count()
 
 
 class Dockerd:
-    """The engine, which may be stopped and started again; its containers live on (live-restore)."""
+    """A dockerd process. It can be stopped and restarted while its containers keep running (live-restore)."""
 
     def __init__(self, folder: Path, inside: Sequence[str] = (), bridge: str = "") -> None:
-        """``inside``: what its command is prefixed with to run elsewhere. ``bridge``: may be "none"."""
+        """``inside`` is a command prefix, such as one that enters a namespace. ``bridge`` may be "none"."""
         self.folder = folder
         self.socket = folder / "docker.sock"
-        number = next(_numbers)  # a module's own engine may run beside the session's
+        number = next(_numbers)  # a test module's engine may run alongside the session-wide one
         self.bridge = bridge or f"syn{os.getpid():x}-{number}"
         self.options: tuple[str, ...] = (
             *("--iptables=false", "--ip6tables=false", "--ip-forward=false", "--ip-masq=false"),
@@ -65,7 +65,7 @@ class Dockerd:
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
-                # Each container starts several Go programs, which would collect garbage while they load.
+                # Each container starts several Go programs; GOGC avoids garbage collection during startup.
                 env={**os.environ, "PATH": os.environ.get("PATH", "") + ":/usr/sbin:/sbin", "GOGC": "400"},
             )
         trio.run(self._until_ready)
@@ -82,7 +82,7 @@ class Dockerd:
                 self._process = None
 
     def kill(self) -> None:
-        """Kill the engine and its containers, so that it reports the end of none."""
+        """Kill the engine and then its containers, so that it cannot report their exits."""
         assert self._process is not None
         others = self.processes()
         self._process.kill()
@@ -93,16 +93,16 @@ class Dockerd:
                 process.kill()
 
     def processes(self) -> set[psutil.Process]:
-        """Return its containerd, the shims and all in their containers, without asking the engine.
+        """Return the engine's containerd, shims and container processes, without querying the engine.
 
-        It finds none if it shares the machine's containerd, as it does unless ``/run`` is covered.
+        The result is empty if the engine uses the host's containerd, as it does unless ``/run`` is masked.
         """
-        found: set[psutil.Process] = set()
+        processes: set[psutil.Process] = set()
         for process in psutil.process_iter():
             with suppress(psutil.NoSuchProcess):
                 if any(word.startswith(f"{self.folder}/exec/containerd/") for word in process.cmdline()):
-                    found.update([process, *process.children(recursive=True)])
-        return found
+                    processes.update([process, *process.children(recursive=True)])
+        return processes
 
     @property
     def is_started(self) -> bool:
@@ -143,7 +143,7 @@ class Dockerd:
         self.call(clear)
 
     def call(self, act: Callable[[DockerApi], object]) -> Any:
-        """Run ``act`` with a client of its own, for a caller that has no loop."""
+        """Run ``act`` with a new API client, for a synchronous caller."""
 
         async def run() -> Any:
             api = DockerApi(self.socket)
@@ -173,7 +173,7 @@ class Dockerd:
 
 
 def image_tar(**files: bytes) -> bytes:
-    """Return the files of the image: busybox under all its names, and a place to write."""
+    """Return the image's root file system as a tar: busybox with all its applets, /tmp, and ``files``."""
     names = subprocess.run([BUSYBOX, "--list"], capture_output=True, text=True, check=True).stdout.split()
     packed = io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w") as tar:

@@ -1,8 +1,8 @@
-"""The last phase of ``synod.chaos.control``: under living agents, one Docker engine hangs and one dies.
+"""The last phase of ``synod.chaos.control``: one Docker engine hangs and one dies, while their agents run.
 
-Such an engine is silent, so Synod's records can be wrong and still agree with each other. The checks
-therefore ask the kernel which processes run. The phase has a cluster of its own, because the checkers of the
-main run would need excuses for tasks that crash or vanish. Only as root, and only inside an enclosure.
+A failed engine reports nothing, so Synod's records can be consistent and yet wrong. The checks therefore
+read the kernel's process list. This phase uses its own cluster, because the main run's checkers would
+need exceptions for tasks that crash or vanish. It requires root and the sandbox (``network.enclosed``).
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from synod.local.api import wait_api
 from synod.local.state import free_ports
 
 TASKS, TASK_MIB = 2, 64
-"""They fill one machine, so those of a new release start on the other."""
+"""The tasks fill one machine, so those of a new release start on the other."""
 GOOD = ["sleep", "100000"]
 BAD = ["sleep", "10"]
 HEALTHY_AFTER_S = 15.0
@@ -35,17 +35,17 @@ GRACE_S = 10.0
 HANG_S = 60.0
 """Long enough for the agent's calls to time out."""
 STEADY_S_MAX = 25.0
-"""A service may be called steady for so long without its containers: the agent waits 10 s for its engine."""
+"""How long a service may be reported steady without its containers; the agent waits 10 s for its engine."""
 REPLACED_S_MAX = 70.0
-"""Those 10 s, three graces, and time to start containers."""
+"""Those 10 s, plus three grace periods, plus time to start containers."""
 WATCH_S = 15.0
-"""For containers that an engine or its agent might start again when the engine is back."""
+"""The time to watch for containers that a recovered engine or its agent might wrongly restart."""
 WAIT_S_MAX = 120.0
 LOOK_EVERY_S = 0.5
 
 
 def obstacle() -> str:
-    """Return why root cannot run this phase here, if so."""
+    """Return the reason why this phase cannot run here even as root, or an empty string."""
     return "" if shutil.which("dockerd") and BUSYBOX.exists() else "they need docker.io and busybox-static"
 
 
@@ -77,7 +77,7 @@ def run(folder: Path, tell: Callable[[str], None], tls: str) -> None:
 
 
 class _Site:
-    """One service, which begins on the first of two engines."""
+    """The scenario: one service, which starts on the first of two engines."""
 
     def __init__(
         self, cluster: LocalCluster, first: Dockerd, second: Dockerd, tell: Callable[[str], None]
@@ -158,10 +158,10 @@ class _Site:
 
     def _define(self, command: list[str]) -> str:
         container = {"name": "main", "image": IMAGE, "memory": TASK_MIB, "command": command, "stopTimeout": 1}
-        answer = self._ecs.register_task_definition(
+        response = self._ecs.register_task_definition(
             family=WEB, networkMode="none", containerDefinitions=[container]
         )
-        return str(answer["taskDefinition"]["taskDefinitionArn"])
+        return str(response["taskDefinition"]["taskDefinitionArn"])
 
     def _service(self) -> Any:
         return self._ecs.describe_services(services=[WEB])["services"][0]
@@ -178,7 +178,7 @@ class _Site:
         return all(row["agent_connected"] and not row["agent_not_ready"] for row in self._listed("instance"))
 
     def _is_settled(self) -> bool:
-        """Say whether just the good tasks run, and Synod says so."""
+        """Return whether exactly the good tasks are running, and Synod reports the service as steady."""
         counts = [len(_running(command, self._first, self._second)) for command in (GOOD, BAD)]
         return counts == [TASKS, 0] and steady(self._service()) and self._is_called_steady()
 
@@ -195,7 +195,7 @@ class _Site:
 
 @contextmanager
 def _engine(folder: Path) -> Iterator[Dockerd]:
-    """Start one with its data in ``folder``. Its sockets are under ``/run``, as their paths must be short."""
+    """Run an engine with its data in ``folder``. Sockets go under ``/run``, as their paths must be short."""
     engine = Dockerd(Path("/run", folder.name), bridge="none")
     engine.options += ("--live-restore=false", "--data-root", str(folder))
     engine.folder.mkdir()
@@ -212,24 +212,24 @@ def _engine(folder: Path) -> Iterator[Dockerd]:
         engine.import_image()
         try:
             yield engine
-        finally:  # the cgroups of its containers would outlive the enclosure
+        finally:  # otherwise its containers' cgroups would outlive the sandbox
             if not engine.is_started:
                 engine.start()
             engine.remove_containers()
 
 
 def _running(command: list[str], *engines: Dockerd) -> set[psutil.Process]:
-    found = set()
+    processes = set()
     for engine in engines:
         for process in engine.processes():
             with suppress(psutil.NoSuchProcess):
                 if process.cmdline() == command:
-                    found.add(process)
-    return found
+                    processes.add(process)
+    return processes
 
 
 def _looks(seconds: float) -> Iterator[float]:
-    """Yield the time that has passed, again and again for so long."""
+    """Yield the elapsed time once per poll interval, for ``seconds``."""
     began = time.monotonic()
     while (passed_s := time.monotonic() - began) < seconds:
         yield passed_s

@@ -1,4 +1,4 @@
-"""Each kind of harm: done, held for its time, undone. What a round leaves undone, ``Arena.heal`` undoes."""
+"""The nemesis. Each injector starts a fault, holds it and heals it; ``Arena.heal`` cleans up the rest."""
 
 from __future__ import annotations
 
@@ -20,19 +20,19 @@ from synod.local.cluster import LocalClusterError
 
 FLAPS_MAX = 40
 END_TIMEOUT_S = 5.0
-"""A node whose disk has failed must have ended after so long."""
+"""A node must exit within this time after its disk fails."""
 END_LOOK_S = 0.05
 LASTING_STEPS, STEP_OFFERS = 20, 30
-"""The progress demanded during a fault. It exceeds the window of open slots, within which a node that has
-stopped learning still accepts."""
+"""The progress required during a fault, in steps and offers per step. The total exceeds the window of open
+slots, within which a node that has stopped learning still accepts."""
 MESSAGE_LOSS_S = 0.2
 IMPORT_BYTES = 2 << 20
 IMPORT_LEAD_S = 0.5
-"""From the start of an import until its leader is killed."""
+"""The delay between the start of a bulk import and the kill of the leader."""
 
 
 async def round_of(arena: Arena, each: Round) -> float:
-    """Do a round's harm, undo it, and wait for progress; return how many seconds that took."""
+    """Inject and heal one round's faults. Return the seconds from healing until progress resumed."""
     failures: list[Exception] = []
 
     async def attempt(fault: Fault) -> None:
@@ -47,7 +47,7 @@ async def round_of(arena: Arena, each: Round) -> float:
         for fault in each.faults:
             nursery.start_soon(attempt, fault)
     await arena.heal()
-    # While another harm goes on, no progress is no fault; it must come when all of it is undone.
+    # A stall is legitimate while another fault is active. Progress is required once all are healed.
     if not all(isinstance(failure, NoProgress) for failure in failures):
         raise failures[0]
     after_s = await arena.progress()
@@ -70,7 +70,7 @@ async def _cut_for(arena: Arena, fault: Fault, text: str, nodes: Sequence[int], 
 
 
 async def _split(arena: Arena, fault: Fault, nodes: list[int]) -> None:
-    """Two sides that do not hear each other; the clients are with both, or with one."""
+    """Partition the nodes into a minority and a majority. Clients reach both sides or only one."""
     others = [node for node in arena.nodes if node not in nodes]
     cuts = between(nodes, others)
     side = fault.facts["clients"]
@@ -102,7 +102,7 @@ async def _broken_link(arena: Arena, fault: Fault, nodes: list[int]) -> None:
 
 
 async def _flapping(arena: Arena, fault: Fault, nodes: list[int]) -> None:
-    """One node's links to all others come and go."""
+    """Repeatedly cut and restore one node's links to all other nodes."""
     node, period_s = nodes[0], fault.facts["period_s"]
     cuts = between([node], arena.nodes)
     with arena.fault(fault.kind, f"node {node} flaps every {period_s} s", nodes[:1]) as number:
@@ -138,7 +138,7 @@ async def _pause(arena: Arena, fault: Fault, nodes: list[int]) -> None:
 
 
 async def _rolling_restart(arena: Arena, fault: Fault, nodes: list[int]) -> None:
-    """One after the other; the next goes when the journal is making progress again."""
+    """Restart the nodes one at a time, waiting for the journal to make progress after each."""
     sig = signal.Signals[fault.facts["signal"]]
     with arena.fault(fault.kind, f"rolling restart of {_names(nodes)} by {sig.name}", nodes):
         for node in nodes:
@@ -172,8 +172,8 @@ async def _compact(arena: Arena, fault: Fault, nodes: list[int]) -> None:
 
 
 async def _disk_full(arena: Arena, fault: Fault, nodes: list[int]) -> None:
-    """The small disk fills up. As long as a little is left, its node must stay up; with nothing left at all
-    it may end, but must not be wrong. Either way the others must go on, and it must catch up by itself."""
+    """Fill the small disk. Its node must stay up while some space is left; with none left it may exit, but
+    must stay correct. In both cases the others must make progress, and it must catch up unaided."""
     left_bytes = fault.facts["left_bytes"]
     for node, disk in arena.disks.items():
         if node not in arena.nodes:  # it was removed
@@ -195,7 +195,7 @@ async def _disk_full(arena: Arena, fault: Fault, nodes: list[int]) -> None:
 
 
 async def _must_go_on(arena: Arena, node: int) -> None:
-    """The disk of ``node`` is full. Once no other harm is done, puts must be taken and an alarm be raised."""
+    """With the disk of ``node`` full and no other fault active, require an alarm and a successful put."""
     with trio.move_on_after(PROGRESS_TIMEOUT_S):
         while len(arena.active) > 1 or not _is_done_without(arena, node):  # noqa: ASYNC110  # sampled
             await trio.sleep(END_LOOK_S)
@@ -204,8 +204,8 @@ async def _must_go_on(arena: Arena, node: int) -> None:
             await trio.sleep(SAMPLE_INTERVAL_S)
         arena.say(f"  the others go on without node {node}")
         return
-    said = {number: f"{status.role} {status.health}" for number, status in sorted(arena.said.items())}
-    arena.late(f"the others do not go on while the disk of node {node} is full; the nodes report {said}")
+    states = {number: f"{status.role} {status.health}" for number, status in sorted(arena.said.items())}
+    arena.late(f"the others do not go on while the disk of node {node} is full; the nodes report {states}")
 
 
 def _is_done_without(arena: Arena, node: int) -> bool:
@@ -216,7 +216,7 @@ def _is_done_without(arena: Arena, node: int) -> bool:
 
 
 async def _power_loss(arena: Arena, fault: Fault, nodes: list[int]) -> None:
-    """The power of these nodes goes at once: with it goes what was not synced, where their disks know."""
+    """Cut the power of these nodes together. Those on a FUSE disk lose their unsynced writes."""
     keep = fault.facts["keep"]
     left = "the last write to each file is torn" if keep == "torn" else "all that was not synced is lost"
     with arena.fault(fault.kind, f"power loss on {_names(nodes)}: {left}", nodes):
@@ -232,13 +232,13 @@ async def _power_loss(arena: Arena, fault: Fault, nodes: list[int]) -> None:
 
 
 def _on_fuse(arena: Arena, nodes: list[int]) -> int | None:
-    """Return the node that is meant, or another one whose disk can be told to fail."""
+    """Return the first of ``nodes`` that has a FUSE disk, or else any other node that has one."""
     return next((node for node in [*nodes, *arena.nodes] if node in arena.fuse and node in arena.nodes), None)
 
 
 async def _disk_error(arena: Arena, fault: Fault, nodes: list[int]) -> None:
-    """One sync or write fails: the node must end at once, with the exit code that says so, and try nothing
-    again. It is started when its disk is well."""
+    """Fail one fsync or write. The node must exit promptly with ``STORAGE_FAILED``, and must not retry. It
+    is restarted once its disk is healed."""
     node, operation = _on_fuse(arena, nodes), fault.facts["operation"]
     if node is None or node in arena.down:
         return
@@ -246,14 +246,14 @@ async def _disk_error(arena: Arena, fault: Fault, nodes: list[int]) -> None:
     before = (await trio.to_thread.run_sync(disk.look))["counts"]
     with arena.fault(fault.kind, f"a {operation} to the disk of node {node} fails (EIO)", [node]):
         arena.may_end.add(node)
-        # The kernel hands a write that begins within a page on in two pieces. If the second one fails, the
-        # node is told that less was written than it asked for, and writes the rest: that must fail, too.
+        # The kernel splits a write that starts in the middle of a page in two. If the second part fails, the
+        # node sees a short write and writes the remainder, so that write must fail too.
         times = 2 if operation == "write" else 1
         await trio.to_thread.run_sync(partial(disk.fail, operation, files=LOG_FILES, times=times))
         await trio.sleep(fault.for_s)
-        seen = await trio.to_thread.run_sync(disk.look)
+        report = await trio.to_thread.run_sync(disk.look)
         failed = f"failed {operation}"
-        if seen["counts"].get(failed, 0) > before.get(failed, 0):
+        if report["counts"].get(failed, 0) > before.get(failed, 0):
             await _must_end(arena, node, pid)
         await _must_not_retry(arena, node)
         await trio.to_thread.run_sync(disk.heal)
@@ -263,7 +263,7 @@ async def _disk_error(arena: Arena, fault: Fault, nodes: list[int]) -> None:
 
 
 async def _sync_error(arena: Arena, fault: Fault, nodes: list[int]) -> None:
-    """The sync of a table, the manifest or the directory fails, and then the power is cut."""
+    """Fail the fsync of a LevelDB table, the manifest or the directory, then cut the power."""
     node, target = _on_fuse(arena, nodes), fault.facts["target"]
     if node is None or not await _must_respond(arena, node):
         return
@@ -324,8 +324,8 @@ async def _slow_disk(arena: Arena, fault: Fault, nodes: list[int]) -> None:
 
 
 async def _hung_disk(arena: Arena, fault: Fault, nodes: list[int]) -> None:
-    """The syncs of a minority stop returning, and a healthy follower misses some messages."""
-    hung = sorted({node for wanted in nodes if (node := _on_fuse(arena, [wanted])) is not None})
+    """Hang the fsyncs of a minority, while a healthy follower misses some messages."""
+    hung = sorted({node for target in nodes if (node := _on_fuse(arena, [target])) is not None})
     if not hung:
         return
     follower = next(node for node in arena.nodes if node not in (*hung, arena.leader()))
@@ -339,13 +339,13 @@ async def _hung_disk(arena: Arena, fault: Fault, nodes: list[int]) -> None:
                     arena.fuse[node].hang()
             await trio.sleep(fault.for_s)
             await _must_commit(arena, f"while {text}")
-        finally:  # also if the run is interrupted, or these nodes could not be killed
+        finally:  # also if the run is interrupted: a node stuck in fsync cannot be killed
             for node in hung:
                 arena.fuse[node].heal()
 
 
 async def _thin_links(arena: Arena, fault: Fault, nodes: list[int]) -> None:
-    """All nodes send slowly while a client imports data. The leader may die in the middle of it."""
+    """Throttle every node's bandwidth during a bulk import, and possibly kill the leader midway."""
     assert arena.network is not None
     rate = fault.facts["mbit_per_s"]
     with arena.fault(fault.kind, f"an import while each node sends {rate} Mbit/s at most", nodes):
@@ -361,7 +361,7 @@ async def _thin_links(arena: Arena, fault: Fault, nodes: list[int]) -> None:
 
 
 async def _must_commit(arena: Arena, when: str) -> None:
-    """Demand steady progress while a fault lasts."""
+    """Require steady progress while a fault is active."""
     try:
         for _ in range(LASTING_STEPS):
             await arena.progress(STEP_OFFERS, when)
@@ -370,7 +370,7 @@ async def _must_commit(arena: Arena, when: str) -> None:
 
 
 async def _kill_client(arena: Arena, fault: Fault, nodes: list[int]) -> None:
-    """A client dies; another one takes up its kinds. Nobody may have to wait for the dead one."""
+    """Kill a client process and start another with its workloads. The dead client must not block others."""
     client = arena.kill_client(fault.facts["number"])
     name = f"{client.name.partition('-')[0]}-{len(arena.clients)}"
     with arena.fault(fault.kind, f"SIGKILL to client process {client.name}; {name} follows", ()):
@@ -379,15 +379,15 @@ async def _kill_client(arena: Arena, fault: Fault, nodes: list[int]) -> None:
 
 
 async def _pause_client(arena: Arena, fault: Fault, nodes: list[int]) -> None:
-    """A client stands still, past its timeouts and leases. It must go on where it was, and do no harm."""
+    """Pause a client beyond its timeouts and lease TTLs. It must resume without causing an anomaly."""
     client = arena.running_client(fault.facts["number"])
     with arena.fault(fault.kind, f"SIGSTOP to client process {client.name}", ()), arena.client_paused(client):
         await trio.sleep(fault.for_s)
 
 
 async def _members(arena: Arena, fault: Fault, nodes: list[int]) -> None:
-    """Change the members again and again: one more, or one less (it may be the leader), always with as
-    many as there were at first, and with two of the first, whom the clients know."""
+    """Repeatedly add or remove a member, possibly the leader. Keep at least the initial number of members,
+    and at least two of the initial nodes, since clients know only those."""
     with (
         arena.fault(fault.kind, "a storm of membership changes", nodes),
         trio.move_on_after(fault.for_s + 20),
@@ -395,37 +395,41 @@ async def _members(arena: Arena, fault: Fault, nodes: list[int]) -> None:
         end = trio.current_time() + fault.for_s
         while trio.current_time() < end:
             if arena.joining is not None or len(arena.nodes) <= len(arena.originals):
-                said = await arena.grow()
+                result = await arena.grow()
             else:
                 [target] = arena.by_rank(fault.ranks)
-                known = [node for node in arena.nodes if node in arena.originals]
-                if target in known and len(known) <= 2:
-                    target = next(node for node in arena.nodes if node not in known)
-                said = await arena.shrink(target)
-            arena.recorder.note(said)
-            arena.say(f"  {said}")
+                initial = [node for node in arena.nodes if node in arena.originals]
+                if target in initial and len(initial) <= 2:
+                    target = next(node for node in arena.nodes if node not in initial)
+                result = await arena.shrink(target)
+            arena.recorder.note(result)
+            arena.say(f"  {result}")
 
 
 async def _wipe(arena: Arena, fault: Fault, nodes: list[int]) -> None:
-    """A node loses its folder and is started as ever: it comes back by itself, under a new number."""
-    able = [node for node in [*nodes, *arena.nodes] if node in arena.said and node != arena.joining]
-    if not able or able[0] in arena.paused:
+    """Delete a node's directory and restart it. It must rejoin automatically under a new member id."""
+    candidates = [node for node in [*nodes, *arena.nodes] if node in arena.said and node != arena.joining]
+    if not candidates or candidates[0] in arena.paused:
         return
-    with arena.fault(fault.kind, f"node {able[0]} loses its directory, and is restarted", able[:1]):
-        await arena.wipe(able[0])
+    with arena.fault(
+        fault.kind, f"node {candidates[0]} loses its directory, and is restarted", candidates[:1]
+    ):
+        await arena.wipe(candidates[0])
         await trio.sleep(fault.for_s)
 
 
 async def _put_back(arena: Arena, fault: Fault, nodes: list[int]) -> None:
-    """A node's folder is put back from a copy of some seconds ago: it notices, and comes back by itself."""
-    able = [node for node in [*nodes, *arena.nodes] if node in arena.said and node != arena.joining]
-    if not able or able[0] in arena.paused or able[0] in arena.down:
+    """Restore a node's directory from a copy a few seconds old. It must detect that and rejoin unaided."""
+    candidates = [node for node in [*nodes, *arena.nodes] if node in arena.said and node != arena.joining]
+    if not candidates or candidates[0] in arena.paused or candidates[0] in arena.down:
         return
-    with arena.fault(fault.kind, f"node {able[0]} is restored from a copy of its directory", able[:1]):
-        copy = await arena.copy(able[0])
+    with arena.fault(
+        fault.kind, f"node {candidates[0]} is restored from a copy of its directory", candidates[:1]
+    ):
+        copy = await arena.copy(candidates[0])
         await trio.sleep(fault.for_s)
-        if able[0] in arena.said:
-            await arena.restore(able[0], copy)
+        if candidates[0] in arena.said:
+            await arena.restore(candidates[0], copy)
 
 
 INJECTORS: dict[str, Callable[[Arena, Fault, list[int]], Awaitable[None]]] = {

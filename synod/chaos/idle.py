@@ -1,8 +1,8 @@
-"""An idle spell: nothing is written while leases are renewed and the leader changes twice.
+"""The ``idle`` fault: clients only renew leases, and write nothing, while the leader changes twice.
 
-Under load, the next write overwrites whatever a deposed leader left in an open slot. Here it stays. The
-leader is cut off just before a lease runs out, so that it alone accepts the expiry. The lease is then renewed
-at its successor, and the first leader is elected again. The history's check finds an expiry within a TTL.
+Under load, the next write overwrites any value that a deposed leader left in an open slot; in an idle cluster
+it stays. The leader is partitioned just before a lease runs out, so only it accepts the expiry. The lease is
+then renewed at the new leader, and the old leader is re-elected. The checker detects an expiry within a TTL.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ async def idle_spell(arena: Arena, fault: Fault, _nodes: list[int]) -> None:
             await _grant(client, renewed)
             nursery.start_soon(_renew, client, renewed)
             await _grant(client, neglected)
-            nursery.start_soon(client.tail, client.journal.seen)  # it dates an expiry, for the check
+            nursery.start_soon(client.tail, client.journal.seen)  # timestamps any expiry for the checker
             await trio.sleep(TTL_S - CUT_BEFORE_EXPIRY_S)
             leader = arena.leader() or arena.nodes[0]
             await arena.cut(number, between([leader], arena.nodes))
@@ -53,7 +53,7 @@ async def _grant(client: RecordingClient, lease: int) -> None:
 
 
 async def _renew(client: RecordingClient, lease: int) -> None:
-    while await client.keep_alive(lease) is not False:  # noqa: ASYNC110  # a pace, not a wait
+    while await client.keep_alive(lease) is not False:  # noqa: ASYNC110  # periodic renewal, not polling
         await trio.sleep(RENEW_INTERVAL_S)
 
 

@@ -1,4 +1,4 @@
-"""Jobs for ``synod.chaos.control``: two teams at their maxima, with failing, urgent and cancelled jobs."""
+"""Job workload for ``synod.chaos.control``: two teams at quota, with failing, urgent and cancelled jobs."""
 
 from __future__ import annotations
 
@@ -38,11 +38,12 @@ SCRIPT = (
     " case $SYNOD_TASK_COUNT/$SYNOD_TASK_INDEX in ?/*) sleep 1;; */40) sleep 3;; esac;"
     ' [ "$SYNOD_TASK_INDEX$SYNOD_ATTEMPT" != 11 ] || exit 1; echo "done $me" >> {file}'
 )
-"""Attempt 1 of each task 1 fails. A large array's tasks are short, but for one that outlasts its relay."""
+"""The first attempt of task index 1 fails. A large array's tasks are short, except one that outlasts its
+relay."""
 
 
 class JobLoad(Background):
-    """Submits jobs from a thread of its own, from now until ``stop``."""
+    """Submits jobs from a background thread until ``stop``."""
 
     def __init__(self, cluster: LocalCluster, file: Path, seed: int) -> None:
         self._file, self._rng = file, random.Random(seed)
@@ -50,7 +51,7 @@ class JobLoad(Background):
 
     async def _work(self, journal: Journal, feed: Feed) -> None:
         while True:
-            with suppress(JournalError):  # the journal is being harmed
+            with suppress(JournalError):  # expected while faults are injected
                 await self._act(journal, feed)
             if await self._rest(self._rng.uniform(0.5, 2.0)):
                 return
@@ -73,7 +74,7 @@ class JobLoad(Background):
 
         def step(name: str, count: int, *after: str, gang: bool = False) -> Step:
             run = QueuedRun(task_definition=definition.name, count=count)
-            needs = tuple(Dependency(step=each) for each in after)
+            needs = tuple(Dependency(step=dependency) for dependency in after)
             return Step(name=name, run=run, after=needs, attempts=2, retry_delay_s=0.1, gang=gang)
 
         steps = (
@@ -90,7 +91,7 @@ def _sharing(team: str, state: ClusterState) -> tuple[Offer, None]:
 
 
 def unplanned_ends(history: JobHistory, casualties: Container[str], doomed: Container[str]) -> Iterator[str]:
-    """An attempt fails only as ``SCRIPT`` has it, and is lost only if its task is one of ``casualties``."""
+    """Report attempts that failed other than by ``SCRIPT`` or ``doomed``, or were lost but no casualty."""
     for (job, step, index, number), attempt in history.attempts.items():
         outcome, reason = attempt["outcome"], attempt.get("stoppedReason", "")
         may_fail = job in doomed or (index, number, attempt.get("exitCode")) == (1, 1, 1)
@@ -112,14 +113,14 @@ def problems(history: JobHistory, written: Iterable[str], doomed: Container[str]
         if state not in ("SUCCEEDED", "CANCELLED") and job not in doomed
     )
     yield from (f"{line} was written {times} times" for line, times in Counter(lines).items() if times > 1)
-    place = {line: number for number, line in enumerate(lines)}
+    position = {line: number for number, line in enumerate(lines)}
     array_done: dict[str, int] = {}
     for attempt, outcome in history.outcomes.items():
-        if outcome == "SUCCEEDED" and ("done", *attempt) not in place:
+        if outcome == "SUCCEEDED" and ("done", *attempt) not in position:
             yield f"{attempt} succeeded, but never finished its work"
         elif outcome == "SUCCEEDED" and attempt[1] == "array":
-            array_done[attempt[0]] = max(array_done.get(attempt[0], 0), place["done", *attempt])
-    for line, number in place.items():
+            array_done[attempt[0]] = max(array_done.get(attempt[0], 0), position["done", *attempt])
+    for line, number in position.items():
         if line[1:] not in history.outcomes:
             yield f"{line[1:]} ran, but has no outcome"
         elif line[2] == "join" and number < array_done.get(line[1], len(lines)):

@@ -1,5 +1,5 @@
-"""The verdict on a recorded run: the check of the whole history, the kinds' invariants, and what the
-run itself noticed (a node that ended, no progress, a client that failed)."""
+"""The result of a chaos run. It combines the history check, the workloads' invariants, and the problems
+found during the run (an unexpected node exit, a lack of progress, a failed client)."""
 
 from __future__ import annotations
 
@@ -23,25 +23,25 @@ INVARIANTS = (
 
 @dataclass(slots=True)
 class Verdict:
-    """``ok`` only if nothing at all was wrong."""
+    """A run's result. ``ok`` is true only if there are no problems at all."""
 
     text: str
     problems: list[str] = field(default_factory=list)
     counts: dict[str, int] = field(default_factory=dict)
     rules: dict[str, int] = field(default_factory=dict)
-    """Each rule that was judged, in words, and how often it was violated."""
+    """The number of violations of each checked rule, by the rule's description."""
 
     @property
     def ok(self) -> bool:
         return not self.problems
 
     def word(self, excused: Sequence[str]) -> str:
-        """INCONCLUSIVE: the history is correct, and all problems are ``excused`` by a slow machine."""
+        """Return PASSED, FAILED, or INCONCLUSIVE if the only problems are ``excused`` missed deadlines."""
         return "PASSED" if self.ok else "INCONCLUSIVE" if set(self.problems) <= set(excused) else "FAILED"
 
 
 def judge(files: Sequence[Path], problems: Sequence[str] = ()) -> Verdict:
-    """Judge the history in these files. One that says too little to judge by is a problem, no pass."""
+    """Check the history in these files. A history that cannot be checked is a failure, not a pass."""
     try:
         history = load(files)
         report = check(history)
@@ -54,10 +54,12 @@ def judge(files: Sequence[Path], problems: Sequence[str] = ()) -> Verdict:
     if not report.ok:
         verdict.problems.append(verdict.text)
     space = {key: record.value for key, record in history.base.items}
-    found = Invariants(space).fold(c for c in report.commits if c.revision > history.base.revision)
-    verdict.counts["invariants"] = found.judged
-    verdict.rules[INVARIANTS] = len(found.violations)
-    verdict.problems.extend(found.violations[:SHOWN_MAX])
-    if found.violations:
-        verdict.text += f"\ninvariants: VIOLATED: {found.violations[0]} (of {len(found.violations)})"
+    invariants = Invariants(space).fold(c for c in report.commits if c.revision > history.base.revision)
+    verdict.counts["invariants"] = invariants.judged
+    verdict.rules[INVARIANTS] = len(invariants.violations)
+    verdict.problems.extend(invariants.violations[:SHOWN_MAX])
+    if invariants.violations:
+        verdict.text += (
+            f"\ninvariants: VIOLATED: {invariants.violations[0]} (of {len(invariants.violations)})"
+        )
     return verdict

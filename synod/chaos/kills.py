@@ -1,4 +1,4 @@
-"""Kills and pauses single processes of the control plane, and brings them back."""
+"""Process nemesis for the control plane: kills or pauses individual processes, then restores them."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ SCHEDULERS = 3
 BALANCERS = 2
 FAULT_WEIGHTS = {"agent": 2, "scheduler": 2, "schedulers": 1, "node": 1, "pause": 1, "api": 1, "balancer": 2}
 VICTIM_EVERY_S = (2.0, 5.0)
-"""Between two faults of a Mesos master or a framework."""
+"""The range of the interval between faults of a Mesos master or framework."""
 MASTER_PAUSED = 0.3
-"""The part of a master's faults that are pauses. The longer ones outlast its leases."""
+"""The fraction of a master's faults that are pauses. The longer pauses outlast its leases."""
 
 
 class Kills:
-    """``counts`` gets each fault by its kind. Another thread may ``spare`` processes."""
+    """Injects process faults and tallies them by kind in ``counts``. Another thread may call ``spare``."""
 
     def __init__(
         self,
@@ -48,7 +48,7 @@ class Kills:
         self._harming = threading.Lock()
 
     def spare(self, names: Iterable[str]) -> None:
-        """Leave these processes alone from now on, and no others."""
+        """Exempt exactly these processes from further faults."""
         with self._harming:
             self._spared = frozenset(names)
 
@@ -60,7 +60,7 @@ class Kills:
         self.tell(text)
 
     def bring_back(self, now: float) -> None:
-        """Let those return whose time has come."""
+        """Restart or resume the processes whose downtime is over."""
         while self._later and self._later[0][0] <= now:
             heapq.heappop(self._later)[2]()
 
@@ -82,7 +82,7 @@ class Kills:
                     self._kill(what, f"scheduler-{number}", self._cluster.start_schedulers, 2.0)
             case "node" | "pause":
                 if any(name.startswith("node-") for name in self._down):
-                    return  # a majority must stay
+                    return  # keep a majority up
                 number = self._rng.randint(1, NODES)
                 if what == "node":
                     self._kill(what, f"node-{number}", lambda: self._cluster.start_node(number), 5.0)
@@ -113,7 +113,7 @@ class Kills:
         try:
             self._cluster.kill(name, signal.SIGKILL)
         except LocalClusterError:
-            return  # it has just begun, or ended
+            return  # the process is just starting, or has exited
         self._away(what, name, back, self._rng.uniform(0.2, away_s))
 
     def _pause(self, what: str, name: str, away_s: float) -> None:

@@ -1,12 +1,12 @@
-"""``synod up --chaos``: mild harm to a local cluster under a recorded load, judged as it goes.
+"""``synod up --chaos``: mild fault injection on a local cluster under a recorded workload, checked live.
 
-It goes in episodes. Each begins by reading what the space holds under the load's prefixes (the base),
-lets some clients work while nodes are killed, paused, restarted and hand leadership over, then ends the
-load, records what every node holds, and judges it: so the verdict is never older than one episode, and
-the judge's work does not grow with the time. A majority is never down, and a person may use the cluster
-meanwhile; what others commit is let through and taken into account.
+The run is a series of episodes. Each records the keys under the workloads' prefixes (the base), runs
+clients while nodes are killed, paused and restarted and leadership is transferred, then stops the clients,
+records every node's final state, and checks the history. The result is thus at most one episode old, and
+the cost of a check does not grow over time. A majority is always up, so the cluster stays usable;
+the checker accepts commits by other clients and applies them to its model.
 
-The history of an episode is deleted when it is judged to be right, and kept when it is not.
+An episode's history is deleted if it passes the check, and kept if it fails.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from synod.local import LocalCluster
 
 EPISODE_ROUNDS = 2
 EPISODE_OPS = 1_000_000
-"""Operations of episode n are numbered from n times this on: no label is ever used twice."""
+"""Episode n numbers its operations from n times this value, so that labels are never reused."""
 PROCESSES = (
     ("up-one", ("mixed", "register", "bank")),
     ("up-two", ("lists", "counters", "sets", "schedulers", "leases", "readers")),
@@ -52,12 +52,12 @@ SHOW_INTERVAL_S = 0.25
 
 
 class Violated(Exception):
-    """A promise was broken; the text says which, and where its history is."""
+    """An episode failed its check; the message gives the violation and the path of the history."""
 
 
 @dataclass(slots=True)
 class Live:
-    """What there is to see now."""
+    """The state shown on the live display."""
 
     began: float = field(default_factory=time.monotonic)
     seed: int = 0
@@ -65,7 +65,7 @@ class Live:
     phase: str = "starting"
     episodes: list[tuple[int, Verdict]] = field(default_factory=list)
     acknowledged: int = 0
-    """Of the episodes that are over."""
+    """The number of offers acknowledged in finished episodes."""
 
     @property
     def offers(self) -> int:
@@ -73,7 +73,7 @@ class Live:
 
 
 def harm(cluster: LocalCluster, seed: int, *, tell: Callable[[str], None], is_tty: bool) -> None:
-    """Go on until interrupted, or until an episode is judged to be wrong: then ``Violated``."""
+    """Run episodes until interrupted. Raise ``Violated`` if one fails its check."""
     try:
         trio.run(_harm, cluster, seed, tell, is_tty)
     except BaseExceptionGroup as group:
@@ -84,27 +84,29 @@ async def _harm(cluster: LocalCluster, seed: int, tell: Callable[[str], None], i
     live = Live(seed=seed)
     folder = cluster.folder / "chaos"
     shutil.rmtree(folder, ignore_errors=True)
-    # Who leads is only one among all: killing it and one other would stop a cluster of three.
-    harms = (each for each in rounds(seed, len(cluster.nodes), MILD) if _is_mild(each, len(cluster.nodes)))
+    # The leader counts like any node: killing it and one other would stop a cluster of three.
+    schedule = (step for step in rounds(seed, len(cluster.nodes), MILD) if _is_mild(step, len(cluster.nodes)))
     async with trio.open_nursery() as nursery:
         if is_tty:
             nursery.start_soon(_show, live)
         for number in itertools.count(1):
-            where = folder / f"{number:04}"
-            verdict = await _episode(cluster, live, where, number, harms, tell, is_tty)
+            episode_folder = folder / f"{number:04}"
+            verdict = await _episode(cluster, live, episode_folder, number, schedule, tell, is_tty)
             live.episodes.append((number, verdict))
             if not is_tty:
                 tell(f"episode {number}: {_words(verdict)}")
             if not verdict.ok:
-                raise Violated(f"episode {number} (seed {seed}): {verdict.problems[0]}\n  history: {where}")
-            shutil.rmtree(where, ignore_errors=True)
+                raise Violated(
+                    f"episode {number} (seed {seed}): {verdict.problems[0]}\n  history: {episode_folder}"
+                )
+            shutil.rmtree(episode_folder, ignore_errors=True)
 
 
-def _is_mild(each: Round, nodes: int) -> bool:
-    """Return whether a minority at most is down at any time, even if all faults meet."""
-    hit = sum(len(fault.ranks) if fault.kind in ("kill", "pause") else 1 for fault in each.faults)
-    restarts = any(fault.kind == "rolling-restart" for fault in each.faults)
-    return (len(each.faults) == 1) if restarts else hit <= max(1, (nodes - 1) // 2)
+def _is_mild(fault_round: Round, nodes: int) -> bool:
+    """Return whether at most a minority is down at any time, even if the round's faults all overlap."""
+    hit = sum(len(fault.ranks) if fault.kind in ("kill", "pause") else 1 for fault in fault_round.faults)
+    restarts = any(fault.kind == "rolling-restart" for fault in fault_round.faults)
+    return (len(fault_round.faults) == 1) if restarts else hit <= max(1, (nodes - 1) // 2)
 
 
 async def _episode(
@@ -112,7 +114,7 @@ async def _episode(
     live: Live,
     folder: Path,
     number: int,
-    harms: Iterator[Round],
+    schedule: Iterator[Round],
     tell: Callable[[str], None],
     is_tty: bool,
 ) -> Verdict:
@@ -132,7 +134,7 @@ async def _episode(
                 await arena.progress()
                 for _ in range(EPISODE_ROUNDS):
                     live.phase = "faults"
-                    await faults.round_of(arena, next(harms))
+                    await faults.round_of(arena, next(schedule))
                 live.phase = "collecting"
                 await arena.finish()
                 nursery.cancel_scope.cancel()
@@ -147,7 +149,7 @@ async def _episode(
 
 
 async def _base(arena: Arena) -> int:
-    """Record what the space holds under the load's prefixes at one revision; return that."""
+    """Record the keys under the workloads' prefixes as the history's base; return its revision."""
     items = []
     async with arena.journal() as journal:
         revision = await journal.revision()
@@ -160,7 +162,7 @@ async def _base(arena: Arena) -> int:
     return revision
 
 
-# -- to be looked at ------------------------------------------------------------------
+# -- display --------------------------------------------------------------------------
 
 
 def _words(verdict: Verdict) -> str:
@@ -195,16 +197,16 @@ def _screen(live: Live) -> RenderableType:
         nodes.add_column(column, justify="right" if column in ("node", "revision") else "left", min_width=8)
     if arena is not None:
         for node in arena.nodes:
-            said = arena.said.get(node)
+            status = arena.said.get(node)
             state = "paused" if node in arena.paused else "down" if node in arena.down else ""
-            state = state or (said.role if said else "unreachable")
-            facts = (said.ballot, f"{said.revision:,}") if said else ("-", "-")
+            state = state or (status.role if status else "unreachable")
+            facts = (status.ballot, f"{status.revision:,}") if status else ("-", "-")
             nodes.add_row(str(node), Text(state, style=_STYLES.get(state, "")), *facts)
     now = Text("now: " + ("; ".join(arena.active.values()) if arena and arena.active else "no fault"))
     verdicts = [
         Text(f"episode {number}: {_words(verdict)}", style="green" if verdict.ok else "bold red")
         for number, verdict in live.episodes[-SHOWN_EPISODES:]
     ]
-    right = sum(verdict.ok for _, verdict in live.episodes)
-    tally = Text(f"{right} of {len(live.episodes)} episodes hold every promise. Ctrl-C stops the cluster.")
+    passed = sum(verdict.ok for _, verdict in live.episodes)
+    tally = Text(f"{passed} of {len(live.episodes)} episodes hold every promise. Ctrl-C stops the cluster.")
     return Group(head, nodes, now, *verdicts, tally)

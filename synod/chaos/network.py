@@ -1,13 +1,13 @@
-"""A network in which every node has an address of its own and can be cut off from any other.
+"""A virtual network in which each node has its own address and can be partitioned from any other.
 
-The whole run lives in namespaces that nobody else sees: ``enclosed`` starts it under ``unshare``
-with its own network, mounts and processes. Inside, each node gets a network namespace on a bridge;
-the run and its clients sit on the bridge itself. So there is nothing to clean up, whatever happens:
-when the first process of the enclosure ends, or its parent is killed, the kernel ends all the others,
-and with them go the namespaces, the bridge, the rules and the mounts. No name of it was ever
-visible outside, so two runs cannot collide, and no packet can leave.
+The whole run lives in a sandbox of private namespaces: ``enclosed`` starts it under ``unshare`` with
+its own network, mount and PID namespaces. Inside, each node gets a network namespace on a bridge, and
+the test driver and clients use the bridge's own address. No cleanup is ever needed: when the sandbox's
+first process exits, or its parent is killed, the kernel kills all the others, which releases the
+namespaces, the bridge, the rules and the mounts. None of these is visible outside the sandbox, so
+concurrent runs cannot collide, and no packet can leave.
 
-Cuts are rules of iptables in the namespace of who would receive: so a link can be cut one way.
+A cut is an iptables rule in the receiver's namespace, so a link can be cut in one direction only.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ from itertools import product
 from pathlib import Path
 
 INSIDE = "SYNOD_CHAOS_INSIDE"
-"""The variable that tells a program that it runs enclosed."""
+"""The environment variable that is set inside the sandbox."""
 CLIENTS = 0
-"""The place of everything that is no node, as a number among the nodes' own."""
+"""The pseudo node number of the clients and the test driver."""
 PORT = 7400
 """Each node listens on this port of its own address."""
 COMMANDS = {"unshare": "util-linux", "nsenter": "util-linux", "ip": "iproute2", "iptables": "iptables"}
@@ -34,19 +34,19 @@ PROBE = "mount -t tmpfs none /run && ip link add name probe type bridge && iptab
 
 
 class ChaosImpossible(Exception):
-    """This machine cannot run it; the text says what is needed."""
+    """This machine cannot run the test; the message says what is missing."""
 
 
 def enclosed(command: Sequence[str]) -> list[str]:
-    """Return ``command`` as it runs enclosed: as root, or as anybody where the kernel lets people
-    make namespaces. The enclosure ends with the process that started it."""
+    """Wrap ``command`` to run in a new sandbox. This works as root, or as any user if the kernel allows
+    unprivileged user namespaces. The sandbox ends with the process that started it."""
     user = [] if os.geteuid() == 0 else ["--user", "--map-root-user"]
     spaces = ["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
     return ["unshare", *user, *spaces, "--", *command]
 
 
 def require() -> None:
-    """Raise ``ChaosImpossible`` where the enclosure cannot be made here, and say why."""
+    """Raise ``ChaosImpossible``, with the reason, if the sandbox cannot be created on this machine."""
     if not sys.platform.startswith("linux"):
         raise ChaosImpossible("chaos needs Linux: it puts nodes into network namespaces")
     path = os.pathsep.join([os.environ.get("PATH", ""), "/usr/sbin", "/sbin"])
@@ -76,27 +76,27 @@ def endpoint(node: int) -> str:
 
 
 def inside(node: int) -> list[str]:
-    """Return what a command is prefixed with to run in the place of ``node``; its pid stays its own."""
+    """Return the prefix that runs a command in the network namespace of ``node``, without forking."""
     return ["nsenter", f"--net=/run/netns/{_name(node)}", "--"]
 
 
 def pids_in(node: int) -> list[int]:
-    """Return the processes in the place of ``node``."""
+    """Return the pids of the processes in the network namespace of ``node``."""
     return [int(pid) for pid in output("ip", "netns", "pids", _name(node)).split()]
 
 
 Cuts = Mapping[tuple[int, int], float]
-"""(from, to) to the part of packets that is lost on that way: 1.0 is all of them."""
+"""The packet loss rate of each directed link (from, to); 1.0 drops everything."""
 
 
 def between(some: Sequence[int], others: Sequence[int]) -> dict[tuple[int, int], float]:
-    """Return the cuts of all links between two groups, both ways."""
+    """Return cuts that partition two groups from each other in both directions."""
     pairs = [*product(some, others), *product(others, some)]
     return {(one, other): 1.0 for one, other in pairs if one != other}
 
 
 class Network:
-    """The bridge and the nodes' places on it; only inside an enclosure."""
+    """The bridge and the nodes' network namespaces. Use it only inside the sandbox."""
 
     def __init__(self, nodes: Iterable[int]) -> None:
         self.nodes = sorted(nodes)
@@ -104,7 +104,7 @@ class Network:
         self._throttled: set[int] = set()
 
     def make(self) -> None:
-        output("mount", "-t", "tmpfs", "none", "/run")  # this mount namespace is ours alone
+        output("mount", "-t", "tmpfs", "none", "/run")  # safe: the mount namespace is private
         Path("/run/netns").mkdir()
         output("ip", "link", "set", "lo", "up")
         output("ip", "link", "add", "name", "synod", "type", "bridge")
@@ -114,7 +114,7 @@ class Network:
             self._place(node)
 
     def join(self, node: int) -> None:
-        """Make a place for one more node."""
+        """Create the network namespace of an additional node."""
         if node not in self.nodes:
             self._place(node)
             self.nodes.append(node)
@@ -129,18 +129,18 @@ class Network:
         output("ip", "-n", name, "link", "set", "lo", "up")
 
     def cut(self, cuts: Cuts) -> None:
-        """Make exactly these cuts, and no others."""
-        wanted = {way: part for way, part in cuts.items() if part > 0}
+        """Replace the current cuts with ``cuts``."""
+        desired = {link: loss for link, loss in cuts.items() if loss > 0}
         for place in [CLIENTS, *self.nodes]:
-            before = {source: part for (source, to), part in self._cuts.items() if to == place}
-            after = {source: part for (source, to), part in wanted.items() if to == place}
+            before = {source: loss for (source, to), loss in self._cuts.items() if to == place}
+            after = {source: loss for (source, to), loss in desired.items() if to == place}
             if before != after:
                 self._set_rules(place, after)
-        self._cuts = wanted
+        self._cuts = desired
 
     @contextmanager
     def resetting(self, node: int) -> Iterator[None]:
-        """Reset the connections to ``node``. That loses messages; what a short cut drops, TCP repeats."""
+        """Reset connections to ``node``. This loses messages, unlike a short cut, which TCP retransmits."""
         rule = ["INPUT", "-p", "tcp", "--dport", str(PORT), "-j", "REJECT", "--reject-with", "tcp-reset"]
         output(*inside(node), "iptables", "-w", "-A", *rule)
         try:
@@ -161,11 +161,11 @@ class Network:
             output(*inside(self._throttled.pop()), "tc", "qdisc", "del", "dev", "eth0", "root")
 
     def _set_rules(self, place: int, sources: Mapping[int, float]) -> None:
-        """Replace the rules of one place in one step: what has no ``--noflush`` replaces a whole table."""
+        """Replace one namespace's rules atomically: without ``--noflush``, the whole table is replaced."""
         lines = ["*filter", ":INPUT ACCEPT [0:0]", ":FORWARD ACCEPT [0:0]", ":OUTPUT ACCEPT [0:0]"]
-        for source, part in sorted(sources.items()):
-            some = f"-m statistic --mode random --probability {part:.4f} " if part < 1 else ""
-            lines.append(f"-A INPUT -s {address(source)}/32 {some}-j DROP")
+        for source, loss in sorted(sources.items()):
+            sampling = f"-m statistic --mode random --probability {loss:.4f} " if loss < 1 else ""
+            lines.append(f"-A INPUT -s {address(source)}/32 {sampling}-j DROP")
         lines.append("COMMIT")
         prefix = inside(place) if place != CLIENTS else []
         output(*prefix, "iptables-restore", "-w", stdin="\n".join(lines) + "\n")

@@ -1,4 +1,4 @@
-"""A request through a balancer, and what became of it. PURE."""
+"""Records of HTTP requests sent through a load balancer, and their results. PURE."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 
 class Route(NamedTuple):
-    """Where a service is asked for."""
+    """A balancer's address and port, and the service to request from it."""
 
     address: str
     port: int
@@ -18,7 +18,7 @@ class Outcome(NamedTuple):
     began: float
     ended: float
     answer: str
-    """The service and whatever else its task says; empty where the request failed."""
+    """The response body, which starts with the service's name; empty if the request failed."""
     failure: str
 
     @property

@@ -1,4 +1,4 @@
-"""The report page: one HTML file that needs nothing else, with the run's timeline as an SVG picture."""
+"""The report page: a self-contained HTML file with the run's timeline as an SVG chart."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ STYLE = """
 
 
 def write_page(folder: Path) -> Path:
-    """Write ``report.html`` from what a run left in ``folder``; return its path."""
+    """Write ``report.html`` from a run's output files in ``folder``; return its path."""
     about = json.loads((folder / "run.json").read_text())
     path = folder / "report.html"
     path.write_text(page(about, timelines.read(folder, about["clients"])), encoding="utf-8")
@@ -114,7 +114,7 @@ def _most_mib(timeline: Timeline) -> float:
     return max((rss for samples in timeline.rss.values() for _, rss in samples), default=0) / 2**20
 
 
-# -- the picture --------------------------------------------------------------------
+# -- the chart ----------------------------------------------------------------------
 
 
 class _Picture:
@@ -151,7 +151,7 @@ class _Picture:
         )
 
     def shade(self, height: float) -> None:
-        """Show behind a panel when harm was done."""
+        """Shade a panel's background during each fault."""
         for span in self.timeline.faults:
             self.box(span.begin, span.end, self.y, height, FAULT_COLOUR, span.text, 0.09)
 
@@ -163,7 +163,7 @@ class _Picture:
             self.text(LEFT - 8, y + 4, f"{top * part:g}")
 
     def curve(self, points: Iterable[tuple[float, float]], stroke: str, width: float, title: str) -> None:
-        """``points``: (seconds, y)."""
+        """Draw a line through ``points``, given as (seconds, y)."""
         path = " ".join(f"{self.x(at):.1f},{y:.1f}" for at, y in points)
         self.shapes.append(
             f"<polyline points='{path}' fill='none' stroke='{stroke}' stroke-width='{width}'>"
@@ -187,29 +187,29 @@ def picture(timeline: Timeline) -> str:
     """Return the timeline as an SVG element."""
     if not timeline.buckets:
         return "<p>Nothing was recorded.</p>"
-    drawn = _Picture(timeline)
-    _throughput(drawn)
-    _latency(drawn)
-    _nodes(drawn)
-    _memory(drawn)
-    _faults(drawn)
-    _axis(drawn)
-    height = drawn.y + 10
-    body = "\n".join(drawn.shapes)
+    chart = _Picture(timeline)
+    _throughput(chart)
+    _latency(chart)
+    _nodes(chart)
+    _memory(chart)
+    _faults(chart)
+    _axis(chart)
+    height = chart.y + 10
+    body = "\n".join(chart.shapes)
     return (
         f"<svg viewBox='0 0 {WIDTH} {height:.0f}' xmlns='http://www.w3.org/2000/svg' role='img' "
         f"font-family='system-ui, sans-serif'><title>Timeline of the run</title>\n{body}\n</svg>"
     )
 
 
-def _throughput(drawn: _Picture) -> None:
-    timeline, height = drawn.timeline, 150.0
-    drawn.heading("Offers per second", [(name, COLOURS[name]) for name in OUTCOMES])
-    drawn.shade(height)
+def _throughput(chart: _Picture) -> None:
+    timeline, height = chart.timeline, 150.0
+    chart.heading("Offers per second", [(name, COLOURS[name]) for name in OUTCOMES])
+    chart.shade(height)
     rates = [sum(bucket.outcomes.values()) / timeline.bucket_s for bucket in timeline.buckets]
     top = _nice(max(rates, default=1.0))
-    bottom = drawn.y + height
-    drawn.scale(height, top)
+    bottom = chart.y + height
+    chart.scale(height, top)
     for number, bucket in enumerate(timeline.buckets):
         begin = number * timeline.bucket_s
         base = bottom
@@ -219,76 +219,76 @@ def _throughput(drawn: _Picture) -> None:
                 tall = height * rate / top
                 base -= tall
                 title = f"{begin:.1f} s: {rate:.0f} {name} a second"
-                drawn.box(begin, begin + timeline.bucket_s * 0.92, base, tall, COLOURS[name], title)
-    drawn.y = bottom + 6
+                chart.box(begin, begin + timeline.bucket_s * 0.92, base, tall, COLOURS[name], title)
+    chart.y = bottom + 6
 
 
-def _latency(drawn: _Picture) -> None:
-    timeline, height = drawn.timeline, 130.0
-    drawn.heading("Latency of acknowledged offers", [(name, colour) for _, name, colour in LATENCIES])
-    drawn.shade(height)
-    bottom = drawn.y + height
-    low, high = -3.0, 1.3  # 1 ms to 20 s, by tens
+def _latency(chart: _Picture) -> None:
+    timeline, height = chart.timeline, 130.0
+    chart.heading("Latency of acknowledged offers", [(name, colour) for _, name, colour in LATENCIES])
+    chart.shade(height)
+    bottom = chart.y + height
+    low, high = -3.0, 1.3  # 1 ms to 20 s, on a log10 scale
 
     def y(seconds: float) -> float:
         place = (math.log10(max(1e-3, seconds)) - low) / (high - low)
         return bottom - height * min(1.0, max(0.0, place))
 
     for seconds in (0.001, 0.01, 0.1, 1.0, 10.0):
-        drawn.line(LEFT, y(seconds), WIDTH - RIGHT, y(seconds))
-        drawn.text(LEFT - 8, y(seconds) + 4, duration(seconds))
+        chart.line(LEFT, y(seconds), WIDTH - RIGHT, y(seconds))
+        chart.text(LEFT - 8, y(seconds) + 4, duration(seconds))
     for part, name, colour in LATENCIES:
         for run in _runs(timeline, part):
-            drawn.curve(((at, y(value)) for at, value in run), colour, 1.6, name)
+            chart.curve(((at, y(value)) for at, value in run), colour, 1.6, name)
             if len(run) == 1:
                 at, value = run[0]
-                drawn.shapes.append(
-                    f"<circle cx='{drawn.x(at):.1f}' cy='{y(value):.1f}' r='1.6' fill='{colour}'/>"
+                chart.shapes.append(
+                    f"<circle cx='{chart.x(at):.1f}' cy='{y(value):.1f}' r='1.6' fill='{colour}'/>"
                 )
-    drawn.y = bottom + 6
+    chart.y = bottom + 6
 
 
 def _runs(timeline: Timeline, part: float) -> Iterator[list[tuple[float, float]]]:
-    """Yield stretches without a gap: where nothing was acknowledged no line is drawn."""
+    """Yield the segments of a latency curve, which has gaps where no offer was acknowledged."""
     latencies = enumerate(bucket.latencies_s for bucket in timeline.buckets)
     for has_any, run in groupby(latencies, key=lambda each: bool(each[1])):
         if has_any:
             yield [((number + 0.5) * timeline.bucket_s, percentile(values, part)) for number, values in run]
 
 
-def _nodes(drawn: _Picture) -> None:
-    timeline = drawn.timeline
+def _nodes(chart: _Picture) -> None:
+    timeline = chart.timeline
     seen = {span.what for spans in timeline.states.values() for span in spans}
-    drawn.heading("Nodes", [(name, colour) for name, colour in COLOURS.items() if name in seen])
-    drawn.shade(22.0 * len(timeline.states))
+    chart.heading("Nodes", [(name, colour) for name, colour in COLOURS.items() if name in seen])
+    chart.shade(22.0 * len(timeline.states))
     for node, spans in sorted(timeline.states.items(), key=lambda item: int(item[0])):
-        drawn.text(LEFT - 8, drawn.y + 15, f"node {node}")
+        chart.text(LEFT - 8, chart.y + 15, f"node {node}")
         for span in spans:
             title = f"node {node}: {span.what}, ballot {span.text}, {span.begin:.1f} to {span.end:.1f} s"
-            drawn.box(span.begin, span.end, drawn.y + 2, 17, COLOURS.get(span.what, "#ddd"), title)
-        drawn.y += 22
+            chart.box(span.begin, span.end, chart.y + 2, 17, COLOURS.get(span.what, "#ddd"), title)
+        chart.y += 22
 
 
-def _memory(drawn: _Picture) -> None:
-    timeline, height = drawn.timeline, 70.0
+def _memory(chart: _Picture) -> None:
+    timeline, height = chart.timeline, 70.0
     names = sorted(timeline.rss, key=int)
     if not names:
         return
     colours = {name: NODE_COLOURS[number % len(NODE_COLOURS)] for number, name in enumerate(names)}
-    drawn.heading("Memory, MiB", [(f"node {name}", colours[name]) for name in names])
-    drawn.shade(height)
+    chart.heading("Memory, MiB", [(f"node {name}", colours[name]) for name in names])
+    chart.shade(height)
     top = _nice(_most_mib(timeline))
-    bottom = drawn.y + height
-    drawn.scale(height, top)
+    bottom = chart.y + height
+    chart.scale(height, top)
     for name in names:
         for run in _unbroken(timeline.rss[name]):
             points = ((at, bottom - height * rss / 2**20 / top) for at, rss in run)
-            drawn.curve(points, colours[name], 1.4, f"node {name}")
-    drawn.y = bottom + 6
+            chart.curve(points, colours[name], 1.4, f"node {name}")
+    chart.y = bottom + 6
 
 
 def _unbroken(samples: Sequence[tuple[float, int]]) -> list[list[tuple[float, int]]]:
-    """Return the stretches in which the process ran without a pause between samples."""
+    """Split memory samples into segments at the gaps in which the process was not running."""
     runs: list[list[tuple[float, int]]] = []
     for at, rss in samples:
         if not runs or at - runs[-1][-1][0] > SAMPLES_APART_S:
@@ -297,35 +297,35 @@ def _unbroken(samples: Sequence[tuple[float, int]]) -> list[list[tuple[float, in
     return runs
 
 
-def _faults(drawn: _Picture) -> None:
-    timeline = drawn.timeline
-    drawn.heading("Faults")
+def _faults(chart: _Picture) -> None:
+    timeline = chart.timeline
+    chart.heading("Faults")
     kinds = sorted({span.what for span in timeline.faults})
     for kind in kinds:
-        drawn.text(LEFT - 8, drawn.y + 13, kind)
-        drawn.line(LEFT, drawn.y + 18, WIDTH - RIGHT, drawn.y + 18, "#f0f2f3")
+        chart.text(LEFT - 8, chart.y + 13, kind)
+        chart.line(LEFT, chart.y + 18, WIDTH - RIGHT, chart.y + 18, "#f0f2f3")
         for span in timeline.faults:
             if span.what == kind:
                 title = f"{span.begin:.1f} to {span.end:.1f} s: {span.text}"
-                drawn.box(span.begin, span.end, drawn.y + 3, 12, FAULT_COLOUR, title)
-        drawn.y += 18
+                chart.box(span.begin, span.end, chart.y + 3, 12, FAULT_COLOUR, title)
+        chart.y += 18
     for span in timeline.problems:
-        x = drawn.x(span.begin)
-        drawn.shapes.append(
-            f"<line x1='{x:.1f}' y1='20' x2='{x:.1f}' y2='{drawn.y:.1f}' stroke='#c2452d' stroke-width='2' "
+        x = chart.x(span.begin)
+        chart.shapes.append(
+            f"<line x1='{x:.1f}' y1='20' x2='{x:.1f}' y2='{chart.y:.1f}' stroke='#c2452d' stroke-width='2' "
             f"stroke-dasharray='5 3'><title>{escape(span.text)}</title></line>"
         )
 
 
-def _axis(drawn: _Picture) -> None:
-    step = next(step for step in AXIS_STEPS_S if drawn.timeline.seconds / step <= 14)
-    drawn.y += 4
-    drawn.line(LEFT, drawn.y, WIDTH - RIGHT, drawn.y, "#9aa3ab")
-    for number in range(int(drawn.timeline.seconds / step) + 1):
-        x = drawn.x(number * step)
-        drawn.line(x, drawn.y, x, drawn.y + 5, "#9aa3ab")
-        drawn.text(x, drawn.y + 19, f"{number * step} s", anchor="middle")
-    drawn.y += 24
+def _axis(chart: _Picture) -> None:
+    step = next(step for step in AXIS_STEPS_S if chart.timeline.seconds / step <= 14)
+    chart.y += 4
+    chart.line(LEFT, chart.y, WIDTH - RIGHT, chart.y, "#9aa3ab")
+    for number in range(int(chart.timeline.seconds / step) + 1):
+        x = chart.x(number * step)
+        chart.line(x, chart.y, x, chart.y + 5, "#9aa3ab")
+        chart.text(x, chart.y + 19, f"{number * step} s", anchor="middle")
+    chart.y += 24
 
 
 def _nice(value: float) -> float:

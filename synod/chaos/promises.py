@@ -1,4 +1,4 @@
-"""What ``synod.chaos.control`` demands of services and their requests."""
+"""The invariants that ``synod.chaos.control`` checks for services and their requests."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ REASONS = ("Scaling activity initiated by (deployment ", "Scaling activity initi
 
 
 class Broken(Exception):
-    """A promise was broken; the text says which, and where."""
+    """An invariant was violated; the message says which one and where."""
 
 
 def unfinished_jobs(state: ClusterState) -> list[str]:
@@ -33,7 +33,7 @@ def unfinished_jobs(state: ClusterState) -> list[str]:
 
 
 def moving_services(state: ClusterState) -> list[str]:
-    """Return those that may still begin a move, or have a task too many from one."""
+    """Return the services that may still start a zone move, or still have a surplus task from one."""
     return [
         view.name
         for view in state.services("default")
@@ -47,10 +47,12 @@ def moving_services(state: ClusterState) -> list[str]:
 
 def check_requests(outcomes: Sequence[Outcome]) -> None:
     """Raise ``Broken`` unless every request was answered in time by a task of its own service."""
-    for one in outcomes:
-        if one.is_astray:
-            raise Broken(f"a request for {one.route.service} was answered by {one.answer}")
-    if failures := Counter(f"{one.route.service}: {one.failure}" for one in outcomes if one.failure):
+    for outcome in outcomes:
+        if outcome.is_astray:
+            raise Broken(f"a request for {outcome.route.service} was answered by {outcome.answer}")
+    if failures := Counter(
+        f"{outcome.route.service}: {outcome.failure}" for outcome in outcomes if outcome.failure
+    ):
         raise Broken(f"{failures.total()} of {len(outcomes)} requests failed or hung: {dict(failures)}")
 
 
@@ -59,14 +61,14 @@ def check_history(commits: Sequence[Commit], outages: Sequence[Outage] = ()) -> 
     violations = Placements().fold(parse_commit(commit_json(commit)) for commit in commits).violations
     if violations:
         raise Broken(violations[0])
-    moves, look_at_web = ZoneMoves("default"), check_web(outages)
+    moves, check_web_state = ZoneMoves("default"), check_web(outages)
 
-    def look(state: ClusterState) -> None:
-        if wrong := moves.look(state):
-            raise Broken(wrong[0])
-        look_at_web(state)
+    def check_state(state: ClusterState) -> None:
+        if problems := moves.look(state):
+            raise Broken(problems[0])
+        check_web_state(state)
 
-    for view in every_task(commits, at_each=look):
+    for view in every_task(commits, at_each=check_state):
         if not view.stopped or view.task.job or view.task.framework:
             continue
         status = view.status
@@ -79,11 +81,11 @@ def check_history(commits: Sequence[Commit], outages: Sequence[Outage] = ()) -> 
 
 
 def check_web(outages: Sequence[Outage] = ()) -> Callable[[ClusterState], None]:
-    """Return what looks at the service that is only updated. It never has more than twice its tasks. From the
-    first time that it had all of them on, only the casualties of ``outages`` leave it with fewer running."""
+    """Return a per-revision check of the service that is updated but never scaled. It may have at most twice
+    its desired tasks. Once all have been running, only tasks killed by ``outages`` may leave it short."""
     whole, before = False, set[str]()
 
-    def look(state: ClusterState) -> None:
+    def check_state(state: ClusterState) -> None:
         nonlocal whole, before
         tasks = state.service_tasks("default", WEB)
         running = {view.id for view in _up(state, WEB)}
@@ -99,11 +101,11 @@ def check_web(outages: Sequence[Outage] = ()) -> Callable[[ClusterState], None]:
                 f"revision {state.revision}: {up} healthy tasks of {WEB}, the minimum is {WEB_TASKS}"
             )
 
-    return look
+    return check_state
 
 
 def is_whole(state: ClusterState, without: str = "") -> bool:
-    """Say whether each service with a count has that many running tasks, not counting one instance."""
+    """Return whether every replica service has its desired running tasks, ignoring instance ``without``."""
     return all(
         sum(task.instance != without and not task.is_to_stop for task in _up(state, view.name))
         >= view.service.desired_count
@@ -120,7 +122,7 @@ def _up(state: ClusterState, service: str) -> list[TaskView]:
 def every_task(
     commits: Sequence[Commit], at_each: Callable[[ClusterState], None] = lambda _state: None
 ) -> list[TaskView]:
-    """Return the last state of each task, also of those whose records were deleted."""
+    """Return the last state of each task, including tasks whose records were deleted."""
     state, tasks = ClusterState(), {}
     for commit in commits:
         state.apply(commit)

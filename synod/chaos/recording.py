@@ -1,4 +1,4 @@
-"""Records a cluster's commits as they come: a node that catches up by a snapshot has no earlier ones."""
+"""Collects a cluster's commits live, because a node that catches up from a snapshot lacks earlier ones."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ LOOK_S = 0.1
 
 
 class Recording(Background):
-    """After ``stop``, ``commits`` has every commit up to then."""
+    """A background tail. After ``stop``, ``commits`` holds every commit made before that call."""
 
     def __init__(self, cluster: LocalCluster) -> None:
         self.commits: list[Commit] = []

@@ -1,7 +1,7 @@
-"""The chaos run as a program: enclose, start, harm, judge, and leave a report.
+"""Run a cluster in private namespaces, inject faults under load, check the history, and write a report.
 
-What it leaves in its folder: ``history.jsonl`` (everything that was recorded, ordered by time, in the
-format of ``docs/reference/history-format.md``), ``samples.jsonl``, ``run.json`` (seed, options, verdict,
+The output directory contains ``history.jsonl`` (all recorded events, ordered by time, in the
+format of ``docs/reference/history-format.md``), ``samples.jsonl``, ``run.json`` (seed, options, result,
 counts), ``report.html``, the nodes' logs, and each client's own history.
 """
 
@@ -43,9 +43,9 @@ PROCESSES = (
     ("three", ("counters", "sets", "schedulers", "etcd")),
     ("four", ("leases", "leases", "tails")),
 )
-"""Client processes, and the kinds of clients in each."""
+"""The client processes, and the workload of each client in them."""
 EXTRA_S = 330.0
-"""Beyond its minutes a run may take so long for starting, the last round and the verdict."""
+"""The time allowed beyond ``--minutes`` for startup, the last round and the final reads."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +59,7 @@ class Options:
     tls: str = "require"
 
     def command(self) -> str:
-        """Return what to type to run this again."""
+        """Return the shell command that repeats this run."""
         words = f"make chaos MINUTES={self.seconds / 60:g} SEED={self.seed} NODES={self.nodes}"
         more = [] if self.tls == "require" else [f"--tls {self.tls}"]
         if set(self.kinds) != set(faults.INJECTORS):
@@ -95,7 +95,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def with_or_without_fuse(options: Options) -> tuple[Options, tuple[list[str], str] | None]:
-    """Leave out the kinds that need FUSE where there is none and none was asked for; return why as well.
+    """Drop the FUSE faults if FUSE is unavailable and optional. Also return the dropped kinds and the reason.
 
     Raises ``FuseMissing``.
     """
@@ -201,11 +201,11 @@ async def _run(arena: Arena, options: Options) -> dict[str, Any]:
                     arena.start_client(name, kinds, options.seed * 100 + number)
                 await arena.progress(30)
                 end = trio.current_time() + options.seconds
-                for each in rounds(options.seed, options.nodes, options.kinds):
+                for fault_round in rounds(options.seed, options.nodes, options.kinds):
                     if trio.current_time() >= end or arena.problems:
                         break
-                    facts["rounds"] = each.number
-                    facts["recovery_s"].append(round(await faults.round_of(arena, each), 2))
+                    facts["rounds"] = fault_round.number
+                    facts["recovery_s"].append(round(await faults.round_of(arena, fault_round), 2))
                 await arena.finish()
             except* FAILURES as group:
                 arena.failed(group)
@@ -216,7 +216,7 @@ async def _run(arena: Arena, options: Options) -> dict[str, Any]:
 
 
 def _leave(arena: Arena, options: Options, verdict: Verdict, facts: dict[str, Any]) -> None:
-    """Write what remains of the run, and say where."""
+    """Write the run's output files and print the summary."""
     _merge(arena.files(), options.folder / "history.jsonl")
     about = {
         "seed": options.seed,
@@ -255,7 +255,7 @@ def _leave(arena: Arena, options: Options, verdict: Verdict, facts: dict[str, An
 
 
 def _merge(files: Sequence[Path], target: Path) -> None:
-    """Write the files' lines into one, by time; a torn last line is left out."""
+    """Merge the files' lines into ``target`` in time order, dropping torn last lines."""
     lines = [
         (json.loads(line)["t"], line)
         for file in files

@@ -1,13 +1,13 @@
-"""What happens when: drawn from a seed, so that a run can be had again. PURE: no clock, no I/O.
+"""The fault schedule, generated from a seed so that a run can be repeated. PURE: no clock, no I/O.
 
-A run is a sequence of rounds. In each some harm is done for a while, sometimes two kinds at once; then
-all of it is undone, and the journal must make progress again before the next round. Some kinds, which leave
-a healthy majority, also demand progress while they last. Kinds come in a shuffled order, each
-once before any comes again, so that even a short run sees many.
+A run is a sequence of rounds. Each round injects one fault, or sometimes two at once, and then heals
+them; the journal must make progress again before the next round. Some faults that leave a healthy
+majority also require progress while they are active. The kinds of fault are shuffled, and each is used
+once before any is repeated, so that even a short run covers many.
 
-Which node is meant is drawn as a *rank*: the leader, or a number among the others. Who leads when the
-moment comes is the run's own business. The same seed gives the same faults in the same order; real
-processes take real time, so they do not give the same history.
+Target nodes are chosen by *rank*: the leader, or a position among the others. Ranks are resolved to
+nodes at injection time. The same seed gives the same faults in the same order, but not the same
+history, because the timing of real processes varies.
 """
 
 from __future__ import annotations
@@ -21,24 +21,24 @@ from typing import Any
 from journal.lazy import dataclass
 
 LEADER = 0
-"""The rank of who leads; 1, 2, … are the others in the order of their numbers."""
+"""The leader's rank. Ranks 1, 2, … are the other nodes, ordered by number."""
 
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """How one kind of harm is drawn."""
+    """The scheduling parameters of one kind of fault."""
 
     name: str
     seconds: tuple[float, float]
-    """How long it lasts, from and to."""
+    """The minimum and maximum duration."""
     beside: bool = False
-    """It is mild enough to go on beside another kind."""
+    """True if it is mild enough to be a round's second, concurrent fault."""
     network: bool = False
-    """It needs nodes in namespaces of their own."""
+    """True if it needs each node in its own network namespace."""
     fuse: bool = False
-    """It needs nodes on disks in userspace (``synod.chaos.fuse``)."""
+    """True if it needs nodes on FUSE disks (``synod.chaos.fuse``)."""
     alone: bool = False
-    """No other kind goes on beside it: its checks need the other nodes to be healthy."""
+    """True if it must be the round's only fault, because its checks need the other nodes to be healthy."""
 
 
 KINDS = (
@@ -73,13 +73,13 @@ KINDS = (
 )
 BY_NAME: Mapping[str, Kind] = {kind.name: kind for kind in KINDS}
 MILD = ("kill", "pause", "rolling-restart", "transfer")
-"""What ``synod up --chaos`` does: nothing that needs a network of its own, and never a majority down."""
+"""The faults of ``synod up --chaos``. They need no network namespace and never take a majority down."""
 BESIDE_PROBABILITY = 0.4
 
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """One harm: ``after_s`` from the round's begin on, for ``for_s``."""
+    """One fault. It starts ``after_s`` into its round and lasts ``for_s``."""
 
     kind: str
     after_s: float
@@ -93,11 +93,11 @@ class Round:
     number: int
     faults: tuple[Fault, ...]
     calm_s: float
-    """How long the load goes on undisturbed afterwards."""
+    """The fault-free time after the round."""
 
 
 def rounds(seed: int, nodes: int, kinds: Collection[str]) -> Iterator[Round]:
-    """Yield rounds without end. The same arguments yield the same rounds."""
+    """Yield an endless sequence of rounds, determined by the arguments."""
     rng = random.Random(f"synod chaos {seed}")
     chosen = [kind for kind in KINDS if kind.name in kinds]
     if not chosen:
@@ -120,7 +120,7 @@ _OF_ONE |= {"put-back", "disk-error", "slow-disk", "sync-error"}
 
 def _draw(kind: Kind, nodes: int, rng: random.Random, after_s: float = 0.0) -> Fault:
     ranks = rng.sample(range(nodes), nodes)
-    if rng.random() < 0.5:  # who leads is hit more often than by chance
+    if rng.random() < 0.5:  # bias the faults toward the leader
         ranks.remove(LEADER)
         ranks.insert(0, LEADER)
     minority = (nodes - 1) // 2
@@ -137,7 +137,7 @@ def _draw(kind: Kind, nodes: int, rng: random.Random, after_s: float = 0.0) -> F
         count = nodes - minority
     elif kind.name == "one-way":
         facts["way"] = rng.choice(["in", "out"])
-        count = rng.choice([1, 2])  # from or to everybody, or between two
+        count = rng.choice([1, 2])  # 1: between one node and all others; 2: between two nodes
     elif kind.name == "flapping":
         count = 2
         facts["period_s"] = round(rng.uniform(0.2, 1.6), 2)

@@ -1,6 +1,6 @@
 """``python -m synod.chaos.small_buffer FILE ...``: ``synod.chaos.clock`` with a small LevelDB write buffer.
 
-With the usual size, a node under a run's load hardly ever writes a table, so no fault would hit one.
+With the default size, a node under this workload rarely writes a table, so no fault would hit such a write.
 """
 
 from __future__ import annotations

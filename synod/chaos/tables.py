@@ -1,4 +1,4 @@
-"""The tables of the report page: what was judged, who was at work, what was done."""
+"""The HTML tables of the report page: checked rules, client workloads and injected faults."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ WHAT = {
     "readers": "asks each node by itself, leader or not",
     "tails": "follows from anywhere, with and without filters",
 }
-"""What the clients of each kind do."""
+"""A description of each workload."""
 
 
 def duration(seconds: float) -> str:
@@ -28,7 +28,7 @@ def duration(seconds: float) -> str:
 
 
 def rules_table(rules: Mapping[str, int]) -> str:
-    """Return what was judged, each with its outcome."""
+    """Return an HTML list of the checked rules and their results."""
     items = [
         f"<li><b class='{'bad' if count else 'good'}'>{f'violated {count} times' if count else 'holds'}</b> "
         f"{escape(rule)}</li>"
@@ -38,7 +38,7 @@ def rules_table(rules: Mapping[str, int]) -> str:
 
 
 def kinds_table(timeline: Timeline) -> str:
-    """Return what the clients of each kind have asked for and got."""
+    """Return an HTML table of operation counts and latencies by workload."""
     if not timeline.kinds:
         return ""
     names = ["clients", "accepted", "rejected", "unknown", "refused", "reads, tails, …", "median", "99 %"]
@@ -73,7 +73,7 @@ def faults_table(timeline: Timeline) -> str:
 
 
 def facts(cells: Iterable[tuple[str, str]]) -> str:
-    """Return numbers with what they are."""
+    """Return the HTML for a row of (value, caption) figures."""
     shown = "".join(f"<div><b>{escape(value)}</b><span>{escape(name)}</span></div>" for value, name in cells)
     return f"<div class='facts'>{shown}</div>"
 

@@ -1,6 +1,6 @@
-"""What happened when, counted from the recording: the numbers behind the report's picture.
+"""Time series and statistics computed from a run's history, for the report's chart.
 
-Nothing here judges: a torn or strange line is left out.
+This module checks nothing: torn or malformed lines are skipped.
 """
 
 from __future__ import annotations
@@ -18,40 +18,40 @@ from journal.lazy import dataclass
 
 BUCKETS_MAX = 400
 PARTS = re.compile(r"-(setup|tail|direct).*")
-"""What a client's name ends with where it does several things."""
+"""The suffix that distinguishes a client's auxiliary sessions in the history."""
 OUTCOMES = ("accepted", "rejected", "unknown", "refused")
 
 
 @dataclass(slots=True)
 class Bucket:
-    """The offers of one stretch of time, or of one kind of client."""
+    """Statistics of the offers in one time interval, or of one workload."""
 
     outcomes: dict[str, int] = field(default_factory=lambda: dict.fromkeys(OUTCOMES, 0))
     latencies_s: list[float] = field(default_factory=list)
-    """Of accepted offers, sorted in the end."""
+    """The latencies of accepted offers, sorted once all are collected."""
 
 
 @dataclass(frozen=True, slots=True)
 class Span:
-    """Something that lasted, in seconds from the begin."""
+    """An interval, such as a fault or a node state, in seconds from the start of the run."""
 
     begin: float
     end: float
     what: str
     text: str
     silence_s: float = 0.0
-    """The longest time in it without any acknowledged offer."""
+    """The longest time within the interval without an acknowledged offer."""
     back_s: float | None = None
-    """After so long an offer was acknowledged again when it was over. None: never, in this run."""
+    """The time from the interval's end to the next acknowledged offer, or None if there was none."""
 
 
 @dataclass(slots=True)
 class Kind(Bucket):
-    """What the clients of one kind went through."""
+    """Statistics of one workload's clients."""
 
     clients: set[str] = field(default_factory=set)
     others: int = 0
-    """Reads, keep-alives and tails."""
+    """The number of reads, keep-alives and tails."""
 
 
 @dataclass(slots=True)
@@ -60,12 +60,12 @@ class Timeline:
     bucket_s: float = 1.0
     buckets: list[Bucket] = field(default_factory=list)
     states: dict[str, list[Span]] = field(default_factory=dict)
-    """By node: what it said it was, or was known to be."""
+    """Each node's states over time: its reported role, or down, paused or unreachable."""
     faults: list[Span] = field(default_factory=list)
     problems: list[Span] = field(default_factory=list)
     recoveries_s: list[float] = field(default_factory=list)
     rss: dict[str, list[tuple[float, int]]] = field(default_factory=dict)
-    """By node: (when, bytes of memory)."""
+    """Each node's resident memory, as (time, bytes) samples."""
     kinds: dict[str, Kind] = field(default_factory=dict)
     acknowledged_s: list[float] = field(default_factory=list)
     longest_gap_s: float = 0.0
@@ -77,12 +77,12 @@ class Timeline:
 
 
 def percentile(ordered: Sequence[float], part: float) -> float:
-    """Return the value below which ``part`` of them lie, a fraction below 1; 0 if there are none."""
+    """Return the quantile ``part`` (a fraction below 1) of sorted values, or 0 if there are none."""
     return ordered[int(len(ordered) * part)] if ordered else 0.0
 
 
 def read(folder: Path, clients: Mapping[str, str]) -> Timeline:
-    """Return the timeline of a run's folder. ``clients``: the kind of each client."""
+    """Build the timeline from a run's directory. ``clients`` maps each client to its workload."""
     return draw(_objects(folder / "history.jsonl"), _objects(folder / "samples.jsonl"), clients)
 
 
@@ -109,13 +109,13 @@ def draw(
 def _operations(
     timeline: Timeline, events: Iterable[Mapping[str, Any]], zero: int, clients: Mapping[str, str]
 ) -> None:
-    asked: dict[tuple[str, int], Mapping[str, Any]] = {}
+    pending: dict[tuple[str, int], Mapping[str, Any]] = {}
     acknowledged: list[int] = []
     for event in events:
         if event["event"] == "invoke":
-            asked[(event["client"], event["op"])] = event
+            pending[(event["client"], event["op"])] = event
         elif event["event"] == "complete":
-            invoked = asked.pop((event["client"], event["op"]), None)
+            invoked = pending.pop((event["client"], event["op"]), None)
             if invoked is None:
                 continue
             bucket = timeline.buckets[int((event["t"] - zero) / 1e9 / timeline.bucket_s)]

@@ -1,6 +1,6 @@
-"""Requests through a local cluster's balancers at a steady rate, and what became of each.
+"""Sends HTTP requests through a local cluster's balancers at a steady rate, and records each outcome.
 
-They are POSTs on kept connections, and are never repeated: neither HAProxy nor the client hides a loss.
+They are POSTs on keep-alive connections and are never retried, so neither HAProxy nor the client hides loss.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ def web_command(service: str, *words: str) -> list[str]:
 
 
 def expose(cluster: LocalCluster, service: str, port: int, *options: str) -> None:
-    """Run ``synod expose`` until the service is reached. Raises ``RuntimeError`` with what it said."""
+    """Run ``synod expose`` and wait until the service is reachable. Raise ``RuntimeError`` if it fails."""
     words = ["expose", service, "--port", str(port), "--wait", "--dir", str(cluster.folder), *options]
     done = subprocess.run(
         [sys.executable, "-m", "synod", *words], capture_output=True, text=True, timeout=EXPOSE_S, check=False
@@ -40,17 +40,19 @@ def expose(cluster: LocalCluster, service: str, port: int, *options: str) -> Non
 
 
 def wait_served(routes: Sequence[Route]) -> None:
-    """Return when every route answers: ``expose`` knows nothing of a balancer that is still starting."""
+    """Wait until every route responds; ``expose`` does not wait for a balancer that is still starting."""
     load = Load(routes, RATE_PER_CLIENT)
     try:
-        if silent := poll(lambda: set(routes) - {one.route for one in load.outcomes if one.answer}, EXPOSE_S):
+        if silent := poll(
+            lambda: set(routes) - {sent.route for sent in load.outcomes if sent.answer}, EXPOSE_S
+        ):
             raise RuntimeError(f"no response within {EXPOSE_S:g} s: {min(silent)}")
     finally:
         load.stop()
 
 
 class Load:
-    """About ``rate`` requests a second, spread over the routes, from now until ``stop``."""
+    """Sends about ``rate`` requests per second, spread over the routes, until ``stop``."""
 
     def __init__(self, routes: Sequence[Route], rate: int) -> None:
         self.outcomes: list[Outcome] = []

@@ -1,7 +1,7 @@
-"""A task for the demo and for chaos: an HTTP server that answers with its arguments and its task's id.
+"""A task for the demo and for chaos runs: an HTTP server that responds with its arguments and its task id.
 
-It is as unforgiving as can be: each request takes a moment, and SIGTERM ends it at once. Run as a file, with
-nothing but the standard library, so that it starts quickly.
+It deliberately has no graceful shutdown: each request takes a moment, and SIGTERM kills it at once. It runs
+as a script and uses only the standard library, so that it starts quickly.
 """
 
 import os
@@ -13,7 +13,7 @@ import time
 BIND = os.environ.get("WEB_BIND", "127.0.0.1")
 REQUEST_S = 0.02
 WORK_S = float(os.environ.get("WORK_S", "0"))
-"""CPU time that a request takes besides."""
+"""Additional CPU time spent on each request."""
 
 
 def answer(connection: socket.socket, body: bytes) -> None:
@@ -27,7 +27,7 @@ def answer(connection: socket.socket, body: bytes) -> None:
                         pass
                     connection.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body))
     except ConnectionError:
-        pass  # as health checks end
+        pass  # health checks end this way
 
 
 def main() -> None:

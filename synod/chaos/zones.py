@@ -1,6 +1,6 @@
-"""Judges services' moves between zones, revision by revision. PURE.
+"""Checker for the rebalancing of services across availability zones, revision by revision. PURE.
 
-It shares no code with the scheduler. Moves must make their service more even. A task may be stopped for
+It shares no code with the scheduler. A move must improve its service's balance. A task may be stopped for
 rebalancing only if a move names it, and only once its successor runs or the service has enough without it.
 """
 
@@ -16,17 +16,17 @@ ZONE = "ecs.availability-zone"
 
 
 class ZoneMoves:
-    """``look`` at the state after every commit."""
+    """The checker's state. Call ``look`` after every commit."""
 
     def __init__(self, cluster: str) -> None:
         self.moved: set[str] = set()
         """The tasks that were stopped for a move."""
         self._cluster = cluster
         self._moves: dict[str, Mapping[str, str]] = {}
-        """By service, ``Rollout.moves`` at the revision before."""
+        """Each service's ``Rollout.moves`` at the previous revision."""
 
     def look(self, state: ClusterState) -> list[str]:
-        """Return what the latest commit did wrong."""
+        """Return the violations caused by the latest commit."""
         return [
             f"revision {state.revision}: service {view.name} {problem}"
             for view in state.services(self._cluster)
@@ -36,13 +36,15 @@ class ZoneMoves:
     def _problems(self, state: ClusterState, view: ServiceView) -> Iterator[str]:
         before, self._moves[view.name] = self._moves.get(view.name, {}), view.rollout.moves
         tasks = state.service_tasks(self._cluster, view.name)
-        wanted = [it for it in tasks if it.task.desired_status == "RUNNING"]
+        desired = [replica for replica in tasks if replica.task.desired_status == "RUNNING"]
         if begun := {new: old for new, old in view.rollout.moves.items() if new not in before}:
-            was = Counter(_zone(state, it) for it in wanted if it.id not in begun)
-            will_be = Counter(_zone(state, it) for it in wanted if it.id not in begun.values())
+            was = Counter(_zone(state, replica) for replica in desired if replica.id not in begun)
+            will_be = Counter(
+                _zone(state, replica) for replica in desired if replica.id not in begun.values()
+            )
             if will_be.total() != was.total() or _unevenness(will_be) >= _unevenness(was):
                 yield f"moves from {dict(was)} to {dict(will_be)}, which is no more even"
-        running = {it.id for it in wanted if it.last_status == "RUNNING"}
+        running = {replica.id for replica in desired if replica.last_status == "RUNNING"}
         successors = {old: new for new, old in before.items()}
         for task in tasks:
             if task.id in self.moved or not (task.task.stopped_reason or "").startswith(REASON):
@@ -60,5 +62,5 @@ def _zone(state: ClusterState, task: TaskView) -> str:
 
 
 def _unevenness(tasks: Counter[str]) -> int:
-    """It falls exactly when a task goes to a zone that had at least two fewer than its own."""
+    """Return the sum of squares, which falls exactly when a task moves to a zone with at least two fewer."""
     return sum(count * count for count in tasks.values())

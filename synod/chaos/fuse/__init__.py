@@ -1,7 +1,7 @@
-"""A disk that loses power, tears writes and fails on demand, under a real node: a file system in userspace.
+"""A FUSE file system for real nodes that simulates power loss, torn writes and I/O errors on demand.
 
-``model`` is the disk: what a program sees of it, and what of that would be left if the power went now.
-``server`` shows a model to the kernel through FUSE; it is a process of its own, because pyfuse3 comes with
-the system's Python (Debian: python3-pyfuse3) and not from the lock file: it has no wheels, so `make setup`
-would need a compiler. ``disk`` starts that process and tells it what to do.
+``model`` is the in-memory disk: its visible state, and the durable state that would survive a power loss.
+``server`` exposes a model through FUSE. It is a separate process, because pyfuse3 comes with the system's
+Python (Debian: python3-pyfuse3) and not from the lock file: it has no wheels, so `make setup` would need a
+compiler. ``disk`` starts that process and sends it commands.
 """

@@ -1,4 +1,4 @@
-"""Start a FUSE disk, and tell it what to do. Synchronous: a caller under trio uses a thread."""
+"""Starts and controls a FUSE disk. The API is blocking, so callers under trio must use a thread."""
 
 from __future__ import annotations
 
@@ -16,19 +16,19 @@ from pathlib import Path
 from typing import Any
 
 CAPACITY_BYTES = 4 << 30
-"""Of a new disk: it is in memory, and as large as what is in it."""
+"""The capacity of a new disk. It lives in memory, and uses only as much as its contents need."""
 PYTHONS = ("/usr/bin/python3", "python3")
-"""Where pyfuse3 may be: it comes with the system's Python."""
+"""The interpreters to try: pyfuse3 comes with the system's Python."""
 ANSWER_TIMEOUT_S = 20.0
 ROOT = Path(__file__).resolve().parents[3]
 LOG_FILES = "[0-9]*.log"
-"""LevelDB's, and not the audit log."""
+"""The pattern of LevelDB's write-ahead logs; it excludes the audit log."""
 _MERGE_STEP = re.compile(r"(write|sync) (\d+\.ldb|MANIFEST-\d+|LOG)")
 _APPEND_STEP = re.compile(r"(write|sync) (\d+\.log|SYNCED|BALLAST)")
 
 
 class FuseMissing(Exception):
-    """This machine has no FUSE; the text says what is needed."""
+    """FUSE is unavailable on this machine; the message says what is missing."""
 
 
 def python() -> str:
@@ -38,9 +38,12 @@ def python() -> str:
     if shutil.which("fusermount3") is None:
         raise FuseMissing("the FUSE disk needs fusermount3; on Debian, as root: apt-get install fuse3")
     for name in PYTHONS:
-        found = shutil.which(name)
-        if found and subprocess.run([found, "-c", "import pyfuse3"], capture_output=True).returncode == 0:
-            return found
+        interpreter = shutil.which(name)
+        if (
+            interpreter
+            and subprocess.run([interpreter, "-c", "import pyfuse3"], capture_output=True).returncode == 0
+        ):
+            return interpreter
     raise FuseMissing(
         "the FUSE disk needs pyfuse3 for the system's Python;"
         " on Debian, as root: apt-get install python3-pyfuse3"
@@ -48,10 +51,10 @@ def python() -> str:
 
 
 def without_merges(operations: list[str], data_folder: str, failed_file: str) -> list[str]:
-    """Return what a node did after a failed sync, less a LevelDB background merge's steps on other files.
+    """Return a node's operations after a failed fsync, without a LevelDB compaction's steps on other files.
 
-    A merge that is under way goes on until the database is closed. It copies older data into new tables
-    and acknowledges nothing. It syncs the directory just before the manifest.
+    A running compaction (merge) continues until the database is closed. It copies older data into new
+    tables and acknowledges nothing. It syncs the directory just before the manifest.
     """
     return [
         operation
@@ -65,10 +68,10 @@ def without_merges(operations: list[str], data_folder: str, failed_file: str) ->
 
 
 def forbidden_operations(report: Mapping[str, Any], data_folder: str) -> list[str]:
-    """Return what a node did after a failed sync and must not have. ``report`` is from ``FuseDisk.look``.
+    """Return the operations that a node must not have made after a failed fsync, from ``FuseDisk.look``.
 
-    The writer and the merge are two threads, and each learns late of the other's failure. So the writer may
-    still append to an intact log. Both sync the directory: the second may try that once, and must fail too.
+    The writer and the compaction are separate threads, and each notices the other's failure late. So the
+    writer may still append to an intact log. Both sync the directory: the second may try once, and must fail.
     """
     failed_file, sync_directory = report["failed_file"], f"sync {data_folder}"
     operations = [operation for operation in report["after_failed_sync"] if operation != "write audit.log"]
@@ -82,16 +85,16 @@ def forbidden_operations(report: Mapping[str, Any], data_folder: str) -> list[st
 
 
 class FuseDisk:
-    """One mounted disk; what is in it lives as long as it does."""
+    """One mounted FUSE disk. Its contents are lost when it is unmounted."""
 
     def __init__(self, folder: Path, *, log: Path) -> None:
-        """Mount it at ``folder``, which is made. Raises ``FuseMissing``."""
+        """Create ``folder`` and mount the disk there. Raises ``FuseMissing``."""
         self.folder = folder
-        found = python()
+        interpreter = python()
         folder.mkdir(parents=True, exist_ok=True)
         with log.open("ab") as errors:
             self._server = subprocess.Popen(
-                [found, "-m", "synod.chaos.fuse.server", str(folder), str(CAPACITY_BYTES)],
+                [interpreter, "-m", "synod.chaos.fuse.server", str(folder), str(CAPACITY_BYTES)],
                 cwd=ROOT,
                 env={"PYTHONPATH": str(ROOT), "PYTHONDONTWRITEBYTECODE": "1", "PATH": os.environ["PATH"]},
                 stdin=subprocess.PIPE,
@@ -106,8 +109,8 @@ class FuseDisk:
             raise
 
     def lose_power(self, keep: str = "nothing", seed: int = 0) -> dict[str, int]:
-        """Lose what was not synced, but for what ``keep`` says (``model.KEEPS``). Nobody may use the disk:
-        end the node first. Returns how many unsynced bytes there were, and how many names are lost."""
+        """Discard unsynced data according to ``keep`` (``model.KEEPS``). The disk must be idle, so stop the
+        node first. Return the number of unsynced bytes and of lost directory changes."""
         lost: dict[str, int] = self._tell("lose-power", keep=keep, seed=seed)
         return lost
 
@@ -120,49 +123,49 @@ class FuseDisk:
         times: int = -1,
         slow_s: float = 0.0,
     ) -> None:
-        """From now on, let the next ``times`` (all, if below 0) of an ``operation`` (``read``, ``write``,
-        ``sync``, ``make``) on files that match ``files`` take ``slow_s`` longer, and fail with errno
-        ``number`` unless it is 0."""
+        """Inject a fault into the next ``times`` calls (all, if negative) of ``operation`` (``read``,
+        ``write``, ``sync``, ``make``) on files that match ``files``: delay them by ``slow_s``, then fail
+        them with errno ``number``, unless that is 0."""
         self._tell("fault", operation=operation, number=number, files=files, times=times, slow_s=slow_s)
 
     def slow(self, operation: str, seconds: float) -> None:
-        """Let every ``operation`` take so much longer."""
+        """Delay every ``operation`` by ``seconds``."""
         self.fail(operation, 0, slow_s=seconds)
 
     def fail_sync_of(self, target: str, data_folder: str) -> None:
         """Fail the next sync of a ``table`` or the ``manifest``, or all syncs of the ``directory``.
 
-        The last is how a journaling file system fails: it aborts its journal.
+        The directory case imitates a journaling file system, which aborts its journal after such a failure.
         """
         files = {"table": "*.ldb", "manifest": "MANIFEST-*", "directory": data_folder}[target]
         self.fail("sync", files=files, times=-1 if target == "directory" else 1)
 
     def hang(self) -> None:
-        """Let no sync return until ``heal``. Not even SIGKILL ends a process that waits in one."""
+        """Block every fsync until ``heal``. Not even SIGKILL ends a process that is blocked in one."""
         self._tell("hang")
 
     def heal(self) -> None:
-        """End all faults."""
+        """Clear all injected faults."""
         self._tell("heal")
 
     def leave(self, free_bytes: int) -> None:
-        """Let so much be free."""
+        """Resize the disk so that exactly ``free_bytes`` are free."""
         self._tell("leave", bytes=free_bytes)
 
     def forget_pages(self) -> None:
-        """Have the kernel forget the files' bytes: they are read from the disk again."""
+        """Drop the files from the kernel's page cache, so that the next read reaches the disk."""
         self._tell("forget-pages")
 
     def look(self) -> dict[str, Any]:
-        """Return ``counts`` of operations, ``used_bytes``, ``free_bytes``, and
-        ``unsynced_bytes`` and ``unsynced_names``: what a loss of power would take.
+        """Return ``counts`` of operations, ``used_bytes``, ``free_bytes``, and the amounts that a
+        power loss would discard: ``unsynced_bytes`` and ``unsynced_names``.
 
         Also, since the last ``heal``: ``failed_syncs``, the first ``failed_file``, and ``after_failed_sync``.
         """
         return self._tell("look")
 
     def unmount(self) -> None:
-        """End it. May be called twice."""
+        """Stop the server and unmount the disk. Idempotent."""
         server = self._server
         assert server.stdin is not None
         assert server.stdout is not None
@@ -173,7 +176,7 @@ class FuseDisk:
             server.kill()
             server.wait()
         server.stdout.close()
-        if os.path.ismount(self.folder):  # it was killed, or somebody was still in it
+        if os.path.ismount(self.folder):  # the server was killed, or the mount was still in use
             subprocess.run(["umount", "-l", str(self.folder)], check=False, capture_output=True)
 
     def _tell(self, what: str, **facts: Any) -> dict[str, Any]:
@@ -188,7 +191,7 @@ class FuseDisk:
         line = self._server.stdout.readline() if ready else b""
         if not line:
             raise OSError(f"the FUSE disk at {self.folder} does not answer (code {self._server.poll()})")
-        answer: dict[str, Any] = json.loads(line)
-        if "error" in answer:
-            raise ValueError(answer["error"])
-        return answer
+        response: dict[str, Any] = json.loads(line)
+        if "error" in response:
+            raise ValueError(response["error"])
+        return response

@@ -1,16 +1,16 @@
-"""What a disk holds, and what of that outlives a loss of power. PURE.
+"""An in-memory file system that models which data survives a power loss. PURE.
 
-Everything is in memory twice: as programs see it, and as it is on the platter. What is in the first
-only is lost with the power:
+It keeps two copies of everything: the visible state that programs read, and the durable state.
+Data that is only visible is lost on power loss:
 
-* the bytes of a file reach the platter by a sync of that file, and by nothing else;
-* a name (made, moved, removed) does so by a sync of its folder. Names not synced yet may also come to
-  the platter by themselves, but in the order in which they were made, as a file system's journal has it;
-* a sync that fails counts the pages as clean all the same, as Linux does: a second sync would succeed
-  and prove nothing (Rebello et al., "Can Applications Recover from fsync Failures?", 2020).
+* a file's contents become durable through an fsync of that file, and in no other way;
+* a directory entry (create, rename, unlink) becomes durable through an fsync of its directory. Unsynced
+  entries may also survive, but only in the order of their changes, as in a journaling file system;
+* a failed fsync still marks the pages clean, as Linux does, so a second fsync would succeed and
+  prove nothing (Rebello et al., "Can Applications Recover from fsync Failures?", 2020).
 
-This is stricter than ext4, where the sync of a new file makes its name durable too: POSIX promises
-less, and so did some file systems that people had (Pillai et al., "All File Systems Are Not Created
+This is stricter than ext4, where the fsync of a new file also makes its directory entry durable. POSIX
+guarantees less, and so did some real file systems (Pillai et al., "All File Systems Are Not Created
 Equal", 2014).
 """
 
@@ -25,12 +25,12 @@ SECTOR = 512
 """A disk writes whole sectors."""
 ROOT = 1
 KEEPS = ("nothing", "torn", "some")
-"""What of the bytes that were not synced is there after a loss of power: nothing of them; all but the
-last write to each file, of which the first sectors are; or each sector by chance, with zeros for holes."""
+"""The modes for unsynced data on power loss. "nothing": all is lost. "torn": each file's last write keeps
+only its first sectors, and earlier writes survive. "some": random sectors survive; holes read as zeros."""
 
 
 class DiskError(Exception):
-    """What a system call would say; ``number`` is an errno."""
+    """A failed system call; ``number`` is its errno."""
 
     def __init__(self, number: int) -> None:
         super().__init__(errno.errorcode.get(number, str(number)))
@@ -39,28 +39,28 @@ class DiskError(Exception):
 
 @dataclass(slots=True)
 class File:
-    """A file, or a folder: then ``names`` is not None."""
+    """An inode: a regular file, or a directory if ``names`` is not None."""
 
     number: int
     mode: int
     names: dict[bytes, int] | None = None
     kept_names: dict[bytes, int] = field(default_factory=dict)
-    """The names on the platter."""
+    """The durable directory entries."""
     data: bytearray = field(default_factory=bytearray)
     kept: bytearray = field(default_factory=bytearray)
-    """The bytes on the platter."""
+    """The durable contents."""
     unsynced: list[tuple[int, int]] = field(default_factory=list)
-    """(begin, end) of every write since the last sync, in their order."""
+    """The (begin, end) offsets of every write since the last fsync, in order."""
     cut_to: int | None = None
-    """The smallest size it was cut down to since the last sync."""
+    """The smallest size to which the file was truncated since the last fsync."""
     changed_ns: int = 0
     opened: int = 0
-    """How many handles there are."""
+    """The number of open handles."""
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """What becomes of a name: it stands for file ``number``, or for none."""
+    """A change of a directory entry: it points to inode ``number``, or is removed if that is None."""
 
     folder: int
     name: bytes
@@ -74,17 +74,17 @@ class Disk:
         self.capacity_bytes = capacity_bytes
         self.files: dict[int, File] = {ROOT: File(ROOT, 0o755, {})}
         self.pending: list[tuple[Change, ...]] = []
-        """Changes of names that are not on the platter, in their order."""
+        """The directory changes that are not durable yet, in order."""
         self._last = ROOT
 
-    # -- looking ------------------------------------------------------------------------
+    # -- reads --------------------------------------------------------------------------
 
     def file(self, number: int) -> File:
-        """Raises ``DiskError``: ESTALE for a file that the power took."""
-        found = self.files.get(number)
-        if found is None:
+        """Return an inode. Raise ``DiskError`` (ESTALE) if it is gone, as after a power loss."""
+        file = self.files.get(number)
+        if file is None:
             raise DiskError(errno.ESTALE)
-        return found
+        return file
 
     def find(self, folder: int, name: bytes) -> File:
         number = self._names(folder).get(name)
@@ -108,13 +108,13 @@ class Disk:
 
     @property
     def unsynced_bytes(self) -> int:
-        """How many bytes are seen that a loss of power may take."""
+        """The number of written bytes that a power loss could discard."""
         return sum(end - begin for file in self.files.values() for begin, end in file.unsynced)
 
     def read(self, number: int, offset: int, size: int) -> bytes:
         return bytes(self.file(number).data[offset : offset + size])
 
-    # -- changing -----------------------------------------------------------------------
+    # -- writes -------------------------------------------------------------------------
 
     def make(self, folder: int, name: bytes, mode: int, now_ns: int, *, is_folder: bool = False) -> File:
         if name in self._names(folder):
@@ -170,10 +170,10 @@ class Disk:
         self._last += 1
         return File(self._last, mode, names)
 
-    # -- syncing ------------------------------------------------------------------------
+    # -- fsync --------------------------------------------------------------------------
 
     def sync(self, number: int) -> None:
-        """Bring a file's bytes to the platter; or a folder's names, and with them what was before."""
+        """Make a file's contents durable, or, for a directory, the pending changes of its entries."""
         file = self.file(number)
         if file.names is not None:
             self._sync_names(number)
@@ -186,7 +186,7 @@ class Disk:
         self._clean(file)
 
     def fail_sync(self, number: int) -> None:
-        """A sync that fails: nothing more is on the platter, and nobody will bring it there any more."""
+        """Simulate a failed fsync: the dirty data is marked clean without ever becoming durable."""
         self._clean(self.file(number))
 
     def _clean(self, file: File) -> None:
@@ -194,13 +194,13 @@ class Disk:
         file.cut_to = None
 
     def _sync_names(self, folder: int) -> None:
-        still = []
+        remaining = []
         for changes in self.pending:
             if any(change.folder == folder for change in changes):
                 self._keep(changes)
             else:
-                still.append(changes)
-        self.pending = still
+                remaining.append(changes)
+        self.pending = remaining
         self.sweep()
 
     def _keep(self, changes: tuple[Change, ...]) -> None:
@@ -209,7 +209,7 @@ class Disk:
                 _set(self.files[change.folder].kept_names, change)
 
     def sweep(self) -> None:
-        """Forget files that have no name, neither seen nor on the platter, and are not open."""
+        """Free the inodes that are not open and have no visible, durable or pending directory entry."""
         named = {ROOT}
         for file in self.files.values():
             named.update((file.names or {}).values(), file.kept_names.values())
@@ -218,12 +218,12 @@ class Disk:
             if not self.files[number].opened:
                 del self.files[number]
 
-    # -- the power goes -----------------------------------------------------------------------
+    # -- power loss ---------------------------------------------------------------------------
 
     def lose_power(self, keep: str, rng: random.Random) -> dict[str, int]:
-        """Leave what is on the platter, and of the rest what ``keep`` (one of ``KEEPS``) says. All files
-        get new numbers: a handle of before finds nothing. Return how many unsynced bytes there were, and
-        how many names are lost."""
+        """Revert to the durable state, plus the unsynced data that ``keep`` (one of ``KEEPS``) selects.
+        Inodes get new numbers, so old handles become stale. Return the number of unsynced bytes and of
+        lost directory changes."""
         assert keep in KEEPS
         names = 0 if keep == "nothing" else rng.randint(0, len(self.pending))
         for changes in self.pending[:names]:
@@ -237,24 +237,24 @@ class Disk:
 
     def _revive(self, old: dict[int, File], before: File, now: File, keep: str, rng: random.Random) -> None:
         for name, number in before.kept_names.items():
-            was = old[number]
-            found = self._fresh(was.mode, None if was.names is None else {})
-            found.changed_ns = was.changed_ns
-            self.files[found.number] = found
+            old_file = old[number]
+            new_file = self._fresh(old_file.mode, None if old_file.names is None else {})
+            new_file.changed_ns = old_file.changed_ns
+            self.files[new_file.number] = new_file
             assert now.names is not None
-            now.names[name] = now.kept_names[name] = found.number
-            if was.names is not None:
-                self._revive(old, was, found, keep, rng)
+            now.names[name] = now.kept_names[name] = new_file.number
+            if old_file.names is not None:
+                self._revive(old, old_file, new_file, keep, rng)
             else:
-                found.data = _survivors(was, keep, rng)
-                found.kept = bytearray(found.data)
+                new_file.data = _survivors(old_file, keep, rng)
+                new_file.kept = bytearray(new_file.data)
 
 
 def _survivors(file: File, keep: str, rng: random.Random) -> bytearray:
-    """Return the bytes that a file has after the power came back."""
-    there = bytearray(file.kept)
+    """Return a file's contents after a power loss."""
+    contents = bytearray(file.kept)
     if keep == "nothing" or not file.unsynced:
-        return there
+        return contents
     if keep == "torn":
         *whole, (begin, end) = file.unsynced
         sectors = range(_down(begin) + SECTOR, end, SECTOR)
@@ -263,13 +263,13 @@ def _survivors(file: File, keep: str, rng: random.Random) -> bytearray:
         pieces = [piece for write in file.unsynced for piece in _sectors(*write) if rng.random() < 0.5]
     for begin, end in pieces:
         if end > begin:
-            _resize(there, max(len(there), end))
-            there[begin:end] = file.data[begin:end]
-    return there
+            _resize(contents, max(len(contents), end))
+            contents[begin:end] = file.data[begin:end]
+    return contents
 
 
 def _sectors(begin: int, end: int) -> Iterator[tuple[int, int]]:
-    """Cut a range where sectors end."""
+    """Split a byte range at sector boundaries."""
     while begin < end:
         border = min(end, _down(begin) + SECTOR)
         yield begin, border

@@ -1,8 +1,8 @@
-"""``python3 -m synod.chaos.fuse.server MOUNTPOINT``: a ``model.Disk`` that the kernel shows as a file system.
+"""``python3 -m synod.chaos.fuse.server MOUNTPOINT CAPACITY_BYTES``: serves a ``model.Disk`` through FUSE.
 
-For the system's Python with pyfuse3, which runs on trio. It is told what to do by lines of JSON on its
-standard input, and answers each with one on its standard output; when the input ends it unmounts and ends,
-so it never outlives who started it. See ``disk.FuseDisk`` for what it can be told.
+It runs on the system's Python with pyfuse3, which uses trio. It reads JSON commands from standard input, one
+per line, and writes one response line each to standard output. At the end of the input it unmounts and exits,
+so it never outlives its parent. See ``disk.FuseDisk`` for the commands.
 """
 
 from __future__ import annotations
@@ -32,19 +32,19 @@ LINE_BYTES_MAX = 64 * 1024
 
 @dataclass(slots=True)
 class Fault:
-    """What is to go wrong with the operations of one kind."""
+    """A fault injected into one kind of operation."""
 
     number: int
-    """The errno that they fail with; 0: they do not fail."""
+    """The errno to fail with, or 0 to only delay."""
     files: str
-    """A pattern of the names of the files that it is about."""
+    """A glob pattern for the names of the affected files."""
     times: int
-    """How many of them fail; below 0: all."""
+    """The number of operations still to be affected; negative for all."""
     slow_s: float
 
 
 class Shown(pyfuse3.Operations):  # type: ignore[misc]
-    """The kernel's side of a disk. A handle is the file's number."""
+    """The FUSE request handlers for a ``Disk``. A file handle is the inode number."""
 
     def __init__(self, disk: Disk) -> None:
         super().__init__()
@@ -52,18 +52,18 @@ class Shown(pyfuse3.Operations):  # type: ignore[misc]
         self.faults: dict[str, Fault] = {}
         self.counts: Counter[str] = Counter()
         self.after_failed_sync: list[str] = []
-        """What was written or synced after a sync had failed: must stay empty but for what was under way."""
+        """The writes and fsyncs after a failed fsync. Only operations already in progress may appear here."""
         self.failed_file: str | None = None
         """The name of the file whose sync failed first."""
         self.failed_syncs = 0
         self.hang: trio.Event | None = None
-        """Syncs wait for it."""
+        """If not None, every fsync blocks until this event is set."""
         self._names: dict[int, str] = {}
 
     # -- faults -----------------------------------------------------------------------
 
     async def _meet(self, operation: str, number: int) -> None:
-        """Count an operation, delay it, fail it: whatever is due."""
+        """Count an operation, and apply any injected hang, delay or error."""
         self.counts[operation] += 1
         name = self._names.get(number, "")
         if self.failed_file is not None and operation in ("write", "sync"):
@@ -103,7 +103,7 @@ class Shown(pyfuse3.Operations):  # type: ignore[misc]
         entry.st_blksize, entry.st_blocks = BLOCK_BYTES, -(-len(file.data) // 512)
         entry.st_uid, entry.st_gid = os.getuid(), os.getgid()
         entry.st_atime_ns = entry.st_mtime_ns = entry.st_ctime_ns = file.changed_ns
-        # Nothing is remembered by the kernel: after a loss of power it would be wrong.
+        # Disable the kernel's entry and attribute caches, which would be stale after a power loss.
         entry.entry_timeout = entry.attr_timeout = 0
         return entry
 
@@ -132,7 +132,7 @@ class Shown(pyfuse3.Operations):  # type: ignore[misc]
         data.f_namemax = 255
         return data
 
-    # -- names ------------------------------------------------------------------------
+    # -- directories ------------------------------------------------------------------
 
     async def lookup(self, parent_inode: int, name: bytes, ctx: Any = None) -> Any:
         with _errors():
@@ -178,7 +178,7 @@ class Shown(pyfuse3.Operations):  # type: ignore[misc]
                 if not pyfuse3.readdir_reply(token, name, self._attributes(self.disk.files[number]), place):
                     break
 
-    # -- bytes ------------------------------------------------------------------------
+    # -- file contents ----------------------------------------------------------------
 
     async def open(self, inode: int, flags: int, ctx: Any) -> Any:
         with _errors():
@@ -213,7 +213,7 @@ class Shown(pyfuse3.Operations):  # type: ignore[misc]
         pass
 
     async def forget(self, inode_list: Any) -> None:
-        pass  # a file that has no name and is not open is forgotten by itself
+        pass  # ``Disk.sweep`` frees the inodes that are unlinked and closed
 
     async def release(self, fh: int) -> None:
         file = self.disk.files.get(fh)
@@ -223,7 +223,7 @@ class Shown(pyfuse3.Operations):  # type: ignore[misc]
 
 
 class _errors:
-    """What the disk refuses is what the system call says."""
+    """A context manager that converts ``DiskError`` into ``FUSEError``."""
 
     def __enter__(self) -> None: ...
 
@@ -232,33 +232,33 @@ class _errors:
             raise pyfuse3.FUSEError(error.number) from None
 
 
-async def _obey(shown: Shown, told: dict[str, Any]) -> dict[str, Any]:
-    """Do what one line of the input says; return the answer."""
-    disk = shown.disk
-    match told.pop("do"):
+async def _obey(server: Shown, command: dict[str, Any]) -> dict[str, Any]:
+    """Execute one command and return its response."""
+    disk = server.disk
+    match command.pop("do"):
         case "lose-power":
-            return disk.lose_power(told["keep"], random.Random(told["seed"]))
+            return disk.lose_power(command["keep"], random.Random(command["seed"]))
         case "fault":
-            operation = told.pop("operation")
+            operation = command.pop("operation")
             if operation not in OPERATIONS:
                 raise ValueError(f"no operation {operation!r}: {', '.join(OPERATIONS)}")
-            shown.faults[operation] = Fault(**told)
+            server.faults[operation] = Fault(**command)
         case "hang":
-            shown.hang = shown.hang or trio.Event()
+            server.hang = server.hang or trio.Event()
         case "heal":
-            shown.healed()
+            server.healed()
         case "leave":
-            disk.capacity_bytes = disk.used_bytes + told["bytes"]
-        case "forget-pages":  # the kernel drops the files' bytes, so the next read comes here
+            disk.capacity_bytes = disk.used_bytes + command["bytes"]
+        case "forget-pages":  # drop the page cache, so that the next read reaches this server
             for number in list(disk.files):
-                with suppress(OSError):  # the kernel does not know it
+                with suppress(OSError):  # the kernel has not cached this inode
                     await trio.to_thread.run_sync(pyfuse3.invalidate_inode, number)
         case "look":
             return {
-                "counts": dict(shown.counts),
-                "after_failed_sync": shown.after_failed_sync,
-                "failed_file": shown.failed_file,
-                "failed_syncs": shown.failed_syncs,
+                "counts": dict(server.counts),
+                "after_failed_sync": server.after_failed_sync,
+                "failed_file": server.failed_file,
+                "failed_syncs": server.failed_syncs,
                 "used_bytes": disk.used_bytes,
                 "free_bytes": disk.free_bytes,
                 "unsynced_bytes": disk.unsynced_bytes,
@@ -269,38 +269,38 @@ async def _obey(shown: Shown, told: dict[str, Any]) -> dict[str, Any]:
     return {}
 
 
-async def _listen(shown: Shown) -> None:
-    """Obey line after line, until the input ends."""
+async def _listen(server: Shown) -> None:
+    """Execute commands from standard input until it closes."""
     stdin = trio.lowlevel.FdStream(os.dup(sys.stdin.fileno()))
-    left = b""
-    async for piece in stdin:
-        left += piece
-        while b"\n" in left:
-            line, _, left = left.partition(b"\n")
+    buffer = b""
+    async for chunk in stdin:
+        buffer += chunk
+        while b"\n" in buffer:
+            line, _, buffer = buffer.partition(b"\n")
             try:
-                answer = await _obey(shown, json.loads(line))
+                response = await _obey(server, json.loads(line))
             except (ValueError, KeyError, TypeError, DiskError) as error:
-                answer = {"error": f"{type(error).__name__}: {error}"}
-            print(json.dumps(answer), flush=True)
-        assert len(left) < LINE_BYTES_MAX
+                response = {"error": f"{type(error).__name__}: {error}"}
+            print(json.dumps(response), flush=True)
+        assert len(buffer) < LINE_BYTES_MAX
 
 
-async def _serve(shown: Shown) -> None:
+async def _serve(server: Shown) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(pyfuse3.main)
         print(json.dumps({"mounted": True}), flush=True)
-        await _listen(shown)
+        await _listen(server)
         nursery.cancel_scope.cancel()
 
 
 def main() -> int:
     mountpoint, capacity_bytes = sys.argv[1], int(sys.argv[2])
-    shown = Shown(Disk(capacity_bytes))
+    server = Shown(Disk(capacity_bytes))
     options = set(pyfuse3.default_options) | {"fsname=synod-fuse"}
     options.discard("default_permissions")
-    pyfuse3.init(shown, mountpoint, options)
+    pyfuse3.init(server, mountpoint, options)
     try:
-        trio.run(_serve, shown)
+        trio.run(_serve, server)
     finally:
         pyfuse3.close(unmount=True)
     return 0

@@ -1,5 +1,5 @@
-"""Whole machines for ``synod.chaos.control``: their disks fill, they reboot, and their links are cut.
+"""Simulated machines for ``synod.chaos.control``, with full disks, reboots and network partitions.
 
-``cluster`` makes them of namespaces, ``faults`` harms one at a time, ``probes`` are the jobs that run on it
-meanwhile, and ``outages`` says what each fault may cost.
+``cluster`` builds them from namespaces, ``faults`` injects faults into one machine at a time, ``probes`` are
+the jobs that run on it meanwhile, and ``outages`` defines the damage that each fault is allowed to cause.
 """

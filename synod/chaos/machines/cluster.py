@@ -1,7 +1,7 @@
-"""A local cluster on machines that each have a network, a disk and a boot id. Only inside an enclosure.
+"""A local cluster on simulated machines, each with its own network, disk and boot id. It needs the sandbox.
 
-Machine N runs agent N, and node N and scheduler N if there are such. All other programs are beside the
-clients. A boot is a mount namespace, in which a file covers the kernel's boot id.
+Machine N runs agent N, and node N and scheduler N if they exist. All other programs run in the clients'
+namespace. Each boot is a new mount namespace, in which a file is bind-mounted over the kernel's boot id.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ from synod.local.processes import ProcessRef, poll, wait_ended
 from synod.local.state import State
 
 PROGRAMS = ("agent", "scheduler", "node")
-"""Of a machine, in the order in which systemd stops them."""
+"""A machine's programs, in the order in which systemd stops them."""
 DISK_BYTES = 2 << 30
 SHUTDOWN_S = 60.0
-"""For each program. The agent may wait 30 s for balancers, and then for its tasks' stop timeouts."""
+"""Each program's shutdown timeout. The agent may wait 30 s for balancers, plus its tasks' stop timeouts."""
 KILL_S = 30.0
 PROBE_S = 1.0
 AGENT_PORT = 7800
-"""Where each agent serves ``/readyz``."""
+"""The port on which each agent serves ``/readyz``."""
 _BOOT = 'set -e; mount --bind "$0" /proc/sys/kernel/random/boot_id; umount "$@"; echo up; exec sleep infinity'
 _LIST_TASKS = (
     "import pathlib, sys; from synod.local.tasks import containers;"
@@ -52,7 +52,7 @@ def _machine_of(name: str) -> int:
 
 
 class MachineCluster(LocalCluster):
-    """``build`` it before anything is started."""
+    """A ``LocalCluster`` on simulated machines. Call ``build`` before starting anything."""
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
@@ -79,7 +79,7 @@ class MachineCluster(LocalCluster):
         return self.disks[agent].folder / "agent"
 
     def tasks_of(self, agent: int) -> list[ProcessRef]:
-        """Ask on the machine: its tasks are recorded with its boot id."""
+        """List the tasks from inside the machine, because they are recorded under its boot id."""
         pids = output(*self._enter(agent), sys.executable, "-c", _LIST_TASKS, str(self.agent_folder(agent)))
         return [task for pid in pids.split() if (task := ProcessRef.of(int(pid)))]
 
@@ -87,8 +87,8 @@ class MachineCluster(LocalCluster):
         return [task for machine in self.disks for task in self.tasks_of(machine)]
 
     def can_lose(self, name: str) -> bool:
-        """Say whether killing a program now is a short fault of one process. On a busy host programs start
-        slowly, and kills in a row would add up to a lost majority, or an absence longer than the grace."""
+        """Return whether killing a program now would be only a brief single-process fault. On a busy host
+        programs start slowly, so successive kills could lose the majority or outlast the grace period."""
         match kind_of(name):
             case "node":
                 needed = [plan.http for plan in self.plans() if plan.name != name]
@@ -105,7 +105,7 @@ class MachineCluster(LocalCluster):
     # -- links ----------------------------------------------------------------------------
 
     def cut_link(self, machine: int) -> int:
-        """Drop all its packets; return how many connections the balancers had open to it."""
+        """Partition a machine from all others; return the number of balancer connections open to it."""
         others = {CLIENTS, *self.disks} - {machine}
         self._network.cut({way: 1.0 for other in others for way in ((machine, other), (other, machine))})
         sockets = output("ss", "-Htnp", "state", "established", "dst", address(machine))
@@ -117,7 +117,7 @@ class MachineCluster(LocalCluster):
     # -- boots ----------------------------------------------------------------------------
 
     def power_on(self, machine: int) -> None:
-        """Begin a boot, which sees no other machine's disk."""
+        """Boot a machine with a new boot id. The other machines' disks are hidden from it."""
         self._boot_file(machine).write_text(f"{uuid.uuid4()}\n")
         foreign = [str(disk.folder) for number, disk in self.disks.items() if number != machine]
         boot = ["unshare", "--mount", "sh", "-c", _BOOT, str(self._boot_file(machine)), *foreign]
@@ -136,14 +136,14 @@ class MachineCluster(LocalCluster):
         self.start_schedulers()
 
     def announce_shutdown(self, *machines: int) -> None:
-        """Leave the note by which an agent tells a shutdown from its own restart, and stops its tasks."""
+        """Write the marker that tells an agent that its machine is shutting down, so it stops its tasks."""
         for machine in machines:
-            with contextlib.suppress(FileNotFoundError):  # it has never run
+            with contextlib.suppress(FileNotFoundError):  # the machine or its agent never started
                 boot = uuid.UUID(self._boot_file(machine).read_text().strip()).hex
                 (self.agent_folder(machine) / f"{SHUTDOWN_NOTE}.{boot}").touch()
 
     def shut_down(self, machine: int) -> list[str]:
-        """Stop its programs as systemd would; return the programs and tasks that are left."""
+        """Stop a machine's programs as systemd would; return the programs and tasks that still run."""
         self._refuse_starts(machine)
         self.announce_shutdown(machine)
         running = self._alive(self._file.read())
@@ -155,7 +155,7 @@ class MachineCluster(LocalCluster):
         return [f"the task with pid {task.pid}" for task in self.tasks_of(machine)]
 
     def power_off(self, machine: int) -> None:
-        """End its processes so that none sees another's end, and lose what they have not synced."""
+        """Stop and then kill all its processes, so that none sees another exit; discard unsynced writes."""
 
         def signal_all(number: signal.Signals) -> list[int]:
             for pid in (pids := pids_in(machine)):

@@ -1,6 +1,6 @@
-"""Harms one machine after the other, beside the faults of single processes.
+"""Machine nemesis: injects faults into one machine at a time, concurrently with the process faults.
 
-All the while the journal must take writes. After each fault the machine and the services must come back.
+The journal must accept writes throughout. After each fault, the machine and the services must recover.
 """
 
 from __future__ import annotations
@@ -32,32 +32,32 @@ from synod.chaos.promises import Broken, is_whole
 RECOVERY_S = 120.0
 PUT_EVERY_S = 0.5
 LEASE_S = 10.0
-"""The grace begins when an agent's lease has expired."""
+"""The agents' lease TTL. The grace period begins when an agent's lease has expired."""
 CALM_S = (3.0, 12.0)
-"""Between two faults. Only then, and while a worker is harmed, can nodes be killed."""
+"""The pause between faults. Nodes may be killed only then, or during a fault of a machine without a node."""
 OFF_S = (1.0, 15.0)
 SHORT_CUT_S = (3.0, GRACE_S / 2)
 LONG_CUT_S = LEASE_S + GRACE_S + 5
 FULL_S = (10.0, 20.0)
 LEFT_BYTES = (0, 0, 32 << 20)
-"""What a foreign program leaves of a disk."""
+"""The choices for the free space that a full-disk fault leaves."""
 
 
 def schedule(
     rng: random.Random, servers: Sequence[int], machines: Sequence[int]
 ) -> Iterator[tuple[Fault, int]]:
-    """Yield faults and machines. A round has each fault once; every other round harms only servers."""
+    """Yield (fault, machine) pairs. A round has each fault once; every other round targets only servers."""
     for victims in itertools.cycle((servers, machines)):
         yield from ((fault, rng.choice(victims)) for fault in rng.sample(list(Fault), len(Fault)))
 
 
 class MachineFaults(Background):
-    """From now until ``stop``, which waits for the end of the current fault."""
+    """Injects machine faults in the background until ``stop``, which waits for the current fault to end."""
 
     def __init__(
         self, cluster: MachineCluster, kills: Kills, file: Path, seed: int, outages: list[Outage]
     ) -> None:
-        """``file``: what jobs write to. Each fault is appended to ``outages``."""
+        """``file`` is the log that jobs write to. Each fault is appended to ``outages``."""
         self.outages = outages
         self._machines, self._kills, self._file, self._rng = cluster, kills, file, random.Random(seed)
         self._current = ""
@@ -70,7 +70,7 @@ class MachineFaults(Background):
                 return
             self._current = f"{fault} of machine {machine}"
             majority = [f"node-{node}" for node in nodes if machine in nodes]
-            # A scheduler that is restarted begins the grace again.
+            # Keep one scheduler up: a restarted scheduler would begin the grace period again.
             timekeeper = [f"scheduler-{machine % SCHEDULERS + 1}"] if fault is Fault.LONG_CUT else []
             self._kills.spare([*programs_of(machine), *majority, *timekeeper])
             await self._until("its programs do not run", lambda _state: self._kills.are_spared_up())
@@ -99,7 +99,7 @@ class MachineFaults(Background):
         self._kills.tell(f"machine {machine} works again, after {time.time() - began:.1f} s")
 
     async def _harm(self, fault: Fault, machine: int, instance: str) -> int:
-        """Return how many connections of balancers were cut."""
+        """Inject one fault; return the number of balancer connections that it cut."""
         machines = self._machines
         if fault is Fault.FULL_DISK:
             await self._fill_disk(machine)
@@ -128,7 +128,7 @@ class MachineFaults(Background):
         disk, left_bytes = self._machines.disks[machine], self._rng.choice(LEFT_BYTES)
         await run_sync(disk.fill, left_bytes)
         await self._write_for(self._rng.uniform(*FULL_S))
-        # As in ``synod.chaos.faults``, a node may exit if not a byte is left.
+        # As in ``synod.chaos.faults``, a node may exit if its disk is completely full.
         self._require_running(programs_of(machine) if left_bytes else [f"agent-{machine}"])
         await run_sync(disk.empty)
 
@@ -173,7 +173,7 @@ class MachineFaults(Background):
 
 
 async def require_write(journal: Journal, fault: str) -> None:
-    """Raise ``Broken`` unless a put is accepted. It is shielded, so that the fault cannot end first."""
+    """Raise ``Broken`` unless a put is accepted. It is shielded: the end of the fault cannot cancel it."""
     try:
         with trio.CancelScope(shield=True):
             await journal.put(b"chaos/write", b"1")

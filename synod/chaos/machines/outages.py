@@ -1,6 +1,6 @@
-"""What the fault of a machine may cost. PURE.
+"""The task stops and request failures that each machine fault is allowed to cause. PURE.
 
-Whatever is not allowed here is judged as if there had been no fault.
+Anything not allowed here is checked as if there had been no fault.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from synod.chaos.outcomes import Outcome
 GRACE_S = 60.0
 """The schedulers' ``--grace``. On a busy host a killed agent can take 40 s to come back."""
 KEEPALIVE_S = 20.0
-"""After this long a balancer has closed its idle connections to a silent machine."""
+"""The time within which a balancer closes its idle connections to an unresponsive machine."""
 NOT_READY_S = 10.0
-"""By then schedulers know that an agent's disk is full, even if the journal's leader was on it."""
+"""The time within which schedulers learn that an agent's disk is full, even if the leader node was on it."""
 UNANSWERED = ("TimeoutError", "RemoteDisconnected", "ConnectionResetError", "status 502", "status 504")
-"""What a client sees of a request that was sent to a target. One that found no target gets 503."""
+"""The failures of a request that was forwarded to a target. A request without a target gets 503 instead."""
 
 
 class Fault(StrEnum):
@@ -35,25 +35,25 @@ class Fault(StrEnum):
 
 
 BOOT_ENDS = {Fault.REBOOT: MACHINE_SHUT_DOWN, Fault.POWER_CUT: MACHINE_RESTARTED}
-"""With the reason that the machine's tasks must give."""
+"""The faults that restart a machine, and the stop reason that its tasks must then report."""
 SILENCES = (Fault.POWER_CUT, Fault.SHORT_CUT, Fault.LONG_CUT)
-"""The machine stops responding, without notice."""
+"""The faults in which the machine stops responding without warning."""
 
 
 class Outage(NamedTuple):
-    """One fault of one machine. Times are the wall clock's."""
+    """One fault of one machine, with wall-clock times."""
 
     fault: Fault
     instance: str
     began: float
     ended: float
-    """When the machine was seen to work again."""
+    """The time at which the machine was seen to have recovered."""
     connections: int = 0
-    """That balancers had open to it when it fell silent."""
+    """The number of balancer connections that were open to the machine when it stopped responding."""
 
 
 def is_casualty(task: TaskView, outages: Iterable[Outage]) -> bool:
-    """Say whether a fault of its machine explains why, and when, a task ends."""
+    """Return whether a fault of the task's machine explains both the reason and the time of its stop."""
     return any(_explains(outage, task) for outage in outages if outage.instance == task.instance)
 
 
@@ -74,15 +74,15 @@ def _explains(outage: Outage, view: TaskView) -> bool:
 
 
 def _is_given_up(reason: str) -> bool:
-    """A task that was stopping already keeps the reason and the time of that."""
+    """Return whether the task was stopped as abandoned. One already stopping keeps its reason and time."""
     return reason.startswith(("Given up", "Container instance"))
 
 
 def lost_requests(outcomes: Sequence[Outcome], outages: Iterable[Outage]) -> set[Outcome]:
-    """Return the failed requests that no balancer could have saved. All times are of one clock.
+    """Return the failed requests that no balancer could have saved. All times must be from the same clock.
 
-    A POST that was written to a connection cannot be repeated. So each connection that was open to a machine
-    when it fell silent may take one request with it.
+    A POST that was already written to a connection cannot be retried. So each connection that was open to a
+    machine when it stopped responding may lose one request.
     """
     lost: set[Outcome] = set()
     for outage in (outage for outage in outages if outage.fault in SILENCES):

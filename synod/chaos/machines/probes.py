@@ -1,7 +1,7 @@
-"""The jobs that run on a machine while it is harmed, and what must become of them.
+"""Probe jobs that run on a machine during its fault, and their expected outcomes.
 
-Each has one attempt, and fits on no other machine. A *witness* runs until the fault is over. A *greedy* job
-writes without end.
+Each is allowed one attempt and is pinned to that machine. A *witness* job runs until the fault is over. A
+*greedy* job keeps filling the disk.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from synod.chaos.machines.outages import BOOT_ENDS, Fault, Outage
 from synod.history.jobs import JobHistory
 
 MACHINE = "chaos.machine"
-"""The attribute that has an instance's number."""
+"""The instance attribute that holds the machine's number."""
 WITNESS, GREEDY = "witness", "greedy"
 EVICTIONS = {Fault.GREEDY_TASK: DISK_PRESSURE, Fault.EXCEEDED_CLAIM: DISK_LIMIT}
 CLAIM_MIB = 64
@@ -28,7 +28,7 @@ with open("hoard", "wb") as file:
         time.sleep(0.08)
 """
 GREEDY_COMMAND = (sys.executable, "-I", "-S", "-c", _GROW)
-"""It takes 100 MiB a second. It only allocates, because all machines share one real disk."""
+"""Consumes 100 MiB per second. It allocates without writing, because all machines share one real disk."""
 
 
 def job_id(name: str, outage: int) -> str:
@@ -36,7 +36,7 @@ def job_id(name: str, outage: int) -> str:
 
 
 def witness_command(file: str, folder: str) -> list[str]:
-    """It writes to ``file`` like other jobs, and ends once a file in ``folder`` has its job's id."""
+    """Return a command that logs to ``file`` and exits once ``folder`` has a file named after its job."""
     script = (
         f'me="$SYNOD_JOB $SYNOD_STEP $SYNOD_TASK_INDEX $SYNOD_ATTEMPT"; echo "begin $me" >> {file};'
         f' until [ -e {folder}/$SYNOD_JOB ]; do sleep 0.5; done; echo "done $me" >> {file}'
@@ -52,7 +52,7 @@ def job_on(machine: int, name: str, definition: str, now: float, disk_mib: int |
 
 
 def greedy_jobs(outages: Sequence[Outage]) -> dict[str, str]:
-    """Return how the reason of each must begin."""
+    """Return the expected prefix of each greedy job's stop reason, by job id."""
     return {
         job_id(GREEDY, number): EVICTIONS[outage.fault]
         for number, outage in enumerate(outages)
@@ -61,7 +61,7 @@ def greedy_jobs(outages: Sequence[Outage]) -> dict[str, str]:
 
 
 def problems(history: JobHistory, outages: Sequence[Outage]) -> Iterator[str]:
-    """A machine's end uses up no attempt, no other fault costs a witness its work, and greed is stopped."""
+    """Check that witnesses succeed, with a free retry after a reboot only, and greedy jobs are evicted."""
     for number, outage in enumerate(outages):
         job = job_id(WITNESS, number)
         expected = ["LOST", "SUCCEEDED"] if outage.fault in BOOT_ENDS else ["SUCCEEDED"]

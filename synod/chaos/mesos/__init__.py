@@ -1,5 +1,5 @@
 """Mesos frameworks for ``synod.chaos.control``.
 
-``framework`` and ``executor`` are programs, which speak through ``wire`` and import nothing of the product.
-``load`` runs them, and ``judge`` compares what they wrote down with the journal's history.
+``framework`` and ``executor`` are programs that use the Mesos HTTP APIs through ``wire``, and share no Mesos
+code with Synod. ``load`` runs them, and ``judge`` compares their logs with the journal's history.
 """

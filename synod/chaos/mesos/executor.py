@@ -1,6 +1,6 @@
-"""A custom executor that outlives its agent. A task's name ends with what it is to do.
+"""A custom Mesos executor that survives agent restarts. The suffix of a task's id selects its behaviour.
 
-It appends to the file in its argument when a task begins, and when it has done its work.
+It appends a line to the file named by its argument when a task starts, and when it has finished its work.
 """
 
 from __future__ import annotations
@@ -25,15 +25,17 @@ class Executor:
     def __init__(self, file: Path) -> None:
         self._file = file
         self._agent = Peer([os.environ["MESOS_AGENT_ENDPOINT"]], None)
-        self._ids = {it: value(os.environ[f"MESOS_{it.upper()}"]) for it in ("framework_id", "executor_id")}
+        self._ids = {
+            name: value(os.environ[f"MESOS_{name.upper()}"]) for name in ("framework_id", "executor_id")
+        }
         self._lock = threading.Lock()
         self._live: set[str] = set()
         self._tasks: dict[str, Json] = {}
         self._updates: dict[str, Json] = {}
-        """Both only until they are acknowledged: tasks by id, updates by uuid."""
+        """Unacknowledged tasks by id, and unacknowledged updates by uuid."""
 
     def run(self) -> None:
-        """Return when it is shut down."""
+        """Subscribe and handle events, reconnecting as needed, until the agent sends SHUTDOWN."""
         while True:
             with self._lock:
                 tasks, updates = list(self._tasks.values()), list(self._updates.values())

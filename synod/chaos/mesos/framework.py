@@ -1,8 +1,8 @@
-"""A framework that may be killed at any moment. It keeps a few tasks going, or hoards its offers.
+"""A Mesos framework that may be killed at any moment. It keeps a few tasks running, or hoards its offers.
 
-All that it knows is in its notes: its id, each task before it is launched, and each update before it is
-acknowledged. After any failure it subscribes again with its id, at any master, and reconciles.
-Its calls go to any master too.
+Its only state is the notes file, a write-ahead log of its id, of each task before it is launched, and of
+each update before it is acknowledged. After any failure it resubscribes with its id at any master, and
+reconciles. Its calls also go to any master.
 """
 
 from __future__ import annotations
@@ -23,15 +23,15 @@ from synod.chaos.mesos.wire import FAILURES, RETRY_S, Peer
 
 PATH = "/api/v1/scheduler"
 WRITTEN, ENOUGH = "tasks.log", "enough"
-"""In its folder: what tasks write, and the file that tells it to launch no more."""
+"""Files in its directory: the log that tasks write, and a flag that stops further launches."""
 SILENCE_S = 7.0
-"""After this long it gives up a call or a stream. A master may be paused for longer."""
+"""The timeout of a call or a stream. A master may be paused for longer than this."""
 REVIEW_S = 3.0
-"""How often it reconciles, and kills the tasks that stay."""
+"""The interval at which it reconciles, and kills its long-running ("stays") tasks."""
 OPEN_MAX = 4
 CPUS, MEM = 0.03125, 64
 KINDS = [f"{how}-{what}" for what in ("finishes", "fails", "stays") for how in ("command", "executor")]
-"""A task's id ends with one, in turn."""
+"""The suffixes of task ids, used round-robin."""
 SCRIPTS = {
     "finishes": 'sleep 1; echo "done $MESOS_TASK_ID" >> {file}',
     "fails": "sleep 1; exit 3",
@@ -40,7 +40,7 @@ SCRIPTS = {
 
 
 def read_notes(file: Path) -> list[Json]:
-    """Return the notes in a file, without one that is just being written."""
+    """Return the notes in a file, skipping a partly written last line."""
     return [json.loads(line) for line in file.read_text().split("\n")[:-1]]
 
 
@@ -49,7 +49,7 @@ class Framework:
         self._master, self._notes, self._info, self._hoards = master, notes, info, hoards
         self._id, self._launched, self._review_at = "", 0, 0.0
         self._open: dict[str, str] = {}
-        """The latest state of each task whose end it has not heard."""
+        """The latest state of each task for which no terminal update has arrived."""
         for note in read_notes(notes):
             self._learn(note)
 
@@ -97,8 +97,8 @@ class Framework:
         self._master.post(PATH, {"type": kind, "framework_id": value(self._id), kind.lower(): body})
 
     def _hear(self, status: Json) -> None:
-        said = {name: status.get(name, "") for name in ("state", "uuid", "reason", "message")}
-        self._note("update", task=status["task_id"]["value"], **said)
+        fields = {name: status.get(name, "") for name in ("state", "uuid", "reason", "message")}
+        self._note("update", task=status["task_id"]["value"], **fields)
         if "uuid" in status:
             self._call("ACKNOWLEDGE", **{name: status[name] for name in ("agent_id", "task_id", "uuid")})
 
@@ -111,20 +111,22 @@ class Framework:
                 self._call("KILL", task_id=value(task))
 
     def _answer(self, offer: Json) -> None:
-        has = {each["name"]: each for each in offer["resources"]}
+        offered = {resource["name"]: resource for resource in offer["resources"]}
         needs = {"cpus": 2 * CPUS, "mem": 2 * MEM}  # with an executor
-        fits = "ports" in has and all(it in has and has[it]["scalar"]["value"] >= needs[it] for it in needs)
-        answer = {"offer_ids": [offer["id"]], "filters": {"refuse_seconds": 2}}
+        fits = "ports" in offered and all(
+            name in offered and offered[name]["scalar"]["value"] >= needs[name] for name in needs
+        )
+        response = {"offer_ids": [offer["id"]], "filters": {"refuse_seconds": 2}}
         if not fits or len(self._open) >= OPEN_MAX or self._notes.with_name(ENOUGH).exists():
-            self._call("DECLINE", **answer)
+            self._call("DECLINE", **response)
             return
         task = f"{self._info['name']}-{self._launched}-{KINDS[self._launched % len(KINDS)]}"
-        port = has["ports"]["ranges"]["range"][0]["begin"]
+        port = offered["ports"]["ranges"]["range"][0]["begin"]
         ports = {"name": "ports", "type": "RANGES", "ranges": {"range": [{"begin": port, "end": port}]}}
         info = {"name": task, "task_id": value(task), "agent_id": offer["agent_id"], **self._program(task)}
         info["resources"] = [*scalars(cpus=CPUS, mem=MEM), ports]
         self._note("launch", task=task)
-        self._call("ACCEPT", **answer, operations=[{"type": "LAUNCH", "launch": {"task_infos": [info]}}])
+        self._call("ACCEPT", **response, operations=[{"type": "LAUNCH", "launch": {"task_infos": [info]}}])
 
     def _program(self, task: str) -> Json:
         file, (*_, how, what) = shlex.quote(str(self._notes.with_name(WRITTEN))), task.split("-")

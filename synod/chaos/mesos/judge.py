@@ -1,4 +1,4 @@
-"""Compares what frameworks heard, and what their tasks wrote, with the journal's history."""
+"""Checks the status updates that frameworks received, and their tasks' logs, against the commit log."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from synod.chaos.mesos.messages import ENDS, Json
 from synod.history.frameworks import FrameworkHistory
 
 PLANNED = {"finishes": "TASK_FINISHED", "fails": "TASK_FAILED", "stays": "TASK_KILLED"}
-"""By the last word of a task's id."""
+"""The expected terminal state, by the last word of a task's id."""
 MISSED = "REASON_AGENT_RESTARTED"
-"""The one end that the fault of a process may cause: an agent died while it sent a task to its executor."""
+"""The only terminal reason that a process fault may cause: the agent died while delivering the task."""
 NOT_STARTED = "REASON_CONTAINER_LAUNCH_FAILED"
 REPEATED = "Reconciliation: Latest task state"
-"""An end with this message only repeats an update, which is still to come."""
+"""A terminal state with this message is only a reconciliation response; the real update is still to come."""
 
 
 def ends(notes: Iterable[Json]) -> list[Json]:
@@ -22,9 +22,9 @@ def ends(notes: Iterable[Json]) -> list[Json]:
 
 
 def unended(notes: Sequence[Json]) -> list[str]:
-    """Return the tasks that were launched, and whose end was not heard, or only in answer to RECONCILE."""
-    heard = {note["task"] for note in ends(notes) if note["message"] != REPEATED}
-    return [note["task"] for note in notes if note["what"] == "launch" and note["task"] not in heard]
+    """Return the launched tasks without a terminal update, not counting responses to RECONCILE."""
+    ended = {note["task"] for note in ends(notes) if note["message"] != REPEATED}
+    return [note["task"] for note in notes if note["what"] == "launch" and note["task"] not in ended]
 
 
 def moves(notes: Iterable[Json]) -> int:
@@ -40,7 +40,7 @@ def moves(notes: Iterable[Json]) -> int:
 def problems(
     history: FrameworkHistory, notes: Sequence[Json], written: Iterable[str], casualties: Container[str] = ()
 ) -> Iterator[str]:
-    """``written``: the lines of the tasks themselves. ``casualties``: tasks that ended with a machine."""
+    """Yield violations. ``written`` is the tasks' own log; ``casualties`` were killed by machine faults."""
     lines = Counter(written)
     yield from (f"{line!r} was written {times} times" for line, times in lines.items() if times > 1)
     begun = {line.removeprefix("begin ") for line in lines if line.startswith("begin ")}
@@ -49,7 +49,7 @@ def problems(
     for note in ends(notes):
         if (before := first.setdefault(note["task"], note)["state"]) != note["state"]:
             yield f"task {note['task']} has two ends: {before} and {note['state']}"
-    # An answer to RECONCILE has no uuid, and must not hide that the update itself never came.
+    # A response to RECONCILE has no uuid, and must not hide the loss of the update itself.
     delivered = {note["task"]: note for note in ends(notes) if note["uuid"]}
     for task in sorted(history.acknowledged - delivered.keys()):
         yield f"the terminal update of task {task} is lost"

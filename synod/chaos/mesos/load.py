@@ -1,4 +1,4 @@
-"""Runs two Mesos masters and three frameworks in a local cluster, and ends them."""
+"""The Mesos workload: starts and stops two masters and three frameworks in a local cluster."""
 
 from __future__ import annotations
 
@@ -34,19 +34,19 @@ MASTERS = ("mesos-1", "mesos-2")
 STEADY, FLEETING, HOARDER = "steady", "fleeting", "hoarder"
 TEAM, SHARE = "green", Share(maximum={"cpu": 1024})
 OPTIONS = {STEADY: (), FLEETING: ("--failover-timeout", "1", "--role", TEAM), HOARDER: ("--hoard",)}
-"""The fleeting one is often removed while it is away, and then begins anew."""
+"""The fleeting framework often exceeds its failover timeout, is removed, and registers again."""
 VICTIMS = (*(MASTERS[0], FLEETING, MASTERS[1], STEADY) * 8, HOARDER)
-"""In turn. The hoarder is killed rarely, so that its offers grow old."""
+"""The order of fault targets. The hoarder is rarely killed, so that its resource offers can age."""
 
 
 class FrameworkLoad:
-    """Its frameworks run from ``start`` until ``finish`` or ``stop``."""
+    """Runs the frameworks from ``start`` until ``finish`` or ``stop``."""
 
     def __init__(self, cluster: LocalCluster, folder: Path) -> None:
         self._cluster, self._folder = cluster, folder.absolute()
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
         self._ended: list[str] = []
-        """What each framework said that has exited by itself."""
+        """An error message for each framework that exited unexpectedly."""
 
     def plan_masters(self) -> None:
         for name, port in zip(MASTERS, free_ports(len(MASTERS)), strict=True):
@@ -61,7 +61,9 @@ class FrameworkLoad:
             self.spawn(name)
 
     def spawn(self, name: str) -> None:
-        masters = ",".join(it for master in MASTERS for it in dialect_endpoints(self._cluster, master))
+        masters = ",".join(
+            endpoint for master in MASTERS for endpoint in dialect_endpoints(self._cluster, master)
+        )
         command = [sys.executable, "-m", "synod.chaos.mesos.framework", masters, str(self._notes_file(name))]
         if self._cluster.scheme == "https" and (identity := self._cluster.identity()):
             command += "--tls", str(identity / TRUSTED), str(identity / OWN)
@@ -71,8 +73,8 @@ class FrameworkLoad:
     def kill(self, name: str) -> None:
         process = self._processes.pop(name)
         if process.poll() is not None:
-            said = " ".join(last_lines(self._folder / f"{name}.log", 1))
-            self._ended.append(f"framework {name} has exited: {said}")
+            last_line = " ".join(last_lines(self._folder / f"{name}.log", 1))
+            self._ended.append(f"framework {name} has exited: {last_line}")
         process.kill()
         process.wait()
 
@@ -90,21 +92,21 @@ class FrameworkLoad:
         return (self._folder / WRITTEN).read_text().splitlines()
 
     def finish(self, timeout_s: float, *, awaits_expiry: bool) -> list[str]:
-        """Let the steady framework hear all its ends, then remove every framework. Return what went wrong.
+        """Wait for the steady framework's terminal updates, then remove all frameworks. Return any problems.
 
-        ``awaits_expiry``: in between, leave the hoarder alone, so that nothing takes its offers early.
+        With ``awaits_expiry``, first let the hoarder run alone, so that its resource offers last to expiry.
         """
-        wrong = poll(self._unfinished, timeout_s, pause_s_max=0.2)
-        if awaits_expiry and not wrong:
+        problems = poll(self._unfinished, timeout_s, pause_s_max=0.2)
+        if awaits_expiry and not problems:
             self.kill(STEADY)
             self.kill(FLEETING)
-            wrong = trio.run(self._unexpired)
+            problems = trio.run(self._unexpired)
         self.stop()
         if any(note["what"] == "removed" for note in self.notes(STEADY, HOARDER)):
             return ["a framework was removed within its failover timeout"]
-        if not self._ended and not wrong:
+        if not self._ended and not problems:
             trio.run(self._remove_all, timeout_s)
-        return self._ended + wrong
+        return self._ended + problems
 
     def _unfinished(self) -> list[str]:
         if any(process.poll() is not None for process in self._processes.values()):
@@ -129,7 +131,9 @@ class FrameworkLoad:
             first = held(feed.state)
             with trio.move_on_after(OFFER_S + LATE_S):
                 await feed.until(lambda state: not first & held(state))
-            late = [f"offer {'.'.join(it)} has outlived its limit" for it in first & held(feed.state)]
+            late = [
+                f"offer {'.'.join(offer_id)} has outlived its limit" for offer_id in first & held(feed.state)
+            ]
         return late if first else [f"framework {HOARDER} gets no offers"]
 
     async def _change(self, decide: Callable[[ClusterState], Offer | None]) -> None:
@@ -138,16 +142,22 @@ class FrameworkLoad:
             await change(journal, feed, lambda state: (decide(state), None))
 
     async def _remove_all(self, timeout_s: float) -> None:
-        """Also those that were killed before they had noted their id. The history shows what stays."""
+        """Remove all frameworks, even those killed before logging their id. The checker finds leftovers."""
 
         def remove(state: ClusterState) -> Offer | None:
             names = state.records(Kind.FRAMEWORK, DEFAULT_CLUSTER)
-            parts = [it for name in names if (it := tear_down(state, DEFAULT_CLUSTER, name, time.time()))]
+            parts = [
+                offer for name in names if (offer := tear_down(state, DEFAULT_CLUSTER, name, time.time()))
+            ]
             return offers.together(*parts) if parts else None
 
         def is_clear(state: ClusterState) -> bool:
             instances = state.instance_ids(DEFAULT_CLUSTER)
-            holds = (at.record for it in instances for at in state.holds_on(DEFAULT_CLUSTER, it).values())
+            holds = (
+                entry.record
+                for instance in instances
+                for entry in state.holds_on(DEFAULT_CLUSTER, instance).values()
+            )
             is_held = any(hold.claimant.startswith(FRAMEWORK) for hold in holds)
             return not is_held and not state.records(Kind.FRAMEWORK, DEFAULT_CLUSTER)
 

@@ -14,4 +14,4 @@ def value(text: object) -> Json:
 
 
 def scalars(**amounts: float) -> list[Json]:
-    return [{"name": name, "type": "SCALAR", "scalar": value(it)} for name, it in amounts.items()]
+    return [{"name": name, "type": "SCALAR", "scalar": value(amount)} for name, amount in amounts.items()]

@@ -1,4 +1,4 @@
-"""The client's side of Mesos's two HTTP APIs, with the standard library alone."""
+"""A client for Mesos's scheduler and executor HTTP APIs, using only the standard library."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ from typing import Any
 from synod.chaos.mesos.messages import Json
 
 FAILURES = (OSError, HTTPException)
-"""What a call or a stream raises while the other side is being harmed."""
+"""The exceptions that a call or a stream may raise while the server is under fault injection."""
 RETRY_S = 0.2
 
 
 class Rejected(Exception):
-    """A reply that no fault explains."""
+    """An error response that no injected fault explains."""
 
 
 class Peer:
-    """An agent, or masters. Each request has a connection of its own, to any of them that listens."""
+    """An agent, or a set of masters. Each request opens a new connection to a random reachable endpoint."""
 
     def __init__(
         self, endpoints: Sequence[str], timeout_s: float | None, tls: ssl.SSLContext | None = None
@@ -37,7 +37,7 @@ class Peer:
             self._ask(connection, path, body).close()
 
     def events(self, path: str, body: Mapping[str, Any]) -> Generator[tuple[str, Json], None, None]:
-        """Subscribe, and yield the type and the body of each event. Later calls name this stream."""
+        """Subscribe, and yield each event's type and body. Later calls carry this stream's id."""
         self._headers.pop("Mesos-Stream-Id", None)
         with closing(self._connect()) as connection, self._ask(connection, path, body) as stream:
             if stream_id := stream.getheader("Mesos-Stream-Id"):
@@ -66,7 +66,7 @@ class Peer:
         reply = connection.getresponse()
         if reply.status < 300:
             return reply
-        said = f"{body['type']}: {reply.status} {reply.read().decode().strip()}"
-        # A subscription may have ended, or have been replaced by a SUBSCRIBE that was long on its way.
-        is_stale = "not subscribed" in said or "Mesos-Stream-Id" in said
-        raise HTTPException(said) if reply.status == 503 or is_stale else Rejected(said)
+        message = f"{body['type']}: {reply.status} {reply.read().decode().strip()}"
+        # The subscription may have ended, or been replaced by a SUBSCRIBE that was delayed in transit.
+        is_stale = "not subscribed" in message or "Mesos-Stream-Id" in message
+        raise HTTPException(message) if reply.status == 503 or is_stale else Rejected(message)
