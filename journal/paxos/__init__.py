@@ -1,15 +1,15 @@
-"""Agreement on the value of each slot: Multi-Paxos without I/O, time or threads. PURE.
+"""Multi-Paxos as a state machine with no I/O, clock or threads. PURE.
 
-A shell (``journal.node``, or a test's harness) feeds ``Paxos`` with messages and time and
-carries out its ``Effects`` in the order that ``effects.py`` demands. Start reading at
-``core.py``; ``docs/concepts/protocol.md`` has the terms and the table of messages.
+The caller, or *shell* (``journal.node``, or a test harness), feeds messages and time into ``Paxos`` and
+executes the ``Effects`` that it returns. Start at ``core.py``: it shows where promises and accepted values
+become durable, and how reads become linearizable. ``docs/concepts/protocol.md`` lists the messages.
 
-* ``core``: one node, as a function of messages and time. Its parts: ``acceptor``, ``election``, ``leader``,
-  ``learner``, ``reads``, ``commit_watch``.
-* ``effects``, ``outbox``: what it wants done, in which order. ``messages``: what nodes say to each other.
-* ``membership``, ``membership_history``, ``quorum``: who rules which slot. ``changes``, ``relocation``:
-  how that changes.
-* ``config``: what the core is told at its start. ``timeouts``: how its waits adapt.
+* ``core``: dispatches messages to ``acceptor``, ``election`` (pre-vote, phase 1), ``leader`` (phase 2),
+  ``learner``, ``reads`` (read index) and ``commit_watch`` (slow-leader detection).
+* ``effects``, ``outbox``: the core's output, and the order of writes and sends. ``messages``: peer messages.
+* ``membership``, ``membership_history``, ``quorum``: the voters of each slot. ``changes``, ``relocation``:
+  membership and address changes.
+* ``config``: settings and recovered state. ``timeouts``: adaptive timeouts.
 """
 
 from __future__ import annotations

@@ -1,21 +1,20 @@
 """The acceptor: promises and accepted values. PURE.
 
-What it must never do, or a chosen value could change (Paxos Made Simple, 2.2):
+Safety rules (Paxos Made Simple, 2.2). An acceptor never:
 
-* accept, or promise, below its promise (P1a);
-* forget a promise or an acceptance that it has told anybody of. So Promise and
-  Accepted go through ``Outbox.send_durable``, behind the record they speak of;
-* lower the ballot of an acceptance. A learned value therefore replaces an accepted
-  one only at a higher ballot (``Learner.learn`` holds the argument).
+* accepts or promises a ballot below its promise (P1a);
+* forgets a promise or an accepted value that it has reported. ``promise`` and ``accept`` queue the disk
+  write, and Promise and Accepted go through ``Outbox.send_durable``, so they are sent after the fsync;
+* lowers the ballot of an accepted value. A learned value therefore replaces an accepted one only at a
+  higher ballot (see the invariant in ``learner.py``).
 
-Accepting at a ballot promises it: ``promised`` is at or above every record's ballot.
+Accepting at a ballot implies promising it: ``promised`` is at or above every record's ballot.
 
-**A damaged record is not an absent one.** The disk may damage the value of a slot. The acceptor
-then still knows that it accepted something there, and no higher than at which ballot
-(``LostValue``); a Promise says so, and ``Phase1`` works with that. It may not act as if the slot
-were empty, or one that it helped to choose would be chosen anew (``election.py`` has the argument).
-Accepting a value at a higher ballot, at the same ballot again (the leader sends what it has sent
-before), or learning the chosen one gives the slot a record again.
+**A corrupt record is not an empty slot.** If the disk corrupts a slot's value, the acceptor still knows that
+it accepted something there, and an upper bound on the ballot (``LostValue``). It reports that in its Promise,
+for ``Phase1`` to use. Reporting the slot as empty could let a second value be chosen (proof in
+``election.py``). The record is restored when the acceptor accepts a value at a higher ballot, accepts a
+retransmission at the same ballot, or learns the chosen value.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ from journal.types import Ballot, Slot
 
 
 class Acceptor:
-    """One for all slots. ``log`` holds the records above the chosen prefix only."""
+    """Acceptor state for all slots. ``log`` holds only the records above the chosen prefix."""
 
     def __init__(
         self,
@@ -42,9 +41,9 @@ class Acceptor:
         self.promised = promised
         self.log: dict[Slot, AcceptedValue] = {}
         self.lost: dict[Slot, LostValue] = {}
-        """Slots that have no entry in ``log`` because the disk has damaged it."""
+        """Slots missing from ``log`` because their record on disk is corrupt."""
         self.check_value: Callable[[bytes], object] = membership_of
-        """Raises ``ProtocolViolation`` for what must not be accepted."""
+        """Raises ``ProtocolViolation`` for a value that must not be accepted."""
         self._outbox = outbox
         for damaged in lost:
             self.lost[damaged.slot] = damaged
@@ -52,20 +51,20 @@ class Acceptor:
         for record in accepted:
             assert record.slot not in self.lost
             self.log[record.slot] = record
-            if record.ballot > self.promised:  # storage lost nothing: accepting implies promising
+            if record.ballot > self.promised:  # not a sign of data loss: accepting implies promising
                 self.promised = record.ballot
 
     def promise(self, ballot: Ballot) -> None:
-        """Never again act for a ballot below ``ballot``."""
+        """Promise to reject ballots below ``ballot``, and queue the promise for fsync."""
         assert ballot > self.promised, f"promise {ballot} is not above {self.promised}"
         self.promised = ballot
         self._outbox.persist_promise(ballot)
 
     def check(self, record: AcceptedValue) -> AcceptedValue | None:
-        """Return what is held for the slot of ``record``.
+        """Validate ``record``, and return the value currently accepted for its slot, if any.
 
-        Raises ``ProtocolViolation`` for what may never be accepted: a second value at one
-        ballot, or a value that ``check_value`` refuses (chosen, it would stop every node).
+        Raises ``ProtocolViolation`` for a second value at the same ballot, or for a value that
+        ``check_value`` rejects (if chosen, it would stop every node).
         """
         held = self.log.get(record.slot)
         if held is not None and held.ballot == record.ballot:
@@ -76,28 +75,27 @@ class Acceptor:
         return held
 
     def accept(self, record: AcceptedValue) -> None:
-        """Hold ``record``, over an older one of its slot, and persist it."""
+        """Accept ``record``, replacing any lower-ballot value of its slot, and queue it for fsync."""
         assert record.ballot <= self.promised, f"accept at {record.ballot} without having promised it"
         held = self.log.get(record.slot)
         assert held is None or held.ballot < record.ballot, f"slot {record.slot} would go back"
-        # A lost value does not matter here. A leader's ballot is at or above all that this node accepted;
-        # and a learned value that is chosen at c comes at c or above, which is all that ``Phase1`` needs.
+        # A lost value may be overwritten. A leader's ballot is at or above every ballot accepted here, and
+        # a learned value chosen at ballot c arrives with a ballot >= c, which is all that ``Phase1`` needs.
         self.lost.pop(record.slot, None)
         self.log[record.slot] = record
         self._outbox.persist_accepted(record)
 
     def forget(self, slot: Slot) -> None:
-        """``slot`` joined the chosen prefix: its record on disk is final, memory need not hold it."""
+        """Drop ``slot`` from memory. It has joined the chosen prefix, so its record on disk is final."""
         self.log.pop(slot, None)
         self.lost.pop(slot, None)
 
     def promises(self, first: Slot, chosen: Slot, bytes_max: int) -> list[Promise]:
-        """Return the answer to a Prepare, in pages of about ``bytes_max``.
+        """Return the response to a Prepare (phase 1b), in pages of about ``bytes_max``.
 
-        A Promise speaks of the slots from its ``first`` to the last that it carries; one that
-        carries none speaks of every slot from ``first`` on. So the last page is always an
-        empty one, a page can be lost and asked for again, and a candidate knows what it lacks.
-        Slots up to ``chosen`` are not reported: they are to be learned.
+        A page covers the slots from its ``first`` to the last one that it carries. An empty page covers
+        every slot from ``first`` on, and always ends the sequence. So a candidate can detect a lost page
+        and request it again. Slots up to ``chosen`` are not reported: the candidate must learn them.
         """
         first = max(first, Slot(chosen + 1))
         pages: list[Promise] = []
@@ -105,7 +103,7 @@ class Acceptor:
         lost: list[LostValue] = []
         page_bytes = 0
 
-        def turn() -> None:
+        def finish_page() -> None:
             nonlocal first, page, lost, page_bytes
             if page or lost:
                 promise = Promise(self.promised, first, chosen, tuple(page), tuple(lost))
@@ -119,9 +117,9 @@ class Acceptor:
                 lost.append(self.lost[slot])
                 continue
             if (page or lost) and page_bytes + len(record.value) > bytes_max:
-                turn()
+                finish_page()
             page.append(record)
             page_bytes += len(record.value)
-        turn()
+        finish_page()
         pages.append(Promise(self.promised, first, chosen, ()))
         return pages

@@ -1,15 +1,13 @@
-"""Changes of the membership, one node at a time. PURE.
+"""Membership changes, one node at a time. PURE.
 
-A change is proposed only when the one before it rules already, so two memberships that
-follow each other differ in one voter at most, and any two of their quorums share a node
-(Ongaro, "Consensus: bridging theory and practice", 4.1). The core does not rely on it: it
-counts every slot in the membership that rules it, and a leader collects promises from
-the voters of each (``Leadership``). It keeps the majority from hanging on several new nodes
-at once, which is what an operator wants as well.
+A change is proposed only after the previous one has taken effect. Consecutive memberships therefore differ
+in at most one voter, and their quorums intersect (Ongaro, "Consensus: bridging theory and practice", 4.1).
+The core's safety does not rely on this: it counts each slot's quorum in that slot's membership, and a leader
+collects promises from the voters of every membership (``Leadership``). The restriction is for availability:
+a majority never depends on several new nodes at once.
 
-A node joins as a learner, is promoted when it has caught up, and leaves by being removed. One that moves
-to another address stays who it is: a membership with the same nodes has the same quorums, whatever their
-addresses, so a move decides nothing about who agrees.
+A node joins as a learner, is promoted once it has caught up, and leaves by being removed. A node that moves
+to another address keeps its identity. Quorums depend only on node ids, so a move does not affect them.
 """
 
 from __future__ import annotations
@@ -24,12 +22,12 @@ from journal.paxos.relocation import moved
 from journal.types import NodeId
 
 MEMBERS_MAX = 15
-"""Voters and learners together: each costs the leader a stream of everything."""
+"""Limit on voters plus learners. The leader streams every entry to each of them."""
 
 
 @dataclass(frozen=True, slots=True)
 class AddLearner:
-    """A new node, under a number that was never used: it learns, and does not vote."""
+    """Add a non-voting member, under a node id that has never been used."""
 
     node: NodeId
     endpoint: str
@@ -37,21 +35,21 @@ class AddLearner:
 
 @dataclass(frozen=True, slots=True)
 class Promote:
-    """A learner becomes a voter."""
+    """Make a learner a voter."""
 
     node: NodeId
 
 
 @dataclass(frozen=True, slots=True)
 class Remove:
-    """A voter or learner leaves; its number is never given again."""
+    """Remove a voter or learner. Its node id is never reused."""
 
     node: NodeId
 
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """A member is reached at another address from now on. It keeps its number, its folder and its vote."""
+    """Change a member's address. It keeps its node id, its data directory and its vote."""
 
     node: NodeId
     endpoint: str
@@ -61,7 +59,7 @@ MemberChange = AddLearner | Promote | Remove | Move
 
 
 def changed(membership: Membership, change: MemberChange) -> Membership:
-    """Return the membership after ``change``. Raises ``ValueError`` with the reason where it cannot be."""
+    """Return the membership after ``change``. Raises ``ValueError`` if the change is invalid."""
     voters, learners = membership.voters, membership.learners
     node = change.node
     if isinstance(change, AddLearner | Move):
@@ -76,30 +74,30 @@ def changed(membership: Membership, change: MemberChange) -> Membership:
         if len(membership.nodes) >= MEMBERS_MAX:
             raise ValueError(f"MEMBERS_MAX={MEMBERS_MAX} is reached")
         return Membership(voters, (*learners, Member(node, change.endpoint)), membership.retired)
-    found = next((member for member in voters + learners if member.node == node), None)
-    if found is None:
-        gone = "was removed before" if node in membership.retired else "is not a member"
-        raise ValueError(f"node {node} {gone}")
+    target = next((member for member in voters + learners if member.node == node), None)
+    if target is None:
+        problem = "was removed before" if node in membership.retired else "is not a member"
+        raise ValueError(f"node {node} {problem}")
     if isinstance(change, Move):
         return moved(membership, {node: change.endpoint})
     if isinstance(change, Promote):
-        if found in voters:
+        if target in voters:
             raise ValueError(f"node {node} is a voter already")
-        rest = tuple(member for member in learners if member != found)
-        return Membership(tuple(sorted((*voters, found))), rest, membership.retired)
-    if voters == (found,):
+        other_learners = tuple(member for member in learners if member != target)
+        return Membership(tuple(sorted((*voters, target))), other_learners, membership.retired)
+    if voters == (target,):
         raise ValueError(f"node {node} is the last voter")
     return Membership(
-        tuple(member for member in voters if member != found),
-        tuple(member for member in learners if member != found),
+        tuple(member for member in voters if member != target),
+        tuple(member for member in learners if member != target),
         (*membership.retired, node),
     )
 
 
 def check_alive(after: Membership, alive: Collection[NodeId]) -> None:
-    """Raise ``ValueError`` where the nodes heard from of late are no quorum of ``after``."""
+    """Raise ``ValueError`` unless the ``alive`` nodes include a quorum of the membership ``after``."""
     if not is_quorum(alive, after.voter_ids):
-        heard = ", ".join(str(node) for node in sorted(after.voter_ids & set(alive))) or "none"
+        live = ", ".join(str(node) for node in sorted(after.voter_ids & set(alive))) or "none"
         raise ValueError(
-            f"the majority would be lost: of the voters {sorted(after.voter_ids)} only these respond: {heard}"
+            f"the majority would be lost: of the voters {sorted(after.voter_ids)} only these respond: {live}"
         )

@@ -1,8 +1,8 @@
-"""A follower's measure of how fast its leader commits. PURE.
+"""Slow-leader detection on a follower. PURE.
 
-A leader that is cut off from some voters depends on the disks of all the others. If those are slow, it is
-never stalled, and yet clients time out. It cannot know that the voters it does not hear would do better. But
-they keep asking for pre-votes, and a follower that sees slow commits grants them.
+A leader that is partitioned from some voters depends on the disks of all the others. If those are slow, it
+never counts as stalled, yet clients time out. It cannot know that the unreachable voters would be faster.
+Those voters keep requesting pre-votes, and a follower that observes slow commits grants them.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from journal.paxos.messages import AcceptedValue
 from journal.paxos.timeouts import Timeouts
 
 LATELY: Final = 10
-"""How long a slow commit is remembered, in multiples of the time that makes it slow."""
+"""Time for which a slow commit is remembered, as a multiple of the slow-commit threshold."""
 
 
 class CommitWatch:
@@ -27,7 +27,7 @@ class CommitWatch:
         self._slow_at = (-inf, -inf)
 
     def note(self, oldest: AcceptedValue | None, nodes: int, now: float) -> None:
-        """``oldest`` is what this node holds for that slot."""
+        """Take a sample. ``oldest`` is this node's accepted value for the leader's oldest open slot."""
         if oldest is not self._oldest:
             self._oldest, self._since = oldest, now
         elif oldest and now >= self._since + self._timeouts.slow_commit_s(len(oldest.value) * nodes):
@@ -35,12 +35,12 @@ class CommitWatch:
             self._slow_at = (self._slow_at[1], now)
 
     def is_slow(self, now: float) -> bool:
-        """Whether two slots were slow lately. A single one is a hiccup."""
-        lately_s = LATELY * self._timeouts.slow_commit_s(0)
-        return self._timeouts.tolerates_slowness_until <= now < self._slow_at[0] + lately_s
+        """Return whether two recent slots were slow. A single slow slot is ignored."""
+        memory_s = LATELY * self._timeouts.slow_commit_s(0)
+        return self._timeouts.tolerates_slowness_until <= now < self._slow_at[0] + memory_s
 
     def end_term(self, now: float, *, was_stalled: bool) -> None:
-        """Forget the last leader. If it was slow, bear with the next, or the two would take turns."""
+        """Reset for a new leader. If the last one was slow, tolerate the next, or the two would alternate."""
         if was_stalled or self.is_slow(now):
             self._timeouts.note_stalled_leader(now)
         self._oldest, self._slow_at = None, (-inf, -inf)

@@ -1,4 +1,4 @@
-"""What the core is told at its start, and the words for what it is. PURE."""
+"""The core's settings, the state that it recovers at startup, and its status types. PURE."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from journal.types import Ballot, NodeId, Slot
 
 FAR_BYTES_MAX: Final = 32 * 1024 * 1024
 FAR_SLOTS_MAX: Final = 2048
-"""Both bound the inherited values that an acceptor holds beyond ``accept_ahead_slots_max``."""
+"""Limits on the inherited values (``leader.py``) that an acceptor holds beyond ``accept_ahead_slots_max``."""
 
 
 class Role(enum.Enum):
-    """What a node is at its promised ballot. A pre-vote binds nobody, so who asks for one is a follower."""
+    """A node's role at its promised ballot. A node that is only requesting pre-votes is still a follower."""
 
     FOLLOWER = "follower"
     CANDIDATE = "candidate"
@@ -25,35 +25,35 @@ class Role(enum.Enum):
 
 
 class PeerProgress(NamedTuple):
-    """What a leader knows of a peer: how far it has learned, and when it was last heard (seconds)."""
+    """A leader's view of a peer: its chosen prefix, and the time of its last response (seconds)."""
 
     chosen: Slot
     last_heard: float
     full: bool = False
-    """Whether it says that its disk is full but for the reserve."""
+    """True if the peer reports that its disk is full except for the reserve."""
     compact_to: int = 0
     overfull: bool = False
     can_rest: bool = False
     rests: bool = False
     for_room: int = 0
     disk_hangs: bool = False
-    """As in its last ``HeartbeatReply``."""
+    """This and the fields above are copied from the peer's last ``HeartbeatReply``."""
 
 
 class Recovered(NamedTuple):
-    """What storage found at start. A new node has ``Ballot.ZERO``, slot 0 and its first membership."""
+    """State read from storage at startup. A new node has ``Ballot.ZERO``, slot 0 and its first membership."""
 
     promised: Ballot
     applied: Slot
-    """All slots up to here are chosen and folded already."""
+    """All slots up to this one are chosen and folded (applied to the state machine)."""
     accepted: tuple[AcceptedValue, ...]
-    """The records above ``applied``: accepted, and perhaps chosen, which must be learned again."""
+    """Accepted values above ``applied``. Some may be chosen, but the node must learn that again."""
     memberships: tuple[tuple[Slot, Membership], ...]
-    """(first slot it rules, membership), oldest first; never empty."""
+    """(first slot it governs, membership), oldest first; never empty."""
     lost: tuple[LostValue, ...] = ()
-    """Slots above ``applied`` whose record is damaged; in none of them is there an accepted one."""
+    """Slots above ``applied`` whose record is corrupt. Disjoint from the slots of ``accepted``."""
     relocation: Relocation | None = None
-    """Where the members are by an operator's word, until the journal says it."""
+    """Member addresses set by an operator. They override the journal's until it records them."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -62,34 +62,34 @@ class PaxosConfig:
 
     node: NodeId
     window_slots_max: int = 32
-    """Slots in flight, and how far behind its entry a membership starts to rule. All nodes
-    of a cluster must have the same (peers check it)."""
+    """Lamport's alpha: the limit on slots in flight, and the delay in slots before a chosen membership
+    takes effect. It must be the same on all nodes of a cluster (peers check it)."""
     election_timeout_s: float = 1.0
-    """A follower stands after a silence of one to two of these, drawn at random; a leader that
-    has not heard a quorum for one of these steps down."""
+    """A follower starts an election after a random 1 to 2 times this long without leader contact. A leader
+    steps down after this long without responses from a quorum."""
     hang_up_grace_s: float = 0.1
-    """A follower whose connection to the leader has ended bears a silence of one to two of these only:
-    a process that died is noticed at once, and one that only lost a connection speaks again within that."""
+    """Replaces ``election_timeout_s`` on a follower whose connection to the leader has closed. A crashed
+    leader is detected quickly, and one that only lost the connection reconnects within this time."""
     heartbeat_interval_s: float = 0.1
     retry_interval_s: float = 0.2
-    """Prepare, Accept, Learn, ReadIndex and TakeOver are sent again after this long unanswered; the
-    first three back off (``timeouts``)."""
+    """Retransmission interval for Prepare, Accept, Learn, ReadIndex and TakeOver. The first three back off
+    (see ``timeouts``)."""
     message_bytes_max: int = 1024 * 1024
-    """Values put into one Promise, and values sent again to one peer at once. A single value
-    may be bigger: it then travels alone."""
+    """Limit on the value bytes in one Promise, and in one retransmission to a peer. A larger value is sent
+    on its own."""
     learn_slots_max: int = 256
-    """Slots asked for with one Learn (the shell bounds the bytes of the answer)."""
+    """Slots requested by one Learn. The shell limits the size of the response."""
     accept_ahead_windows_max: int = 4
-    """An acceptor takes no slot further than this many windows above its chosen prefix: it learns
-    first. This bounds what a lagging node keeps in memory and has to put into a Promise. What a new leader
-    has inherited is exempt, up to ``FAR_BYTES_MAX``."""
+    """An acceptor ignores slots more than this many windows above its chosen prefix, until it catches up.
+    This bounds a lagging node's memory and the size of its Promise. Slots that a new leader inherited are
+    exempt, up to ``FAR_BYTES_MAX``."""
 
     @property
     def accept_ahead_slots_max(self) -> int:
         return self.window_slots_max * self.accept_ahead_windows_max
 
     def validate(self) -> None:
-        """Raise ``ValueError`` where a field is out of range or two contradict."""
+        """Raise ``ValueError`` if a field is out of range or two fields conflict."""
         if not 1 <= self.node < 2**32:
             raise ValueError(f"node must be 1 to 2**32 - 1, not {self.node}")
         for name in ("window_slots_max", "message_bytes_max", "learn_slots_max", "accept_ahead_windows_max"):

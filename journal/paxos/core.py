@@ -1,27 +1,26 @@
-"""The core: one node of Multi-Paxos, as a function of messages and time. PURE.
+"""One Multi-Paxos node, as a deterministic function of messages and time. PURE.
 
-``step`` takes what a peer sent, ``tick`` takes the time, ``propose``, ``read`` and
-``transfer`` take what the shell wants; ``drain`` returns what must now be done, under the
-ordering contract of ``effects.py``. Nothing else comes in or goes out: no clock, no
-randomness but the ``rng`` it is given, no I/O.
+The inputs are ``step`` (a peer's message), ``tick`` (time), ``propose``, ``read`` and ``transfer``. The
+output is ``drain``, whose ``Effects`` the caller (the *shell*) executes. The core has no clock, no I/O, and
+no randomness except the ``rng`` passed in. It dispatches messages, by ballot and role, to:
 
-The parts, and what each is answerable for:
-
-* ``Acceptor``: never below its promise; nothing told before it is durable.
-* ``Learner``: what is chosen, and whom to ask for the rest.
-* ``PreVoteRound``, ``Phase1``: how a ballot is won.
-* ``Leadership``: what may be proposed, and when it is chosen.
+* ``Acceptor``: the promise and the accepted values.
+* ``PreVoteRound``, ``Phase1``: elections. ``Leadership``: phase 2.
+* ``Learner``: the chosen prefix, and catch-up from peers.
 * ``LeaderReads``, ``FollowerReads``: linearizable reads.
 
-The core itself decides which part a message goes to, by ballot and by role. A node leads or
-stands at the ballot it has promised, always: to promise a higher one *is* to step down
-(``_promise``). Messages of another ballot are answered with a Nack or dropped, so late,
-repeated and reordered ones change nothing.
+**Durability.** ``Acceptor.promise`` and ``Acceptor.accept`` queue disk writes. The Promise (``on_prepare``)
+and Accepted (``on_accept``) responses go through ``Outbox.send_durable``, and the shell sends those only
+after it has fsynced the writes (``effects.py``). A node's votes for itself take the same path.
 
-**A ballot is never used twice.** A candidate's ballot is above its promise; the promise
-is durable before the Prepare leaves (``send_durable``), and every other message of that
-ballot is caused by promises that answer a Prepare. After a crash the promise is found on
-disk, and the next ballot is above it.
+**Linearizable reads** use a read index, not clocks. The leader notes its chosen prefix and confirms its
+ballot with a quorum of heartbeat replies; the read is served once that prefix is applied (``reads.py``).
+
+**Ballots.** A leader's or candidate's ballot is always its promised ballot, so promising a higher one *is*
+stepping down (``_promise``). Messages of stale ballots are nacked or dropped, so delayed, duplicated and
+reordered messages are harmless. A ballot is never used twice: a candidate picks one above its promise, its
+own promise is durable before its Prepare is sent, and all its other messages at that ballot follow from
+responses to the Prepare. After a crash it reads the promise from disk and picks a higher ballot.
 """
 
 from __future__ import annotations
@@ -70,7 +69,7 @@ from journal.types import Ballot, NodeId, Slot
 
 
 class Paxos:
-    """One node of the agreement. Not thread-safe; times are seconds of one monotonic clock."""
+    """One Multi-Paxos node. Not thread-safe. All times are seconds on one monotonic clock."""
 
     def __init__(
         self,
@@ -81,11 +80,11 @@ class Paxos:
         now: float,
         check_value: Callable[[bytes], object] = membership_of,
     ) -> None:
-        """``rng`` draws election timeouts and the numbers of read questions; safety does not depend on it.
+        """Start as a follower. ``rng`` draws election timeouts and ReadIndex request ids.
 
-        ``check_value`` raises ``ProtocolViolation`` for a value that must not be accepted, however it came
-        here; at the least it checks memberships. Raises ``ValueError`` where ``config`` or ``recovered``
-        is wrong."""
+        ``check_value`` raises ``ProtocolViolation`` for a value that must not be accepted, whichever message
+        carried it. It must at least validate membership entries. Raises ``ValueError`` if ``config`` or
+        ``recovered`` is invalid."""
         config.validate()
         self.config = config
         self._node = config.node
@@ -106,39 +105,39 @@ class Paxos:
             self._outbox, rng, now, timeout_s=config.election_timeout_s, retry_s=config.retry_interval_s
         )
         self.leader: NodeId | None = None
-        """Who leads at the promised ballot, if heard of lately; this node while it leads."""
+        """The leader of the promised ballot (possibly this node), or None without recent contact."""
         self._seen = Ballot.ZERO
-        """The highest ballot heard of: the next one to stand with is above it."""
+        """The highest ballot that peers have reported. This node's next ballot will be higher."""
         self._pre_vote: PreVoteRound | None = None
         self._phase1: Phase1 | None = None
-        """While a candidate."""
+        """Set while this node is a candidate."""
         self._lead: Leadership | None = None
-        """While a leader."""
+        """Set while this node is the leader."""
         self.step_down_reason = ""
-        """Why the last leadership of this node ended."""
+        """The reason why this node last stepped down as leader."""
         self._prepared = (Ballot.ZERO, Slot(0))
-        """The furthest Prepare that was answered."""
+        """(ballot, first slot) of the most advanced Prepare answered, to recognize retransmissions."""
         self.abstains = False
-        """Set by the shell while it could not lead (its space is not there yet): then this node votes, but
-        does not stand."""
+        """Set by the shell while this node cannot lead because it has no key space yet. It still votes, but
+        starts no election."""
         self.is_backlogged = False
-        """Set by the shell while enough that is chosen waits to be folded: then no more is asked for."""
+        """Set by the shell while many chosen entries await the fold. Pauses Learn requests (backpressure)."""
         self.durable: Slot | None = None
-        """Set by the shell: how far a restart would know slots to be chosen though nobody answered it.
-        None: as far as now."""
+        """Set by the shell: the chosen prefix that this node would recover from its own disk after a restart.
+        None means the same as ``chosen``."""
         self.full = False
-        """Set by the shell while its disk is full but for the reserve: the leader is told."""
+        """Set by the shell while the disk is full except for the reserve. Reported to the leader."""
         self.compact_to, self.for_room, self.overfull = 0, 0, False
-        """Likewise: see ``HeartbeatReply``."""
+        """Set by the shell and reported to the leader: see ``HeartbeatReply``."""
         self.rests = False
-        """Set by the shell of a follower that has no room for entries: it accepts none, learns none and does
-        not stand. That is as safe as the loss of those messages. It still promises."""
+        """Set by the shell on a follower with no disk space for entries. It ignores new values in Accept and
+        Learned, which is as safe as message loss, and starts no election. It still promises."""
         self.excused_at = now
-        """When a leader last said that it does without this node. Until one is heard, that may be so."""
+        """The last time a leader excused this node from storing entries. Assumed at startup."""
         self.leader_snapshot_bytes = 0
-        """What it said then of the size of a snapshot."""
+        """The snapshot size that the leader reported with that excuse."""
         self.reached: Mapping[NodeId, Reached] = {}
-        """Set by the shell: how far the storage of each member is known to have come, its own among them."""
+        """Set by the shell: the known storage position of each member, including this node."""
         self._handlers: dict[type, Callable[[NodeId, Any], None]] = {
             PreVote: self.on_pre_vote,
             PreVoteReply: self.on_pre_vote_reply,
@@ -156,13 +155,13 @@ class Paxos:
             TakeOver: self.on_take_over,
         }
         if self._is_alone:
-            self._silence.patience_s = 0.0  # nobody to wait for: the first tick elects it
+            self._silence.patience_s = 0.0  # the only voter elects itself on the first tick
 
-    # -- what the shell may ask ---------------------------------------------------------
+    # -- status, read by the shell ------------------------------------------------------
 
     @property
     def sated(self) -> bool:
-        """The released name of ``is_backlogged``."""
+        """Alias of ``is_backlogged``, kept for compatibility."""
         return self.is_backlogged
 
     @sated.setter
@@ -177,19 +176,19 @@ class Paxos:
 
     @property
     def ballot(self) -> Ballot:
-        """The promised ballot: the one this node leads, stands or follows at."""
+        """The promised ballot. On a leader or candidate, this is its own ballot."""
         return self._acceptor.promised
 
     @property
     def chosen(self) -> Slot:
-        """Every slot up to this one is chosen, and was or will be in ``Effects.chosen``."""
+        """The end of the chosen prefix: every slot up to this one is known to be chosen."""
         return self._learner.chosen
 
     @property
     def chosen_for_good(self) -> Slot:
-        """How far this node says that it knows slots to be chosen: up to where a newer membership rules only
-        when that is durable. Until then those who have left may be needed: if all that remain forgot what
-        they know, the slots before could be chosen only with the votes of those who had left."""
+        """The chosen prefix reported to the leader. It stays short of a membership change until this node has
+        durably applied all slots before the change. Until then removed voters may still be needed: if all
+        remaining nodes restarted, choosing those slots again would take the votes of the old membership."""
         first, _newest = self.newest_membership
         if self.durable is None or self.durable >= first - 1:
             return self.chosen
@@ -197,7 +196,7 @@ class Paxos:
 
     @property
     def known_chosen(self) -> Slot:
-        """How far any node, as far as this one has heard, knows that slots are chosen."""
+        """The longest chosen prefix that this node has, or that any peer has reported."""
         return max([self.chosen, self._learner.announced, *self._learner.known.values()])
 
     @property
@@ -206,7 +205,7 @@ class Paxos:
 
     @property
     def is_recovered(self) -> bool:
-        """Whether this node leads, and every slot that an earlier leader may have used is chosen."""
+        """True if this node leads and every slot that an earlier leader may have used is chosen."""
         return self._lead is not None and self._lead.is_recovered
 
     @property
@@ -215,12 +214,12 @@ class Paxos:
 
     @property
     def waits_for(self) -> Slot | None:
-        """The slot at which this leader waits for intact copies of a damaged entry, if it does."""
+        """The slot, if any, at which this leader is blocked waiting for intact copies of a corrupt entry."""
         return None if self._lead is None else self._lead.waits_for
 
     @property
     def stalled_s(self) -> float:
-        """How long this leader has been unable to commit; 0 if it is able, or does not lead."""
+        """Seconds for which this leader has been unable to commit; 0 if it is not stalled or not leading."""
         return 0.0 if self._lead is None else self._lead.stalled_s(self._now)
 
     @property
@@ -229,7 +228,7 @@ class Paxos:
 
     @property
     def transfer_timeout_s(self) -> float:
-        """How long proposals pause for a transfer that starts now."""
+        """The longest that proposals would pause for a leadership transfer started now."""
         return self.config.election_timeout_s if self._lead is None else self._lead.transfer_timeout_s
 
     @property
@@ -237,40 +236,40 @@ class Paxos:
         return self._timeouts.sync_s
 
     def sending_s(self, size_bytes: int) -> float:
-        """Return the time to allow for sending so much to a peer."""
+        """Return the time to allow for sending ``size_bytes`` to a peer."""
         return self._timeouts.transfer_s(size_bytes)
 
     def stored_since(self, slot: int) -> set[NodeId]:
-        """Return the members that keep up, and have stored ``slot`` or a later one for this leader."""
+        """Return the members that are not lagging and have accepted ``slot`` or later from this leader."""
         return set() if self._lead is None else self._lead.stored_since(slot)
 
     def held(self, slot: Slot) -> AcceptedValue | None:
-        """What this node holds for a slot above the chosen prefix."""
+        """Return this node's accepted value for a slot above the chosen prefix, if any."""
         return self._acceptor.log.get(slot)
 
     @property
     def lost(self) -> tuple[Slot, ...]:
-        """The slots above the chosen prefix whose accepted value this node's disk has damaged."""
+        """The slots above the chosen prefix whose accepted value is corrupt on this node's disk."""
         return tuple(sorted(self._acceptor.lost))
 
     @property
     def membership(self) -> Membership:
-        """The membership that rules the next slot to be chosen."""
+        """The membership that governs the next slot to be chosen."""
         return self._memberships.at(self._learner.chosen + 1)
 
     @property
     def newest_membership(self) -> tuple[Slot, Membership]:
-        """(The first slot it rules, the membership that was chosen last): it may not rule yet."""
+        """(first slot it governs, membership) for the last one chosen. It may not be in effect yet."""
         return self._memberships.newest
 
     @property
     def is_relocated(self) -> bool:
-        """Whether the members are elsewhere than the journal says (``relocation``): a leader tells it so."""
+        """True while an operator's address override (``relocation``) is not yet recorded in the journal."""
         return self._memberships.relocation is not None
 
     @property
     def endpoints(self) -> dict[NodeId, str]:
-        """Where each member of the present and of every coming membership is reached."""
+        """The address of every member of the current and all pending memberships."""
         endpoints: dict[NodeId, str] = {}
         for membership in self._memberships.since(self._learner.chosen + 1):
             endpoints.update(membership.endpoints())
@@ -278,8 +277,8 @@ class Paxos:
 
     @property
     def awaits_answers(self) -> bool:
-        """Whether an answer to a heartbeat has something to settle: a read, a transfer, or what phase 1 left
-        open. Any other only says that its sender lives, and may wait for the next tick."""
+        """True if a read, a transfer or a corrupt slot is waiting for heartbeat replies. Otherwise replies
+        only show liveness, and the shell may defer them until the next tick."""
         lead = self._lead
         return lead is not None and (
             lead.reads.is_confirming or lead.transfer is not None or lead.waits_for is not None
@@ -287,22 +286,22 @@ class Paxos:
 
     @property
     def peers_progress(self) -> Mapping[NodeId, PeerProgress]:
-        """A leader's view of the other members; empty elsewhere."""
+        """The leader's view of the other members; empty on other nodes."""
         return {} if self._lead is None else self._lead.progress()
 
     @property
     def peers_known(self) -> dict[NodeId, Slot]:
-        """How far each peer has said that it knows slots to be chosen: a hint, on every node."""
+        """The chosen prefix that each peer last reported. Only a hint; available in every role."""
         known = dict(self._learner.known)
         for node, progress in self.peers_progress.items():
             known[node] = max(known.get(node, Slot(0)), progress.chosen)
         return known
 
-    # -- what the shell does ------------------------------------------------------------
+    # -- inputs and output --------------------------------------------------------------
 
     def step(self, envelope: Envelope, now: float) -> None:
-        """Take one message. Raises ``ProtocolViolation`` for what no correct node sends; nothing
-        of such a message was acted upon. Step what has arrived before you ``tick``."""
+        """Process one message. Raises ``ProtocolViolation``, without acting on the message, if no correct
+        node could have sent it. Process all received messages before calling ``tick``."""
         sender, to, message = envelope
         if to != self._node:
             raise ProtocolViolation(f"a message for node {to} came to node {self._node}")
@@ -313,11 +312,11 @@ class Paxos:
         handler(sender, message)
 
     def propose(self, value: bytes, now: float) -> Slot | None:
-        """Propose ``value`` for the next slot; return which. None: this node does not lead, has
-        not finished phase 1, is handing over, or its window is full.
+        """Propose ``value`` for the next slot and return that slot. Return None if this node is not the
+        leader, is still recovering inherited slots, is transferring leadership, or has a full window.
 
-        Raises ``ProtocolViolation`` if ``value`` is a membership entry that does not decode. A
-        proposal of an ex-leader is forgotten by the core: it may yet be chosen, or not.
+        Raises ``ProtocolViolation`` if ``value`` is a malformed membership entry. A leader that steps down
+        stops tracking its proposals; each may or may not be chosen later.
         """
         self._now = now
         if self._lead is None:
@@ -326,7 +325,7 @@ class Paxos:
         return self._lead.propose(value, now)
 
     def read(self, read: int, now: float) -> None:
-        """Ask for the slot that a linearizable read must wait for; see ``Effects.reads``."""
+        """Request a read index for the linearizable read with id ``read``. See ``Effects.reads``."""
         self._now = now
         if self._lead is not None:
             self._lead.reads.add(self._node, read)
@@ -334,51 +333,52 @@ class Paxos:
             self._reads.add(read)
 
     def transfer(self, to: NodeId, now: float) -> None:
-        """Hand the leadership to ``to``: proposals pause until it leads, or for
-        ``transfer_timeout_s``. Raises ``ValueError`` with the reason where that cannot be."""
+        """Transfer leadership to ``to``. Proposals pause until it leads, or for ``transfer_timeout_s``.
+        Raises ``ValueError`` with the reason if the transfer is not possible."""
         self._now = now
         if self._lead is None:
             raise ValueError(f"node {self._node} is not the leader")
         self._lead.start_transfer(to, now)
 
     def note_disk(self, disk: DiskTimes) -> None:
-        """Take the times of this node's disk, before a ``tick``."""
+        """Record this node's disk latencies. Call before ``tick``."""
         self._timeouts.disk = disk
 
     def note_round_trips(self, round_trips_s: Mapping[NodeId, float]) -> None:
-        """Take the round-trip times to the peers that are connected."""
+        """Record the round-trip times to the connected peers."""
         voters = self.membership.voter_ids
         times = sorted(time_s for node, time_s in round_trips_s.items() if node in voters)
         to_leader_s = round_trips_s.get(self.leader, 0.0) if self.leader else 0.0
         self._timeouts.round_trip_s = max([to_leader_s, *times[: len(voters) // 2]])
 
     def excuse(self, nodes: tuple[NodeId, ...], snapshot_bytes: int) -> None:
-        """As leader, say in the heartbeats from now on that ``nodes`` need not store entries."""
+        """If leading, announce in future heartbeats that ``nodes`` (with full disks) may skip entries."""
         if self._lead is not None:
             self._lead.excused, self._lead.snapshot_bytes = nodes, snapshot_bytes if nodes else 0
 
     def install(
         self, chosen: Slot, ballot: Ballot, memberships: Iterable[tuple[Slot, Membership]], now: float
     ) -> None:
-        """Move the chosen prefix on to ``chosen``: the shell has what the slots up to there came to.
+        """Advance the chosen prefix to ``chosen``, because the shell has received a snapshot up to that slot.
 
-        ``ballot`` is at or above every ballot at which one of them was chosen, as their sender knows
-        (its own promise); ``memberships`` are those that rule from ``chosen`` + 1 on, oldest first, each
-        with the first slot that it rules. Does nothing where that prefix is known already.
+        ``ballot`` is the sender's promise, so it is at or above every ballot at which those slots were
+        chosen. ``memberships`` lists (first slot, membership) for the slots from ``chosen`` + 1 on, oldest
+        first. Does nothing if that prefix is already known.
 
-        Why it is safe. *The slots are chosen*: the sender has folded them, and only chosen entries are
-        folded; so this node says nothing false when it calls them chosen. *What it accepted for them
-        may be forgotten*: a Promise reports the answerer's ``chosen``, and no candidate proposes for
-        a slot that a promiser knew chosen, but learns it (``Leadership._may_propose``); that is how
-        acceptances of the chosen prefix are forgotten always (``Learner.choose``). *An Accept for such a
-        slot may be acknowledged unread* (``on_accept``), because its ballot is at or above the promise
-        and so at or above the ballot that the value was chosen at: that is why ``ballot`` is promised
-        here, as ``on_learned`` promises the ballots of what it learns. The promise and what is accepted
-        above ``chosen`` stay untouched. *Nothing of a leadership or candidacy survives*: its phase 1
-        spoke of slots from the old prefix on. It may be given up at any time.
+        This is safe because:
 
-        The marker by which the shell finishes an installation after a crash need not be durable before
-        this: whatever is said of ``chosen`` until then is true of the slots, not a promise of this node.
+        * The slots are chosen: the sender has folded them, and only chosen entries are folded.
+        * Their accepted values may be dropped, as they always are for the chosen prefix (``Learner.choose``).
+          A Promise reports the acceptor's ``chosen``, and a new leader learns those slots instead of
+          proposing for them (``Leadership._may_propose``).
+        * An Accept for such a slot may be acknowledged without comparing values (``on_accept``): its ballot
+          is at or above the promise, and so at or above the ballot at which the value was chosen. That is why
+          ``ballot`` is promised here, just as ``on_learned`` promises the ballots of learned values.
+        * The promise is never lowered, and values accepted above ``chosen`` are kept.
+        * A leader or candidate steps down, which is always safe. Its phase 1 started at the old prefix.
+
+        The shell's marker for finishing the installation after a crash need not be durable before this call:
+        reporting these slots as chosen states a fact about them, and is not a promise by this node.
         """
         self._now = now
         if chosen <= self.chosen:
@@ -392,7 +392,7 @@ class Paxos:
         self._ask()
 
     def tick(self, now: float) -> None:
-        """Act on what is due. Call it at least every half ``heartbeat_interval_s``."""
+        """Fire the timers that are due. Call at least every half ``heartbeat_interval_s``."""
         self._now = now
         if self._lead is not None:
             self._tick_leader(self._lead, now)
@@ -408,7 +408,7 @@ class Paxos:
         self._reads.tick(self.leader, now)
 
     def next_deadline(self) -> float:
-        """Return when the next ``tick`` has something to do, if no message comes before."""
+        """Return the time at which ``tick`` next has work to do, unless a message arrives first."""
         if self._lead is not None:
             return min(self._lead.next_deadline(), self._reads.next_deadline())
         deadlines = [self._silence.ends_at, self._silence.challenge_at, self._reads.next_deadline()]
@@ -421,7 +421,7 @@ class Paxos:
         return min(deadlines)
 
     def drain(self) -> Effects:
-        """Return what must be done since the last drain, under the contract of ``effects.py``."""
+        """Return the effects since the last drain. Execute them in the order given in ``effects.py``."""
         if self._lead is not None:
             self._lead.flush()
         else:
@@ -447,13 +447,13 @@ class Paxos:
 
     @property
     def _is_healthy(self) -> bool:
-        """Whether another leader could count on this node to store its fence."""
+        """True if a new leader could rely on this node to store its fence (see ``leader.py``)."""
         if self.known_chosen > self.chosen + self.config.accept_ahead_slots_max:
             return False
         return not (self.full or self.rests) and self._timeouts.is_disk_healthy(self._now)
 
     def _promise(self, ballot: Ballot) -> None:
-        """Promise ``ballot``. Whatever this node led or stood for at a lower one ends here."""
+        """Promise ``ballot``, ending any leadership or candidacy at a lower one."""
         self._acceptor.promise(ballot)
         self._learner.promised_anew()
         self._commit_watch.end_term(self._now, was_stalled=self._silence.challenge_at < inf)
@@ -473,7 +473,7 @@ class Paxos:
         self._silence.restart(self._now)
 
     def _follow(self, leader: NodeId) -> None:
-        """``leader`` was heard speaking for the promised ballot, after its phase 1."""
+        """Follow ``leader``, which sent an Accept or Heartbeat at the promised ballot. Resets the timer."""
         assert self._lead is None
         if self.leader != leader:
             self.leader = leader
@@ -498,10 +498,10 @@ class Paxos:
             lead.tick(now, tuple(self.reached.values()))
 
     def hung_up(self, node: NodeId, now: float) -> None:
-        """The connection over which ``node`` spoke has ended, as it does when its process dies.
+        """Note that the connection from ``node`` has closed, as it does when its process dies.
 
-        Only a hint, and only about time: a follower waits less long for a leader that hung up before it
-        asks for pre-votes, and grants them. Others that still hear the leader refuse, as always.
+        This affects only timing. If ``node`` is the leader or candidate, this node requests and grants
+        pre-votes sooner. Voters that are still in contact with the leader refuse them as usual.
         """
         if node in (self.leader, self._silence.candidate) and self._lead is None:
             self._silence.hung_up(now, self.config.hang_up_grace_s)
@@ -509,7 +509,7 @@ class Paxos:
     # -- pre-vote -----------------------------------------------------------------------
 
     def _end_silence(self) -> None:
-        """No leader was heard for longer than this node bears, or its own candidacy failed."""
+        """Handle an election timeout: there was no leader contact, or this node's own phase 1 is overdue."""
         if self._phase1 is not None and self._silence.candidate == self._node:
             self._silence.sit_out(self._now)
             return
@@ -518,7 +518,7 @@ class Paxos:
             self._start_pre_vote()
 
     def _challenge(self) -> None:
-        """Ask for pre-votes against a stalled leader, and follow it meanwhile."""
+        """Request pre-votes to replace a stalled leader, while continuing to follow it."""
         self._silence.plan_challenge(self._now)
         self._pre_vote = None
         if self._can_stand and self._is_healthy:
@@ -548,21 +548,22 @@ class Paxos:
         self._outbox.send(sender, reply)
 
     def _would_promise(self, asker: NodeId, chosen: Slot) -> bool:
-        """No, while a leader lives: even if the asker cannot hear it, others do. But a healthy
-        node helps to replace a stalled or slow one. No, while another candidate is at work. No, to who must
-        first learn more than a window. Whoever leads and asks (it was refused as leader) leads no more.
+        """Return whether to grant a pre-vote to ``asker``, whose chosen prefix ends at ``chosen``.
 
-        The asker's ballot does not matter: the answer says above which one to stand."""
+        Refuse if this node has a live leader other than ``asker`` (which may request pre-votes after a Nack),
+        unless that leader is stalled or slow and this node is healthy. Also refuse during another election,
+        if the local disk hangs, or if ``asker`` lags by more than a window. A leader grants only to the
+        target of a transfer. The requested ballot is irrelevant: the reply names the ballot to exceed."""
         if self._lead is not None:
             return self._lead.transfer is not None and self._lead.transfer.to == asker
-        silence = self._silence
-        if self._timeouts.disk_hangs or silence.must_wait(asker, self._now):
+        timer = self._silence
+        if self._timeouts.disk_hangs or timer.must_wait(asker, self._now):
             return False
-        is_led = (
-            self.leader not in (None, asker) and self._now - silence.since < self.config.election_timeout_s
+        has_live_leader = (
+            self.leader not in (None, asker) and self._now - timer.since < self.config.election_timeout_s
         )
-        is_replaceable = silence.challenge_at < inf or self._commit_watch.is_slow(self._now)
-        if is_led and not (is_replaceable and self._is_healthy):
+        is_replaceable = timer.challenge_at < inf or self._commit_watch.is_slow(self._now)
+        if has_live_leader and not (is_replaceable and self._is_healthy):
             return False
         return chosen + self.config.window_slots_max >= self.chosen
 
@@ -576,42 +577,45 @@ class Paxos:
             pre_vote.granted.add(sender)
             self._count_pre_votes()
         else:
-            self._ask()  # it may have refused because this node must learn first
+            self._ask()  # the refusal may mean that this node must catch up first
 
     # -- phase 1 ------------------------------------------------------------------------
 
     def _stand(self) -> None:
-        """Become a candidate at a ballot of one's own, above every ballot heard of."""
+        """Become a candidate: start phase 1 with a ballot above every ballot seen so far."""
         ballot = max(self._acceptor.promised, self._seen).next_for(self._node)
         self._promise(ballot)
         self._phase1 = Phase1(ballot, Slot(self.chosen + 1), self._timeouts)
-        # The own promise goes the way of all promises: it counts when it is durable.
+        # The candidate's own promise is sent to itself, so that it too counts only once it is durable.
         self._phase1.page_bytes = self._send_promise(self._node, self._phase1.first)
         self._silence.await_election(self._node, self._phase1.page_bytes, self._now)
         self._send_prepares(self._phase1)
         assert self.role is Role.CANDIDATE
 
     def _send_prepares(self, phase1: Phase1) -> None:
-        """Ask who has not spoken yet. Behind the own promise: else a crash could forget the ballot
-        while it is out in the world, and use it again with another value."""
+        """Send Prepare (phase 1a) to voters whose promise is incomplete, once the candidate's own promise is
+        durable. Otherwise it could crash, forget the ballot, and reuse it with a different value."""
         voters = [node for node in self._memberships.voters_since(self.chosen + 1) if node != self._node]
         for voter, prepare in phase1.due_prepares(voters, self._now):
             self._outbox.send_durable(voter, prepare)
 
     def on_prepare(self, sender: NodeId, message: Prepare) -> None:
         self._check_ballot(sender, message.ballot)
+        """Phase 1b: promise the ballot, and report the accepted values once the promise is durable."""
         if self._is_stale(sender, message.ballot):
             return
         if message.ballot > self._acceptor.promised:
             self._promise(message.ballot)
         page_bytes = self._send_promise(sender, message.first, paged=message.paged)
-        # A mere repeat earns no more time: that candidate may never receive a promise.
+        # A retransmission does not reset the election timer: that candidate may be unable to receive replies.
         if self.leader is None and (message.ballot, message.first) > self._prepared:
             self._prepared, self._pre_vote = (message.ballot, message.first), None
             self._silence.await_election(sender, page_bytes, self._now)
 
     def _send_promise(self, to: NodeId, first: Slot, *, paged: bool = False) -> int:
-        """Return the size of the first page. ``paged``: send no other, so the candidate sets the pace."""
+        """Send the Promise after the next fsync, and return the size of its first page.
+
+        With ``paged``, a long Promise is sent one page per request, so that the candidate sets the pace."""
         pages = self._acceptor.promises(first, self.chosen, self.config.message_bytes_max)
         if paged and len(pages) > 2:  # the last page is always empty
             pages = [replace(pages[0], more=True)]
@@ -622,7 +626,7 @@ class Paxos:
     def on_promise(self, sender: NodeId, message: Promise) -> None:
         if message.ballot != self._acceptor.promised:
             return
-        if message.accepted:  # a leader may have stalled on a value that all refuse: do not take that over
+        if message.accepted:  # the old leader may have stalled on an invalid value: do not inherit it
             self._acceptor.check_value(message.accepted[0].value)
         if self._lead is not None:
             self._learner.heard(sender, message.chosen)
@@ -659,9 +663,9 @@ class Paxos:
             return
         if message.promised <= message.ballot:
             raise ProtocolViolation(f"nack of {message.ballot} for a lower promise {message.promised}")
-        # A leader that is refused may be the old one of a cluster that has moved on, or the good one
-        # of which a single node has heard a stray candidate. The pre-vote tells which: in the first
-        # case a quorum refuses, in the second it grants, and the node is won back by a higher ballot.
+        # Either the cluster has a newer leader, or a single node has promised a stray candidate. A pre-vote
+        # distinguishes the two: a quorum refuses it in the first case and grants it in the second, and then
+        # this node leads again with a ballot high enough for the node that sent the Nack.
         lead = self._lead
         may_stay = lead is not None and lead.transfer is None and not lead.gives_way
         self._step_down(f"node {sender} has promised the higher ballot {message.promised}")
@@ -672,6 +676,7 @@ class Paxos:
 
     def on_accept(self, sender: NodeId, message: Accept) -> None:
         ballot, slot = message.ballot, message.slot
+        """Phase 2b: accept the value unless a higher ballot is promised, and acknowledge it after fsync."""
         self._check_ballot(sender, ballot)
         if self._is_stale(sender, ballot):
             return
@@ -684,24 +689,24 @@ class Paxos:
         if len(message.value) >= BULK_BYTES:
             self._silence.bulk_at = self._now
         if slot <= learner.chosen:
-            # Known chosen, at a ballot of at most this one (``Learner``'s invariant, and what it learns
-            # it promises), so with this very value. The quorum that chose it already protects it.
+            # The slot was chosen at a ballot <= this one (by ``Learner``'s invariant, and because learned
+            # ballots are promised), so this is the chosen value. It is already durable on a quorum.
             self._outbox.ack(ballot, slot)
         elif self._has_room_for(message):
             if held is None or held.ballot < ballot:
-                acceptor.accept(record)
-            self._outbox.ack(ballot, slot)
+                acceptor.accept(record)  # queues the disk write
+            self._outbox.ack(ballot, slot)  # sent only after that write is fsynced
         self._on_announced(sender, message.chosen)
 
     def _has_room_for(self, message: Accept) -> bool:
-        """Accepted values stay in memory until they are learned, so their number is bounded. A node that lags
-        further still takes inherited ones: reads and renewals may be waiting for its part in a fence."""
+        """Limit the accepted values, which stay in memory until they are known to be chosen. A lagging node
+        still accepts inherited slots: reads and lease renewals may be waiting for the leader's fence."""
         if self.rests:
             return False
-        reach = self._learner.chosen + self.config.accept_ahead_slots_max
-        if message.slot <= reach or not message.inherited:
-            return message.slot <= reach
-        sizes = {slot: len(record.value) for slot, record in self._acceptor.log.items() if slot > reach}
+        slot_limit = self._learner.chosen + self.config.accept_ahead_slots_max
+        if message.slot <= slot_limit or not message.inherited:
+            return message.slot <= slot_limit
+        sizes = {slot: len(record.value) for slot, record in self._acceptor.log.items() if slot > slot_limit}
         sizes[message.slot] = len(message.value)
         return len(sizes) <= FAR_SLOTS_MAX and sum(sizes.values()) <= FAR_BYTES_MAX
 
@@ -728,9 +733,9 @@ class Paxos:
         if self._node in message.excused:
             self.excused_at, self.leader_snapshot_bytes = self._now, message.snapshot_bytes
         if message.probe:
-            # Says "I have promised nothing above this ballot", which is what a read's probe asks.
+            # The reply confirms "I have promised nothing above this ballot", as a read index requires.
             reached = [self.reached[node] for node in (self._node, sender) if node in self.reached]
-            told = tuple(reached) if message.reached else ()
+            positions = tuple(reached) if message.reached else ()
             disk = (
                 self.compact_to,
                 self.overfull,
@@ -739,19 +744,19 @@ class Paxos:
                 self.for_room,
                 self._timeouts.disk_hangs,
             )
-            reply = HeartbeatReply(ballot, message.probe, self.chosen_for_good, self.full, told, *disk)
+            reply = HeartbeatReply(ballot, message.probe, self.chosen_for_good, self.full, positions, *disk)
             self._outbox.send(sender, reply)
 
     def on_heartbeat_reply(self, sender: NodeId, message: HeartbeatReply) -> None:
         if self._lead is not None and message.ballot == self._lead.ballot:
             self._lead.on_heartbeat_reply(sender, message, self._now)
             if self._lead.waits_for is not None:
-                # Whoever knows the slot chosen ends the wait, be it a learner: it need not have promised.
+                # Any node that knows the blocked slot is chosen can unblock it, even a non-voting learner.
                 self._learner.heard(sender, message.chosen)
                 self._ask()
 
     def _on_announced(self, leader: NodeId, chosen: Slot, *, is_on_its_way: bool = False) -> None:
-        """The leader of the promised ballot says that every slot up to ``chosen`` is chosen."""
+        """Handle the current leader's announcement that every slot up to ``chosen`` is chosen."""
         learner = self._learner
         if chosen > learner.announced:
             learner.announced = chosen
@@ -765,11 +770,12 @@ class Paxos:
             raise ProtocolViolation(f"node {sender} sent ballot {ballot}, which is not its own")
 
     def _is_stale(self, sender: NodeId, ballot: Ballot) -> bool:
-        """Whether a higher ballot is promised; then ``sender`` is told so."""
+        """Return whether ``ballot`` is below the promise, and if so send ``sender`` a Nack."""
         promised = self._acceptor.promised
         if ballot >= promised:
             return False
-        # Until its Prepares have left, a candidate lets the leader stay: or others would time out, and stand.
+        # A candidate withholds the Nack until its Prepares are sent. Deposing the leader earlier would let
+        # other followers time out and start competing elections.
         if self._phase1 is None or self._node in self._phase1.complete:
             self._outbox.send(sender, Nack(ballot, promised))
         return True
@@ -777,7 +783,7 @@ class Paxos:
     # -- learning -----------------------------------------------------------------------
 
     def _ask(self) -> None:
-        """Ask a peer for what is chosen and missing here, if it is time."""
+        """Request missing chosen values from a peer, if a request is due."""
         if self.is_backlogged or self.rests:
             return
         anybody = self.leader is None or (self._lead is not None and self._lead.must_learn)
@@ -806,9 +812,9 @@ class Paxos:
             if record.slot > self.chosen + 1:
                 break
             if record.ballot > self._acceptor.promised:
-                self._promise(record.ballot)  # accepting implies promising; a leader or candidate ends here
+                self._promise(record.ballot)  # accepting implies promising; a leader or candidate steps down
             if self._lead is not None and self._lead.is_proposed(record.slot):
-                break  # a leader knows of its own proposals by counting only: see ``Learner``
+                break  # a leader learns its own proposals only by counting votes: see ``learner.py``
             self._learner.learn(record)
         self._learner.match()
         progress = self.chosen > before
@@ -832,10 +838,10 @@ class Paxos:
     # -- transfer -----------------------------------------------------------------------
 
     def on_take_over(self, sender: NodeId, message: TakeOver) -> None:
-        """The leader bids this node to stand, with no pre-vote: the cluster hears a leader, and must obey."""
+        """Start phase 1 at the leader's request. Skip the pre-vote, which its followers would refuse."""
         self._check_ballot(sender, message.ballot)
         if message.ballot != self._acceptor.promised or self.leader != sender or not self._is_voter:
-            return  # of an earlier leadership, or a late one
+            return  # from an earlier leader, or delayed
         if self.chosen < message.chosen:
             self._on_announced(sender, message.chosen)
         if self.chosen >= message.chosen and self._can_stand:

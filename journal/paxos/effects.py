@@ -1,25 +1,23 @@
-"""What the core wants done, in the order in which it must be done. PURE.
+"""The core's output: disk writes, messages and chosen values, and the order to execute them in. PURE.
 
-**The ordering contract.** The shell that drains an ``Effects`` must:
+**The ordering contract.** ``promised`` and ``accepted`` are the *writes*. The shell must:
 
-1. send ``send_now`` whenever it likes: none of it speaks of anything in ``persist``
-   (a leader's Accept messages are here: its own write runs beside its sends);
-2. make all of ``persist`` durable (one synced write serves any number of drained
-   ``Effects``, in the order they were drained);
-3. only then send ``send_durable``, and step those that are addressed to the node
-   itself: the leader is one of its own acceptors, and its own acceptance counts
-   when it is on its disk, like everybody's;
-4. deliver ``chosen`` to the fold in slot order. It need not wait for ``persist``:
-   a chosen value is already durable on a quorum. But what the fold writes (the applied
-   slot above all) goes into the batch of this ``persist`` or a later one, never before it:
-   a log record at or below the applied slot is believed to be the chosen one;
-5. answer ``send_entries`` from the log only after ``persist``, of this drain and of all
-   before it, is written: until then the log may hold an older value of a chosen slot, one
-   that was accepted at a lower ballot and never chosen. Slots whose fold is stored need
-   not wait, by rule 4.
+1. Send ``send_now`` at any time. These messages do not depend on the writes. They include a leader's
+   Accepts, so its own write runs in parallel with replication.
+2. Make the writes durable. One fsync may cover several ``Effects``, in the order they were drained.
+3. Only then send ``send_durable`` (Prepare, Promise, Accepted), passing messages addressed to this node back
+   to ``Paxos.step``. The leader is one of its own acceptors, and its vote too counts only once it is on disk.
+4. Deliver ``chosen`` to the fold (the state machine) in slot order. This need not wait for the writes: a
+   chosen value is already durable on a quorum. But the fold's own output, especially the applied slot, must
+   go into the same storage batch as these writes or a later one, because recovery trusts that a log record
+   at or below the applied slot is the chosen value.
+5. Serve ``send_entries`` from the log only after the writes of this and all earlier drains are stored. Until
+   then the log may hold a stale value for a chosen slot: one accepted at a lower ballot and never chosen.
+   By rule 4, slots whose fold is already stored need not wait.
 
-If ``persist`` cannot be made durable, the node stops; nothing of ``send_durable``
-may be sent, ever.
+If the writes cannot be made durable, the node must stop without sending any of ``send_durable``.
+
+In production, ``Turns.drain`` and ``journal.node.writer`` implement this contract.
 """
 
 from __future__ import annotations
@@ -33,8 +31,8 @@ from journal.types import Ballot, NodeId, Slot
 
 
 class SendEntries(NamedTuple):
-    """Answer a ``Learn``: read chosen slots ``first`` to ``last`` from the log (as many as the
-    named limit takes) and send them to ``to`` as ``Learned``."""
+    """An instruction to answer a ``Learn``: read the chosen slots ``first`` to ``last`` from the log, up to
+    the shell's size limit, and send them to ``to`` as ``Learned``."""
 
     to: NodeId
     first: Slot
@@ -42,7 +40,7 @@ class SendEntries(NamedTuple):
 
 
 class ReadReady(NamedTuple):
-    """The read ``read`` may be answered once slot ``slot`` is folded. None: it failed, try again."""
+    """A read index: serve ``read`` once ``slot`` is folded. If ``slot`` is None, the read must be retried."""
 
     read: int
     slot: Slot | None
@@ -51,14 +49,15 @@ class ReadReady(NamedTuple):
 @dataclass(slots=True)
 class Effects:
     promised: Ballot | None = None
-    """To persist: the acceptor's promise, if it changed."""
+    """Write: the acceptor's new promise, if it changed."""
     accepted: list[AcceptedValue] = field(default_factory=list)
-    """To persist: accepted (or learned) values, in order; a later one for a slot replaces an earlier."""
+    """Write: accepted or learned values, in order. A later value for a slot replaces an earlier one."""
 
     send_now: list[Envelope] = field(default_factory=list)
     send_durable: list[Envelope] = field(default_factory=list)
     chosen: list[AcceptedValue] = field(default_factory=list)
-    """Newly chosen, contiguous, in slot order, each exactly once for the life of the core."""
+    """Messages to send only after the writes above, and all earlier ones, are fsynced."""
+    """Newly chosen values, in slot order without gaps. A core instance emits each slot exactly once."""
     reads: list[ReadReady] = field(default_factory=list)
     send_entries: list[SendEntries] = field(default_factory=list)
 

@@ -1,9 +1,9 @@
-"""How a node comes to stand: the silence it bears, the pre-vote, and phase 1. PURE.
+"""Leader election: the election timer, pre-vote and phase 1. PURE.
 
-``Silence`` measures how long no leader or candidate was heard. ``PreVoteRound`` asks
-whether a ballot would be promised, before one is spent: a node that is cut off, or cut
-off from the leader only, gets no quorum of yes and so disturbs nobody (Ongaro, "Consensus:
-bridging theory and practice", 9.6). ``Phase1`` collects the promises of a ballot.
+``Silence`` measures the time since the last contact with a leader or candidate. ``PreVoteRound`` checks that
+a quorum would promise before a new ballot is used, so that a node partitioned from the cluster, or only from
+the leader, cannot disrupt it (Ongaro, "Consensus: bridging theory and practice", 9.6). ``Phase1`` collects
+the promises for a ballot.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from journal.paxos.timeouts import BULK_BYTES, Timeouts
 from journal.types import Ballot, NodeId, Slot
 
 BULK_PAUSE_TIMEOUTS = 10
-"""Bulk data comes in bursts, with up to so many election timeouts between them."""
+"""Bulk data arrives in bursts. A transfer counts as ongoing for this many election timeouts after one."""
 
 
 class Silence:
-    """When the leader (or a candidate) was last heard, and how much silence is borne."""
+    """The election timer: the time of the last leader or candidate contact, and a randomized timeout."""
 
     def __init__(self, timeout_s: float, timeouts: Timeouts, rng: random.Random, now: float) -> None:
         self._timeouts = timeouts
@@ -33,51 +33,52 @@ class Silence:
         self.since = now
         self.patience_s = 0.0
         self.candidate: NodeId | None = None
-        """Whose phase 1 is being waited for; it may be this node's."""
+        """The candidate whose phase 1 is in progress, possibly this node."""
         self._page_bytes = 0
         self.bulk_at = -inf
-        """When the leader was last seen to send bulk data, behind which TCP may hold up its heartbeats."""
+        """The last time the leader was sending bulk data, which can delay its heartbeats in TCP."""
         self.challenge_at = inf
-        """When to ask for pre-votes against a leader that is heard, but says that it is stalled."""
+        """The time at which to request pre-votes against a live leader that reports itself stalled."""
         self.draw()
 
     def draw(self) -> None:
-        """Draw a new patience, of one to two timeouts, so that rivals do not stand in step."""
+        """Pick a random timeout of 1 to 2 election timeouts, so that candidates rarely collide."""
         self.patience_s = self._timeout_s * (1.0 + self._rng.random())
 
     def restart(self, now: float) -> None:
-        """Somebody was heard, or this node did something that must be given time."""
+        """Reset the timer, after leader contact or a change of role."""
         self.since, self.candidate = now, None
 
     def await_election(self, candidate: NodeId, page_bytes: int, now: float) -> None:
-        """``candidate`` has begun phase 1, or advanced in it: allow for syncs and for a page of a promise."""
+        """Reset the timer on progress in ``candidate``'s phase 1. Allow for fsyncs and one Promise page."""
         self.since, self.candidate, self._page_bytes = now, candidate, page_bytes
 
     def must_wait(self, asker: NodeId, now: float) -> bool:
-        """Whether a candidate has not had its time yet; or has failed, and wants to go before this node."""
+        """Return whether to refuse ``asker`` a pre-vote because an election is in progress. A candidate that
+        asks again is refused until this node's own timer expires, so that this node can try first."""
         if asker == self.candidate:
             return now < self.ends_at
         shortest_s = self._timeouts.step_s(self._timeout_s, self._page_bytes)
         return self.candidate is not None and now < self.since + shortest_s
 
     def sit_out(self, now: float) -> None:
-        """This node's phase 1 is overdue. It stays open for as long again, since its voters may have slower
-        disks; but others may stand now, and go first. Otherwise a node that gets pre-votes, but never
-        promises, would keep them waiting for ever."""
+        """Extend this node's overdue phase 1 by one more timeout, since its voters may have slower disks, but
+        grant other nodes' pre-votes meanwhile. Otherwise a node that wins pre-votes but never receives
+        promises would block elections forever."""
         self.draw()
         self.restart(now)
-        # The first page of a promise may be large, whatever this node's own was.
+        # A peer's first Promise page may be large even if this node's own was small.
         self.patience_s = self._timeouts.step_s(self.patience_s, max(self._page_bytes, BULK_BYTES))
 
     def let_others_go_first(self) -> None:
-        """This node has led and heard no majority. If it won again, it would probably do no better."""
+        """Lengthen the timeout of a leader that lost its quorum, as it would probably lose it again."""
         self.patience_s += self._timeout_s + self._timeouts.tcp_stall_s
 
     def plan_challenge(self, now: float) -> None:
         self.challenge_at = now + self._timeout_s * (0.5 + self._rng.random())
 
     def hung_up(self, now: float, grace_s: float) -> None:
-        """The leader's connection has ended: bear one to two ``grace_s`` more, unless it is heard again."""
+        """Expire within 1 to 2 times ``grace_s`` unless contact resumes: the leader has disconnected."""
         self.candidate, self.bulk_at = None, -inf
         self.since = min(self.since, now - self._timeout_s)
         grace_ends = now + grace_s * (1.0 + self._rng.random())
@@ -92,7 +93,7 @@ class Silence:
 
 
 class PreVoteRound:
-    """Who would promise ``ballot``. Binds nobody."""
+    """The voters that would promise ``ballot``. Pre-votes are not binding."""
 
     def __init__(self, ballot: Ballot, node: NodeId, retry_at: float) -> None:
         self.ballot = ballot
@@ -101,59 +102,56 @@ class PreVoteRound:
 
 
 class Phase1:
-    """The promises for ``ballot``, of all slots from ``first`` on.
+    """The promises collected for ``ballot``, covering all slots from ``first`` on.
 
-    A node's promise comes in pages (``Acceptor.promises``). ``spoken`` says below which slot a
-    node has spoken of all; a page that would leave a hole is not taken, and asked for again.
-    A node is ``complete`` when it has spoken of every slot. It stays so: it has promised, so
-    what it accepted at lower ballots cannot grow any more.
+    A promise arrives in pages (``Acceptor.promises``). ``spoken`` holds the first slot that each node has not
+    yet reported. A page that would leave a gap is dropped and requested again. A node is ``complete`` once it
+    has reported every slot. It stays complete, because after promising it accepts nothing at lower ballots.
 
-    A leader keeps its phase 1: a membership that comes to rule during its term has voters who
-    have not promised yet, and none of their slots may be proposed before a quorum of *them* has.
+    A leader keeps this object. A membership that takes effect during its term may include voters that have
+    not promised, and its slots may be proposed only after a quorum of *that* membership has promised.
 
-    **Damaged records.** A promiser may have lost the value of a slot to its disk; it then says
-    above which ballot it has certainly accepted nothing there (``LostValue``). Let k be the
-    highest ballot of a value that arrived intact (zero if none did), v that value, and S the
-    promisers that have certainly accepted nothing above k. ``is_settled``: **if every quorum of
-    the slot's voters holds a member of S, v may be proposed** (anything, if k is zero). Else the
-    slot waits: another promise may bring the value of a higher ballot, or enlarge S. Why:
+    **Corrupt records.** An acceptor that has lost a slot's value reports an upper bound on the ballot at
+    which it accepted it (``LostValue``). Let k be the highest ballot of any intact reported value (zero if
+    there is none), v that value, and S the acceptors that promised and certainly accepted nothing above k.
+    The rule (``is_settled``): **if S intersects every quorum of the slot's voters, v may be proposed** (any
+    value, if k is zero). Otherwise the slot waits for another promise, which may raise k or enlarge S. Proof:
 
-    * Suppose w is, or will be, chosen at a ballot c below this one, and let c be the lowest such.
-      All of a quorum Q accepted w at c, and all that was proposed for the slot from c up to this
-      ballot is w (by induction over the ballots, of which this argument is the step).
-    * A member of Q that promised this ballot accepted at c before that, and what it holds was
-      never put back below c: a later acceptance is above it, and a learned value replaces it
-      only at a ballot of c or more (``Learner``'s invariant). So it reports c or more, be it the
-      ballot of a value or of a loss.
-    * If k >= c, then v was proposed at k, from c on, so v = w.
-    * If k < c, no member of Q that promised is in S; and S holds only promisers. So S does not
-      meet Q, though it meets every quorum. Impossible.
+    * Suppose w is, or will be, chosen at a ballot below this one, and let c be the lowest such ballot. Then
+      a quorum Q accepted w at c, and every proposal for the slot from c up to this ballot is w (by induction
+      on ballots, with this argument as the step).
+    * A member of Q that promised this ballot accepted at c before promising, and its record never drops
+      below c: a later acceptance has a higher ballot, and a learned value replaces it only at a ballot >= c
+      (``Learner``'s invariant). So it reports a ballot >= c, for either an intact or a lost value.
+    * If k >= c, then v was proposed at a ballot >= c, so v = w.
+    * If k < c, no member of Q that promised is in S, and S contains only acceptors that promised. So S does
+      not intersect the quorum Q: a contradiction.
 
-    Where nothing is damaged, all promisers are in S, and this is the rule of the paper. Only the
-    bound matters: a copy that lost its ballot too is bounded by what its node had promised
-    before, and counts wherever k has come that far. Found in: Alagappan et al., "Protocol-Aware
-    Recovery for Consensus-Based Storage" (FAST 2018), which decides the same for logs with one
-    copy of each entry a node; there, too, what cannot be decided waits.
+    Without corruption, S contains every acceptor that promised, and this is the standard Paxos rule. Only the
+    bound matters: if a record's ballot is lost too, the acceptor's earlier promise is the bound, and the
+    acceptor is in S once k reaches it. See Alagappan et al., "Protocol-Aware Recovery for Consensus-Based
+    Storage" (FAST 2018), which solves this for logs with one copy of each entry per node, and also waits in
+    the undecidable case.
     """
 
     def __init__(self, ballot: Ballot, first: Slot, timeouts: Timeouts) -> None:
         self.ballot = ballot
         self.first = first
         self.page_bytes = 0
-        """The largest page so far: the next may be as large."""
+        """The size of the largest Promise page so far, as an estimate for the next."""
         self._timeouts = timeouts
         self._asked: dict[NodeId, tuple[float, int]] = {}
-        """By voter: when its Prepare is due again, and how many went unanswered."""
+        """Per voter: the time to resend its Prepare, and the number of unanswered ones."""
         self.spoken: dict[NodeId, Slot] = {}
         self.complete: set[NodeId] = set()
         self.chosen_max = Slot(first - 1)
-        """The furthest that any promiser knows: slots up to here must be learned, not proposed."""
+        """The longest chosen prefix in any promise. Slots up to here must be learned, not proposed."""
         self.open_max = Slot(first - 1)
-        """The last slot that any promiser has accepted a value for."""
+        """The highest slot for which any promise reports an accepted value."""
         self.best: dict[Slot, AcceptedValue] = {}
-        """The value of the highest ballot reported for a slot: the only one that may be proposed there."""
+        """Per slot, the reported value with the highest ballot: the only value that may be proposed there."""
         self.lost: dict[Slot, dict[NodeId, Ballot]] = {}
-        """Who has lost the value of a slot, and up to which ballot it may have been."""
+        """Per slot, the acceptors that lost its value, each with an upper bound on that value's ballot."""
 
     def due_prepares(self, voters: Iterable[NodeId], now: float) -> list[tuple[NodeId, Prepare]]:
         """Return the Prepares to send now, to those of ``voters`` whose promise is incomplete."""
@@ -173,7 +171,7 @@ class Phase1:
         )
 
     def take_page(self, sender: NodeId, promise: Promise, now: float) -> bool:
-        """``on_promise``, and plan the next Prepare. Returns whether the page brought new values."""
+        """Call ``on_promise`` and schedule the next Prepare. Return whether the page had new values."""
         missing = self.first_missing(sender)
         self.on_promise(sender, promise)
         if promise.last is None or self.first_missing(sender) == missing:
@@ -183,15 +181,15 @@ class Phase1:
         return True
 
     def on_promise(self, sender: NodeId, promise: Promise) -> None:
-        """Take one page. Raises ``ProtocolViolation`` if it is not one that an acceptor makes."""
+        """Record one Promise page. Raises ``ProtocolViolation`` if it is malformed."""
         assert promise.ballot == self.ballot
         self._check(promise)
         self.chosen_max = max(self.chosen_max, promise.chosen)
-        # What a promiser knows chosen needs no report: it will be learned.
-        spoken = max(self.spoken.get(sender, self.first), Slot(promise.chosen + 1))
-        self.spoken[sender] = spoken
-        if promise.first > spoken:
-            return  # a page before this one was lost
+        # The acceptor does not report its chosen prefix: those slots will be learned.
+        next_slot = max(self.spoken.get(sender, self.first), Slot(promise.chosen + 1))
+        self.spoken[sender] = next_slot
+        if promise.first > next_slot:
+            return  # an earlier page was lost
         for record in promise.accepted:
             best = self.best.get(record.slot)
             if best is None or best.ballot < record.ballot:
@@ -200,7 +198,7 @@ class Phase1:
             self.lost.setdefault(slot, {})[sender] = ballot
         last = promise.last
         if last is not None:
-            self.spoken[sender] = max(spoken, Slot(last + 1))
+            self.spoken[sender] = max(next_slot, Slot(last + 1))
             self.open_max = max(self.open_max, last)
         else:
             self.complete.add(sender)
@@ -227,8 +225,8 @@ class Phase1:
             previous = slot
 
     def is_settled(self, slot: Slot, membership: Membership) -> bool:
-        """Whether ``best``, or its absence, says what may be proposed for ``slot``, which ``membership``
-        rules, whatever was in the records that are damaged."""
+        """Return whether it is safe to propose ``best`` for ``slot`` (any value, if there is none), whatever
+        the corrupt records contained. ``membership`` is the one that governs ``slot``."""
         lost = self.lost.get(slot)
         if not lost:
             return True
@@ -238,7 +236,7 @@ class Phase1:
         return is_blocking(certain, membership.voter_ids)
 
     def first_missing(self, node: NodeId) -> Slot:
-        """Return the slot from which on ``node`` has still to speak."""
+        """Return the first slot that ``node`` has not yet reported."""
         return self.spoken.get(node, self.first)
 
     def is_quorum(self, membership: Membership) -> bool:

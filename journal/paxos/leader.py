@@ -1,32 +1,31 @@
-"""A leadership: phase 2, from the end of phase 1 to the moment it is lost. PURE.
+"""The leader (proposer): phase 2, heartbeats and leadership transfer at one ballot. PURE.
 
-A ``Leadership`` lives exactly as long as its node leads at its ballot, so nothing of one
-term can leak into the next. Its proposals are forgotten with it: what was accepted of them
-is in the acceptors' logs, and the next phase 1 finds it.
+A ``Leadership`` is created when phase 1 succeeds and discarded when the node steps down, so no state leaks
+from one term into the next. Its proposals are discarded too: any that were accepted are in the acceptors'
+logs, where a later phase 1 can find them.
 
-What it may propose for a slot (Paxos Made Simple, 2.2, P2c):
+Rules for proposing in a slot (Paxos Made Simple, 2.2, P2c):
 
-* nothing, before the slot is above every slot that a promiser knew chosen;
-* nothing, before a quorum *of the membership that rules the slot* has spoken of it in
-  phase 1 (``_may_propose``);
-* the value of the highest ballot that phase 1 found there; a no-op where it found none,
-  up to the end of the fence; a new value above all of those;
-* nothing, where disks have damaged records of the slot and phase 1 cannot tell which value
-  may have been chosen (``Phase1.is_settled``). It then waits there, and goes on asking the
-  voters that have not promised, and anybody who may know the slot chosen;
-* one value only at its ballot: ``next_slot`` never goes back.
+* Slots that any promise reported as chosen are learned first, and never proposed.
+* A quorum *of the membership that governs the slot* must have promised (``_may_propose``).
+* The value is the highest-ballot value that phase 1 found. If it found none, the value is a no-op up to the
+  end of the fence (below). New values go only into slots above all of these *inherited* slots.
+* If corrupt records leave phase 1 unable to tell which value may have been chosen (``Phase1.is_settled``),
+  the leader waits at that slot. It keeps asking for more promises, and for the slot's chosen value.
+* At most one value is proposed per slot and ballot: ``next_slot`` never decreases.
 
-An Accepted counts only at this ballot (``Paxos.on_accepted`` drops others) and only from
-voters of the membership that rules its slot.
+An Accepted counts only at this ballot (``Paxos.on_accepted`` drops others), and only from a voter of the
+membership that governs its slot.
 
-**The fence.** A deposed leader may have left values with a minority that phase 1 did not hear. Any later
-election could find and choose them: the expiry of a lease that has been renewed since, or a change of members
-that has been refused. So a leader answers nothing until every slot that can hold such a value is chosen.
+**The fence.** A deposed leader may have left values on a minority that phase 1 did not reach. Any later
+election could find and choose them: say, the expiry of a lease that has since been renewed, or a membership
+change that has since been refused. So a new leader serves no request until every slot that could hold such a
+value is chosen. The no-ops that fill those slots are the *fence*.
 
-Let f be the first slot for which phase 1 finds no value. A quorum of f's own membership has said so, hence f
-is never chosen at a lower ballot; and a leader that learns of a higher ballot steps down. So no earlier
+Let f be the first slot for which phase 1 finds no value. A quorum of f's membership reported it empty, so f
+can never be chosen at a lower ballot; and a leader that learns of a higher ballot steps down. So no earlier
 leader's chosen prefix reaches f, and none proposes beyond f - 1 + ``window_slots_max``, whichever memberships
-rule there. The fence ends at that slot. Raft needs one no-op only because it truncates the rest.
+apply. The fence ends at that slot. Raft needs only one no-op because it truncates conflicting entries.
 """
 
 from __future__ import annotations
@@ -60,9 +59,9 @@ from journal.types import Ballot, NodeId, Slot
 
 NOTHING = Slot(0)
 IN_FLIGHT_BYTES_MAX = 8 * 1024 * 1024
-"""With this much unchosen, nothing more is proposed: a successor must fetch and send all of it again."""
+"""Proposals pause at this many unchosen bytes, because a successor must fetch and resend all of them."""
 BUFFERED_BYTES_MAX = 512 * 1024
-"""What the network is assumed to hold for one peer."""
+"""Assumed capacity of the network buffers on the path to one peer."""
 
 
 @dataclass(slots=True)
@@ -73,7 +72,7 @@ class _Proposal:
     membership: Membership
     sent_at: float
     late_at: float
-    """If it is not chosen by then, this leader's links are slower than any that the timeouts allow for."""
+    """Deadline for being chosen. Missing it means that the leader's links are slower than supported."""
     repeats: int = 0
     acks: set[NodeId] = field(default_factory=set)
     """Voters of ``membership`` that accepted it at this ballot."""
@@ -84,7 +83,7 @@ class _Peer:
     last_heard: float
     chosen: Slot = NOTHING
     probe: int = 0
-    """The highest probe it has answered."""
+    """The highest probe number that the peer has acknowledged."""
     full: bool = False
     compact_to: int = 0
     overfull: bool = False
@@ -97,7 +96,7 @@ class _Peer:
 
 @dataclass(slots=True)
 class _Transfer:
-    """Leadership is being handed to ``to``; proposals pause until it is done or ``fails_at``."""
+    """A leadership transfer to ``to``. Proposals pause until it completes, or until ``fails_at``."""
 
     to: NodeId
     fails_at: float
@@ -105,7 +104,7 @@ class _Transfer:
 
 
 class Leadership:
-    """What a leader knows and does at its ballot."""
+    """The state and behaviour of a leader at one ballot."""
 
     def __init__(
         self,
@@ -124,7 +123,7 @@ class Leadership:
         self.transfer: _Transfer | None = None
         self.excused: tuple[NodeId, ...] = ()
         self.snapshot_bytes = 0
-        """Both go with every heartbeat."""
+        """This and ``excused`` are sent in every ``Heartbeat``."""
         self._config = config
         self._phase1 = phase1
         self._acceptor = acceptor
@@ -137,45 +136,45 @@ class Leadership:
         self._in_flight: dict[Slot, _Proposal] = {}
         self._in_flight_bytes = 0
         self._fence_end: Slot | None = None
-        """None until the first slot without a value is reached."""
+        """The last slot of the fence. None until recovery reaches the first slot without a value."""
         self._lost_before = -inf
-        """The last timeout. What was sent earlier and is still unanswered was probably lost too."""
+        """The time of the last Accept timeout. Earlier Accepts still unacknowledged are presumed lost too."""
         self._covered: Membership | None = None
-        """A membership of which phase 1 holds a quorum (a cache of the last one checked)."""
+        """Cache: the last membership found to have a quorum of promises."""
         self._told_chosen = Slot(0)
-        """How far all peers were told, in an Accept or Heartbeat sent to all of them."""
+        """The chosen prefix last broadcast to all peers, in an Accept or a Heartbeat."""
         self._peers = {node: _Peer(now) for node in memberships.nodes_since(self.next_slot)}
         self._peer_nodes: tuple[NodeId, ...] = ()
         self._peer_membership: Membership | None = None
         self._progress_at = now
-        """When a slot was last chosen, or work began after idleness."""
+        """The last time a slot was chosen, or a proposal ended an idle period."""
         self._commit_s = 0.0
-        """How long the last slot took. Unlike this node's syncs, that reflects the followers' disks."""
+        """Commit latency of the last slot. Unlike the local fsync time, it reflects the followers' disks."""
         self._slow_until = -inf
         self.gives_way = False
-        """As said in the last heartbeat."""
+        """The ``stalled`` flag of the last heartbeat: see ``should_give_way``."""
         self.is_full = False
-        """Whether this node's own disk is full."""
+        """True if this node's own disk is full."""
         self._last_chosen = learner.chosen
         self._heartbeat_at = now
         self.tick(now)
         self.advance(now)
 
-    # -- what it may do ----------------------------------------------------------
+    # -- conditions for proposing ------------------------------------------------
 
     @property
     def open_max(self) -> Slot:
-        """The last slot that was open, or known chosen, when phase 1 ended."""
+        """The highest slot that any promise reported as accepted or chosen."""
         return max(self._phase1.chosen_max, self._phase1.open_max)
 
     def _is_inherited(self, slot: int) -> bool:
-        """Whether an earlier leader may have proposed for ``slot``."""
+        """Return whether an earlier leader may have proposed a value for ``slot``."""
         phase1, fence_end = self._phase1, self._fence_end
         return fence_end is None or slot <= fence_end or slot <= phase1.chosen_max or slot <= phase1.open_max
 
     @property
     def is_recovered(self) -> bool:
-        """Whether every inherited slot is chosen: only then may anything be answered."""
+        """True once every inherited slot is chosen. The leader serves no request before that."""
         slot = self._learner.chosen + 1
         return not self._is_inherited(slot) and self._is_covered(self._memberships.at(slot))
 
@@ -186,7 +185,7 @@ class Leadership:
             return False
         if self.transfer is not None or not self._may_propose(slot):
             return False
-        # A leader that is being removed leaves the slots of its successors to them.
+        # A leader that is being removed does not propose in slots where it is no longer a voter.
         return self._config.node in self._memberships.at(slot).voter_ids
 
     def _may_propose(self, slot: Slot) -> bool:
@@ -210,7 +209,7 @@ class Leadership:
         return self.next_slot - 1 - self._learner.chosen
 
     def is_proposed(self, slot: Slot) -> bool:
-        """Whether ``slot`` is in flight: then only the count of its Accepted may make it chosen."""
+        """Return whether ``slot`` is in flight. If so, only a quorum of Accepted may mark it chosen."""
         return slot in self._in_flight
 
     # -- phase 2 -----------------------------------------------------------------
@@ -220,7 +219,7 @@ class Leadership:
         return self._put(value) if self.can_propose else None
 
     def _put(self, value: bytes) -> Slot:
-        """Propose ``value`` for the next slot. The only place where phase 2 starts."""
+        """Phase 2a: propose ``value`` for the next slot. Every proposal starts here."""
         slot = self.next_slot
         assert self._may_propose(slot)
         assert slot not in self._in_flight
@@ -232,7 +231,8 @@ class Leadership:
         self._in_flight_bytes += len(value)
         late_at = self._now + self._timeouts.late_s(self._in_flight_bytes * len(self._peers_of(membership)))
         self._in_flight[slot] = _Proposal(record, membership, self._now, late_at)
-        # The leader is one of its own acceptors: its acceptance counts when it is on its disk.
+        # The leader is one of its own acceptors. Its vote returns as an Accepted after its own fsync, which
+        # runs in parallel with sending the Accepts.
         self._acceptor.accept(record)
         self._outbox.ack(self.ballot, slot)
         self._outbox.send_all(self._peers_of(membership), self._accept_for(record))
@@ -250,7 +250,7 @@ class Leadership:
         return self._peer_nodes
 
     def on_accepted(self, sender: NodeId, slots: Sequence[Slot], now: float) -> None:
-        """``sender`` holds ``slots`` durably at this ballot."""
+        """Count the votes of ``sender``, which has durably accepted ``slots`` at this ballot."""
         self._now = now
         peer = self._peers.get(sender)
         if peer is not None:
@@ -265,7 +265,7 @@ class Leadership:
             self.advance(now)
 
     def advance(self, now: float) -> None:
-        """Choose what a quorum has accepted, in slot order; then propose what phase 1 left open."""
+        """Mark slots with a quorum of votes as chosen, in slot order. Then propose more inherited slots."""
         self._now = now
         learner, in_flight = self._learner, self._in_flight
         while True:
@@ -297,7 +297,7 @@ class Leadership:
             else:
                 self._put(NOOP if best is None else best.value)
         if self._phase1.best and self.next_slot > self.open_max:
-            self._phase1.best.clear()  # all of it is proposed or learned: free the memory
+            self._phase1.best.clear()  # every value is proposed or learned: free the memory
 
     @property
     def _fence_slots(self) -> int:
@@ -308,7 +308,7 @@ class Leadership:
 
     @property
     def waits_for(self) -> Slot | None:
-        """The slot that cannot be proposed because too many of its copies are damaged, if there is one."""
+        """The slot, if any, that cannot be proposed because too many of its copies are corrupt."""
         slot = self.next_slot
         waits = slot <= self.open_max and self._may_propose(slot) and not self._is_settled(slot)
         return slot if waits else None
@@ -316,9 +316,8 @@ class Leadership:
     # -- phase 1, continued ---------------------------------------------------------
 
     def on_promise(self, sender: NodeId, promise: Promise, now: float) -> None:
-        """A promise that came after phase 1 had its quorum. It is of use only for a membership that
-        lacks its own quorum, or a slot with damaged copies; else it could but wake values that nobody
-        needs."""
+        """Handle a promise that arrives after the election. It is used only if a membership still lacks a
+        quorum of promises, or a slot has corrupt copies. Otherwise it could only revive unchosen values."""
         self._now = now
         if self._uncovered() or self.waits_for is not None:
             had_to_learn = self.must_learn
@@ -328,27 +327,27 @@ class Leadership:
             self._recover()
 
     def _uncovered(self) -> list[Membership]:
-        """The memberships ruling from the next slot on of which no quorum has promised yet."""
+        """Return the current and pending memberships that still lack a quorum of promises."""
         return [m for m in self._memberships.since(self._learner.chosen + 1) if not self._is_covered(m)]
 
     def _prepare_newcomers(self) -> None:
-        """Ask for promises where a membership that now rules ahead has no quorum of them yet, and where
-        a slot waits for the copies of others."""
+        """Send Prepare to the voters of any membership that lacks a quorum of promises, and to those of a
+        slot that is blocked by corrupt copies."""
         lacking = self._uncovered()
         if self.waits_for is not None:
             lacking.append(self._memberships.at(self.next_slot))
         voters = sorted({voter for membership in lacking for voter in membership.voter_ids})
         for voter, prepare in self._phase1.due_prepares(voters, self._now):
-            # Behind the own promise, like the first Prepare (it may still be on its way to the disk).
+            # Like the first Prepare, this waits for the leader's own promise, which may not be durable yet.
             self._outbox.send_durable(voter, prepare)
 
-    # -- being heard, and hearing ------------------------------------------------------
+    # -- heartbeat replies and leader health -------------------------------------------
 
     def on_heartbeat_reply(self, sender: NodeId, reply: HeartbeatReply, now: float) -> None:
         self._now = now
         peer = self._peers.get(sender)
         if peer is None:
-            return  # no member
+            return  # not a member
         peer.last_heard = now
         peer.chosen = reply.chosen
         peer.probe = max(peer.probe, reply.probe)
@@ -362,32 +361,33 @@ class Leadership:
 
     def _confirm_reads(self) -> None:
         answered = {node: peer.probe for node, peer in self._peers.items()}
-        # An acceptor that leads at b has promised nothing above b.
+        # The leader confirms its own probe: while it leads at ballot b, it has promised nothing above b.
         answered[self._config.node] = self.reads.probe
         self.reads.confirm(answered)
 
     @property
     def quorum_timeout_s(self) -> float:
-        """Heartbeats overtake entries in the send queue, but not in the buffers of sockets and routers.
+        """The check-quorum timeout, extended for network delay.
 
-        The responses may be held up behind forwarded offers, of which this node knows nothing yet."""
+        Heartbeats overtake entries in the send queue, but not in socket and router buffers. Replies may also
+        queue behind forwarded offers that this node has not seen yet."""
         buffered_bytes = min(self._in_flight_bytes, BUFFERED_BYTES_MAX) * len(self._peer_nodes)
         delay_s = max(self._timeouts.transfer_s(buffered_bytes), self._timeouts.tcp_stall_s)
         return self._config.election_timeout_s + delay_s
 
     def hears_quorum(self, now: float) -> bool:
-        """Check-quorum: whether a quorum was heard lately."""
+        """Check-quorum: return whether a quorum has responded within ``quorum_timeout_s``."""
         membership = self._memberships.at(self._learner.chosen + 1)
         for node in membership.nodes:
             self._peers.setdefault(node, _Peer(now))
-        heard: dict[NodeId, float] = {node: peer.last_heard for node, peer in self._peers.items()}
-        heard[self._config.node] = now
-        return now - quorum_reached(heard, membership.voter_ids, -1e300) < self.quorum_timeout_s
+        last_contact: dict[NodeId, float] = {node: peer.last_heard for node, peer in self._peers.items()}
+        last_contact[self._config.node] = now
+        return now - quorum_reached(last_contact, membership.voter_ids, -1e300) < self.quorum_timeout_s
 
     def is_stuck(self, now: float) -> bool:
-        """Whether what the promisers knew chosen cannot be learned: who knew it may be gone.
+        """Return whether learning the slots that a promise reported as chosen has timed out.
 
-        A new phase 1 without that promiser treats those slots as open, and goes on.
+        That acceptor may be down. A new phase 1 without it treats those slots as open, and makes progress.
         """
         if not self.must_learn:
             return False
@@ -397,7 +397,7 @@ class Leadership:
         return now >= self._progress_at + self._timeouts.step_s(self._config.election_timeout_s, size_bytes)
 
     def stalled_s(self, now: float) -> float:
-        """Return how long the next slot has waited, if slow hardware cannot explain that; else 0."""
+        """Return the seconds without a commit, if that is longer than slow hardware explains; otherwise 0."""
         proposal = self._in_flight.get(Slot(self._learner.chosen + 1))
         if proposal is None and self.is_recovered:
             return 0.0
@@ -407,10 +407,11 @@ class Leadership:
         return now - self._progress_at if now >= self._progress_at + limit_s else 0.0
 
     def should_give_way(self, now: float) -> bool:
-        """Whether a majority of healthy voters, if there is one, would do better without this leader.
+        """Return whether to invite a majority of healthy voters to replace this leader.
 
-        It tells them so, and does not step down: there may be no such majority, as when all disks are slow or
-        full. Then it can still confirm reads and renewals, which a successor could not before its fence.
+        The leader flags its heartbeats rather than stepping down, since there may be no such majority (all
+        disks slow or full). It can then still confirm reads and lease renewals, which a successor could not
+        do until its fence was chosen.
         """
         if self.is_full or self._timeouts.disk_hangs or self.stalled_s(now) or now < self._slow_until:
             return True
@@ -424,13 +425,13 @@ class Leadership:
         return not is_quorum(storing | {self._config.node}, voters)
 
     def _check_speed(self, now: float) -> None:
-        """Note if slots are chosen too late for clients, and another leader is worth a try."""
+        """Flag this leader as slow if its oldest slot has missed its deadline, so that it can be replaced."""
         oldest = self._in_flight.get(Slot(self._learner.chosen + 1))
         if oldest is not None and now >= max(oldest.late_at, self._timeouts.tolerates_slowness_until):
             self._slow_until = now + STALL_TIMEOUTS * self._config.election_timeout_s  # time for a challenge
 
     def explain(self, reason: str, now: float) -> str:
-        """Return why this leadership ends: ``reason``, and what led to it."""
+        """Return ``reason`` for stepping down, extended with the likely cause."""
         if self.transfer is not None:
             return f"{reason}, during a transfer to node {self.transfer.to}"
         if self._timeouts.disk_hangs:
@@ -447,7 +448,7 @@ class Leadership:
 
     @property
     def is_removed(self) -> bool:
-        """Whether this node has no vote in the slots to come and nothing left in flight."""
+        """True if this node is not a voter for the next slot and has nothing in flight."""
         chosen = self._learner.chosen
         return not self._in_flight and self._config.node not in self._memberships.at(chosen + 1).voter_ids
 
@@ -480,7 +481,7 @@ class Leadership:
     # -- time --------------------------------------------------------------------------
 
     def tick(self, now: float, reached: tuple[Reached, ...] = ()) -> None:
-        """``reached`` goes with the heartbeat, if one is due."""
+        """Send the heartbeat, carrying ``reached``, and any retransmissions that are due."""
         self._now = now
         if now >= self._heartbeat_at:
             self._heartbeat_at = now + self._config.heartbeat_interval_s
@@ -496,7 +497,7 @@ class Leadership:
         self._retry_accepts()
 
     def _heartbeat(self, probe: int, reached: tuple[Reached, ...] = ()) -> None:
-        """Tell all peers that the leader lives and what is chosen. Probe 0 asks for no answer."""
+        """Broadcast a heartbeat with the chosen prefix. Probe 0 requests no reply."""
         self._told_chosen = chosen = self._learner.chosen
         heartbeat = Heartbeat(
             self.ballot,
@@ -510,7 +511,7 @@ class Leadership:
         self._outbox.send_all(self._memberships.nodes_since(chosen + 1), heartbeat)
 
     def _retry_accepts(self) -> None:
-        """Send again what lacks its quorum, to those who have not answered; a bounded amount at once."""
+        """Resend overdue Accepts that lack a quorum to the peers that have not voted, up to a byte budget."""
         chosen = self._learner.chosen
         oldest = self._in_flight.get(Slot(chosen + 1))
         if oldest is not None and self._is_overdue(oldest):
@@ -525,24 +526,25 @@ class Leadership:
                 continue
             size = len(proposal.record.value)
             if size > budget and budget < self._config.message_bytes_max:
-                break  # a single one always goes, however big
+                break  # the first Accept is always sent, whatever its size
             budget -= size
             proposal.sent_at, proposal.repeats = self._now, proposal.repeats + 1
             lacking = [node for node in self._peers_of(proposal.membership) if node not in proposal.acks]
             self._outbox.send_all(lacking, self._accept_for(proposal.record))
 
     def _is_overdue(self, oldest: _Proposal) -> bool:
-        """While slots are being chosen, later ones are only waiting for the link: count from the last."""
+        """Measure from the last commit: while slots are being chosen, later ones are merely queued."""
         wait_s = self._timeouts.repeat_s(
             oldest.repeats, len(oldest.record.value) * len(self._peer_nodes), syncs=2
         )
         return self._now >= max(oldest.sent_at, self._progress_at) + wait_s
 
     def flush(self) -> None:
-        """Before a drain: one probe for all the reads that came in since the last one; else, if
-        slots were chosen and no Accept is under way that would say so soon, say it now."""
+        """Before a drain, start one read-index round for all reads received since the last probe. If there
+        are none, announce newly chosen slots, unless proposals are still in flight."""
         if self.reads.waiting and self.is_recovered:
             chosen = self._learner.chosen
+            # The read index is the chosen prefix now. The new probe is sent after all these reads arrived.
             voters = self._memberships.at(chosen + 1).voter_ids
             self._heartbeat(self.reads.start_round(chosen, voters))
             self._confirm_reads()
@@ -550,7 +552,7 @@ class Leadership:
             self._heartbeat(0)
 
     def next_deadline(self) -> float:
-        """The next heartbeat: what is overdue by then (retries, check-quorum) is done with it."""
+        """Return the time of the next heartbeat or transfer timeout. Retries and check-quorum run then."""
         return (
             self._heartbeat_at if self.transfer is None else min(self._heartbeat_at, self.transfer.fails_at)
         )
@@ -564,7 +566,7 @@ class Leadership:
         return draining_s + self._timeouts.step_s(timeout_s, self._in_flight_bytes)
 
     def start_transfer(self, to: NodeId, now: float) -> None:
-        """Raises ``ValueError`` with the reason where ``to`` cannot take over."""
+        """Start a transfer. Raises ``ValueError`` with the reason if ``to`` cannot take over."""
         membership = self._memberships.at(self._learner.chosen + 1)
         peer = self._peers.get(to)
         if to == self._config.node:
@@ -585,11 +587,11 @@ class Leadership:
         if self.transfer is None:
             self.transfer = _Transfer(to, now + self.transfer_timeout_s, now)
         self._now = now
-        self._heartbeat(self.reads.probe)  # its answer says how far the target is now
+        self._heartbeat(self.reads.probe)  # the reply reports the target's current chosen prefix
         self._hand_over()
 
     def _hand_over(self) -> None:
-        """Tell the target to take over, once nothing is in flight and it knows all that is chosen."""
+        """Send TakeOver once nothing is in flight and the target has the whole chosen prefix."""
         transfer = self.transfer
         assert transfer is not None
         if self._in_flight or not self.is_recovered:

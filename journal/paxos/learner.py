@@ -1,21 +1,20 @@
-"""The learner: which values are chosen, and whom to ask for those that are missing. PURE.
+"""The learner: tracks the chosen prefix and fetches missing chosen values from peers. PURE.
 
-There are three ways to know that a value is chosen, and no other (a snapshot tells that slots are
-chosen without telling their values: ``Paxos.install``):
+A node learns that a value is chosen in exactly three ways (a snapshot advances the chosen prefix without
+revealing the values: see ``Paxos.install``):
 
-1. the leader counts a quorum of Accepted at its own ballot (``Leadership``);
-2. ``match``: the leader of ballot b says that slots up to c are chosen, and this node
-   holds a value for such a slot accepted **at b**. The ballot must match: a value held
-   from an older ballot may be one that was never chosen;
-3. ``learn``: a peer that knows sends the chosen value itself.
+1. The leader counts a quorum of Accepted at its own ballot (``Leadership``).
+2. ``match``: the leader of ballot b announces that slots up to c are chosen, and this node has accepted a
+   value for such a slot **at b**. The ballot must match: a value from an older ballot may never have been
+   chosen.
+3. ``learn``: a peer sends the chosen value.
 
-**Invariant: the ballot of a record that is known chosen is at or above the lowest ballot
-at which its value was chosen.** By (1) it is that ballot or, if the value was chosen
-before, a later one. By (2) too, because a leader never comes to know of its own proposals
-by another way than (1): ``Paxos.on_learned`` skips slots in flight, and an entry of a
-higher ballot ends the leadership first. By (3) it is inherited. From it follows: a record
-held at or above the ballot of a learned one has the same value, so keeping the higher of
-the two ballots is safe, and an acceptor never has to lower one.
+**Invariant: a record known to be chosen has a ballot at or above the lowest ballot at which its value was
+chosen.** In case 1 it has that ballot, or a later one if the value was chosen before. The same holds in case
+2, because a leader learns its own proposals only by case 1: ``Paxos.on_learned`` skips slots in flight, and
+an entry with a higher ballot makes the leader step down first. In case 3 the record keeps the sender's
+ballot. It follows that a record accepted at or above the ballot of a learned one has the same value. So it
+is safe to keep the higher of the two ballots, and an acceptor never has to lower a ballot.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ from journal.types import NodeId, Slot
 
 
 class Learner:
-    """Owns the chosen prefix. Values go to the shell in slot order, each once."""
+    """The chosen prefix. Delivers each chosen value to the shell once, in slot order."""
 
     def __init__(
         self,
@@ -47,11 +46,11 @@ class Learner:
         now: float,
     ) -> None:
         self.chosen = chosen
-        """Every slot up to here is chosen, and known to be."""
+        """Every slot up to this one is known to be chosen."""
         self.announced = Slot(0)
-        """How far the leader of the promised ballot says that slots are chosen."""
+        """The chosen prefix announced by the leader of the promised ballot."""
         self.known: dict[NodeId, Slot] = {}
-        """How far each peer said that it knows; a hint of whom to ask, no more."""
+        """The chosen prefix that each peer last reported. Only a hint for picking a peer to learn from."""
         self.retry_at = now
         self._config = config
         self._acceptor = acceptor
@@ -63,11 +62,11 @@ class Learner:
         self._asked_after = chosen
         self._unanswered = 0
         self.response_bytes = 0
-        """The size of the last response, if more is missing: the next may be as large."""
+        """The size of the last response while still catching up, as an estimate for the next."""
         self._blind = False
-        """Whether the last question was sent while no peer was known to know more."""
+        """True if the last Learn was speculative: no peer was known to be ahead."""
 
-    # -- to know ---------------------------------------------------------------
+    # -- advancing the chosen prefix -------------------------------------------
 
     def choose(self, record: AcceptedValue) -> None:
         """Append ``record``, which is chosen, to the chosen prefix."""
@@ -82,7 +81,7 @@ class Learner:
             self._memberships.forget_below(slot)
 
     def match(self) -> None:
-        """Advance over the announced slots that are held at the ballot of who announced them."""
+        """Mark as chosen the announced slots that were accepted at the announcing leader's ballot."""
         log, ballot, announced = self._acceptor.log, self._acceptor.promised, self.announced
         while self.chosen < announced:
             record = log.get(Slot(self.chosen + 1))
@@ -91,9 +90,9 @@ class Learner:
             self.choose(record)
 
     def learn(self, record: AcceptedValue) -> None:
-        """``record`` is the chosen value of the next slot. Its ballot is promised already.
+        """Store ``record`` as the chosen value of the next slot. Its ballot must already be promised.
 
-        Raises ``ProtocolViolation`` if this node holds another value at that ballot or a later one.
+        Raises ``ProtocolViolation`` if this node accepted a different value at that ballot or a higher one.
         """
         held = self._acceptor.log.get(record.slot)
         if held is None or held.ballot < record.ballot:
@@ -107,9 +106,9 @@ class Learner:
             )
 
     def install(self, chosen: Slot, memberships: Iterable[tuple[Slot, Membership]]) -> None:
-        """Every slot up to ``chosen`` is chosen, and what they came to is known by another way.
+        """Advance the chosen prefix to ``chosen``, the last slot of a snapshot.
 
-        See ``Paxos.install`` for why that is safe. ``memberships``: (the first slot it rules, which).
+        See ``Paxos.install`` for the safety argument and the form of ``memberships``.
         """
         assert chosen > self.chosen, f"slot {chosen} is known chosen already"
         for slot in [slot for slot in (*self._acceptor.log, *self._acceptor.lost) if slot <= chosen]:
@@ -123,28 +122,28 @@ class Learner:
         self._unanswered = 0
 
     def promised_anew(self) -> None:
-        """The promise rose: what the leader of the old ballot announced matches no more records."""
+        """Discard the old leader's announcement after a new promise: it is valid only for the old ballot."""
         self.announced = Slot(0)
-        if self._unanswered and not self._blind:  # the peer that was asked may be the leader that has died
+        if self._unanswered and not self._blind:  # the pending request may have gone to a dead leader
             self.retry_at = float("-inf")
         self._unanswered = 0
 
     def prefer(self, leader: NodeId) -> None:
-        """Ask a new leader next."""
+        """Send the next Learn to the new ``leader``."""
         self._source, self._attempt = leader, 0
 
-    # -- to ask ----------------------------------------------------------------
+    # -- requesting missing values ---------------------------------------------
 
     def heard(self, node: NodeId, chosen: Slot) -> None:
         self.known[node] = chosen
 
     @property
     def is_lacking(self) -> bool:
-        """Whether some peer is known to know more."""
+        """True if some peer has reported a longer chosen prefix."""
         return any(chosen > self.chosen for chosen in self.known.values())
 
     def answered(self, node: NodeId, size_bytes: int, *, progress: bool, now: float) -> None:
-        """``node`` answered a Learn: if that brought something, ask it again at once for what is next."""
+        """Note ``node``'s response to a Learn. After progress, the next request goes to it immediately."""
         if progress or self._blind:
             self._unanswered = 0
         if progress:
@@ -153,35 +152,35 @@ class Learner:
             self.retry_at = now
 
     def ask(self, now: float, peers: Iterable[NodeId], leader: NodeId | None, *, anybody: bool) -> None:
-        """Send a Learn, unless the response to the last may still come.
+        """Send a Learn, unless the previous one has not yet timed out.
 
-        The first to be asked is who answered last, else the leader; each retry asks the next of
-        those that know more, and then the others: followers do not tell each other how far they are.
-        ``anybody``: ask the others at once: there is no leader to be heard from (or it is this
-        node, which lacks what its promisers knew). Such a blind question does not delay one to
-        somebody who turns out to know.
+        The first attempt goes to the peer that responded last, or else to the leader. Retries rotate through
+        the peers known to be ahead and then the rest, since followers do not report progress to each other.
+        With ``anybody``, the rest are tried from the start: there is no leader, or this node is the leader
+        and lacks slots that a promise reported as chosen. Such a speculative request does not delay a
+        request to a peer that turns out to be ahead.
         """
-        if self._asked_after != self.chosen and not self._blind:  # another gap: begin afresh
+        if self._asked_after != self.chosen and not self._blind:  # a new gap: reset the retry state
             self._attempt = self._unanswered = 0
         self._asked_after = self.chosen
-        knowing = sorted(node for node, chosen in self.known.items() if chosen > self.chosen)
-        if self._blind and knowing:
+        peers_ahead = sorted(node for node, chosen in self.known.items() if chosen > self.chosen)
+        if self._blind and peers_ahead:
             self._attempt = self._unanswered = 0
         elif now < self.retry_at:
             return
-        sources = list(knowing)
+        sources = list(peers_ahead)
         if anybody or self._attempt:
-            sources += sorted(node for node in peers if node != self._config.node and node not in knowing)
+            sources += sorted(node for node in peers if node != self._config.node and node not in peers_ahead)
         if not sources:
             self.retry_at = now + self._config.retry_interval_s
             return
-        first_choices = [node for node in (self._source, leader) if node in (knowing or sources)]
+        first_choices = [node for node in (self._source, leader) if node in (peers_ahead or sources)]
         start = sources.index(first_choices[0]) if first_choices else 0
         to = sources[(start + self._attempt) % len(sources)]
         self._attempt += 1
-        self._blind = not knowing
+        self._blind = not peers_ahead
         first = Slot(self.chosen + 1)
         self._outbox.send(to, Learn(first, Slot(self.chosen + self._config.learn_slots_max)))
-        # Each peer gets its turn before the wait grows.
+        # Try every peer once before backing off.
         self.retry_at = now + self._timeouts.repeat_s(self._unanswered // len(sources), self.response_bytes)
         self._unanswered += 1

@@ -1,15 +1,13 @@
-"""Who agrees on which slot. PURE.
+"""The membership (configuration): the voters and learners for a range of slots. PURE.
 
-A membership is the value of a slot like any other (``entries.KIND_MEMBERSHIP``).
-Chosen at slot s it rules the slots from s + ``window_slots_max`` on, and a leader
-proposes slot n only when every slot up to n - ``window_slots_max`` is chosen. So
-whoever may propose a slot knows the one membership that rules it, and all who may
-propose it know the same one (Lamport, "Paxos Made Simple", section 3: the
-configuration for instance i + alpha is decided by the state after instance i).
+A membership is chosen in a slot like any other value (``entries.KIND_MEMBERSHIP``). If chosen in slot s, it
+governs the slots from s + ``window_slots_max`` on, and a leader proposes slot n only when every slot up to
+n - ``window_slots_max`` is chosen. So every proposer of a slot knows its membership, and they all agree on it
+(Lamport, "Paxos Made Simple", section 3: the configuration for instance i + alpha is decided by the state
+after instance i).
 
-Rejected: Raft's "the latest configuration in the log rules at once". It would rule
-slots that are open when it is proposed, so which quorum counts for a slot would
-depend on who counts and when.
+Rejected alternative: Raft's rule that the latest configuration in the log applies immediately. It would apply
+to slots that are still open, so a slot's quorum would depend on which node counts the votes, and when.
 """
 
 from __future__ import annotations
@@ -29,7 +27,7 @@ _FORMAT = 1
 
 
 class Member(NamedTuple):
-    """A node and where its peers reach it (``host:port``)."""
+    """A node id and its peer address (``host:port``)."""
 
     node: NodeId
     endpoint: str
@@ -37,21 +35,21 @@ class Member(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Membership:
-    """The nodes that agree on a range of slots: voters count, learners only listen."""
+    """The members for a range of slots. Voters form quorums; learners only replicate."""
 
     voters: tuple[Member, ...]
     learners: tuple[Member, ...] = ()
     retired: tuple[NodeId, ...] = ()
-    """Nodes that were members once. Their numbers are never given again: a node that comes back
-    under an old one, with an empty folder, would vote as if it had promised nothing."""
-    # Derived once, because the hot path asks for them with every slot.
+    """Ids of removed nodes. They are never reused: a node that returned under an old id with an empty data
+    directory would vote as if it had promised nothing."""
+    # Precomputed, because the hot path reads them for every slot.
     voter_ids: frozenset[NodeId] = field(init=False, repr=False, compare=False)
     nodes: tuple[NodeId, ...] = field(init=False, repr=False, compare=False)
     """Voters and learners, sorted."""
     quorum: int = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
-        """Raise ``ValueError`` where there is no voter, or a node is invalid or named twice."""
+        """Raise ``ValueError`` if there is no voter, or a node id is invalid, duplicated or retired."""
         if not self.voters:
             raise ValueError("a membership needs at least one voter")
         nodes = sorted(member.node for member in self.voters + self.learners)
@@ -60,8 +58,8 @@ class Membership:
                 raise ValueError(f"a node must be 1 to 2**32 - 1, not {node}")
         if len(set(nodes)) != len(nodes):
             raise ValueError(f"a node is named twice in the membership: {nodes}")
-        if back := sorted(set(nodes) & set(self.retired)):
-            raise ValueError(f"node {back[0]} was removed once: its number is never given again")
+        if reused := sorted(set(nodes) & set(self.retired)):
+            raise ValueError(f"node {reused[0]} was removed once: its number is never given again")
         object.__setattr__(self, "voter_ids", frozenset(member.node for member in self.voters))
         object.__setattr__(self, "nodes", tuple(nodes))
         object.__setattr__(self, "quorum", majority(len(self.voters)))
@@ -71,17 +69,17 @@ class Membership:
         return {member.node: member.endpoint for member in self.voters + self.learners}
 
     def pack(self) -> bytes:
-        """Return the form that a membership entry carries after its kind byte."""
+        """Return the encoding that follows the kind byte in a membership entry."""
         packed: bytes = msgpack.packb([_FORMAT, self.voters, self.learners, self.retired])
         return packed
 
     @staticmethod
     def unpack(data: bytes) -> Membership:
-        """Raise ``ProtocolViolation`` where ``data`` is not what ``pack`` makes."""
+        """Decode the output of ``pack``. Raises ``ProtocolViolation`` if ``data`` is malformed."""
         try:
-            form, voters, learners, retired = msgpack.unpackb(data)
-            if form != _FORMAT:
-                raise ValueError(f"format {form!r} is unknown")
+            version, voters, learners, retired = msgpack.unpackb(data)
+            if version != _FORMAT:
+                raise ValueError(f"format {version!r} is unknown")
             if not all(type(node) is int for node in retired):
                 raise TypeError(f"not nodes: {retired!r}")
             return Membership(_members(voters), _members(learners), tuple(map(NodeId, retired)))
@@ -99,8 +97,8 @@ def _members(packed: Any) -> tuple[Member, ...]:
 
 
 def membership_of(entry: bytes) -> Membership | None:
-    """Return the membership that ``entry`` carries, None for another kind.
+    """Return the membership in ``entry``, or None if it is another kind of entry.
 
-    Raises ``ProtocolViolation`` where a membership entry does not decode.
+    Raises ``ProtocolViolation`` for a malformed membership entry.
     """
     return Membership.unpack(entry[1:]) if kind_of(entry) == KIND_MEMBERSHIP else None

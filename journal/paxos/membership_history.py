@@ -1,4 +1,4 @@
-"""Which membership rules which slot, by the rule that ``membership`` states. PURE."""
+"""The mapping from slots to memberships, by the rule described in ``membership.py``. PURE."""
 
 from __future__ import annotations
 
@@ -11,32 +11,32 @@ from journal.types import NodeId, Slot
 
 
 class MembershipHistory:
-    """Which membership rules which slot, as far as the chosen prefix decides it."""
+    """The membership of each slot, as far as the chosen prefix determines it."""
 
     def __init__(
         self, memberships: Iterable[tuple[Slot, Membership]], relocation: Relocation | None = None
     ) -> None:
-        known = list(memberships)
-        if relocation is not None and any(relocation.is_over(*each) for each in known):
+        entries = list(memberships)
+        if relocation is not None and any(relocation.is_over(*entry) for entry in entries):
             relocation = None
         self.relocation = relocation
-        """Where the members are, as long as no membership that was chosen says so."""
+        """The operator's address override, until a chosen membership records the new addresses."""
         self._firsts: list[int] = []
         self._memberships: list[Membership] = []
-        for first, membership in known:
+        for first, membership in entries:
             self.add(first, membership)
         if not self._firsts:
             raise ValueError("a node needs at least one membership to start from")
 
     def add(self, first: Slot, membership: Membership) -> None:
-        """``membership`` rules from slot ``first`` on. Adding a known one again changes nothing."""
+        """Record that ``membership`` governs the slots from ``first`` on. Idempotent."""
         if self.relocation is not None:
             if self.relocation.is_over(first, membership):
                 self.relocation = None
             else:
                 membership = self.relocation.applied(membership)
         if self._firsts and first <= self._firsts[-1]:
-            # After a restart, entries between the applied slot and the present are learned again.
+            # After a restart, the entries above the applied slot are learned again.
             assert self.at(first) == membership, f"slot {first} would be ruled by two memberships"
             return
         self._firsts.append(first)
@@ -44,7 +44,7 @@ class MembershipHistory:
 
     @property
     def entries(self) -> list[tuple[Slot, Membership]]:
-        """Return (the first slot it rules, membership) of all that are known, oldest first."""
+        """All known (first slot it governs, membership) pairs, oldest first."""
         return [(Slot(first), rules) for first, rules in zip(self._firsts, self._memberships, strict=True)]
 
     @property
@@ -53,34 +53,34 @@ class MembershipHistory:
 
     @property
     def newest(self) -> tuple[Slot, Membership]:
-        """(The first slot it rules, the membership that was chosen last)."""
+        """(first slot it governs, membership) for the last membership chosen."""
         return Slot(self._firsts[-1]), self._memberships[-1]
 
     def at(self, slot: int) -> Membership:
-        """Return the membership that rules ``slot``."""
+        """Return the membership that governs ``slot``."""
         if slot >= self._firsts[-1]:
             return self._memberships[-1]
         index = bisect_right(self._firsts, slot) - 1
         return self._memberships[max(index, 0)]
 
     def since(self, slot: int) -> list[Membership]:
-        """Return every membership that rules ``slot`` or a later one, oldest first."""
+        """Return every membership that governs ``slot`` or a later one, oldest first."""
         index = bisect_right(self._firsts, slot) - 1
         return self._memberships[max(index, 0) :]
 
     def nodes_since(self, slot: int) -> tuple[NodeId, ...]:
         """Return all nodes, voters and learners, of ``since(slot)``, sorted."""
-        ruling = self.since(slot)
-        if len(ruling) == 1:
-            return ruling[0].nodes
-        return tuple(sorted({node for membership in ruling for node in membership.nodes}))
+        memberships = self.since(slot)
+        if len(memberships) == 1:
+            return memberships[0].nodes
+        return tuple(sorted({node for membership in memberships for node in membership.nodes}))
 
     def voters_since(self, slot: int) -> tuple[NodeId, ...]:
         """Return all voters of ``since(slot)``, sorted."""
         return tuple(sorted({node for membership in self.since(slot) for node in membership.voter_ids}))
 
     def forget_below(self, slot: int) -> None:
-        """Drop the memberships that rule only slots below ``slot``."""
+        """Drop the memberships that govern only slots below ``slot``."""
         keep = max(bisect_right(self._firsts, slot) - 1, 0)
         del self._firsts[:keep]
         del self._memberships[:keep]

@@ -1,11 +1,10 @@
-"""What nodes say to each other, one frozen class for one message. PURE.
+"""Peer messages, one frozen class per message type. PURE.
 
-An ``Envelope`` carries one of them from a node to a node. The network may lose,
-repeat, delay and reorder envelopes; nothing here relies on it doing otherwise.
-A value is opaque bytes to the core, but for membership entries (``entries.py``).
+An ``Envelope`` carries a message from one node to another. The network may lose, duplicate, delay and reorder
+envelopes. Values are opaque bytes to the core, except for membership entries (``entries.py``).
 
-Every message carries the ballot its sender speaks for, except where the text
-says that it is a question that binds nobody (PreVote, Learn, ReadIndex).
+Voting and heartbeat messages carry the ballot that they belong to. Requests marked "not binding" (such as
+PreVote, Learn and ReadIndex) commit neither side to anything.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from journal.types import Ballot, NodeId, Slot
 
 
 class AcceptedValue(NamedTuple):
-    """What an acceptor holds for a slot: the ballot it was accepted at, and the value."""
+    """An acceptor's record for a slot: the value, and the ballot at which it was accepted."""
 
     slot: Slot
     ballot: Ballot
@@ -26,10 +25,10 @@ class AcceptedValue(NamedTuple):
 
 
 class LostValue(NamedTuple):
-    """What an acceptor knows of a slot whose record is damaged: it held a value, which it cannot read.
+    """An acceptor's record for a slot whose accepted value is corrupt on disk.
 
-    It has accepted nothing there **above** ``ballot``. Where the record's identifier is intact that
-    is the very ballot it accepted at; else the ballot it had promised, which bounds all it did.
+    The acceptor has accepted nothing **above** ``ballot`` in that slot. If the record's identifier is intact,
+    this is the exact ballot of the lost value. Otherwise it is the acceptor's promise, an upper bound.
     """
 
     slot: Slot
@@ -37,8 +36,8 @@ class LostValue(NamedTuple):
 
 
 class Reached(NamedTuple):
-    """The storage of ``node`` had made ``batches`` durable since its folder was made, the last of them after
-    the start with the random number ``start``. The core only carries it (``journal.repair.old_copies``)."""
+    """A storage position: ``node`` has fsynced ``batches`` batches in its data directory, the last one in
+    the process run with the random id ``start``. Opaque to the core (see ``journal.repair.old_copies``)."""
 
     node: NodeId
     start: int
@@ -47,11 +46,11 @@ class Reached(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class PreVote:
-    """Would you promise this ballot? Binds nobody; keeps a cut-off node from disturbing a leader."""
+    """Asks whether a voter would promise ``ballot``. Not binding; keeps isolated nodes from disrupting."""
 
     ballot: Ballot
     chosen: Slot
-    """All slots up to this one are known chosen to the asker."""
+    """The end of the sender's chosen prefix."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,9 +58,9 @@ class PreVoteReply:
     ballot: Ballot
     granted: bool
     promised: Ballot
-    """The highest ballot the answerer has promised: the asker's next must be above it."""
+    """The highest ballot that the responder has promised or seen. The candidate's ballot must exceed it."""
     chosen: Slot
-    """How far the answerer knows: an asker that lags learns first."""
+    """The end of the responder's chosen prefix, so that a lagging candidate can catch up first."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,15 +70,15 @@ class Prepare:
     ballot: Ballot
     first: Slot
     paged: bool = False
-    """The candidate asks for each page of the promise. Older versions expect all at once."""
+    """True if the candidate requests each page of the promise. Older versions expect all pages at once."""
 
 
 @dataclass(frozen=True, slots=True)
 class Promise:
-    """Phase 1b: what was accepted above ``chosen``, which the answerer knows chosen up to.
+    """Phase 1b: the values accepted above ``chosen``, the end of the acceptor's chosen prefix.
 
-    It comes in pages: one speaks of the slots from its ``first`` to the last that it carries;
-    one that carries none speaks of every slot from ``first`` on, and is the last.
+    A promise is sent in pages. A page covers the slots from its ``first`` to the last one that it carries.
+    An empty page covers every slot from ``first`` on, and is the final page.
     """
 
     ballot: Ballot
@@ -87,20 +86,20 @@ class Promise:
     chosen: Slot
     accepted: tuple[AcceptedValue, ...]
     lost: tuple[LostValue, ...] = ()
-    """Slots in which the answerer accepted a value that its disk has damaged. Carried like the others."""
+    """Slots whose accepted value is corrupt on the acceptor's disk. Paged together with ``accepted``."""
     more: bool = False
     """The next page is sent only on request. Older versions send all pages at once."""
 
     @property
     def last(self) -> Slot | None:
-        """The last slot that this page carries. None: it carries none."""
+        """The last slot that this page carries, or None for an empty page."""
         slots = [records[-1].slot for records in (self.accepted, self.lost) if records]
         return max(slots, default=None)
 
 
 @dataclass(frozen=True, slots=True)
 class Nack:
-    """I have promised ``promised``, which is above the ballot you speak for."""
+    """Rejects a message at ``ballot``, because the acceptor has promised the higher ballot ``promised``."""
 
     ballot: Ballot
     promised: Ballot
@@ -108,19 +107,19 @@ class Nack:
 
 @dataclass(frozen=True, slots=True)
 class Accept:
-    """Phase 2a for one slot. ``chosen``: every slot up to it is chosen."""
+    """Phase 2a for one slot. Also announces that every slot up to ``chosen`` is chosen."""
 
     ballot: Ballot
     slot: Slot
     value: bytes
     chosen: Slot
     inherited: bool = False
-    """The leader answers nothing until this slot is chosen, so even a node that lags should accept it."""
+    """The leader serves no request until this slot is chosen, so even a lagging node should accept it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Accepted:
-    """Phase 2b: these slots are accepted at ``ballot`` and durable. One for many slots."""
+    """Phase 2b, batched: ``slots`` are durably accepted at ``ballot``."""
 
     ballot: Ballot
     slots: tuple[Slot, ...]
@@ -128,24 +127,24 @@ class Accepted:
 
 @dataclass(frozen=True, slots=True)
 class Heartbeat:
-    """The leader lives; every slot up to ``chosen`` is chosen. ``probe`` serves read-index; 0 asks
-    for no answer."""
+    """The leader's heartbeat: every slot up to ``chosen`` is chosen. The reply echoes ``probe``, which
+    confirms read indexes (``reads.py``). Probe 0 requests no reply."""
 
     ballot: Ballot
     chosen: Slot
     probe: int
     reached: tuple[Reached, ...] = ()
-    """Now and then: how far the storage of each member is known to have come."""
+    """The known storage position of each member. Included only periodically."""
     excused: tuple[NodeId, ...] = ()
-    """Members with full disks that the leader does without (``journal.node.full_disks``)."""
+    """Members with full disks that need not store entries (``journal.node.full_disks``)."""
     snapshot_bytes: int = 0
-    """For those: about how large a snapshot is."""
+    """The approximate size of a snapshot, for the excused members."""
     takes_forwards: bool = True
-    """False from versions that do not know ``Forward``."""
+    """False if the leader's version does not support ``Forward``."""
     stalled: bool = False
     """The leader cannot commit, or its disk hangs: a majority of healthy voters may replace it."""
     overtook: bool = False
-    """Set by the send queue: entries that were queued earlier are still to come, so do not ask for them."""
+    """Set by the send queue if this overtook queued entries. The follower should wait, not request them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,28 +152,28 @@ class HeartbeatReply:
     ballot: Ballot
     probe: int
     chosen: Slot
-    """How far the answerer knows: shows its lag, and makes a transfer safe to start."""
+    """The end of the follower's chosen prefix. Shows its lag, and whether it can take over leadership."""
     full: bool = False
-    """The answerer's disk is full but for its reserve."""
+    """The follower's disk is full except for the reserve."""
     reached: tuple[Reached, ...] = ()
-    """To a heartbeat that has some: how far the answerer's storage has come, and the asker's, as it knows."""
+    """The follower's and leader's storage positions as the follower knows them, if the heartbeat had any."""
     compact_to: int = 0
-    """The answerer's history takes too much of its disk: it asks for a compaction to this revision."""
+    """Requests a compaction to this revision, because history takes too much of the follower's disk."""
     overfull: bool = False
-    """The answerer has no room even for what deletes add to the history."""
+    """The follower has no space even for the history that deletes would add."""
     can_rest: bool = False
-    """With ``full``: the answerer stops storing entries in time if it is excused. Older versions do not."""
+    """With ``full``: if excused, the follower stops storing entries in time. Older versions do not."""
     rests: bool = False
-    """The answerer stores no entries at present."""
+    """The follower is currently not storing entries."""
     for_room: int = 0
-    """The last N revisions up to ``compact_to`` are within the history's share, but the disk is low."""
+    """The number of revisions, ending at ``compact_to``, that are included only because the disk is low."""
     disk_hangs: bool = False
-    """The responder's disk does not finish its write."""
+    """A write to the follower's disk is hanging."""
 
 
 @dataclass(frozen=True, slots=True)
 class Learn:
-    """Send me the chosen values from ``first`` to ``last``. Binds nobody."""
+    """Requests the chosen values of slots ``first`` to ``last``. Not binding."""
 
     first: Slot
     last: Slot
@@ -182,7 +181,7 @@ class Learn:
 
 @dataclass(frozen=True, slots=True)
 class Learned:
-    """Chosen values, contiguous from the first; ``chosen`` is how far the answerer knows."""
+    """The response to a Learn: chosen values of consecutive slots, and the responder's chosen prefix."""
 
     chosen: Slot
     entries: tuple[AcceptedValue, ...]
@@ -190,14 +189,14 @@ class Learned:
 
 @dataclass(frozen=True, slots=True)
 class ReadIndex:
-    """A follower asks for the slot that a linearizable read must wait for. Binds nobody."""
+    """A follower's request for the slot that a linearizable read must wait for. Not binding."""
 
     read: int
 
 
 @dataclass(frozen=True, slots=True)
 class ReadIndexReply:
-    """``slot`` is None where the answerer is not a leader that can prove it."""
+    """The confirmed read index. ``slot`` is None if the responder is not, or is no longer, the leader."""
 
     read: int
     slot: Slot | None
@@ -205,19 +204,19 @@ class ReadIndexReply:
 
 @dataclass(frozen=True, slots=True)
 class TakeOver:
-    """The leader hands over: the receiver starts phase 1 at once, with no pre-vote."""
+    """Leadership transfer (Raft's TimeoutNow): the receiver starts phase 1 at once, without a pre-vote."""
 
     ballot: Ballot
     chosen: Slot
 
 
-# -- snapshots: from shell to shell (``journal.snapshots``). The core never sees them ------------
+# -- snapshots: handled by the shell (``journal.snapshots``), never by the core ------------------
 
 
 @dataclass(frozen=True, slots=True)
 class Trimmed:
-    """Answers a Learn of slots that are in the log no more: it begins with ``first``. What is before
-    that can be had as a snapshot."""
+    """The response to a Learn for slots that were trimmed from the log, which now starts at ``first``.
+    Earlier slots are available only as a snapshot."""
 
     first: Slot
     chosen: Slot
@@ -225,8 +224,8 @@ class Trimmed:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotAsk:
-    """Send me what follows the record ``after`` (empty: what comes first) in the view that I call
-    ``view``. Asked again until it is answered: the same question has the same answer."""
+    """Requests the records after the key ``after`` (empty: from the start) in the snapshot view whose id,
+    picked by the requester, is ``view``. Idempotent, and retried until answered."""
 
     view: int
     after: bytes
@@ -234,33 +233,33 @@ class SnapshotAsk:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotChunk:
-    """The records that follow ``after``, packed; ``checksum`` is over all else that is said here."""
+    """The packed records that follow ``after``. ``checksum`` covers all other fields."""
 
     view: int
     after: bytes
     records: bytes
     end: bytes
-    """With the last chunk: what the whole of it must come to (``snapshots.End``); else empty."""
+    """In the last chunk, the trailer that verifies the whole snapshot (``snapshots.End``); else empty."""
     checksum: int
 
 
 @dataclass(frozen=True, slots=True)
 class SnapshotRefused:
-    """No such view (any more), or not now."""
+    """Refuses a ``SnapshotAsk``: the view does not exist, or cannot be served now."""
 
     view: int
     is_gone: bool
-    """The view is not there: start again with another. Else: ask again later."""
+    """True: the view does not exist, so start again with a new one. False: retry later."""
     reason: str
 
 
-# -- repair: from shell to shell (``journal.repair``) ---------------------------------------------
+# -- repair: handled by the shell (``journal.repair``) --------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class Show:
-    """Send me what you hold for the slots from ``first`` to ``last``, chosen or not: my own records of
-    them are damaged, and I can tell the right ones. Binds nobody."""
+    """Requests a peer's records for slots ``first`` to ``last``, chosen or not, to repair corrupt local ones.
+    The requester verifies them against its hash chain. Not binding."""
 
     first: Slot
     last: Slot
@@ -268,19 +267,19 @@ class Show:
 
 @dataclass(frozen=True, slots=True)
 class Shown:
-    """What the answerer holds, which may never have been chosen. The core must not see it."""
+    """The response to a ``Show``. These values may never have been chosen, so the core must not see them."""
 
     entries: tuple[AcceptedValue, ...]
 
 
-# -- forwarding: from shell to shell (``journal.node.forwarding``) --------------------------------
+# -- forwarding: handled by the shell (``journal.node.forwarding``) -------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class Forward:
-    """Serve this call of a client's, if you lead at ``ballot`` (``journal.node.leader_calls``).
+    """A client request, to be served if the receiver leads at ``ballot`` (``journal.node.leader_calls``).
 
-    ``start`` is a random number of the sender's present run, in which ``number`` rises.
+    ``start`` is the random id of the sender's process run, and ``number`` increases within that run.
     """
 
     ballot: Ballot
@@ -290,12 +289,12 @@ class Forward:
     argument: bytes
     caller: bytes
     is_express: bool = False
-    """Whether it overtakes other offers in the send queue. This is not sent."""
+    """True if it may overtake other offers in the send queue. Not sent on the wire."""
 
 
 @dataclass(frozen=True, slots=True)
 class Forwarded:
-    """The result of a ``Forward``, or its ``error``. The answerer has folded up to ``applied``."""
+    """The result of a ``Forward``, or its ``error``. The responder has folded up to ``applied``."""
 
     ballot: Ballot
     start: int
@@ -340,7 +339,7 @@ class Envelope(NamedTuple):
 
 
 def message_bytes(message: Message) -> int:
-    """Return about how many bytes a peer message takes in a queue, of messages or of writes."""
+    """Return the approximate size of ``message`` in a send or write queue."""
     if isinstance(message, Accept):
         return 96 + len(message.value)
     if isinstance(message, Promise):

@@ -1,8 +1,7 @@
-"""Where the parts of the core put what they want done, until the shell drains it. PURE.
+"""The buffer in which the core's components collect ``Effects`` until the shell drains them. PURE.
 
-The outbox knows which list of ``Effects`` a thing belongs in; nothing else here
-touches an ``Effects``. Acceptances are held back until the drain, so that one
-``Accepted`` speaks for all slots of a drain.
+Only the outbox writes to ``Effects``, so it decides which messages wait for the fsync. Acknowledgements are
+batched: one ``Accepted`` covers all slots accepted at a ballot since the last drain.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ class Outbox:
         self._ack_slots: list[Slot] = []
         self._send_entries: dict[NodeId, SendEntries] = {}
 
-    # -- to persist ------------------------------------------------------------
+    # -- disk writes -----------------------------------------------------------
 
     def persist_promise(self, ballot: Ballot) -> None:
         self._effects.promised = ballot
@@ -32,26 +31,26 @@ class Outbox:
     def persist_accepted(self, record: AcceptedValue) -> None:
         self._effects.accepted.append(record)
 
-    # -- to send ---------------------------------------------------------------
+    # -- messages --------------------------------------------------------------
 
     def send(self, to: NodeId, message: Message) -> None:
-        """Send a message that speaks of nothing that must be durable first."""
+        """Send a message that does not depend on any pending disk write."""
         assert to != self._node, f"{message} to myself"
         self._effects.send_now.append(Envelope(self._node, to, message))
 
     def send_all(self, nodes: Iterable[NodeId], message: Message) -> None:
-        """``send`` to every one of ``nodes`` but this one."""
+        """``send`` to each of ``nodes`` except this one."""
         append, me = self._effects.send_now.append, self._node
         for node in nodes:
             if node != me:
                 append(Envelope(me, node, message))
 
     def send_durable(self, to: NodeId, message: Message) -> None:
-        """Send once everything persisted so far is durable; ``to`` may be this node."""
+        """Send after every write queued so far has been fsynced. ``to`` may be this node."""
         self._effects.send_durable.append(Envelope(self._node, to, message))
 
     def ack(self, ballot: Ballot, slot: Slot) -> None:
-        """Tell the leader of ``ballot`` (perhaps this node), when it is so, that ``slot`` is durable."""
+        """Send Accepted for ``slot`` to the leader of ``ballot`` (possibly this node), after the fsync."""
         if ballot != self._ack_ballot:
             self._flush_acks()
             self._ack_ballot = ballot
@@ -63,10 +62,10 @@ class Outbox:
             self._ack_slots.clear()
 
     def send_entries(self, to: NodeId, first: Slot, last: Slot) -> None:
-        """Answer a Learn from the log. A peer that asked twice since the drain gets its last answer only."""
+        """Answer a Learn from the log. Only a peer's latest request since the last drain is answered."""
         self._send_entries[to] = SendEntries(to, first, last)
 
-    # -- to the shell ----------------------------------------------------------
+    # -- results for the shell -------------------------------------------------
 
     def chosen(self, record: AcceptedValue) -> None:
         self._effects.chosen.append(record)
@@ -75,7 +74,7 @@ class Outbox:
         self._effects.reads.append(ReadReady(read, slot))
 
     def take(self) -> Effects:
-        """Return everything since the last call."""
+        """Return the effects collected since the last call, and start a new batch."""
         self._flush_acks()
         effects = self._effects
         if self._send_entries:

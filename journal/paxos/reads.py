@@ -1,23 +1,23 @@
-"""Linearizable reads by read-index: on the leader, and on a node that asks it. PURE.
+"""Linearizable reads by read index, on the leader and on followers. PURE.
 
-A read that came in while the leader of ballot b had chosen every slot up to r is answered
-from slot r, but only after a quorum has answered a probe that was **sent after the read came
-in**. Why that is enough: suppose something above r had been answered to anybody before the
-read came in. Folding is in slot order, so slot t = r + 1 was chosen by then; let c be the
-lowest ballot at which it was.
+1. After a read arrives, the leader of ballot b notes the end r of its chosen prefix: the *read index*.
+2. It then broadcasts a *probe*, a heartbeat with a new number (``Leadership.flush``).
+3. Once a quorum has acknowledged that probe, it releases r (``LeaderReads.confirm``).
+4. The shell serves the read once it has folded slot r. A follower obtains r with a ReadIndex request.
 
-* c = b: only this leader counts at b, and it did not know of t. Impossible.
-* c < b: a quorum of t's membership accepted t at c. The promises for b hold a quorum of the
-  same membership (``Leadership.is_recovered`` checks it for slot r + 1), so one of them
-  reported t as accepted or as known chosen. But reads wait until **all slots open at the end
-  of phase 1** are chosen, so t <= r. Impossible.
-* c > b: before t was proposed at c, a quorum of t's membership promised c. One of them
-  answered the probe, later than it promised, though the probe speaks for b < c. An
-  acceptor refuses that. Impossible.
+The probe must be **sent after the read arrived**. Proof that this suffices: suppose a client saw the effect
+of a slot above r before the read arrived. Slots are folded in order, so slot t = r + 1 was chosen by then.
+Let c be the lowest ballot at which it was chosen. Each case is a contradiction:
 
-Hence a probe's quorum is counted in the membership that rules slot r + 1. Durability of the
-answers does not matter: a promise is durable before it is told, so a node that crashed and
-came back refuses as well. Clocks do not matter either.
+* c = b: only this leader counts votes at b, and it did not know that t was chosen.
+* c < b: a quorum of t's membership accepted t at c. The promises for b include a quorum of the same
+  membership (``Leadership.is_recovered`` checks this for slot r + 1), so one of them reported t as accepted
+  or chosen. But reads wait until **all slots reported in phase 1** are chosen, so t <= r.
+* c > b: a quorum of t's membership promised c before t was proposed at c. One of them later acknowledged the
+  probe of ballot b < c, which an acceptor never does.
+
+So a probe's quorum is counted in the membership that governs slot r + 1. Acknowledgements need no fsync: a
+promise is durable before it is sent, so a restarted node rejects the probe too. No clock is involved.
 """
 
 from __future__ import annotations
@@ -36,8 +36,8 @@ from journal.types import NodeId, Slot
 
 @dataclass(slots=True)
 class _Round:
-    """The reads that one probe confirms. ``slot`` is what was chosen when it was sent, ``voters``
-    are those of the slot after it."""
+    """The reads confirmed by one probe. ``slot`` is their read index, the chosen prefix when the probe was
+    sent. ``voters`` are the voters of the following slot."""
 
     probe: int
     slot: Slot
@@ -46,13 +46,13 @@ class _Round:
 
 
 class LeaderReads:
-    """Reads at the leader, its own and those that peers ask for. Lives as long as its leadership."""
+    """Read-index requests at the leader, both local and from followers. Discarded when it steps down."""
 
     def __init__(self, node: NodeId, outbox: Outbox) -> None:
         self.probe = 1
         """The number of the last probe sent. Numbers are per ballot, and ballots are never reused."""
         self.waiting: list[tuple[NodeId, int]] = []
-        """(who asks, its number of the read): came in since the last probe was sent."""
+        """(requesting node, its read id) for each read received since the last probe was sent."""
         self._node = node
         self._outbox = outbox
         self._rounds: deque[_Round] = deque()
@@ -61,7 +61,7 @@ class LeaderReads:
         self.waiting.append((origin, read))
 
     def start_round(self, chosen: Slot, voters: frozenset[NodeId]) -> int:
-        """Tie the waiting reads to a new probe; return its number, which is to be sent now."""
+        """Assign the waiting reads to a new probe and return its number. The caller must send it now."""
         assert self.waiting
         self.probe += 1
         self._rounds.append(_Round(self.probe, chosen, voters, self.waiting))
@@ -69,7 +69,7 @@ class LeaderReads:
         return self.probe
 
     def confirm(self, answered: Mapping[NodeId, int]) -> None:
-        """Answer the rounds whose probe, or a later one, a quorum has answered."""
+        """Release the read index of each round whose probe, or a later one, a quorum has acknowledged."""
         while self._rounds:
             head = self._rounds[0]
             if quorum_reached(answered, head.voters, 0) < head.probe:
@@ -83,7 +83,7 @@ class LeaderReads:
         return bool(self._rounds)
 
     def fail_all(self) -> None:
-        """The leadership ended: whoever asked must ask its successor."""
+        """Fail all pending reads when the leader steps down. They must be retried at its successor."""
         for head in self._rounds:
             self.waiting.extend(head.reads)
         self._rounds.clear()
@@ -100,7 +100,7 @@ class LeaderReads:
 
 @dataclass(slots=True)
 class _Question:
-    """Reads of this node that one ReadIndex asks for."""
+    """The local reads that share one ReadIndex request."""
 
     reads: list[int] = field(default_factory=list)
     fails_at: float = 0.0
@@ -108,10 +108,10 @@ class _Question:
 
 
 class FollowerReads:
-    """Reads of this node while another one leads, or nobody. Those of one drain share a ReadIndex.
+    """Reads on a node that is not the leader. All reads of one drain share a ReadIndex request.
 
-    The number of a ReadIndex starts at a random one, so that an answer to a question that this
-    node asked before a crash is never taken for one to a question of now.
+    Request ids start at a random number, so that a reply to a request from before a crash is not mistaken
+    for a reply to a current one.
     """
 
     def __init__(
@@ -129,48 +129,48 @@ class FollowerReads:
         self._new.append(read)
 
     def flush(self, leader: NodeId | None, now: float) -> None:
-        """Put the reads that came since the last drain into one question."""
+        """Batch the reads received since the last drain into one ReadIndex request."""
         if not self._new:
             return
-        question = _Question(self._new, now + self._timeout_s, now + self._retry_s)
+        request = _Question(self._new, now + self._timeout_s, now + self._retry_s)
         self._new = []
-        self._asked[self._next] = question
+        self._asked[self._next] = request
         if leader is not None:
             self._outbox.send(leader, ReadIndex(self._next))
         self._next += 1
 
     def leader_changed(self, now: float) -> None:
-        """There is a new leader: it is asked at the next tick."""
-        for question in self._asked.values():
-            question.retry_at = now
+        """Resend all pending requests to the new leader at the next tick."""
+        for request in self._asked.values():
+            request.retry_at = now
 
     def on_reply(self, number: int, slot: Slot | None) -> None:
         if slot is None:
-            return  # who was asked leads no more: the next retry goes to its successor
-        question = self._asked.pop(number, None)
-        if question is not None:
-            for read in question.reads:
+            return  # the responder is not the leader: the next retry goes to its successor
+        request = self._asked.pop(number, None)
+        if request is not None:
+            for read in request.reads:
                 self._outbox.read_ready(read, slot)
 
     def tick(self, leader: NodeId | None, now: float) -> None:
-        """Ask again, or give up, where an answer is overdue."""
-        for number, question in list(self._asked.items()):
-            if now >= question.fails_at:
+        """Retry or fail the requests whose reply is overdue."""
+        for number, request in list(self._asked.items()):
+            if now >= request.fails_at:
                 del self._asked[number]
-                for read in question.reads:
+                for read in request.reads:
                     self._outbox.read_ready(read, None)
-            elif now >= question.retry_at:
-                question.retry_at = now + self._retry_s
+            elif now >= request.retry_at:
+                request.retry_at = now + self._retry_s
                 if leader is not None:
                     self._outbox.send(leader, ReadIndex(number))
 
     def next_deadline(self) -> float:
         return min(
-            (min(question.fails_at, question.retry_at) for question in self._asked.values()), default=1e300
+            (min(request.fails_at, request.retry_at) for request in self._asked.values()), default=1e300
         )
 
     def take_all(self) -> list[int]:
-        """This node leads now: return its reads, for it to confirm itself."""
-        reads = self._new + [read for question in self._asked.values() for read in question.reads]
+        """Remove and return all pending reads. This node has become leader and confirms them itself."""
+        reads = self._new + [read for request in self._asked.values() for read in request.reads]
         self._new, self._asked = [], {}
         return reads

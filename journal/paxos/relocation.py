@@ -1,13 +1,12 @@
-"""A cluster whose addresses all changed while nobody ran. PURE.
+"""Address override for a cluster whose addresses all changed while it was stopped. PURE.
 
-The addresses of the members are in the journal, and to change the journal takes a majority that finds each
-other. So the operator notes on each stopped node where the members are, and that goes for what the journal
-says, until the journal says so itself: the first leader proposes the membership anew, with the same nodes and
-their new addresses, as any other change (``journal.node.members``). Who agrees on what stays as it was, so
-this decides nothing that has to be agreed on.
+Member addresses are stored in the journal, and changing the journal needs a connected majority. So the
+operator records the new addresses on each stopped node, where they override the journal's. The first leader
+then proposes the same members with the new addresses as an ordinary membership change
+(``journal.node.members``), which ends the override. Quorums are unchanged, so it needs no consensus.
 
-Rejected: to write the new addresses over those in the journal. Entries are what was chosen; each node would
-have to change the same ones in the same way, and who was away would bring the old ones back.
+Rejected alternative: overwriting the addresses in the journal. Chosen entries are immutable: every node would
+have to rewrite the same entries identically, and a node that missed this would bring the old addresses back.
 """
 
 from __future__ import annotations
@@ -21,20 +20,20 @@ from journal.types import NodeId, Slot
 
 @dataclass(frozen=True, slots=True)
 class Relocation:
-    """What was noted on one node."""
+    """The address override recorded on one node."""
 
     since: Slot
-    """The first slot that was ruled by the newest membership which the node knew then."""
+    """The first slot of the newest membership that the node knew when the override was recorded."""
     was: Mapping[NodeId, str]
-    """Where the members were by that."""
+    """The addresses in that membership."""
     now: Mapping[NodeId, str]
-    """Where they are."""
+    """The new addresses."""
 
     def is_over(self, first: Slot, membership: Membership) -> bool:
-        """Whether ``membership``, which rules from slot ``first`` on, is from after the move: then the
-        journal has it. One that this node had only missed has the old addresses."""
-        there = membership.endpoints()
-        return first > self.since and any(there.get(node, at) != at for node, at in self.was.items())
+        """Return whether ``membership``, in effect from slot ``first``, postdates the move and so ends the
+        override. A membership from before the move that this node had missed still has the old addresses."""
+        endpoints = membership.endpoints()
+        return first > self.since and any(endpoints.get(node, old) != old for node, old in self.was.items())
 
     def applied(self, membership: Membership) -> Membership:
         """Return ``membership`` with the new addresses."""
@@ -42,7 +41,7 @@ class Relocation:
 
 
 def moved(membership: Membership, endpoints: Mapping[NodeId, str]) -> Membership:
-    """Return ``membership`` with the nodes that are in ``endpoints`` there, and all else as it was."""
+    """Return ``membership`` with the addresses of the nodes in ``endpoints`` replaced."""
 
     def placed(members: tuple[Member, ...]) -> tuple[Member, ...]:
         return tuple(Member(node, endpoints.get(node, endpoint)) for node, endpoint in members)
