@@ -1,21 +1,21 @@
-"""The client of the journal. ``connect`` opens one; everything else hangs on what it returns.
+"""The journal's client library. ``connect`` opens a client and returns its ``Journal``.
 
-Where to look:
+Modules:
 
-* ``journal``: ``connect`` and ``Journal``, the face.
-* ``submitter``: offers, coalesced, resubmitted by id, answered exactly once. ``pending``: those without a
-  verdict.
-* ``router``: which node to ask, when to try again, and the highest revision seen.
-* ``gather``: concurrent gets travel in one call.
-* ``reads``, ``tails``, ``leases``, ``transactions``: what their names say.
-* ``replica``: a copy of a part of the space, kept up to date. ``snapshots``: all of it, for a file.
-* ``members``: changes of the members, from outside. ``leader``: other calls that only the leader answers.
+* ``journal``: ``connect`` and ``Journal``, the public API.
+* ``submitter``: batches offers and retries them by id, for exactly-once commits. ``pending``: its records of
+  offers without a verdict.
+* ``router``: leader discovery, failover, retry pacing, and the highest revision seen.
+* ``gather``: batches concurrent gets into one request.
+* ``reads``, ``tails``, ``leases``, ``transactions``: the implementation of each.
+* ``replica``: a live local copy of part of the key space. ``snapshots``: downloads all of it, for a backup.
+* ``members``: member discovery and membership changes. ``leader``: other leader-only requests.
 * ``background``: tasks that last as long as a tail, a replica or a lease.
-* ``reach``: whether the journal answers, for the logs and probes of long-lived processes.
-* ``keeper``: renews their certificates.
+* ``reach``: reachability monitor, for the logs and probes of long-running processes.
+* ``keeper``: certificate renewal for such processes.
 * ``portal``, ``facade``: the client in a thread, and its methods, for ``journal.aio`` and ``journal.sync``.
 * ``run``: ``trio.run`` with gRPC in the same thread.
-* ``config``, ``errors``: settings and what a client raises beyond ``journal.errors``.
+* ``config``, ``errors``: settings, and the exceptions that are not in ``journal.errors``.
 
 Nothing here imports grpc: nodes are reached through ``journal.connection``.
 """
@@ -33,7 +33,7 @@ from journal.client.transactions import Transaction
 from journal.connection import LINEARIZABLE, LOCAL, Consistency, TailMessage, at_least
 from journal.errors import JournalError, Overloaded, Unavailable
 
-logging.getLogger("journal.client").addHandler(logging.NullHandler())  # a library is quiet by itself
+logging.getLogger("journal.client").addHandler(logging.NullHandler())  # silent unless logging is configured
 
 __all__ = [
     "LINEARIZABLE",

@@ -1,4 +1,4 @@
-"""Background tasks that last as long as a block of the client's user."""
+"""Background tasks whose lifetime is a ``with`` block in the application."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from journal.errors import Unavailable
 class Background:
     """Tasks in the client's nursery that are cancelled when a block ends.
 
-    A nursery of the block's own would wrap every exception of its body in a group, which is
-    no way to treat the users of a library.
+    A separate nursery for the block would wrap every exception from its body in an exception group,
+    which the library's users would then have to unwrap.
     """
 
     def __init__(self, nursery: trio.Nursery) -> None:

@@ -1,4 +1,4 @@
-"""Every setting of a client, documented, and checked in one place."""
+"""Client settings and their validation."""
 
 from __future__ import annotations
 
@@ -13,32 +13,32 @@ class ClientConfig:
     """Settings of one client. The defaults suit a cluster in one data centre."""
 
     timeout_s: float = 10.0
-    """How long a call may take in all, retries included, unless the call says otherwise."""
+    """Default timeout of a whole call, retries included."""
     attempt_timeout_s: float = 3.0
-    """How long one node is given to answer before another one is asked. It doubles (up to four
-    times over) for a message that timed out, so that a slow cluster is not flooded with repeats."""
+    """Timeout of one attempt at one node, after which another node is tried. It doubles (up to four times
+    this value) for a request that timed out, so that a slow cluster is not flooded with retries."""
     waits_for_transfers: bool = False
-    """Whether both timeouts of a read pause while large messages arrive from its node, at 4 kB/s or more.
-    That suits a thin link, but may delay a failover. Without TLS, it needs the node's direct port."""
+    """Pause both timeouts of a read while large messages arrive from its node at 4 kB/s or more. This suits
+    a low-bandwidth link, but may delay a failover. Without TLS, it needs the node's direct port."""
 
     messages_inflight_max: int = 8
     """Submit messages in flight. Offers that arrive meanwhile are batched into the next one."""
     message_offers_max: int = 4_096
-    """At most the nodes' ``batch_offers_max``."""
+    """Offers per message; must not exceed the nodes' ``batch_offers_max``."""
     message_bytes_max: int = 2 * 1024 * 1024 - 1024
-    """At most the nodes' ``batch_bytes_max``, less the header of a batch."""
+    """Bytes per message; must not exceed the nodes' ``batch_bytes_max``, less the batch header."""
     limits: Limits = field(default_factory=Limits)
-    """The nodes' limits as far as they are checked before sending (``offer_bytes_max``)."""
+    """The nodes' limits, for the checks that the client makes before sending (``offer_bytes_max``)."""
 
     backoff_min_s: float = 0.01
     backoff_max_s: float = 0.25
-    """The wait between two tries while no node can serve: from min, doubling, to max, with jitter down to
-    half of it. Max bounds the delay that this adds to an election."""
+    """Exponential backoff between attempts while no node is available: doubles from min to max, with jitter
+    of 50 to 100 %. Max bounds the delay that backoff adds after an election."""
     overload_delay_max_s: float = 2.0
-    """The longest wait after ``Overloaded``; the shortest is what the node asks for."""
+    """Maximum backoff after ``Overloaded``; the minimum is the delay that the node requests."""
 
     conflict_attempts_max: int = 32
-    """How many times ``transact`` runs its function before it gives up on conflicts."""
+    """Maximum number of times that ``transact`` runs its function when it meets conflicts."""
 
     members_interval_s: float = 10.0
     """How often a client refreshes the member list, so that it finds newer nodes when its original endpoints
@@ -49,22 +49,22 @@ class ClientConfig:
     long, the cluster counts as replaced and calls raise ``WrongCluster``."""
 
     tail_progress_interval_s: float = 1.0
-    """How often the node of an idle tail shows that it is alive."""
+    """Interval between the progress messages that a node sends on an idle tail."""
     tail_silence_max_s: float = 4.0
     """A tail that receives nothing for this long moves to another node."""
     tail_idle_check_s: float = 5.0
-    """A tail that was idle for this long asks for the current revision, and leaves a node that is
-    cut off from the others and does not know it."""
+    """A tail that is idle for this long reads the current revision, to detect and leave a node that is
+    partitioned from the cluster without knowing it."""
     renews_identity: bool = False
     """Renew the identity's certificate in the background, and follow a rotation of the CA. For long-running
     programs; they need write access to the identity's directory."""
     is_quiet: bool = False
-    """For a program that runs on every machine: it reads, tails and renews its leases at a follower, and an
-    idle tail hears of the journal's progress only every two minutes. Among hundreds of such clients, its
-    timeouts and backoffs grow with their number."""
+    """Low-traffic mode, for a program that runs on every machine. The client reads, tails and renews leases
+    at a follower, and an idle tail gets a progress message only every two minutes. With hundreds of such
+    clients, timeouts and backoffs grow with their number."""
 
     def validate(self) -> None:
-        """Raise ValueError that names the field that is wrong."""
+        """Raise ``ValueError``, naming the field, if a setting is invalid."""
         self.limits.validate()
         for item in fields(self):
             if (

@@ -1,4 +1,4 @@
-"""What a client raises beyond the journal's own errors."""
+"""Client-side exceptions, in addition to those of ``journal.errors``."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 class OfferId(NamedTuple):
-    """What makes an offer exactly once: its client's id and its sequence number."""
+    """An offer's idempotency key: its client's id and its sequence number."""
 
     client: bytes
     sequence: int
@@ -24,7 +24,7 @@ class OfferId(NamedTuple):
 class OfferRejected(JournalError):
     """The offer was not committed and never will be; ``receipt`` says why.
 
-    Conditions on what was read may hold after reading again; ``transact`` does that.
+    After a read conflict, reading again and sending a new offer may succeed; ``transact`` does that.
     """
 
     def __init__(self, receipt: Rejected) -> None:
@@ -33,11 +33,10 @@ class OfferRejected(JournalError):
 
 
 class OfferUnknown(JournalError):
-    """The offer was submitted, but its verdict could not be learned: it may be committed, or
-    may still be.
+    """The offer was submitted, but no verdict arrived: it may have been committed, or may still be.
 
-    The client settles it in the background, but no longer tries to commit it; ``Journal.outcome(error.id)``
-    waits for the result.
+    The client resolves the outcome in the background, but no longer tries to commit the offer.
+    ``Journal.outcome(error.id)`` waits for the result.
     """
 
     def __init__(self, offer_id: OfferId, why: str) -> None:
@@ -46,8 +45,8 @@ class OfferUnknown(JournalError):
 
 
 class OffersUnresolved(JournalError):
-    """Some of many offers have no verdict; ``verdicts`` holds, for each in order, its verdict or
-    its error (``OfferUnknown``, or one that says that it was not committed)."""
+    """Some offers of an ``offer_many`` call have no verdict. ``verdicts`` holds, in order, each offer's
+    verdict or error (``OfferUnknown``, or an error that means it was not committed)."""
 
     def __init__(self, verdicts: Sequence[Verdict | JournalError]) -> None:
         errors = [verdict for verdict in verdicts if isinstance(verdict, JournalError)]
@@ -58,8 +57,8 @@ class OffersUnresolved(JournalError):
 class LeaseLost(JournalError):
     """A lease that was held is gone: it expired or was revoked, and its keys are deleted.
 
-    ``is_known`` False: it may be gone, because no node could be reached to renew it (``Lease.hold_surely``).
-    A recipe raises it, too, if the key by which it holds something was deleted.
+    If ``is_known`` is False, the loss is unconfirmed: no node renewed it in time (``Lease.hold_surely``).
+    A recipe also raises this if the key that represents its claim, such as a lock's key, was deleted.
     """
 
     def __init__(self, lease: int, *, is_known: bool = True, why: str = "") -> None:

@@ -1,8 +1,8 @@
 """The methods of ``Journal`` outside trio, declared once for ``journal.sync`` and ``journal.aio``.
 
-A method has the signature and the docstring of its namesake, at run time and for type checkers. Whether it
-blocks or is awaited follows from the class that it is called on. Only blocks and iterators are spelled out in
-those two modules, because ``with`` and ``async with`` are different words.
+Each method has the signature and docstring of the ``Journal`` method, at run time and for type checkers. The
+class that it is called on decides whether it blocks or is awaited. Only context managers and iterators are
+written out in those two modules, because their syntax differs (``with`` and ``async with``).
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ R = TypeVar("R", covariant=True)
 
 
 def finish(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine that blocks where it waits, and so never suspends."""
+    """Run a coroutine to completion in one step. It must block the thread instead of suspending."""
     try:
         coroutine.send(None)
     except StopIteration as stop:
@@ -69,7 +69,7 @@ class Method(Protocol[P, R]):
 
 
 def either(function: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Method[P, T]:
-    """Make a facade's own coroutine a method that blocks or is awaited."""
+    """Wrap a coroutine method so that it blocks or is awaited, depending on the facade."""
 
     @wraps(function)
     def method(self: Any, /, *args: Any, **kwargs: Any) -> Any:
@@ -87,10 +87,10 @@ def _remote(function: Callable[Concatenate[Journal, P], Coroutine[Any, Any, T]])
 
 
 class Facade:
-    """What ``SyncJournal`` and ``AsyncJournal`` share."""
+    """Base class of ``SyncJournal`` and ``AsyncJournal``."""
 
     def __init__(self, journal: Journal, portal: Portal) -> None:
-        self._portal = portal  # after a fork it has another ``journal``
+        self._portal = portal  # ``journal`` is not stored: a fork replaces it
 
     offer = _remote(Journal.offer)
     offer_many = _remote(Journal.offer_many)
@@ -139,8 +139,8 @@ class Facade:
     def counters(self) -> Counters:
         return self._portal.thread.journal.counters
 
-    # Transactions and iterators keep their state with the caller, and only their reads go to the client's
-    # thread: a result that arrives for a caller who was cancelled moves nothing.
+    # Transactions and iterators keep their state on the caller's side, and only their reads run in the
+    # client's thread. So a result that arrives after the caller was cancelled changes no state.
 
     def _transact(
         self, function: Callable[[Transaction], Awaitable[T]], label: str, timeout_s: Timeout
@@ -162,7 +162,7 @@ class Facade:
 
 
 class _RemoteReads:
-    """``Reads``, each call made in the client's thread."""
+    """A proxy for ``Reads`` that runs each call in the client's thread."""
 
     def __init__(self, portal: Portal) -> None:
         self._portal = portal
@@ -173,7 +173,7 @@ class _RemoteReads:
 
 
 class TailFacade(Generic[E]):
-    """What ``SyncTail`` and ``AsyncTail`` share."""
+    """Base class of ``SyncTail`` and ``AsyncTail``."""
 
     def __init__(self, tail: Tail[E], portal: Portal) -> None:
         self._tail = tail
@@ -205,12 +205,12 @@ class TailFacade(Generic[E]):
             is_over = timeout_s <= 0
 
     async def _arrival(self, timeout_s: float) -> float:
-        """Wait for something to take; return what is left of ``timeout_s``."""
+        """Wait until a message is available; return the remainder of ``timeout_s``."""
         deadline = trio.current_time() + timeout_s
-        with trio.move_on_at(deadline) as patience:
+        with trio.move_on_at(deadline) as timeout:
             async with self._waiting:
                 await self._tail.arrival()
-        if patience.cancelled_caught and not self._waiting.locked():  # a timeout of 0 has not even looked
+        if timeout.cancelled_caught and not self._waiting.locked():  # a timeout of 0 must still poll once
             self._tail.take_in()
         return deadline - trio.current_time()
 
@@ -222,7 +222,7 @@ class TailFacade(Generic[E]):
 
 
 class ReplicaFacade:
-    """What ``SyncReplica`` and ``AsyncReplica`` share."""
+    """Base class of ``SyncReplica`` and ``AsyncReplica``."""
 
     def __init__(self, replica: Replica, portal: Portal) -> None:
         self._replica = replica
@@ -252,7 +252,7 @@ class ReplicaFacade:
         return self._read(self._replica.__len__)
 
     def __bool__(self) -> bool:
-        return True  # as before it had a length
+        return True  # backward compatibility: true even if empty, despite ``__len__``
 
     def __contains__(self, key: bytes) -> bool:
         return self.get(key) is not None

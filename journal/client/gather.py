@@ -1,9 +1,9 @@
-"""Concurrent gets of one key each travel together.
+"""Batching of concurrent single-key gets.
 
-Up to ``CALLS_INFLIGHT_MAX`` calls are on their way; gets that arrive meanwhile gather for the next one
-(natural batching: a lone get waits for nobody). A call is sent after every get in it was asked for, so
-each is as fresh as if it had gone alone. There is no background task: whoever finishes a call wakes the
-first of those who wait, and that one carries the others' keys with its own.
+Up to ``CALLS_INFLIGHT_MAX`` requests are in flight; gets that arrive meanwhile queue for the next one
+(natural batching: a lone get never waits). A request is sent after every get in it has started, so each
+result is as fresh as an unbatched one. There is no background task: the caller that finishes a request wakes
+the first waiter, which sends the other waiters' keys along with its own.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from journal.lazy import dataclass
 from journal.versions import Record
 
 CALLS_INFLIGHT_MAX = 4
-"""Calls of one consistency on their way at once."""
+"""Requests in flight per consistency level."""
 CALL_KEYS_MAX = 128
 
 GetMany = Callable[[Sequence[bytes], int | None, Consistency, float | None], Awaitable[GetReply]]
@@ -30,7 +30,7 @@ GetMany = Callable[[Sequence[bytes], int | None, Consistency, float | None], Awa
 
 @dataclass(slots=True, eq=False)
 class _Asked:
-    """One get. It waits until it is answered, or is to carry a call; or, with neither, to go alone."""
+    """One queued get. It is woken with its result, to send a batch, or (neither flag set) to retry alone."""
 
     key: bytes
     deadline: float
@@ -42,13 +42,13 @@ class _Asked:
 
 @dataclass(slots=True)
 class _Lane:
-    """Gets of one consistency."""
+    """The queue of gets for one consistency level."""
 
     calls: int = 0
     waiting: deque[_Asked] = field(default_factory=deque)
 
     def pass_on(self) -> None:
-        """A call has ended: let the first who waits carry the next one."""
+        """Hand a finished request's place to the first waiter, which sends the next batch."""
         if self.waiting:
             first = self.waiting.popleft()
             first.carries = True
@@ -58,7 +58,7 @@ class _Lane:
 
 
 class Gather:
-    """Gets over ``get_many``."""
+    """Batches single-key gets into ``get_many`` calls."""
 
     def __init__(self, get_many: GetMany) -> None:
         self._get_many = get_many
@@ -70,50 +70,50 @@ class Gather:
         if lane is None:
             return await self._alone(key, consistency, timeout_s)
         deadline = math.inf if timeout_s is None else trio.current_time() + timeout_s
-        asked = _Asked(key, deadline)
+        request = _Asked(key, deadline)
         if lane.calls < CALLS_INFLIGHT_MAX:
             lane.calls += 1
-            await self._carry(lane, asked, consistency)
-        elif await self._wait(lane, asked):
-            await self._carry(lane, asked, consistency)
-        if not asked.is_answered:  # its call failed: the error is to be its own
+            await self._carry(lane, request, consistency)
+        elif await self._wait(lane, request):
+            await self._carry(lane, request, consistency)
+        if not request.is_answered:  # the batch failed: retry alone, so that any error is about this key
             return await self._alone(key, consistency, _left(deadline))
-        return asked.record
+        return request.record
 
-    async def _wait(self, lane: _Lane, asked: _Asked) -> bool:
-        """Wait to be woken; return whether to carry a call. Raises ``Unavailable`` at the deadline."""
-        lane.waiting.append(asked)
+    async def _wait(self, lane: _Lane, request: _Asked) -> bool:
+        """Wait until woken; return whether to send a batch. Raises ``Unavailable`` at the deadline."""
+        lane.waiting.append(request)
         try:
-            with trio.move_on_at(asked.deadline):
-                await asked.woken.wait()
+            with trio.move_on_at(request.deadline):
+                await request.woken.wait()
         except trio.Cancelled:
-            if asked.carries:  # it was woken and cancelled in one moment
+            if request.carries:  # woken and cancelled at the same time
                 lane.pass_on()
             raise
         finally:
-            if not asked.woken.is_set():
-                with suppress(ValueError):  # another's call has taken its key along
-                    lane.waiting.remove(asked)
-        if not asked.woken.is_set():
+            if not request.woken.is_set():
+                with suppress(ValueError):  # already taken into another caller's batch
+                    lane.waiting.remove(request)
+        if not request.woken.is_set():
             raise Unavailable("no node answered in time: earlier reads used up the timeout")
-        return asked.carries
+        return request.carries
 
     async def _carry(self, lane: _Lane, own: _Asked, consistency: Consistency) -> None:
-        """Make a call for ``own`` and for those who wait, and answer them. Raises what the call does where
-        it was for ``own`` alone; else leaves them unanswered."""
+        """Send one request for ``own`` and the waiting gets, and store their results. A failure is raised
+        only if ``own`` was alone in the batch; otherwise all are left without a result."""
         others = [lane.waiting.popleft() for _ in range(min(len(lane.waiting), CALL_KEYS_MAX - 1))]
         batch = [own, *others]
         try:
-            keys = [asked.key for asked in batch]
+            keys = [request.key for request in batch]
             reply = await self._get_many(keys, None, consistency, _left(own.deadline))
-            for asked, record in zip(batch, reply.records, strict=True):
-                asked.record, asked.is_answered = record, True
-        except Exception:  # also a TypeError: the key that is no bytes may be another's
+            for request, record in zip(batch, reply.records, strict=True):
+                request.record, request.is_answered = record, True
+        except Exception:  # even TypeError: the key that is not bytes may be another caller's
             if not others:
                 raise
         finally:
-            for asked in others:
-                asked.woken.set()
+            for request in others:
+                request.woken.set()
             lane.pass_on()
 
     async def _alone(self, key: bytes, consistency: Consistency, timeout_s: float | None) -> Record | None:

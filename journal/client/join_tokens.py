@@ -1,4 +1,4 @@
-"""Making a join token: for operators, and for schedulers that start machines."""
+"""Creation of join tokens, for operators and for schedulers that start machines."""
 
 from __future__ import annotations
 
@@ -19,17 +19,17 @@ from journal.security.tokens import LIFE_S, SECRET_BYTES, JoinToken
 def new_token(
     role: Role, name: str, hosts: Iterable[str], fingerprint: str, life_s: float = LIFE_S
 ) -> tuple[JoinToken, Token]:
-    """Return a token, and what the cluster keeps of it. ``fingerprint``: of the authority."""
+    """Return a new token and the record that the cluster stores for it. ``fingerprint`` is the CA's."""
     token = JoinToken(role, fingerprint, os.urandom(SECRET_BYTES))
     return token, Token(role, name, tuple(hosts), int(time.time() + life_s))
 
 
 async def signing_fingerprint(journal: Journal) -> str:
-    """Return the fingerprint of the CA that signs for those who join. Raises ``InvalidRequest``."""
+    """Return the fingerprint of the CA that signs new certificates. Raises ``InvalidRequest``."""
     authority = (journal.credentials.folder / TRUSTED).read_bytes() if journal.credentials else None
     record = await journal.get(AUTHORITIES)
     authorities = read_authorities(record.value if record is not None else None)
-    # A journal that was restored may tell of an authority that has been rotated since.
+    # A journal restored from a backup may list a CA that has since been rotated out.
     if authorities is not None and (
         authority is None or serial_of(authority) <= serial_of(authorities.trusted[-1].encode())
     ):

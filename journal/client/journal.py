@@ -1,4 +1,4 @@
-"""``connect``: the client of the journal, as programs use it.
+"""The client's public API: ``connect`` and ``Journal``.
 
 .. code-block:: python
 
@@ -7,8 +7,8 @@
         record = await journal.get(b"greeting")
 
 It runs under a plain ``trio.run``. All of its background tasks (submit workers, tails, lease
-keepers, replicas) live in the one nursery that ``connect`` opens and closes. It needs the
-network only once something is asked of it, so it can be opened before the journal is up.
+keep-alives, replicas) live in the one nursery that ``connect`` opens and closes. It connects
+lazily, on the first request, so it can be opened before the journal is up.
 """
 
 from __future__ import annotations
@@ -68,19 +68,19 @@ CLOSE_TIMEOUT_S = 2.0
 
 
 class _Default:
-    """Stands for "as configured" where None means "no limit"."""
+    """Sentinel for "use the configured timeout", since None means "no limit"."""
 
 
 DEFAULT = _Default()
 Timeout = float | _Default | None
-"""Seconds; None: no limit; left out: the client's ``timeout_s``."""
+"""A timeout in seconds. None: no limit. Omitted: the client's ``timeout_s``."""
 
 
 class Journal:
     """A client. Create one with ``connect``; any number of tasks may use it at once.
 
-    ``timeout_s`` of a method is for the whole call, retries included; None: no limit.
-    Every method raises ``Unavailable`` when that time is over, unless noted otherwise.
+    A method's ``timeout_s`` covers the whole call, retries included; None means no limit.
+    Every method raises ``Unavailable`` when it times out, unless noted otherwise.
     """
 
     def __init__(self, router: Router, nursery: trio.Nursery, pin: Pin | None = None) -> None:
@@ -105,9 +105,9 @@ class Journal:
     async def offer(self, offer: Offer, *, timeout_s: Timeout = DEFAULT) -> Revision:
         """Commit ``offer``, exactly once despite failures, and return its revision.
 
-        Raises ``OfferRejected`` with the receipt; ``OfferUnknown`` if it may be committed, but
-        that could not be learned in time; ``Unavailable`` or ``Overloaded`` if it was not
-        submitted and never will be; ``OfferInvalid``. If the caller is cancelled, the offer
+        Raises ``OfferRejected`` with the receipt; ``OfferUnknown`` if no verdict arrived in time, so
+        that it may be committed; ``Unavailable`` or ``Overloaded`` if it was not submitted and never
+        will be; ``OfferInvalid`` if it is malformed. If the caller is cancelled, the offer
         may still be committed.
         """
         verdict = await self._submitter.offer(offer, self._timeout(timeout_s))
@@ -117,7 +117,7 @@ class Journal:
         raise OfferRejected(verdict)
 
     async def offer_many(self, offers: Sequence[Offer], *, timeout_s: Timeout = DEFAULT) -> list[Verdict]:
-        """Submit many offers, coalesced; return the verdict of each (an int: its revision).
+        """Submit independent offers in batches; return each one's verdict (an int is its commit revision).
 
         They are submitted in order, and in the absence of failures decided in order; if an offer must follow
         another, wait for that one's verdict first. Raises ``OffersUnresolved``, which holds each outcome, if
@@ -134,11 +134,11 @@ class Journal:
         label: str = "",
         timeout_s: Timeout = DEFAULT,
     ) -> Revision:
-        """Set ``key`` without any condition. Errors as ``offer``."""
+        """Set ``key`` unconditionally. Raises the same errors as ``offer``."""
         return await self.offer(Offer((Put(key, value, lease),), label=label), timeout_s=timeout_s)
 
     async def delete(self, key: bytes, *, label: str = "", timeout_s: Timeout = DEFAULT) -> Revision:
-        """Delete ``key`` without any condition. Errors as ``offer``."""
+        """Delete ``key`` unconditionally. Raises the same errors as ``offer``."""
         return await self.offer(Offer((Delete(key),), label=label), timeout_s=timeout_s)
 
     async def outcome(
@@ -146,13 +146,13 @@ class Journal:
     ) -> Verdict | None:
         """Return the outcome of an offer that raised ``OfferUnknown``.
 
-        For an offer of this client, waits until it is settled; None means that it was not
-        committed and never will be. For another client's, asks the journal: None means
-        that it has not been applied so far, and ``Expired`` that it may have been applied and forgotten.
+        For this client's offer, waits until the outcome is known; None means that it was not committed
+        and never will be. For another client's offer, queries the journal: None means that it has not been
+        applied so far, and ``Expired`` that it may have been applied, but its session has been evicted.
 
-        The journal cannot tell a forgotten client from a new one. So once it has forgotten any, only ``base``
-        lets it say None: a revision from before the offer was made, such as ``seen`` at that time. Without
-        ``base``, another client's offer may be reported as ``Expired`` while undecided, and commit later.
+        The journal cannot distinguish an evicted client from a new one, so after any eviction it needs
+        ``base`` to return None: a revision from before the offer was made, such as ``seen`` at that time.
+        Without ``base``, another client's undecided offer may be reported as ``Expired`` and commit later.
         """
         if not 0 <= base <= INT64_MAX:
             raise InvalidRequest("base", f"expected a revision, got {base}")
@@ -166,7 +166,7 @@ class Journal:
             raise Unavailable(f"offer {offer_id} could not be settled within {timeout:g} s")
 
         async def call(connection: Connection) -> Verdict | None:
-            if base:  # only then: a program's own ``Connection`` need not know the argument
+            if base:  # passed only if set: a third-party ``Connection`` may lack the parameter
                 return await connection.outcome(offer_id.client, offer_id.sequence, base)
             return await connection.outcome(offer_id.client, offer_id.sequence)
 
@@ -179,12 +179,12 @@ class Journal:
         label: str = "",
         timeout_s: Timeout = DEFAULT,
     ) -> T:
-        """Run ``function`` and commit what it wrote, if what it read still holds; else run it again.
+        """Run ``function`` as an optimistic transaction: commit its writes, or rerun it if its reads changed.
 
-        Returns what it returned. An exception in it ends the transaction without any effect.
-        Raises ``OfferRejected`` if it still meets a conflict after ``conflict_attempts_max``
-        runs, or if it is rejected for what it wrote (bounds, a missing key); errors as ``offer``.
-        ``timeout_s`` is for each of its reads, and for the commit.
+        Returns the function's result. An exception in it aborts the transaction without any effect.
+        Raises ``OfferRejected`` if it still conflicts after ``conflict_attempts_max`` runs, or if its
+        writes are rejected (bounds, a missing key); other errors are those of ``offer``.
+        ``timeout_s`` applies to each read and to the commit separately.
         """
         return await transact(
             self._router, self._reads, self.offer, function, label, self._timeout(timeout_s)
@@ -202,7 +202,7 @@ class Journal:
     ) -> Record | None:
         """Return the record of ``key`` (``.value``, ``.mod``, …), or None if it is absent.
 
-        ``at`` reads the past; raises ``RevisionCompacted`` or ``RevisionInFuture``.
+        ``at`` reads at that revision, and may raise ``RevisionCompacted`` or ``RevisionInFuture``.
         """
         return await self._reads.get(key, at, consistency, self._timeout(timeout_s))
 
@@ -214,7 +214,7 @@ class Journal:
         consistency: Consistency = LINEARIZABLE,
         timeout_s: Timeout = DEFAULT,
     ) -> GetReply:
-        """Return the records of ``keys``, in their order, all at one revision. Errors as ``get``."""
+        """Return the records of ``keys``, in order, at one revision. Raises the same errors as ``get``."""
         return await self._reads.get_many(keys, at, consistency, self._timeout(timeout_s))
 
     async def scan(
@@ -227,10 +227,10 @@ class Journal:
         limit: int | None = None,
         timeout_s: Timeout = DEFAULT,
     ) -> ScanReply:
-        """Return start <= key < end in order (``end=b""``: no upper bound), all at one revision.
+        """Return the records with start <= key < end (``end=b""``: no upper bound), sorted, at one revision.
 
-        With a ``limit``, ``next_key`` is where to continue (with ``at=reply.revision``). For a
-        prefix: ``scan(*prefix_range(b"prefix"))``. Errors as ``get``. ``timeout_s`` is per page.
+        With a ``limit``, continue from ``next_key`` (with ``at=reply.revision``). For a prefix, use
+        ``scan(*prefix_range(b"prefix"))``. Raises the same errors as ``get``. ``timeout_s`` is per page.
         """
         return await self._reads.scan(start, end, at, consistency, limit, self._timeout(timeout_s))
 
@@ -244,7 +244,7 @@ class Journal:
         limit_keys: int = PAGE_KEYS_MAX,
         timeout_s: Timeout = DEFAULT,
     ) -> ScanReply:
-        """Return a single page: at most ``limit_keys``; the next is at ``next_key``."""
+        """Return one page of a scan, with at most ``limit_keys`` keys; the next starts at ``next_key``."""
         timeout = self._timeout(timeout_s)
         return await self._reads.page(start, end, at, consistency, limit_keys, timeout)
 
@@ -258,7 +258,7 @@ class Journal:
         limit: int | None = None,
         timeout_s: Timeout = DEFAULT,
     ) -> Pages:
-        """Iterate over a range that may be too large to hold, page by page, all at one revision."""
+        """Iterate page by page, at one revision, over a range that may be too large for memory."""
         return self._reads.pages(start, end, at, consistency, limit, self._timeout(timeout_s))
 
     async def revision(
@@ -319,12 +319,12 @@ class Journal:
         snapshot: bool = False,
         timeout_s: Timeout = DEFAULT,
     ) -> AbstractAsyncContextManager[Tail[Any]]:
-        """Follow the history from revision ``after + 1`` on (None: from now on).
+        """Stream the commits from revision ``after + 1`` on (None: from now on), like a watch in etcd.
 
-        Covers all keys, or those under ``prefixes`` and the single ``keys``.
-        ``snapshot``: begin with the current state (if ``after`` is None), and again whenever the needed
-        history is compacted. The tail continues through node failures. ``timeout_s`` limits finding
-        the current revision, if ``after`` is None.
+        Covers all keys, or only those under ``prefixes`` and the individual ``keys``. With ``snapshot``,
+        it delivers the current state first (if ``after`` is None), and again whenever the needed history
+        has been compacted. The tail survives node failures. If ``after`` is None, ``timeout_s`` limits
+        the initial read of the current revision.
 
         .. code-block:: python
 
@@ -353,8 +353,8 @@ class Journal:
     async def replica(
         self, *prefixes: bytes, keys: Sequence[bytes] = (), timeout_s: Timeout = None
     ) -> AsyncIterator[Replica]:
-        """Keep a copy of all keys under ``prefixes``, and of single ``keys``, ready when entered. With
-        neither: of everything.
+        """Maintain a local copy of the keys under ``prefixes`` and the individual ``keys`` (by default, of
+        all keys). The copy is fully loaded when the block is entered.
 
         ``timeout_s`` limits the initial load.
         """
@@ -405,7 +405,7 @@ class Journal:
             raise lease.loss()
 
     async def keep_alive(self, lease: int, *, timeout_s: Timeout = DEFAULT) -> int:
-        """Renew a lease, whoever granted it; return its TTL in ms.
+        """Renew any lease by id, including another client's; return its TTL in ms.
 
         Raises ``LeaseNotFound``. A lease held by ``Journal.lease`` needs no such call.
         """
@@ -416,7 +416,7 @@ class Journal:
         return await call_leader(self._router, call, self._timeout(timeout_s), repeat=True)
 
     async def _revoke(self, lease: Lease) -> None:
-        """End a lease early; if that does not work, it ends by itself."""
+        """Revoke a lease, best effort: if that fails, it expires after its TTL."""
         with trio.CancelScope(shield=True):
             try:
                 await self.offer(Offer((LeaseRevoke(lease.id),)), timeout_s=CLOSE_TIMEOUT_S)
@@ -426,7 +426,7 @@ class Journal:
     # -- secrets ----------------------------------------------------------------------------
 
     async def seal(self, name: bytes, data: bytes, *, timeout_s: Timeout = DEFAULT) -> bytes:
-        """Return ``data`` encrypted by a node, to be stored at the key ``name``: it decrypts only there.
+        """Return ``data`` encrypted by a node for storage at the key ``name``; it decrypts only for that key.
 
         Raises ``VaultClosed`` if no node has a sealing key.
         """
@@ -437,10 +437,10 @@ class Journal:
     async def open_sealed(
         self, name: bytes, sealed: bytes, *, reason: bytes = b"", timeout_s: Timeout = DEFAULT
     ) -> bytes:
-        """Decrypt what was sealed for the key ``name``. ``reason``: the key of the record that needs the
-        value, for callers whose permission depends on it (an agent names the task).
+        """Decrypt a value that ``seal`` encrypted for the key ``name``. ``reason`` is the key of the record
+        that needs the value, for callers whose permission depends on it (an agent passes its task's key).
 
-        Raises ``PermissionDenied``, ``InvalidRequest`` (it was not sealed for that key) and ``VaultClosed``.
+        Raises ``PermissionDenied``, ``InvalidRequest`` (not encrypted for that key) or ``VaultClosed``.
         """
         return await where_keys_are(
             self._router, lambda node: node.open_sealed(name, sealed, reason), self._timeout(timeout_s)
@@ -462,7 +462,7 @@ class Journal:
     async def heartbeat(
         self, endpoint: str, heartbeat: Heartbeat, *, timeout_s: Timeout = DEFAULT
     ) -> NodeStatus:
-        """Report this process to the node at ``endpoint``, and return its status, which has its time."""
+        """Report this process to the node at ``endpoint``; return the node's status, including its clock."""
         return await self._at_node(endpoint, lambda node: node.heartbeat(heartbeat), self._timeout(timeout_s))
 
     async def _at_node(
@@ -477,19 +477,19 @@ class Journal:
         return await self._at_node(endpoint, lambda node: node.activity(), self._timeout(timeout_s))
 
     async def statuses(self, *, timeout_s: Timeout = DEFAULT) -> dict[str, NodeStatus | JournalError]:
-        """Return the status of each endpoint that the client was given, or its error."""
-        found: dict[str, NodeStatus | JournalError] = {}
+        """Return the status of each of ``endpoints``, or the error that its request raised."""
+        results: dict[str, NodeStatus | JournalError] = {}
 
         async def ask(endpoint: str) -> None:
             try:
-                found[endpoint] = await self.status(endpoint, timeout_s=timeout_s)
+                results[endpoint] = await self.status(endpoint, timeout_s=timeout_s)
             except JournalError as error:
-                found[endpoint] = error
+                results[endpoint] = error
 
         async with trio.open_nursery() as nursery:
             for endpoint in self._router.endpoints:
                 nursery.start_soon(ask, endpoint)
-        return {endpoint: found[endpoint] for endpoint in sorted(found)}
+        return {endpoint: results[endpoint] for endpoint in sorted(results)}
 
     async def transfer_leadership(self, to: int | None = None, *, timeout_s: Timeout = DEFAULT) -> None:
         """Transfer the leadership to node ``to`` (None: to the most up-to-date voter)."""
@@ -500,7 +500,7 @@ class Journal:
         await call_leader(self._router, call, self._timeout(timeout_s))
 
     async def leader(self, *, timeout_s: Timeout = DEFAULT) -> int:
-        """Return the number of the leader, as confirmed by that node."""
+        """Return the leader's node id, as confirmed by the leader."""
         status = await leader_status(self._router, self._timeout(timeout_s))
         return status.leader or status.node
 
@@ -511,23 +511,23 @@ class Journal:
     async def change_members(
         self, change: MemberChange, *, timeout_s: Timeout = DEFAULT
     ) -> tuple[NodeMember, ...]:
-        """Add a learner, promote one, or remove a member (``journal.paxos.changes``); return the
-        members after it. It waits while another change is in progress.
+        """Add a learner, promote one, or remove a member (``journal.paxos.changes``); return the new
+        membership. Waits while another change is in progress.
 
-        Raises ``InvalidRequest`` (an invalid change), ``ChangeRefused`` (it is unsafe now: the majority would
-        be lost, the learner lags) or another ``Unavailable``: then it may have been made, or may yet be.
+        Raises ``InvalidRequest`` (invalid change), ``ChangeRefused`` (unsafe now: the quorum would be lost,
+        or the learner lags), or another ``Unavailable``, after which the change may still take effect.
         """
         return await change_members(self._router, change, self._timeout(timeout_s))
 
     async def compact(self, revision: int, *, force: bool = False, timeout_s: Timeout = DEFAULT) -> Revision:
         """Delete history below ``revision`` on all nodes; return the oldest revision that can be read now.
 
-        It stops at events that rules have not seen yet, except with ``force`` or while a disk is full.
+        Events that rules have not processed yet are kept, except with ``force`` or while a disk is full.
         Raises ``RevisionInFuture``.
         """
 
         async def call(connection: Connection) -> Revision:
-            if force:  # only then: a program's own ``Connection`` need not know the argument
+            if force:  # passed only if set: a third-party ``Connection`` may lack the parameter
                 return await connection.compact(Revision(revision), force=True)
             return await connection.compact(Revision(revision))
 
@@ -558,8 +558,8 @@ class Journal:
 class connect(AbstractAsyncContextManager[Journal]):
     """Open a client of the journal whose nodes are at ``endpoints``, each ``host:port``.
 
-    A list, or a string separated by commas, semicolons or spaces; ``http://`` may precede each. One running
-    node is enough, but name all, so that any may fail. Later members are discovered from these.
+    ``endpoints`` is a list, or a string separated by commas, semicolons or spaces; ``http://`` is optional.
+    One running node is enough, but list all, so that any may be down. New members are discovered from these.
 
     ``cluster``: the cluster's id, or a saved ``Journal.history``. None: that of the first node reached. If a
     node of another cluster is found, at any time, calls raise ``WrongCluster``.
@@ -568,9 +568,9 @@ class connect(AbstractAsyncContextManager[Journal]):
     this machine only) or "off"; None: SYNOD_TLS, else "require" if there is an identity. Without an identity,
     connections are plaintext. If either side rejects the other's certificate, calls raise
     ``journal.connection.NotTrusted``.
-    ``connector``: how to reach nodes; None: by ``identity`` and ``tls``.
-    ``rng``: where the client id, lease ids and jitter come from. Two clients must not be given
-    generators of the same seed. None: seeded by the operating system.
+    ``connector``: a custom transport; None: the default one, configured by ``identity`` and ``tls``.
+    ``rng``: the source of the client id, lease ids and jitter. Two clients must not use generators with
+    the same seed. None: seeded by the operating system.
     """
 
     def __init__(
@@ -615,7 +615,7 @@ class connect(AbstractAsyncContextManager[Journal]):
                 from journal.client.keeper import Keeper
 
                 self._nursery.start_soon(Keeper(journal.credentials, lambda: journal.endpoints).run)
-        except BaseException as error:  # cancelled: nobody will call ``__aexit__``
+        except BaseException as error:  # such as cancellation: ``__aexit__`` would not be called
             await self.__aexit__(type(error), error, error.__traceback__)
             raise
         return journal
@@ -631,9 +631,9 @@ class connect(AbstractAsyncContextManager[Journal]):
         self._nursery.cancel_scope.cancel()
         try:
             if isinstance(error, trio.Cancelled):
-                # It may be of the nursery's own scope, cancelled because a background task failed.
+                # It may come from the nursery's own scope, cancelled because a background task failed.
                 return bool(await self._manager.__aexit__(kind, error, traceback))
-            # The body's own exception stays as it is: it is not wrapped in a group.
+            # Do not pass the body's exception to the nursery, which would wrap it in a group.
             await self._manager.__aexit__(None, None, None)
             return False
         finally:

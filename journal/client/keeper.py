@@ -1,7 +1,7 @@
-"""Keeps the identity of a process: renews its certificate, and follows whose word counts.
+"""Background renewal of a process's certificate and its list of trusted CAs.
 
-The process goes on meanwhile. What it connects from then on is by the new certificate; connections that stand
-are left alone.
+The process keeps running. New connections use the new certificate; established connections are not
+affected.
 """
 
 from __future__ import annotations
@@ -23,16 +23,16 @@ from journal.security.life import RENEWED_AT
 
 LOOK_S_MAX = 60.0
 LOOKS_A_LIFE = 40
-"""So often a node is asked whether anything has changed, and every ``LOOK_S_MAX`` at least."""
+"""Polls for changes per certificate lifetime. The interval is capped at ``LOOK_S_MAX``."""
 QUIET_LOOK_S, LOOKS_PER_S = 300.0, 1
-"""Of one agent and of all together, while the CAs stay the same: each look is a TLS handshake."""
+"""An agent's poll interval and the fleet's poll rate while the CAs are unchanged: a poll is a handshake."""
 SOON_S = 2.0
-"""Until the first look, by which the journal learns of an identity that was made on a disk; and until the
-next one after a failure, twice as long each time."""
+"""Delay before the first poll, which registers an identity that was issued offline with the journal. Also
+the initial retry delay, which doubles after each failure."""
 
 
 class Keeper:
-    """Of one process. ``run`` it for as long as that runs."""
+    """Renews the certificate of one process. Call ``run`` for the lifetime of the process."""
 
     def __init__(
         self,
@@ -43,11 +43,11 @@ class Keeper:
         news: Callable[[], object] | None = None,
         fleet: Fleet | None = None,
     ) -> None:
-        """``endpoints``: returns where the nodes are at present. ``news``: returns something else when the
-        authorities have changed, for who knows that without asking."""
+        """``endpoints`` returns the nodes' current endpoints. ``news`` returns a value that changes when the
+        CAs change, for processes that can detect this without polling."""
         self._credentials = credentials
         self._own = Credentials(credentials.folder)
-        """For the thread that asks: nobody else uses them."""
+        """A separate instance, used only by the polling thread."""
         self._endpoints = endpoints
         self._log = log or structlog.wrap_logger(logging.getLogger("journal.client"), [KeyValueRenderer()])
         self._rng = rng or random.Random()
@@ -58,7 +58,7 @@ class Keeper:
         self._life = credentials.life
 
     async def run(self) -> None:
-        """Keep it until cancelled."""
+        """Poll and renew until cancelled."""
         share, pause_s, failures = self._rng.uniform(*RENEWED_AT), SOON_S, 0
         looked_for, skips_until = 0, 0.0
         while True:
@@ -68,12 +68,12 @@ class Keeper:
                 if self._fleet.is_overrun or (generation and generation == looked_for and now < skips_until):
                     continue
                 self._life = self._credentials.life
-                # Also if it fails: else the looks of a whole outage would wait for its end.
+                # Set before the poll, so that it holds after a failure too: else polls pile up in an outage.
                 skips_until = now + min(
                     self._fleet.interval_s(QUIET_LOOK_S, LOOKS_PER_S),
                     self._life.lasts_s / LOOKS_A_LIFE - LOOK_S_MAX,
                 )
-                # At the last look before its time: the one after it could be past the alarm.
+                # Renew at the last poll before the target time: the next one could be past the alarm.
                 is_due = self._life.passed(time.time()) > max(share - 2 / LOOKS_A_LIFE, RENEWED_AT[0])
                 if await trio.to_thread.run_sync(
                     self._look, list(self._endpoints()), is_due, abandon_on_cancel=True
@@ -86,14 +86,14 @@ class Keeper:
                         until=time.strftime("%F %T", time.gmtime(self._life.ends_at)),
                     )
                 self._trouble, pause_s, failures = "", LOOK_S_MAX, 0
-                # After a change it looks twice: the first node may not have had the new CA's key yet.
+                # Poll twice after a change: the first node may not have had the new CA's key yet.
                 looked_for = generation if looked_for in (0, generation) else 0
             except (JournalError, OSError) as error:
                 self._say(error)
                 pause_s, failures = SOON_S * 2 ** min(failures, 8), failures + 1
 
     async def _rest(self, about_s: float) -> None:
-        """Wait for so long at most, or until there is news."""
+        """Sleep for at most ``about_s``, or until the value of ``news`` changes."""
         with trio.move_on_after(self._rng.uniform(0.5, 1.0) * about_s):
             while self._news is not None:
                 await trio.sleep(SOON_S)
@@ -103,20 +103,20 @@ class Keeper:
             await trio.sleep_forever()
 
     def _look(self, endpoints: list[str], is_due: bool) -> bool:
-        """Ask a node what has changed; return whether it was renewed. Raises ``JournalError``."""
-        # Here and not above: a process without an identity needs none of it.
+        """Poll a node for changes; return whether the certificate was renewed. Raises ``JournalError``."""
+        # Imported lazily: a process without an identity does not need it.
         from journal.rpc.client.identity import refresh
 
         self._rng.shuffle(endpoints)
         return refresh(self._own, endpoints, is_due=is_due)
 
     def _say(self, error: Exception) -> None:
-        """Say once why it is not renewed, where that begins to matter: nodes come and go."""
+        """Log each new renewal error once, but only near expiry: transient node failures are normal."""
         alarm = self.alarm()
         if alarm and str(error) != self._trouble:
             self._trouble = str(error)
             self._log.error("identity.not_renewed", alarm=alarm, reason=self._trouble)
 
     def alarm(self) -> str:
-        """Return what is wrong with the certificate's life; empty where nothing is."""
+        """Return a warning about the certificate's expiry, or an empty string."""
         return self._life.alarm(self._credentials.identity.short, time.time())

@@ -1,4 +1,4 @@
-"""Single calls that only the leader answers: keep-alives, compaction, a change of leader."""
+"""Leader-only requests other than offers: keep-alives, compaction, leadership transfer."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ async def call_leader(
     *,
     repeat: bool = False,
 ) -> T:
-    """Find the leader and make one call there.
+    """Find the leader and make one call to it.
 
-    "Not the leader" and "never sent" are tried again; "unavailable" only if the call may ``repeat``.
+    ``NotLeader``, ``NotSent`` and ``Overloaded`` are always retried; ``Unavailable`` only with ``repeat``.
     """
     limit = float("inf") if timeout_s is None else timeout_s
     attempt_s = min(limit, router.config.attempt_timeout_s) if repeat else limit

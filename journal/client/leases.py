@@ -1,16 +1,16 @@
-"""Leases that are kept alive, and whose loss is told.
+"""Client-side leases: keep-alives and detection of loss.
 
-Three states of a held lease, and only the last is a fact about the journal:
+A held lease is in one of three states. Only the last is confirmed by the journal:
 
-* *sure*: a keep-alive was answered less than ``SURE_SHARE`` of a term ago, counted from before it was sent.
-  The leader's clock started later, so the lease lives at least until ``sure_until``.
-* *unsure*: no keep-alive has been answered for so long (the journal is away, say). The lease may
-  well live: a new leader gives every lease a full term. What must stop without proof of
-  the lease stops here: by looking at ``sure_until``, or by ``hold_surely``.
-* *lost*: the leader says that there is no such lease. Its keys are deleted. ``lost`` is set,
-  and the body of ``journal.lease`` is cancelled if it asked for that. So it is where another cluster has
-  taken the place of the lease's: a lease of the same id may be there, but it is not this client's. And
-  so it is where what the lease was for is gone (``tied_to``); such a lease is still revoked.
+* *sure*: the last successful keep-alive was sent less than ``SURE_SHARE`` of the TTL ago. The leader
+  restarted its timer after that, so the lease lives at least until ``sure_until``.
+* *unsure*: no keep-alive has succeeded in that time (say, the journal is unreachable). The lease may
+  still be alive, since a new leader gives every lease a full TTL. Work that is unsafe without the lease
+  must stop here, by checking ``sure_until`` or by using ``hold_surely``.
+* *lost*: the leader reports that the lease does not exist. Its keys are deleted. ``lost`` is set, and with
+  ``cancel_on_loss`` the body of ``journal.lease`` is cancelled. A lease also counts as lost if another
+  cluster has replaced its own (a lease with the same id there is not this client's), or if the resource
+  that it guards is gone (``tied_to``); in that last case it is still revoked.
 """
 
 from __future__ import annotations
@@ -37,18 +37,18 @@ log = logging.getLogger("journal.client")
 
 KEEP_ALIVES_PER_TERM = 3
 HOME_PATIENCE = 0.8
-"""Of the interval: so two nodes may hang, and the third is still asked in time."""
+"""Follower timeout as a fraction of the keep-alive interval: two nodes may hang, and a third is in time."""
 GRANT_ATTEMPTS_MAX = 3
 SURE_SHARE = 0.9
-"""Of a term. The rest allows for a leader's clock that runs faster than this one, as while NTP slews it."""
+"""Fraction of the TTL to rely on. The rest allows for a faster leader clock, as while NTP slews it."""
 
 CANCELLING: ContextVar[list[Lease]] = ContextVar("journal.client.leases")
-"""Set by a task that holds something for a block in another thread (``portal``): it collects the leases
+"""Set by a task that holds a context manager open for another thread (``portal``). It collects the leases
 whose loss cancels that task."""
 
 
 def sure_s(ttl_s: float) -> float:
-    """Return how long, by the holder's clock, a confirmed term is certain to last."""
+    """Return how long, by the holder's clock, a lease is certain to live after a renewal was sent."""
     return ttl_s * SURE_SHARE
 
 
@@ -61,8 +61,8 @@ class Lease:
         self.lost = trio.Event()
         """Set when the lease is known to be gone."""
         self.sure_until = -math.inf
-        """On ``trio.current_time()``: the lease is certain to be alive until then."""
-        self._now = trio.lowlevel.current_clock().current_time  # for other threads, too
+        """The time, by ``trio.current_time()``, until which the lease is certain to be alive."""
+        self._now = trio.lowlevel.current_clock().current_time  # callable from other threads, too
         self._renewed = trio.lowlevel.ParkingLot()
         self._ends_in_doubt = False
         self.scope = trio.CancelScope()
@@ -74,7 +74,7 @@ class Lease:
 
     @property
     def sure(self) -> bool:
-        """Whether the lease is certain to be alive now.
+        """True if the lease is certain to be alive now.
 
         That holds while the leader's clock runs at most 10 % faster than this host's.
         It may be wrong for up to one TTL after this host was suspended: its clock stopped meanwhile, and
@@ -84,7 +84,7 @@ class Lease:
 
     @property
     def is_lost(self) -> bool:
-        """Whether the lease is known to be gone."""
+        """True if the lease is known to be gone."""
         return self.lost.is_set()
 
     def __repr__(self) -> str:
@@ -102,17 +102,17 @@ class Lease:
         self.scope.deadline = self.sure_until
 
     def loss(self) -> LeaseLost:
-        """Return the error for a body that this lease has cancelled."""
+        """Return the ``LeaseLost`` error to raise after this lease has cancelled a body."""
         return LeaseLost(self.id, is_known=self.is_lost, why=self._forfeited_for)
 
     @property
     def may_exist(self) -> bool:
-        """Whether there may be something to revoke."""
+        """True if the journal may still have the lease, so that it needs to be revoked."""
         return not self.is_lost or bool(self._forfeited_for)
 
     @contextmanager
     def tied_to(self, watch: Callable[[], Awaitable[str]]) -> Iterator[None]:
-        """Run ``watch`` beside the block. If it returns, the lease counts as lost, for that reason."""
+        """Run ``watch`` during the block. If it returns, the lease is lost, with the result as the reason."""
 
         async def run() -> None:
             self.forfeit(await watch())
@@ -136,16 +136,16 @@ class Lease:
             self.scope.cancel()
 
     async def keep_while_asked_for(self) -> None:
-        """Keep it alive in case it was granted, until cancelled. A verdict may come later than a term lasts:
-        offers that travelled with it may wait for a slow disk."""
+        """Send keep-alives while the grant is pending, until cancelled. Its verdict may take longer than the
+        TTL, because other offers in the same message may wait for a slow disk."""
         interval = self.ttl_s / KEEP_ALIVES_PER_TERM
         while True:
             await trio.sleep(interval)
-            with suppress(JournalError):  # among others: there is no such lease, so far
+            with suppress(JournalError):  # includes ``LeaseNotFound``: not granted yet
                 await self._renew(interval)
 
     async def keep(self, cancel_on_loss: bool) -> None:
-        """Keep it alive until cancelled or lost."""
+        """Send keep-alives until cancelled or the lease is lost."""
         interval = self.ttl_s / KEEP_ALIVES_PER_TERM
         backoff = self._router.backoff()
         delay = self._until_due(interval)
@@ -168,39 +168,39 @@ class Lease:
             self._lose(cancel=cancel_on_loss)
 
     def _until_retry(self, interval: float, backoff_s: float, error: JournalError) -> float:
-        """Return the wait after a failed renewal: until this client's turn, but well within a term.
+        """Return the delay after a failed renewal: until the staggered reconnect, but well within the TTL.
 
-        While the lease is sure, its term is known to be running out, so a busy node is asked early.
+        While the lease is sure, its TTL is known to be running out, so even a busy node is retried early.
         """
         turn_s = self._router.until_move_s() or self._router.stagger_s()
         may_wait_longer = isinstance(error, Deferred) and not self.sure
         return min(self.ttl_s - interval if may_wait_longer else interval, max(turn_s, backoff_s))
 
     def _until_due(self, interval: float) -> float:
-        """Return the time left of ``interval``, counted from the start of the term and not from now: the
-        response may have been late, or this process paused."""
-        asked = self.sure_until - sure_s(self.ttl_s)
-        return min(interval, max(0.0, asked + interval - trio.current_time()))
+        """Return the time left of ``interval``, counted from when the last renewal was sent, not from now:
+        the response may have been late, or this process paused."""
+        sent_at = self.sure_until - sure_s(self.ttl_s)
+        return min(interval, max(0.0, sent_at + interval - trio.current_time()))
 
     async def _renew(self, interval: float) -> None:
-        """Have the leader keep it alive for a term from now. Raises ``JournalError``."""
+        """Send one keep-alive, which restarts the TTL at the leader. Raises ``JournalError``."""
 
         async def keep_alive(connection: Connection) -> int:
             return await router.spare.keep_alive(connection, self.id, interval)
 
-        asked, router, ttl_ms = trio.current_time(), self._router, None
+        sent_at, router, ttl_ms = trio.current_time(), self._router, None
         if router.config.is_quiet:
             ttl_ms = await renew_at_home(router, self.id, max(interval * HOME_PATIENCE, 0.1))
         if ttl_ms is None:
             router.fleet.generation = 0
             ttl_ms = await router.at_leader(keep_alive, max(interval, 0.1), is_urgent=True)
-        self.sure_until = asked + sure_s(ttl_ms / 1000)
+        self.sure_until = sent_at + sure_s(ttl_ms / 1000)
         self._renewed.unpark_all()
         if self._ends_in_doubt:
             self.scope.deadline = self.sure_until
 
     def release(self) -> None:
-        """Stop keeping it alive."""
+        """Stop sending keep-alives."""
         self._keeper.cancel()
 
 
@@ -211,7 +211,7 @@ async def grant(
     ttl_s: float,
     timeout_s: float | None,
 ) -> Lease:
-    """Have a new lease granted through ``Journal.offer``; it is kept alive while that takes."""
+    """Grant a new lease through ``Journal.offer``, sending keep-alives while the verdict is pending."""
     ttl_ms = round(ttl_s * 1000)
     if not LEASE_TTL_MS_MIN <= ttl_ms <= LEASE_TTL_MS_MAX:
         raise InvalidRequest(
@@ -219,7 +219,7 @@ async def grant(
         )
     for attempt in range(GRANT_ATTEMPTS_MAX):
         lease = Lease(router, router.new_lease(), ttl_s, nursery)
-        asked = trio.current_time()
+        sent_at = trio.current_time()
         try:
             with Background(nursery) as start_soon:
                 start_soon(lease.keep_while_asked_for)
@@ -228,6 +228,6 @@ async def grant(
             if rejected.receipt.reason is not Reason.LEASE or attempt + 1 == GRANT_ATTEMPTS_MAX:
                 raise
         else:
-            lease.sure_until = max(lease.sure_until, asked + sure_s(ttl_ms / 1000))
+            lease.sure_until = max(lease.sure_until, sent_at + sure_s(ttl_ms / 1000))
             return lease
     raise AssertionError("unreachable")

@@ -1,11 +1,11 @@
-"""Changing the members from outside: find the leader, wait for its turn, and know when it is done.
+"""Member discovery, and the client side of membership changes.
 
-A change whose answer was lost is asked for again. The journal then says that it makes no sense
-any more, and a look at the members shows that it was made.
+A change whose response was lost is retried. If the first attempt succeeded, the leader rejects the retry as
+invalid, and the client confirms the change by reading the member list.
 
-If the retry is refused instead, the first attempt may still take effect: it may be on its way, or wait in a
-deposed leader's slot. So a refusal is final only if each earlier attempt is known to have ended in a slot
-that is chosen by now, or in none. Nodes of 1.0.0 name no slots, and leave it in doubt.
+If the retry is refused instead, the first attempt may still take effect: it may be in flight, or accepted in
+a deposed leader's slot. So a refusal is final only if each earlier attempt is known to have been proposed in
+a slot that is chosen by now, or in none. Nodes of 1.0.0 report no slots, so the outcome stays unknown.
 """
 
 from __future__ import annotations
@@ -36,23 +36,23 @@ if TYPE_CHECKING:
 
 
 FIRST_LOOK_S = 1.0
-"""A client that is closed sooner, such as a command's, never asks."""
+"""Delay before the first member poll. Short-lived clients, such as CLI commands, never poll."""
 LOOKS_PER_S = 10
-"""Of all quiet clients together."""
+"""Combined poll rate of all quiet clients."""
 
 
 def is_made(change: MemberChange, members: Iterable[NodeMember]) -> bool:
-    """Whether ``members`` are as ``change`` would have them."""
-    found = next((member for member in members if member.node == change.node), None)
+    """Return whether ``members`` already reflects ``change``."""
+    target = next((member for member in members if member.node == change.node), None)
     if isinstance(change, AddLearner | Move):
-        return found is not None and found.endpoint == change.endpoint
+        return target is not None and target.endpoint == change.endpoint
     if isinstance(change, Promote):
-        return found is not None and found.voter
-    return found is None
+        return target is not None and target.voter
+    return target is None
 
 
 async def follow_members(router: Router) -> None:
-    """Keep the router told of who the members are, once anybody was reached. Until cancelled."""
+    """Poll the member list for the router until cancelled, starting after the first response from a node."""
 
     async def ask(connection: Connection) -> NodeStatus:
         status = await connection.status()
@@ -71,16 +71,16 @@ async def follow_members(router: Router) -> None:
         try:
             status = await router.anywhere(ask, fleet.term_s(interval_s), leader_first=True)
         except JournalError:
-            status, generation = None, 0  # whoever uses the client is told; here it is asked again
+            status, generation = None, 0  # the application's own calls report errors; just poll again
         else:
             router.learn_members(status.applied, [member.endpoint for member in status.members])
             leader = _leader_endpoint(status) if router.is_forwarding else None
             if router.config.is_quiet:
                 fleet.learn(status, is_proxied=router.may_be_proxy(router.home))
                 router.learn_leader(_leader_endpoint(status))
-        if doubtful := {*router.unheard(), *filter(None, [leader])}:
+        if unconfirmed := {*router.unheard(), *filter(None, [leader])}:
             async with trio.open_nursery() as nursery:
-                for endpoint in sorted(doubtful):
+                for endpoint in sorted(unconfirmed):
                     nursery.start_soon(_look_at, router, endpoint)
         if status is not None and router.config.is_quiet:
             await leave_the_leader(router, status)
@@ -88,7 +88,7 @@ async def follow_members(router: Router) -> None:
 
 
 async def _until_next_look(router: Router, generation: int) -> None:
-    """In a large fleet, skip looks for as long as renewals show that one would find nothing new."""
+    """Wait for the next poll. A large fleet skips polls while lease renewals show that nothing changed."""
     fleet, home, interval_s = router.fleet, router.home, router.config.members_interval_s
     due = trio.current_time() + fleet.interval_s(0, LOOKS_PER_S)
     while True:
@@ -102,7 +102,7 @@ async def _until_next_look(router: Router, generation: int) -> None:
 
 
 async def _look_at(router: Router, endpoint: str) -> None:
-    """Find out whether a member can be reached, so that no call has to."""
+    """Probe whether a member is reachable, so that application calls need not find out by timing out."""
     with trio.move_on_after(router.config.attempt_timeout_s), suppress(JournalError):
         status = await (await router.connection(endpoint)).status()
         router.heard(endpoint)
@@ -117,7 +117,7 @@ def _leader_endpoint(status: NodeStatus) -> str | None:
 
 
 async def leader_status(router: Router, timeout_s: float | None) -> NodeStatus:
-    """Return the status of the node that leads, or of one that forwards to it and has just caught up with it.
+    """Return the status of the leader, or of a forwarding node that has just caught up with it.
 
     Raises ``Unavailable``.
     """
@@ -144,20 +144,20 @@ async def leader_status(router: Router, timeout_s: float | None) -> NodeStatus:
 async def change_members(
     router: Router, change: MemberChange, timeout_s: float | None
 ) -> tuple[NodeMember, ...]:
-    """Make one change, and return the members after it. See ``Journal.change_members``."""
+    """Make one membership change and return the new members. See ``Journal.change_members``."""
 
     async def call(connection: Connection) -> tuple[NodeMember, ...]:
         return await connection.change_members(change)
 
     limit = math.inf if timeout_s is None else timeout_s
     backoff = router.backoff()
-    trouble: JournalError | None = None
+    last_error: JournalError | None = None
     may_be_made = False
-    last_slot = 0.0  # in which an earlier attempt can take effect
+    last_slot = 0.0  # the highest slot in which an earlier attempt can take effect
     with trio.move_on_after(limit):
         while True:
             try:
-                # The leader first tests the disks, and a refusal is final only if it arrives.
+                # Twice the timeout: the leader tests the disks first, and a missed refusal is not final.
                 return await router.at_leader(call, 2 * router.config.attempt_timeout_s)
             except ChangeRefused as refusal:
                 if refusal.slot >= last_slot:
@@ -172,9 +172,9 @@ async def change_members(
                         return members
                 raise
             except (NotLeader, NotSent, Overloaded) as error:
-                trouble = error
-            except Unavailable as error:  # one is under way; or its fate is unknown
-                trouble = error
+                last_error = error
+            except Unavailable as error:  # a change is in progress, or this one's outcome is unknown
+                last_error = error
                 may_be_made = True
                 last_slot = max(last_slot, error.slot if isinstance(error, Unfinished) else math.inf)
             if router.closed:
@@ -182,4 +182,4 @@ async def change_members(
                     raise Unavailable("this client is closed, but its attempt may still change the members")
                 raise NotSent("this client is closed")
             await trio.sleep(backoff.next_s())
-    raise Unavailable(f"the change was not confirmed within {limit:g} s; last error: {trouble}")
+    raise Unavailable(f"the change was not confirmed within {limit:g} s; last error: {last_error}")

@@ -1,4 +1,4 @@
-"""Offers that have no verdict yet: who waits for them, and in which message they travel."""
+"""The submitter's records: offers without a verdict, their callers, and the messages that carry them."""
 
 from __future__ import annotations
 
@@ -30,22 +30,22 @@ class Pending:
     def __init__(self, sequence: int, packed: bytes, waiter: Waiter, deadline: float) -> None:
         self.sequence = sequence
         self.packed = packed
-        self.waiter: Waiter | None = waiter  # None: its caller has gone
+        self.waiter: Waiter | None = waiter  # None: the caller timed out or was cancelled
         self.deadline = deadline
         self.message: Message | None = None  # None: still in the queue
-        self.done = False  # nothing about it can change any more; ``acked`` may pass it
+        self.done = False  # the outcome is final; ``acked`` may advance past it
         self.result: Any = None  # a Verdict, or an exception
 
     def finish(self) -> None:
-        """Nothing can change any more. What refers to this is let go, so that all of it is freed at once
-        and not by the collector of cycles."""
+        """Mark the offer as final, and break its reference cycles so that its memory is freed immediately
+        rather than by the garbage collector."""
         self.done = True
         self.packed = b""
         self.waiter = self.message = None
 
 
 class Message:
-    """Some offers that are submitted together, until each has its verdict."""
+    """A batch of offers that is submitted, and retried, until each has its verdict."""
 
     __slots__ = (
         "base",
@@ -63,12 +63,12 @@ class Message:
     )
 
     def __init__(self, offers: list[Pending]) -> None:
-        self.offers = offers  # empty until its first try takes them from the queue
-        self.sent: list[Pending] = []  # what the last try carried, in its order
+        self.offers = offers  # empty until the first attempt takes them from the queue
+        self.sent: list[Pending] = []  # the offers of the last attempt, in order
         self.base: Revision | None = None
-        self.disbelieved: Revision | None = None  # the base under which it was answered ``Expired``
-        self.in_flight = False  # a try is under way
-        self.maybe = False  # some try may have been taken in, without an answer
+        self.disbelieved: Revision | None = None  # the base for which the verdict was ``Expired``
+        self.in_flight = False  # an attempt is in progress
+        self.maybe = False  # an attempt got no response, and may have been applied
         self.taken_bytes = 0  # from the queue: they count against the send window
         self.tries = 0
         self.timeouts = 0
@@ -77,7 +77,7 @@ class Message:
         self.error: JournalError | None = None
 
     def part(self, offers: list[Pending]) -> Message:
-        """Return a message of some of the offers, with the same past."""
+        """Return a message with a subset of the offers, which inherits the base and the retry state."""
         other = Message(offers)
         other.base, other.maybe, other.renewals = self.base, self.maybe, self.renewals
         other.disbelieved = self.disbelieved

@@ -2,12 +2,12 @@
 
 The caller's side is written once, as coroutines that wait only in ``Portal.signal``. Under asyncio that
 suspends the task. For ``journal.sync`` it blocks the thread, so those coroutines never suspend, and run to
-their end in one step.
+completion in one step.
 
-**Forks.** A child has its parent's objects, but not the thread. It never touches them: their sockets are
-the parent's, too. A portal starts a new client there at its first call, and a block that the parent entered
-is left without any effect. While a process forks its clients stand still between two tasks, so that the
-child inherits no lock that one of them held, of OpenSSL or of a module that was being imported.
+**Forks.** A child inherits its parent's objects, but not the thread. It never uses them, because it shares
+their sockets with the parent. A portal starts a new client at its first call in the child, and exiting a
+block that the parent entered does nothing. During a fork, client threads pause between two tasks, so that
+the child inherits no lock that one of them held, such as OpenSSL's or an import lock.
 """
 
 from __future__ import annotations
@@ -43,9 +43,9 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 CLOSE_TIMEOUT_S = 5.0
-"""So long the interpreter's end waits for clients that were forgotten."""
+"""Maximum wait at interpreter exit for each client that was not closed."""
 FORK_TIMEOUT_S = 1.0
-"""So long a fork waits for a client to stand still: it may be waiting for something that the forker holds."""
+"""Maximum wait before a fork for a client thread to pause: it may need a lock held by the forking thread."""
 
 
 class Settings(TypedDict, total=False):
@@ -67,10 +67,10 @@ def _closed() -> NotSent:
 
 
 class ClientThread:
-    """One client of one process, until it is told to stop."""
+    """The thread that runs one trio client in one process, until ``stop``."""
 
     def __init__(self, endpoints: Sequence[str] | str, settings: Settings, seen: int = 0) -> None:
-        """Raises what ``connect`` raises."""
+        """Start the thread and open the client. Raises the same errors as ``connect``."""
         if settings.get("connector") is None:
             from journal.rpc.client.connector import new_connector
 
@@ -110,8 +110,8 @@ class ClientThread:
             raise NotSent("this was opened before a fork, and belongs to the parent process: open it again")
 
     def soon(self, function: Callable[[], object]) -> bool:
-        """Have the thread call a function; return whether it will. Never waits: the garbage collector calls
-        this, too."""
+        """Schedule a call in the thread; return whether it will run. Must not block, because finalizers
+        call this, too."""
         if not self.is_inherited:
             with suppress(trio.RunFinishedError):
                 self._token.run_sync_soon(function)
@@ -123,7 +123,7 @@ class ClientThread:
         self.soon(self._stop.set)
 
     def join(self, timeout_s: float | None = None) -> None:
-        """Wait for the end after ``stop``. Raises what the client has failed with."""
+        """Wait for the thread to exit after ``stop``. Raises the client's error if it failed."""
         if not self.is_inherited and not self.is_current:
             self._thread.join(timeout_s)
             if self._error is not None:
@@ -155,13 +155,13 @@ class ClientThread:
 
 
 _running: dict[ClientThread, None] = {}
-"""With those of the parent process, which must not be collected: that would run their ``finally`` clauses."""
+"""Includes the parent process's clients: garbage-collecting them would run their ``finally`` clauses."""
 _forks = 0
 _forking = threading.local()
 
 
 def _process() -> tuple[int, int]:
-    """Return what tells this process from those that it was forked from; a pid may be used again."""
+    """Return an id that distinguishes this process from its ancestors, even if a pid is reused."""
     return os.getpid(), _forks
 
 
@@ -182,14 +182,14 @@ def _end_the_forgotten() -> None:
 def _before_fork() -> None:
     forked = _forking.forked = threading.Event()
 
-    def stand_still(standing: threading.Event) -> None:
-        standing.set()
+    def pause(paused: threading.Event) -> None:
+        paused.set()
         forked.wait()
 
     for thread in list(_running):
-        standing = threading.Event()
-        if not thread.is_current and thread.soon(partial(stand_still, standing)):
-            standing.wait(FORK_TIMEOUT_S)
+        paused = threading.Event()
+        if not thread.is_current and thread.soon(partial(pause, paused)):
+            paused.wait(FORK_TIMEOUT_S)
 
 
 def _in_child() -> None:
@@ -206,7 +206,7 @@ os.register_at_fork(
 
 
 class Portal(ABC):
-    """The way to a client's thread. Whoever needs the client holds this; without it, the client ends."""
+    """A handle for calls into a client's thread. The client stops when its portal is garbage-collected."""
 
     def __init__(self, endpoints: Sequence[str] | str, settings: Settings) -> None:
         self._endpoints = endpoints
@@ -220,7 +220,7 @@ class Portal(ABC):
         """Return a function to call once, from any thread, and one that waits for that call."""
 
     def caller(self) -> object:
-        """Return what tells the calling task from others that have inherited its context."""
+        """Return a token that distinguishes the calling task from tasks that inherited its context."""
         return None
 
     @property
@@ -236,12 +236,12 @@ class Portal(ABC):
     def _after_fork(self, parent: Journal) -> ClientThread:
         if self._settings.get("connector") is not None:
             raise InvalidRequest("connector", "cannot be used after a fork: connect again in this process")
-        # The parent's generator would give the parent's ids.
+        # Do not reuse the parent's random generator: it would produce the same ids.
         settings: Settings = {**self._settings, "rng": None, "cluster": parent.history or parent.cluster}
         return ClientThread(self._endpoints, settings, parent.seen)
 
     def stop(self) -> ClientThread:
-        """Begin to close the client; return what to ``join``."""
+        """Start closing the client; return the thread to ``join``."""
         self._latest.stop()
         return self._latest
 
@@ -253,9 +253,9 @@ class Portal(ABC):
     async def run(
         self, thread: ClientThread, function: Callable[..., Awaitable[T]], /, *args: Any, **kwargs: Any
     ) -> T:
-        """Run a function in ``thread``; it is cancelled if the wait for it is, or is interrupted.
+        """Run a function in ``thread``, and cancel it if the caller's wait is cancelled or interrupted.
 
-        In a block whose lease is lost it raises ``LeaseLost``, as trio would raise ``Cancelled``.
+        Inside a block whose lease is lost, raises ``LeaseLost`` where trio would raise ``Cancelled``.
         """
         thread.check_usable()
         around = [block for block in _entered.get() if block.thread is thread and block.is_around(self)]
@@ -281,7 +281,7 @@ class Portal(ABC):
 
 
 class _Call(Generic[T]):
-    """One call, on the thread's side."""
+    """One call, as run in the client's thread."""
 
     def __init__(
         self, function: Callable[[], Awaitable[T]], wake: Callable[[], object], around: Sequence[Block[Any]]
@@ -327,21 +327,21 @@ class _Call(Generic[T]):
 
 
 _entered: ContextVar[tuple[Block[Any], ...]] = ContextVar("journal.client.portal", default=())
-"""The blocks around the caller that a lease can cancel."""
+"""The blocks that enclose the caller and are cancelled if a lease is lost."""
 
 
 class Block(Generic[T]):
-    """A context manager of the client's, around a block that runs outside its thread.
+    """A client context manager whose ``with`` block runs outside the client's thread.
 
-    One task there enters and leaves it, as the cancel scopes in it demand. If a lease cancels that task, it
-    waits for the block before it leaves: as under trio, nothing is released while the block still runs.
+    A single task in that thread enters and exits the manager, as its cancel scopes require. If a lease
+    cancels that task, it waits for the block to end first: as under trio, nothing is released while it runs.
     """
 
     def __init__(self, portal: Portal, manager: Callable[[Journal], AbstractAsyncContextManager[T]]) -> None:
         self.thread = portal.thread
         self.leases: list[Lease] = []
         self.calls: set[trio.CancelScope] = set()
-        """Those that the block is waiting for."""
+        """The cancel scopes of the block's calls in progress."""
         self.patience = trio.CancelScope(shield=True)
         self._portal = portal
         self._manager = manager
@@ -370,20 +370,20 @@ class Block(Generic[T]):
         except GeneratorExit:
             self.abandon()
             raise
-        except BaseException:  # it may be that only the wait has ended, and the manager is entered
+        except BaseException:  # the wait may have been interrupted after the manager was entered
             self.abandon()
             if not self.thread.is_inherited and not self.thread.is_current:
                 with suppress(NotSent):
                     await self._portal.unguarded(self.thread, self._await_end)
             raise
-        if self._is_interrupted:  # before there was a block to interrupt
+        if self._is_interrupted:  # the lease was lost before the block began
             await self.leave(None)
         if self.leases:
             _entered.set((*(block for block in _entered.get() if not block._is_over), self))
         return self._value
 
     async def leave(self, error: BaseException | None) -> bool:
-        """The block has ended, with ``error`` or well. Return whether the manager has swallowed that."""
+        """Exit the manager with the block's exception, if any. Return whether the manager suppressed it."""
         self._is_over = True
         _entered.set(tuple([block for block in _entered.get() if not block._is_over]))
         if self.thread.is_inherited:
@@ -401,7 +401,7 @@ class Block(Generic[T]):
         return self._is_swallowed
 
     def abandon(self) -> None:
-        """End it like a cancelled block, without waiting."""
+        """Exit the manager as if the block were cancelled, without waiting."""
         self._is_over = True
         self.thread.soon(self._scope.cancel)
         self.thread.soon(self.patience.cancel)
@@ -448,9 +448,8 @@ class Block(Generic[T]):
             if self.leases:
                 self._is_interrupted = True
                 self._on_loss()
-                if (
-                    not self.thread.is_stopped
-                ):  # else the calls end by themselves, and say what became of them
+                # If the client is stopping, the calls end by themselves and report their own outcome.
+                if not self.thread.is_stopped:
                     for call in self.calls:
                         call.cancel()
                 with self.patience:

@@ -1,13 +1,12 @@
-"""What a client does differently as one of thousands (``ClientConfig.is_quiet``), as an agent is.
+"""Low-traffic mode (``ClientConfig.is_quiet``), for a *fleet* of thousands of clients such as agents.
 
-Only its offers go to the leader. All else goes to its *home*, a follower where there is a choice. While it
-is idle it sends nothing but its lease's renewals, which that node passes on in batches
-(``journal.node.renewals``). Their answers show that the node is well, so tails need no progress messages:
-they move when the client leaves its home. Whatever else it does now and then, it does the more rarely the
-larger the fleet is, so that the nodes' load from it has a bound; a renewal's answer says when there is
-news of the members or the CAs.
+Only offers go to the leader. Everything else goes to the client's *home* node, a follower if possible. An
+idle client sends only lease renewals, which that node forwards in batches (``journal.node.renewals``).
+Their responses show that the node is healthy, so tails need no frequent progress messages: they move when
+the client changes its home. Other periodic requests become rarer as the fleet grows, which bounds the load
+on the nodes; a renewal's response signals when the members or the CAs have changed.
 
-Behind a balancer, a renewal may reach another node than a tail. So there, tails are as any client's.
+Behind a load balancer, renewals and tails may reach different nodes, so tails work as for any other client.
 """
 
 from __future__ import annotations
@@ -25,18 +24,20 @@ if TYPE_CHECKING:
     from journal.status import NodeStatus
 
 PROGRESS_S = 120.0
-"""How often an idle tail hears how far the journal is, so that its position is not compacted."""
+"""Interval between progress messages on an idle tail, so that its position is not compacted."""
 FOLLOWERS_MIN = 2
-"""A single follower shares the clients with the leader."""
+"""With fewer healthy followers than this, clients of the leader stay there to share the load."""
 LAG_SLOTS_MAX = 100
 
 
 async def renew_at_home(router: Router, lease: int, timeout_s: float) -> int | None:
-    """Return a lease's new term in ms; None: ask the leader. Raises ``JournalError``."""
+    """Renew a lease via the home node; return the TTL in ms, or None to fall back to the leader.
+
+    Raises ``JournalError``."""
     endpoint = router.home
     try:
         with trio.move_on_after(timeout_s):
-            # Also if the lease is in doubt: a new leader may just have given it a full term.
+            # Urgent even if the lease is in doubt: a new leader may just have given it a full TTL.
             connection = await router.connection(endpoint, is_urgent=True)
             if not isinstance(connection, CanRenew):
                 return None
@@ -46,7 +47,7 @@ async def renew_at_home(router: Router, lease: int, timeout_s: float) -> int | N
             router.vouched_until = trio.current_time() + router.fleet.term_s(router.config.members_interval_s)
             return ttl_ms
         raise NoAnswer(f"{endpoint} did not answer within {timeout_s:g} s", timeout_s)
-    except (Overloaded, WrongCluster):  # the latter also from an earlier release, which lacks the method
+    except (Overloaded, WrongCluster):  # the latter also comes from an older node that lacks the method
         return None
     except ANOTHER_NODE as error:
         if isinstance(error, NotLeader) and error.endpoint:
@@ -57,11 +58,11 @@ async def renew_at_home(router: Router, lease: int, timeout_s: float) -> int | N
 
 
 async def leave_the_leader(router: Router, home: NodeStatus) -> None:
-    """If the client's home leads, move to the follower with the fewest tails."""
+    """If the client's home node is the leader, move to the follower with the fewest tails."""
     if router.is_fleet_returning:  # the choice costs a handshake with each follower
         return
-    well = {peer.node for peer in home.peers if peer.connected and peer.lag <= LAG_SLOTS_MAX}
-    endpoints = [member.endpoint for member in home.members if member.node in well]
+    healthy = {peer.node for peer in home.peers if peer.connected and peer.lag <= LAG_SLOTS_MAX}
+    endpoints = [member.endpoint for member in home.members if member.node in healthy]
     if home.role != "leader" or len(endpoints) < FOLLOWERS_MIN:
         return
     tails: dict[str, int] = {}
@@ -74,7 +75,7 @@ async def leave_the_leader(router: Router, home: NodeStatus) -> None:
                     router.fleet.learn(status)
     for endpoint in sorted(tails, key=tails.__getitem__):
         with trio.move_on_after(router.config.attempt_timeout_s), suppress(JournalError):
-            # It may be the very node that was left for being stuck, or unheard by the leader.
+            # Check it first: it may be the node that was just left as stuck or cut off from the leader.
             await (await router.connection(endpoint)).get([], at=None, consistency=LINEARIZABLE)
             router.move_home(endpoint)
             return

@@ -1,8 +1,8 @@
-"""Whether the journal answers: said once when it is away, and once when it is back.
+"""Reachability monitor: logs once when the journal becomes unreachable, and once when it is back.
 
-Whatever a process does with the journal shows whether it works: offers, keep-alives, linearizable
-reads, and those of idle tails. Only where nothing has shown it for a while, or where a node was
-left for another one, is the journal asked for its revision. An election is no absence:
+A process's normal traffic shows that the journal works: offers, keep-alives and linearizable reads,
+including those of idle tails. The monitor probes, by reading the revision, only after a period without
+such a response, or after a failover to another node. An election does not count as an outage, because
 ``PATIENCE_S`` is longer.
 """
 
@@ -19,20 +19,20 @@ from journal.errors import JournalError
 
 LOOK_S = 1.0
 SILENCE_S = 8.0
-"""Longer than an idle tail waits between two looks at the journal (``ClientConfig.tail_idle_check_s``)."""
+"""Probe after this long without a response. Longer than ``ClientConfig.tail_idle_check_s``."""
 PATIENCE_S = 4.0
 
 
 class Reach:
-    """What one process knows of the journal being there."""
+    """The journal's reachability from one process."""
 
     def __init__(self, log: FilteringBoundLogger) -> None:
         self.losses = 0
-        """How often it was away."""
+        """The number of outages."""
         self.is_known = False
-        """Whether it has answered yet."""
+        """True after the first response."""
         self.why = ""
-        """Why it does not answer; "" while it does."""
+        """The last error of the current outage; empty if there is none."""
         self._since = 0.0
         self._log = log
 
@@ -41,7 +41,7 @@ class Reach:
         return self.is_known and not self.why
 
     def trouble(self) -> str:
-        """Return how long it has been away and why, "" while it is there."""
+        """Return the duration and cause of the outage, or "" while the journal is reachable."""
         if self.why:
             return f"the journal has been unreachable for {self._away_s():.0f} s: {self.why}"
         return "" if self.is_known else "the journal has not answered yet"
@@ -58,7 +58,7 @@ class Reach:
             await trio.sleep(LOOK_S)
 
     async def _ask(self, journal: Journal) -> None:
-        """Ask until it answers."""
+        """Probe until the journal responds."""
         began = trio.current_time()
         while True:
             try:
@@ -84,6 +84,6 @@ class Reach:
 
 
 def delayed(log: FilteringBoundLogger, journal: Journal, event: str, reason: object, **fields: Any) -> None:
-    """Log that something has to wait for the journal: quietly where the reason was said once, for all."""
+    """Log that an operation is waiting for the journal; at debug level if the outage is already logged."""
     write = log.debug if journal.counters.is_away else log.warning
     write(event, reason=str(reason), **fields)

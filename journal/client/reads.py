@@ -1,9 +1,9 @@
-"""Reads at a chosen consistency, from any node, never backwards.
+"""Gets and scans at a chosen consistency level, monotonic across nodes.
 
-A read that begins after the client has seen revision R must not be answered from before R.
-Linearizable reads have that from the journal, unless a node lies; the others ask for it, or
-are refused and asked again where the answer turns out to be older. Reads at a named
-revision are exempt: they are about the past on purpose.
+A read that starts after the client has seen revision R must not return a state older than R.
+Linearizable reads guarantee this unless a node is faulty. Every response is checked anyway: one
+that is too old is discarded and the read retried. Reads at an explicit revision are exempt,
+since they read the past on purpose.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ PAGE_S = 1.0
 
 
 class PageSize:
-    """The size of a scan's next page: what the link carries well within the timeout of one attempt."""
+    """Adaptive page size for scans: as many bytes as the link carries well within one attempt's timeout."""
 
     def __init__(self) -> None:
         self.bytes = PAGE_BYTES_MIN
@@ -55,7 +55,7 @@ class PageSize:
 
 
 class Reads:
-    """Get and scan over a router."""
+    """Gets and scans, sent through a router."""
 
     def __init__(self, router: Router) -> None:
         self._router = router
@@ -64,7 +64,7 @@ class Reads:
     async def get(
         self, key: bytes, at: int | None, consistency: Consistency, timeout_s: float | None
     ) -> Record | None:
-        """Return the record of ``key``. It may travel with other gets."""
+        """Return the record of ``key``. The request may be batched with other gets."""
         if at is not None:
             return (await self.get_many([key], at, consistency, timeout_s)).records[0]
         return await self._gather.get(key, self._level(None, consistency), timeout_s)
@@ -107,12 +107,15 @@ class Reads:
         level = self._level(revision, consistency)
         floor = self._floor(level)
 
-        async def ask(connection: Connection, wanted: Consistency) -> ScanReply:
+        async def ask(connection: Connection, required: Consistency) -> ScanReply:
             began, limit_bytes = trio.current_time(), 0
             if size is not None:
-                limit_bytes, size.bytes = size.bytes, PAGE_BYTES_MIN  # for the retry, if no answer comes
+                limit_bytes, size.bytes = (
+                    size.bytes,
+                    PAGE_BYTES_MIN,
+                )  # after a timeout, retry with a small page
             reply = await connection.scan(
-                start, end, at=revision, consistency=wanted, limit_keys=limit_keys, limit_bytes=limit_bytes
+                start, end, at=revision, consistency=required, limit_keys=limit_keys, limit_bytes=limit_bytes
             )
             if size is not None and reply.next_key is not None:
                 attempt_s = self._router.fleet.patience_s(self._router.config.attempt_timeout_s)
@@ -161,26 +164,26 @@ class Reads:
         timeout_s: float | None,
     ) -> ScanReply:
         """Return a whole range, or its first ``limit`` keys, as one page."""
-        found: ScanReply | None = None
+        merged: ScanReply | None = None
         async for page in self.pages(start, end, at, consistency, limit, timeout_s):
-            if found is not None:
-                found.items.extend(page.items)
-                page = page._replace(items=found.items)
-            found = page
-        assert found is not None
-        return found
+            if merged is not None:
+                merged.items.extend(page.items)
+                page = page._replace(items=merged.items)
+            merged = page
+        assert merged is not None
+        return merged
 
     async def revision(self, consistency: Consistency, timeout_s: float | None) -> Revision:
-        """Return the present revision."""
+        """Return the current revision."""
         return (await self.get_many([], None, consistency, timeout_s)).revision
 
-    # -- never backwards ------------------------------------------------------------
+    # -- monotonic reads ------------------------------------------------------------
 
     def _level(self, at: Revision | None, consistency: Consistency) -> Consistency:
-        """What a node has to be asked for.
+        """Return the consistency level to request from the node.
 
-        To read the past, a node must have got there. If the client knows that the journal has,
-        the node is told to wait for it; if not, a linearizable read tells whether it has.
+        To serve a read at ``at``, a node must have applied that revision. If the client has seen it, the
+        node can simply wait for it; otherwise a linearizable read establishes whether it exists yet.
         """
         if not isinstance(consistency, Consistency):
             why = f"expected LINEARIZABLE, LOCAL or at_least(revision) of journal.client, not {consistency!r}"
@@ -190,13 +193,13 @@ class Reads:
         return at_least(at) if at <= self._router.seen else LINEARIZABLE
 
     def _floor(self, consistency: Consistency) -> Revision:
-        """The oldest revision at which an answer is believed."""
+        """Return the oldest revision that a response may have."""
         return max(self._router.seen, consistency.revision)
 
     def _refuse_stale(
         self, connection: Connection, revision: Revision, floor: Revision, level: Consistency
     ) -> None:
-        """An answer is too old. A local one is asked for again, as the node did nothing wrong."""
+        """Raise ``StaleAnswer``, except for a local read: that may be stale, and is retried on this node."""
         if level != LOCAL:
             raise StaleAnswer(
                 f"{connection.endpoint} answered at revision {revision}, but {floor} was seen before"
@@ -220,9 +223,9 @@ class Reads:
 
 
 class Pages:
-    """The pages of a range, all of one revision, whichever nodes they come from.
+    """An iterator over the pages of a range, all at one revision, even if they come from different nodes.
 
-    An iterator that holds nothing open between two pages, so that it may be left at any point.
+    It holds no resources between pages, so it may be abandoned at any point.
     """
 
     def __init__(
@@ -251,9 +254,9 @@ class Pages:
         position = self._position
         if position is None:
             raise StopAsyncIteration
-        wanted = min(self._left, PAGE_KEYS_MAX)
+        limit_keys = min(self._left, PAGE_KEYS_MAX)
         page = await self._reads.page(
-            position, self._end, self._at, self._consistency, wanted, self._timeout_s, self._size
+            position, self._end, self._at, self._consistency, limit_keys, self._timeout_s, self._size
         )
         if page.next_key is not None and (page.next_key <= position or not page.items):
             raise ProtocolViolation(f"a scan makes no progress: its next page starts at {page.next_key!r}")
@@ -264,7 +267,7 @@ class Pages:
 
 
 class _BehindNode:
-    """Turn "in the future" into "another node" where the client knows that the journal is there."""
+    """Converts ``RevisionInFuture`` to ``StaleAnswer`` (try another node) for a revision already seen."""
 
     def __init__(self, router: Router, at: Revision | None) -> None:
         self._router = router

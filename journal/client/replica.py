@@ -1,10 +1,10 @@
-"""A client-side copy of a part of the space, fed by a tail with a snapshot.
+"""A client-side copy of part of the key space, fed by a tail with a snapshot.
 
-A replica always shows the space as it was at exactly one revision, ``revision``: commits are
-applied whole, and a new snapshot (after the history it needed was compacted) replaces the old
-copy in one step. Where another cluster comes to be in the place of the one that it follows, it ends,
-and each read raises ``WrongCluster``: the copy is of nothing that is there. Reads are plain function
-calls. To read one's own write, wait for its revision first:
+A replica always shows the key space at exactly one revision, ``revision``: commits are applied
+atomically, and a new snapshot (after the history it needed was compacted) replaces the old copy
+in one step. If another cluster replaces the one that it follows, the replica stops, and each read
+raises ``WrongCluster``, because the copy no longer describes anything. Reads are ordinary function
+calls. To read your own write, wait for its revision first:
 
 .. code-block:: python
 
@@ -63,7 +63,7 @@ class Replica:
         return record
 
     def scan(self, start: bytes = b"", end: bytes = b"") -> Iterator[tuple[bytes, Record]]:
-        """Yield (key, record) of start <= key < end in order; do not wait for anything meanwhile.
+        """Yield (key, record) for start <= key < end, in order. Do not await while iterating.
 
         Raises ``WrongCluster``.
         """
@@ -80,18 +80,18 @@ class Replica:
 
     @property
     def lag(self) -> int:
-        """How many revisions the journal is ahead, as reported by the tail's node."""
+        """The number of revisions that the copy is behind the journal, as reported by the tail's node."""
         return max(0, self._tail.current - self.revision)
 
     async def wait_for(self, revision: int) -> None:
-        """Return once the copy is at ``revision`` or later. Raises what ended the tail."""
+        """Return once the copy is at ``revision`` or later. Raises the tail's error if it has failed."""
         while self.revision < revision or not self._ready:
             if self._failed is not None:
                 raise self._failed
             await self._moved.park()
 
     async def wait_ready(self) -> None:
-        """Return once the first snapshot is in."""
+        """Return once the first snapshot is loaded."""
         await self.wait_for(0)
 
     async def changed(self, since: int) -> Revision:
@@ -100,7 +100,7 @@ class Replica:
         return self.revision
 
     def subscribe(self, listener: Listener) -> Callable[[], None]:
-        """Call ``listener(key, record)`` for each change (record None: deleted); returns how to stop.
+        """Call ``listener(key, record)`` for each change (None: deleted); return a function to unsubscribe.
 
         It is called after a commit was applied, when the replica is at that commit's revision. A new snapshot
         is reported as the equivalent changes. It must not block.
@@ -112,7 +112,7 @@ class Replica:
     # -- the feed -------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Apply what the tail brings, until it ends with an error or this task is cancelled."""
+        """Apply the tail's messages until it fails or this task is cancelled."""
         try:
             async for message in self._tail:
                 with self.lock:

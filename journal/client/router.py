@@ -1,27 +1,27 @@
-"""Which node to ask: who leads, who answers reads, and when to try again.
+"""Request routing: leader discovery, choice of a node for reads, failover and retry pacing.
 
-One router serves all parts of a client, so that what one of them learns (the leader
-moved, a node is dead) helps all, and so that a cluster in trouble sees few calls:
+All parts of a client share one router, so that what one learns (the leader moved, a node is
+down) helps the others, and so that a struggling cluster receives few requests:
 
-* While it is not known who leads, one caller at a time probes; the others wait for what
-  it finds. A redirect is followed at once the first time; after that each further probe
-  waits, with jitter, up to ``backoff_max_s``. A report about a leader that has been
-  replaced meanwhile is ignored, so a burst of failures moves the client on once.
-* The leader may be out of the client's reach, as behind a load balancer or a tunnel. So a node that names
-  a leader which has never answered, or not for a while, is asked to forward instead. Meanwhile the leader is
-  tried in the background (``follow_members``), and the client moves there as soon as it answers.
-* A balancer's address leads to another node only by another connection. So after trouble there the client
-  connects anew, and leaves the old connection to its calls for a while.
-* Reads and tails stay with one node until it fails, and then all move on together.
-* A node that defers a quiet client's handshake is alive. The client keeps it and comes back when told to,
-  unless that is too late for its lease. Nor does it leave a node because a handshake used up a call's time.
-* Nodes come and go: once in a while a node is asked who the members are (``learn_members``). Members
-  are asked before the endpoints that the client was given and that are none any more; these are kept, as
-  the last resort, because they may be other names of the same nodes.
+* While the leader is unknown, one caller at a time probes and the others wait for the result. The
+  first redirect is followed immediately; each further probe backs off, with jitter, up to
+  ``backoff_max_s``. Errors from a leader that the router has already moved on from are ignored, so
+  a burst of failures causes only one failover.
+* The leader may be unreachable for the client, as behind a load balancer or a tunnel. So if a node redirects
+  to a leader that has never responded, or not recently, that node is asked to forward instead. The leader is
+  probed in the background (``follow_members``), and the client switches to it as soon as it responds.
+* Behind a load balancer, only a new connection can reach another node. So after an error there the client
+  reconnects, and keeps the old connection open for a while for its calls in flight.
+* Reads and tails stay with one node, the *home*, until it fails, and then all move together.
+* A node that defers a quiet client's handshake is alive, so the client retries there after the given delay,
+  unless that is too late for its lease. Nor does it fail over because a handshake used up a call's timeout.
+* The member list is polled periodically (``learn_members``). Members are tried before configured endpoints
+  that are not in that list. Those are kept as a last resort, because they may be other names of the same
+  nodes.
 
-The router also keeps ``seen``, the highest revision the client has been told of. A read
-is refused if it is older than what was seen before it began: the client never goes
-backwards, whatever node it is talking to.
+The router also tracks ``seen``, the highest revision in any response. A read's response is
+discarded if it is older than ``seen`` was when the read started, so reads are monotonic
+across nodes.
 """
 
 from __future__ import annotations
@@ -78,11 +78,11 @@ CLIENT_ID_BYTES = 16
 
 
 class StaleAnswer(Unavailable):
-    """A node answered from before what this client has already seen; another one is asked."""
+    """A node responded with a revision older than the client has seen; another node is tried."""
 
 
 class NoAnswer(Unavailable):
-    """A node did not answer in the time of one try."""
+    """A node did not respond within the timeout of one attempt."""
 
     def __init__(self, message: str, timeout_s: float = 0.0) -> None:
         super().__init__(message)
@@ -90,48 +90,48 @@ class NoAnswer(Unavailable):
 
 
 REDIAL_S = 1.0
-"""The least time between two connections to a balancer."""
+"""The minimum interval between reconnects to a load balancer."""
 ANOTHER_NODE = (Unavailable, StorageError, ProtocolViolation)
-"""Errors that are about the node which was asked: another one may do better."""
+"""Errors that are specific to the node that was called, so that another node may succeed."""
 
 
 @dataclass(slots=True)
 class Counters:
-    """What a client went through; for people, benchmarks and tests."""
+    """A client's statistics, for diagnostics, benchmarks and tests."""
 
     messages: int = 0
-    """Submit messages sent, repeats included."""
+    """Submit messages sent, retries included."""
     offers: int = 0
     resubmissions: int = 0
-    """Messages that had to be sent again, for whatever reason."""
+    """Submit messages that were sent again, for any reason."""
     redirects: int = 0
     overloads: int = 0
     withdrawals: int = 0
-    """Offers whose caller had gone before their fate was known, and which were settled."""
+    """Offers that were withdrawn uncommitted after their caller timed out or was cancelled."""
     conflicts: int = 0
     """Runs of ``transact``'s function that ended in a conflict."""
     stale_answers: int = 0
-    """Reads that a node answered from the past, and that were refused."""
+    """Read responses that were discarded as stale."""
     tail_resumptions: int = 0
     tail_violations: int = 0
-    """Tail messages with a gap, a repetition or a step back, and which were refused."""
+    """Tail messages that were discarded for a gap, a duplicate or a wrong order."""
     troubles: int = 0
-    """How often a node was left for another one."""
+    """Failovers to another node."""
     answered_at: float = -math.inf
-    """On ``trio.current_time()``: when the journal last showed that it has a leader and a majority."""
+    """The time, by ``trio.current_time()``, of the last response that proved a leader and a quorum."""
     is_away: bool = False
-    """Whether it was said that the journal is away (``journal.client.reach``)."""
+    """True while the journal is logged as unreachable (``journal.client.reach``)."""
     transfer_s: float = 0.0
-    """With ``waits_for_transfers``: for how long reads have waited for messages that were arriving."""
+    """With ``waits_for_transfers``: the total time that reads have waited for incoming messages."""
     answer_interval_s: float = math.inf
-    """How often an idle tail renews ``answered_at``. That of a quiet client does not."""
+    """The interval at which an idle tail updates ``answered_at``; infinite for a quiet client."""
 
     def answered(self) -> None:
         self.answered_at = trio.current_time()
 
 
 class Backoff:
-    """Delays that double up to a limit, each drawn between half of it and the whole."""
+    """Exponential backoff with a cap, and jitter between half and all of each delay."""
 
     def __init__(self, minimum_s: float, maximum_s: float, rng: random.Random) -> None:
         self._minimum_s = minimum_s
@@ -149,7 +149,7 @@ class Backoff:
 
 
 class Router:
-    """Connections to the nodes of one cluster, and what is known about them."""
+    """Connections to the nodes of one cluster, and the client's view of their roles and health."""
 
     def __init__(
         self, endpoints: Sequence[str], connector: Connector, config: ClientConfig, rng: random.Random
@@ -159,15 +159,15 @@ class Router:
         self.config = config
         self.rng = rng
         self.credentials: Credentials | None = getattr(connector, "credentials", None)
-        """Those of the identity by which nodes are spoken to, if there is one."""
+        """The client's TLS credentials, if any."""
         self.counters = Counters()
         if not config.is_quiet:
             self.counters.answer_interval_s = config.tail_idle_check_s + config.tail_progress_interval_s
         self.fleet = Fleet()
         self.seen = Revision(0)
-        """The highest revision that any answer has shown."""
+        """The highest revision in any response."""
         self.trouble: JournalError | None = None
-        """The last thing that went wrong, for the text of a timeout. None while all is well."""
+        """The last error, to include in timeout messages. Cleared when a leader is confirmed."""
 
         self._connector = connector
         self.spare = Spare(connector)
@@ -177,10 +177,10 @@ class Router:
         self._locks: dict[str, trio.Lock] = {}
         self.closed = False
         self._wrong: dict[str, WrongCluster] = {}
-        self._ours: set[str] = set()  # where a node of the client's cluster has answered
+        self._ours: set[str] = set()  # endpoints where a node of the client's cluster has responded
         self._silent_since = math.inf
-        self._silent: dict[str, float] = {}  # since when the tries for the leader have failed there
-        self._out_of_reach: set[str] = set()  # members that have never answered, although they were asked
+        self._silent: dict[str, float] = {}  # by endpoint: since when leader calls have failed
+        self._out_of_reach: set[str] = set()  # members that were probed and have never responded
         self._forwarder: CanForward | None = None
         self.began_forwarding = trio.Event()
 
@@ -189,14 +189,14 @@ class Router:
         rng.shuffle(self._ring)
         self._given = tuple(self._ring)
         self._proxies = frozenset(self._given if len(self._given) == 1 else ())
-        """Given endpoints that are no member's. Until the members are known, a sole one may be such."""
+        """Configured endpoints that are not members. Until those are known, a sole one may be a proxy."""
         self._learned = Slot(0)
         self.reached = trio.Event()
-        """Set by the first answer of any node."""
+        """Set by the first response from any node."""
         self._home = 0
         self._at_home: dict[trio.CancelScope, str] = {}
         self.vouched_until = -math.inf
-        """A renewal has shown that the home is well, and the next is due long before this."""
+        """The home counts as healthy until this time. Each lease renewal extends it well in advance."""
         self._moves_at = self._troubled_at = -math.inf
         self._is_deferred = False
         self._left_for = ""
@@ -207,7 +207,7 @@ class Router:
         self._leader = self._ring[0]
         self._ring_next = 1 % len(self._ring)
         self._confirmed = False
-        self._epoch = 0  # counts the changes of ``_leader``: reports about an older one are ignored
+        self._epoch = 0  # incremented when ``_leader`` changes; results of older epochs are ignored
         self._probing = False
         self._probe_waiters = trio.lowlevel.ParkingLot()
         self._probes_failed = 0
@@ -216,12 +216,12 @@ class Router:
 
     @property
     def endpoints(self) -> tuple[str, ...]:
-        """The members' endpoints, as far as they were learned, and those the client was given."""
+        """The discovered endpoints of the members, and the configured ones."""
         return tuple(self._ring)
 
     @property
     def leader(self) -> str | None:
-        """Where the leader was last found, if it still seems to be there."""
+        """The leader's endpoint; None unless its last response confirmed it."""
         return self._leader if self._confirmed else None
 
     def backoff(self) -> Backoff:
@@ -235,13 +235,13 @@ class Router:
     # -- ids ----------------------------------------------------------------------
 
     def new_client(self) -> bytes:
-        """Return a client id, the identity's own where there is one."""
+        """Return a new client id, tied to the client's identity if it has one."""
         if self.credentials is None:
             return self.rng.randbytes(CLIENT_ID_BYTES)
         return self.credentials.identity.new_client(self.rng)
 
     def new_lease(self) -> int:
-        """Return a lease id, the identity's own where there is one."""
+        """Return a new lease id, tied to the client's identity if it has one."""
         if self.credentials is None:
             return self.rng.getrandbits(LEASE_ID_BITS) + 1
         return self.credentials.identity.new_lease(self.rng)
@@ -249,24 +249,24 @@ class Router:
     # -- connections --------------------------------------------------------------
 
     async def connection(self, endpoint: str, *, is_urgent: bool = False) -> Connection:
-        """Return the one connection to ``endpoint``, made on first use."""
+        """Return the shared connection to ``endpoint``, opening it on first use."""
         if self._holds_back and not is_urgent:
             raise NotSent(self._left_for)
-        found = self._connections.get(endpoint)
-        if found is not None:
-            return found
+        connection = self._connections.get(endpoint)
+        if connection is not None:
+            return connection
         async with self._locks.setdefault(endpoint, trio.Lock()):
             if self.closed:
                 raise NotSent("this client is closed")
             await self.close_retired()
-            found = self._connections.get(endpoint)
-            if found is None:
+            connection = self._connections.get(endpoint)
+            if connection is None:
                 self._connected_at[endpoint] = trio.current_time()
                 try:
-                    found = self._connections[endpoint] = await self._connector.connect(endpoint)
-                except InvalidRequest as error:  # an address that a node named, not the caller
+                    connection = self._connections[endpoint] = await self._connector.connect(endpoint)
+                except InvalidRequest as error:  # the bad address came from a node, not from the caller
                     raise Unavailable(f"cannot connect to {endpoint}: {error}") from error
-            return found
+            return connection
 
     async def close_retired(self) -> None:
         """Close the connections that were replaced, once their calls have had time to end."""
@@ -299,7 +299,7 @@ class Router:
         await self._connector.aclose()
 
     def heard(self, endpoint: str) -> None:
-        """A node of the client's cluster has answered at ``endpoint``."""
+        """Record that a node of the client's cluster has responded at ``endpoint``."""
         self.reached.set()
         self._ours.add(endpoint)
         self._wrong.pop(endpoint, None)
@@ -311,7 +311,7 @@ class Router:
             self.note_renewal()
 
     def _end_slowdown(self, *, is_at_home: bool = False) -> None:
-        """End the wait for this client's turn if its handshake is done, or the overload is over."""
+        """Cancel the staggered reconnect delay if the handshake is done or the overload is over."""
         may_go = is_at_home or (self.fleet.is_overrun and not self._is_deferred)
         was_slowed, self.fleet.slowdown = self.fleet.slowdown > 0 or self._is_deferred, 0
         if was_slowed and may_go:  # else it would count as connected while its tails sleep
@@ -320,16 +320,16 @@ class Router:
             self._awaiting_move.unpark_all()
 
     def unheard(self) -> list[str]:
-        """Return the members that may be out of reach: their addresses were learned, and never answered."""
+        """Return the discovered members that have never responded, and so may be unreachable."""
         if not any(isinstance(connection, CanForward) for connection in self._connections.values()):
-            return []  # then no other way leads to the leader
+            return []  # without forwarding there is no other route to the leader
         return [endpoint for endpoint in self._ring if self._is_unheard(endpoint)]
 
     def _is_unheard(self, endpoint: str) -> bool:
         return endpoint not in self._ours and endpoint not in self._given
 
     def missed(self, endpoint: str) -> None:
-        """A look in the background got no answer. Calls pass an unheard member by until it gives one."""
+        """Record a failed probe. A member that has never responded is then skipped until it does."""
         if self._is_unheard(endpoint):
             self._out_of_reach.add(endpoint)
 
@@ -337,25 +337,25 @@ class Router:
         return endpoint in self._wrong or endpoint in self._out_of_reach
 
     def refuse_cluster(self, endpoint: str, error: WrongCluster) -> None:
-        """Note a node of another cluster. Raises ``WrongCluster`` as ``check_replaced``."""
+        """Record that ``endpoint`` belongs to another cluster, then call ``check_replaced``."""
         self._wrong[endpoint] = error
         self._end_slowdown()
         self.check_replaced()
 
     def check_replaced(self) -> None:
-        """A node was no help: raise ``WrongCluster`` if another cluster is in the place of the client's, or
-        ``NotTrusted`` if none accepts the client, or is accepted.
+        """After a failed attempt, raise ``WrongCluster`` if another cluster has replaced the client's, or
+        ``NotTrusted`` if certificate verification fails with every node.
 
-        That is so where no other node is left to ask; or where one that had answered before belongs to
-        another cluster now, and none of the client's has answered for ``replaced_after_s``.
+        The cluster counts as replaced if no other node is left to try; or if an endpoint that responded
+        before now belongs to another cluster, and the client's has not responded for ``replaced_after_s``.
         """
         now = trio.current_time()
         self._silent_since = min(self._silent_since, now)
         if not self._wrong:
             return
         is_over = now - self._silent_since >= self.config.replaced_after_s
-        # A certificate says nothing of the other nodes: they may come back, and accept this client.
-        replaced = {one for one, error in self._wrong.items() if not isinstance(error, NotTrusted)}
+        # One certificate error says nothing about the other nodes: they may come back and accept this client.
+        replaced = {address for address, error in self._wrong.items() if not isinstance(error, NotTrusted)}
         if all(map(self.is_skipped, self._ring)) or (is_over and self._ours & replaced):
             endpoint, error = next(reversed(self._wrong.items()))
             if isinstance(error, NotTrusted):
@@ -367,17 +367,17 @@ class Router:
             ) from error
 
     def learn_members(self, applied: Slot, endpoints: Sequence[str]) -> None:
-        """A node that has folded ``applied`` says that the members are at ``endpoints``."""
+        """Update the member list from a node's report as of its slot ``applied``."""
         if applied < self._learned or not endpoints:
-            return  # from before what was learned already
+            return  # older than the current list
         self._learned = applied
-        there = [endpoint for endpoint in self._ring if endpoint in endpoints]
+        kept = [endpoint for endpoint in self._ring if endpoint in endpoints]
         others = [endpoint for endpoint in self._given if endpoint not in endpoints]
         for scope, endpoint in self._at_home.items():
             if self.may_be_proxy(endpoint) != (endpoint in others):
-                scope.cancel()  # its tail is of the wrong kind
+                scope.cancel()  # restart the tail: quiet mode depends on whether this is a proxy
         self._proxies = frozenset(others)
-        ring = [*there, *(endpoint for endpoint in endpoints if endpoint not in there), *others]
+        ring = [*kept, *(endpoint for endpoint in endpoints if endpoint not in kept), *others]
         if ring == self._ring:
             return
         log.info("the members are at %s", ", ".join(endpoints))
@@ -392,12 +392,12 @@ class Router:
     async def at_leader(
         self, call: Callable[[Connection], Awaitable[T]], timeout_s: float, *, is_urgent: bool = False
     ) -> T:
-        """Make one try of ``call`` at whoever is thought to lead, and learn from what it says.
+        """Make one attempt of ``call`` at the presumed leader, and update the routing from the result.
 
-        Waits for its turn first while the leader is being looked for, unless it ``is_urgent``: who
-        looks for it may be an offer that waits for a slow disk, and what must not wait for a disk
-        must not wait for that. Raises what ``call`` raised, or ``Unavailable`` after ``timeout_s``; the
-        caller decides whether to try again, and need not wait before it does (an urgent one paces itself).
+        During leader discovery, waits for the current probe first, unless ``is_urgent``: the probe may be an
+        offer that waits for a slow disk, and calls such as keep-alives must not depend on a disk. Raises the
+        error of ``call``, or ``Unavailable`` after ``timeout_s``. The caller decides whether to retry, and
+        needs no backoff of its own unless it is urgent.
         """
         if not is_urgent:
             if self._holds_back:
@@ -434,14 +434,14 @@ class Router:
             raise Unavailable(str(error)) from error
         except JournalError:
             self.heard(endpoint)
-            self._confirm(epoch)  # it did not take the call, but as a leader
+            self._confirm(epoch)  # it rejected the call, but as the leader
             raise
         finally:
             if not is_urgent and self._probing and epoch == self._epoch and not self._confirmed:
-                self._end_probe(wake_all=False)  # cancelled: the next one probes
+                self._end_probe(wake_all=False)  # cancelled: the next waiter probes
 
     def learn_leader(self, endpoint: str | None) -> None:
-        """A node says who leads. A quiet client would else try a dead one first, even hours later."""
+        """Adopt the leader that a node reports. Else a quiet client would try a dead one even hours later."""
         is_reached = endpoint is not None and not (self._is_unheard(endpoint) or self.is_forwarding)
         if endpoint and endpoint != self._leader and self._confirmed and is_reached:
             self._leader, self._epoch = endpoint, self._epoch + 1
@@ -451,7 +451,7 @@ class Router:
         return self._forwarder is not None
 
     def _begin_forwarding(self, epoch: int, endpoint: str, error: NotLeader) -> bool:
-        """Stay with a node and have it forward, if the leader that it names is doubtful. Return whether."""
+        """Switch a redirecting node to forwarding if its leader may be unreachable; return whether it was."""
         hint, connection = error.endpoint, self._connections.get(endpoint)
         if epoch != self._epoch or self.is_forwarding or not isinstance(connection, CanForward):
             return False
@@ -462,18 +462,18 @@ class Router:
             return False
         log.debug("%s: %s; it is asked to forward", endpoint, error)
         self._forwarder, connection.forwards = connection, True
-        self._epoch += 1  # the other calls that it refuses say nothing new
+        self._epoch += 1  # ignore the redirects of other calls in flight
         self._end_probe(wake_all=False)
         self.began_forwarding.set()
         return True
 
     def stop_forwarding(self) -> None:
-        """The next call is redirected to the leader, unless it is there."""
+        """Turn forwarding off, so that a follower redirects the next call to the leader."""
         if self._forwarder is not None:
             self._forwarder.forwards, self._forwarder = False, None
 
     async def _turn(self) -> None:
-        """Return once the leader is known, or it is this caller's turn to look for it."""
+        """Wait until the leader is known, or this caller is next to probe for it."""
         while not self._confirmed:
             if self._probing:
                 await self._probe_waiters.park()
@@ -504,39 +504,39 @@ class Router:
         self._end_probe(wake_all=True)
 
     def _move_on(self, epoch: int, error: JournalError, hint: str | None) -> None:
-        """The node of ``epoch`` does not lead or does not answer: choose who is asked next."""
+        """Choose the next node to try, after the presumed leader of ``epoch`` redirected or failed."""
         if epoch != self._epoch:
             return
         if not isinstance(error, NotLeader) or self.trouble is None:
             self.trouble = error
-        was = self._leader
+        previous = self._leader
         is_redirect = hint is not None and not self.is_forwarding
         self.stop_forwarding()
         if not is_redirect:
-            self._redial_if_proxy(was, error)
+            self._redial_if_proxy(previous, error)
         self.counters.troubles += 1
         if isinstance(error, NotLeader):
             self.counters.redirects += 1
-        if hint is not None and hint != was and hint not in self._out_of_reach:
+        if hint is not None and hint != previous and hint not in self._out_of_reach:
             self._leader = hint
         else:
-            self._leader = self._next_in_ring(was)
-        log.debug("%s: %s; next: %s", was, error, self._leader)
+            self._leader = self._next_in_ring(previous)
+        log.debug("%s: %s; next: %s", previous, error, self._leader)
         self._epoch += 1
         self._probes_failed += 1
         self._confirmed = False
-        # The first redirect or failure costs nothing; from the second on there is trouble.
+        # Retry immediately after the first redirect or failure; back off from the second on.
         delay = self._probe_backoff.next_s() if self._probes_failed > 1 else 0.0
         if self._probes_failed == 1:
             self._probing_since = trio.current_time()
-        elif self.fleet.size:  # an election hardly delays a fleet, but an overrun leader does
+        elif self.fleet.size:  # jitter grows with the outage: short for an election, long for an overload
             window_s = min(trio.current_time() - self._probing_since, self.fleet.term_s(0))
             delay = max(delay, self.rng.uniform(0.0, window_s))
         self._probe_not_before = trio.current_time() + delay
         self._end_probe(wake_all=False)
 
     def _defer_probe(self, epoch: int, error: Deferred) -> None:
-        """The node of ``epoch`` has deferred the handshake: no call for the leader is made meanwhile."""
+        """Delay all leader calls, because the presumed leader of ``epoch`` has deferred the handshake."""
         if epoch != self._epoch:
             return
         endpoint = self._leader
@@ -546,7 +546,7 @@ class Router:
         self._probe_not_before = trio.current_time() + self._deferral_s(error)
 
     def _can_wait_for(self, error: JournalError | None) -> bool:
-        """Say whether a node has named a time to come back that is early enough."""
+        """Return whether ``error`` is a deferral whose retry delay is short enough to wait for."""
         return isinstance(error, Deferred) and error.delay_s <= self.fleet.longest_deferral_s()
 
     def _deferral_s(self, error: Deferred) -> float:
@@ -566,11 +566,11 @@ class Router:
 
     @property
     def home(self) -> str:
-        """The node that reads and tails are with at present."""
+        """The endpoint that currently serves reads and tails."""
         return self._ring[self._home]
 
     def leave(self, endpoint: str, error: JournalError | None = None) -> None:
-        """Reads and tails had trouble with ``endpoint``: the next ones go to another node."""
+        """Record a failure of ``endpoint``; if it is the home, move reads and tails to another node."""
         if self._holds_back or self._was_connecting(endpoint, error):
             return
         self.counters.troubles += 1
@@ -590,10 +590,10 @@ class Router:
         self._home_changed(self._deferral_s(error) if isinstance(error, Deferred) else None)
 
     def _was_connecting(self, endpoint: str, error: JournalError | None) -> bool:
-        """Say whether a quiet client's call timed out because a handshake took most of its time.
+        """Return whether a quiet client's call timed out because a handshake took most of its time.
 
-        That is no sign of a bad node, and moving on would cost the fleet another handshake. A node that has
-        been silent for half of the call may hang, and a lease leaves no time for a second try there.
+        That is no sign of a bad node, and a failover would cost another handshake. But a node that has been
+        silent for half of the call may be hung, and the lease TTL leaves no time for a second attempt there.
         """
         connection = self._connections.get(endpoint)
         if not (
@@ -614,7 +614,7 @@ class Router:
 
     @property
     def is_fleet_returning(self) -> bool:
-        """Whether this client had trouble so recently that others may still wait for their handshakes."""
+        """True if this client's last failure is so recent that other clients may still be reconnecting."""
         return trio.current_time() < self._troubled_at + 2 * self.fleet.term_s(0)
 
     def may_be_proxy(self, endpoint: str) -> bool:
@@ -626,15 +626,15 @@ class Router:
             self._home_changed()
 
     def stagger_s(self) -> float:
-        """Return a wait that keeps a fleet from moving all at once."""
+        """Return a random delay that keeps a fleet of clients from reconnecting all at once."""
         return self.rng.uniform(0.0, window_s) if (window_s := self.fleet.window_s()) else 0.0
 
     def until_move_s(self) -> float:
-        """Return the time until this client's turn at its new home. Its calls then share one handshake."""
+        """Return the time until this client's staggered reconnect. Its calls then share one handshake."""
         return max(0.0, self._moves_at - trio.current_time())
 
     async def pause(self, least_s: float) -> None:
-        """Sleep so long, and until this client's turn to move."""
+        """Sleep for ``least_s``, and then until this client's staggered reconnect is due."""
         await trio.sleep(least_s)
         if left_s := self.until_move_s():
             with trio.move_on_after(left_s):
@@ -648,14 +648,14 @@ class Router:
                 await self._behind_renewal.park()
 
     def note_renewal(self, error: JournalError | None = None) -> None:
-        """A lease's keeper will retry after ``error``. None: it has succeeded, or has ended."""
+        """Record a lease renewal's result: the ``error`` to be retried, or None on success or exit."""
         self._is_renewal_searching = self.config.is_quiet and isinstance(error, NotSent | NoAnswer)
         if not self._is_renewal_searching:
             self._behind_renewal.unpark_all()
 
     @property
     def _holds_back(self) -> bool:
-        """Whether the nodes seem overrun, so that only renewals go out before this client's turn."""
+        """True while the nodes seem overloaded: only renewals are sent before the staggered reconnect."""
         return (self.fleet.is_overrun or self._is_deferred) and self.until_move_s() > 0
 
     @contextmanager
@@ -681,11 +681,11 @@ class Router:
         *,
         leader_first: bool = False,
     ) -> T:
-        """Try ``call`` at one node after the other until it works or ``timeout_s`` is over.
+        """Try ``call`` at one node after another until it succeeds or ``timeout_s`` has passed.
 
-        ``Unavailable`` (so also ``StaleAnswer``), ``NotLeader``, ``Overloaded`` and ``WrongCluster``
-        mean "another node"; any other error is the answer. Raises ``Unavailable`` in the end,
-        or ``Overloaded`` if that was the last thing heard.
+        Fails over on ``ANOTHER_NODE`` errors (which include ``StaleAnswer`` and ``NotLeader``),
+        ``Overloaded`` and ``WrongCluster``; any other error propagates. On timeout, raises
+        ``Overloaded`` if that was the last error, else ``Unavailable``.
         """
         error: JournalError | None = None
         backoff = self.backoff()
@@ -738,7 +738,7 @@ class Router:
         connection: Connection,
         scopes: Sequence[trio.CancelScope],
     ) -> T:
-        """Make ``call``, and extend the deadlines while any reply arrives: its own may queue behind that."""
+        """Run ``call``, extending the deadlines while any response is arriving: its own may be behind it."""
         if not isinstance(connection, SeesTransfers):
             return await call(connection)
 

@@ -1,4 +1,4 @@
-"""Run a program of this client's with one thread less."""
+"""An alternative to ``trio.run`` that needs no separate gRPC thread."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""How many bytes of offers a client keeps unanswered. PURE.
+"""Congestion control: limits the bytes of offers that a client has in flight. PURE.
 
-On a thin link, an import that is sent at once waits in queues for longer than any timeout, and other clients'
-offers and this client's renewals wait behind it. So the window follows the latency, as in TCP Vegas: it holds
-what the journal answers in about a second. Slow disks and long links delay even the smallest message, and a
-smaller window would not help there, so the target allows for them.
+On a low-bandwidth link, a bulk import that is sent at once queues for longer than any timeout, and delays
+other clients' offers and this client's lease renewals. So the window follows the latency, as in TCP Vegas: it
+holds what the journal acknowledges in about a second. Slow disks and long round trips delay even the smallest
+message, and a smaller window would not help there, so the target latency allows for them.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ from typing import Final
 WINDOW_BYTES_MIN: Final = 256 * 1024
 WINDOW_BYTES_AT_FIRST: Final = 1024 * 1024
 LIGHT_BYTES: Final = 64 * 1024
-"""No link delays such a load much."""
+"""A load this small causes little queueing on any link."""
 GROWTH_MAX: Final = 4
 RISKED_S: Final = 5.0
-"""Only more load tells a slow disk from a thin link. If it is the link, the latency may rise to this."""
+"""The latency to risk when probing: only more load distinguishes a slow disk from a slow link."""
 QUEUEING_S: Final = 1.0
 BASE_S_MAX: Final = 1.5
-"""More than this is probably other clients' queueing."""
+"""Cap on the base latency. Anything above it is probably queueing caused by other clients."""
 
 
 class SendWindow:
@@ -41,12 +41,13 @@ class SendWindow:
         return min(max(usual_s, (GROWTH_MAX + 1) * self._latency_s), 2 * usual_s)
 
     def note_response(self, latency_s: float, load_bytes: int, offer_bytes: int) -> None:
-        """``load_bytes`` were unanswered when the message left; ``offer_bytes`` were its first offer."""
+        """Adapt the window. ``load_bytes``: in flight when the message was sent. ``offer_bytes``: the size
+        of its first offer."""
         self._latency_s = latency_s
-        # A late response to the least load that any window allows shows that the base has risen.
+        # A slow response at the minimum window's load shows that the base latency has risen.
         has_risen = load_bytes <= WINDOW_BYTES_MIN + offer_bytes and latency_s > QUEUEING_S + 2 * self._base_s
         self._base_s = min(latency_s, BASE_S_MAX if has_risen or load_bytes <= LIGHT_BYTES else self._base_s)
-        allowed_s = QUEUEING_S + self._base_s  # a message may have to wait for the sync before its own
+        allowed_s = QUEUEING_S + self._base_s  # a message may have to wait for the previous fsync, too
         factor = 1 / max((latency_s - self._base_s) / allowed_s, latency_s / RISKED_S, 1 / GROWTH_MAX)
         least_bytes = WINDOW_BYTES_MIN if factor < 1 else self._window_bytes
         self._window_bytes = max(int(load_bytes * factor), least_bytes)

@@ -1,8 +1,7 @@
-"""Reading a whole snapshot from one node, part by part, for a file.
+"""Download of a whole snapshot from one node, part by part, for a backup file.
 
-All parts are of one view on one node, so another node cannot go on where one failed: what was read is
-of no use there. Short troubles are waited out (the same question has the same answer); else the
-caller begins again.
+All parts come from one view on one node, so a download cannot be resumed on another node. Transient errors
+are retried (reading a part is idempotent); after that, the caller must start again.
 """
 
 from __future__ import annotations
@@ -22,10 +21,10 @@ RETRIES = 5
 
 
 class SnapshotReader:
-    """The parts of a snapshot that shows every offer that was answered before; the last has an end."""
+    """Reads a snapshot that includes every offer acknowledged before. The last part has ``end`` set."""
 
     def __init__(self, router: Router, timeout_s: float | None) -> None:
-        """``timeout_s`` is for finding a node."""
+        """``timeout_s`` limits finding a node."""
         self._router = router
         self._timeout_s = timeout_s
         self._view = router.rng.getrandbits(62) + 1
@@ -39,7 +38,7 @@ class SnapshotReader:
     async def after(self, part: SnapshotPart | None) -> SnapshotPart | None:
         """Return the part after this one (None: the first), or None at the end.
 
-        Raises ``Unavailable`` where the snapshot must be begun again.
+        Raises ``Unavailable`` if the download must be restarted.
         """
         if part is None:
             return await self._router.anywhere(self._begin, self._timeout_s)
@@ -59,7 +58,7 @@ class SnapshotReader:
 
 
 async def _next(connection: Connection, view: int, after: bytes) -> SnapshotPart:
-    trouble = f"{connection.endpoint} did not answer within {PART_TIMEOUT_S:g} s"
+    last_error = f"{connection.endpoint} did not answer within {PART_TIMEOUT_S:g} s"
     for attempt in range(RETRIES):
         if attempt:
             await trio.sleep(0.2 * 2**attempt)
@@ -67,5 +66,5 @@ async def _next(connection: Connection, view: int, after: bytes) -> SnapshotPart
             try:
                 return await connection.read_snapshot(view, after)
             except (Unavailable, Overloaded) as error:
-                trouble = str(error)
-    raise Unavailable(f"the snapshot was interrupted: {trouble}")
+                last_error = str(error)
+    raise Unavailable(f"the snapshot was interrupted: {last_error}")

@@ -1,6 +1,6 @@
-"""A second connection, for renewals whose responses wait behind a client's own large reads.
+"""Hedged keep-alives: a second connection avoids head-of-line blocking by the client's own large reads.
 
-On a thin link that wait can outlast a lease. The spare is opened only when a renewal is late, and then kept.
+On a slow link that delay can exceed a lease's TTL. The spare is opened when a renewal is late, and then kept.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class Spare:
         self._connecting = trio.Lock()
 
     async def keep_alive(self, usual: Connection, lease: int, timeout_s: float) -> int:
-        """As ``usual.lease_keep_alive``. If that is late, a success on the spare counts as well."""
+        """Call ``usual.lease_keep_alive``; if it is late, race it against the same call on the spare."""
         results: list[int | JournalError] = []
 
         async def try_spare() -> None:
@@ -50,7 +50,7 @@ class Spare:
             if usual.endpoint not in self._connections:
                 self._connections[usual.endpoint] = await self._connector.connect(usual.endpoint)
         spare = self._connections[usual.endpoint]
-        if isinstance(spare, CanForward):  # a balancer may lead it to another node
+        if isinstance(spare, CanForward):  # a load balancer may route it to another node
             spare.forwards = True
         return spare
 

@@ -1,34 +1,34 @@
-"""Offers on their way: coalesced into messages, resubmitted by id, each answered once.
+"""Submission of offers: batching, retries by id, and exactly-once semantics.
 
-The way of an offer here::
+The path of an offer::
 
-    offer() -> queue -> a message of many -> at_leader -> verdicts -> offer() returns
+    offer() -> queue -> message (batch) -> at_leader -> verdicts -> offer() returns
                  ^             |    ^  |
-                 |             |    +--+ not led, overloaded, no answer: the same message again
-                 +- FIFO       +-> part by part, where the node refuses it as a whole
+                 |             |    +--+ not the leader, overloaded, timeout: resend the same message
+                 +- FIFO       +-> split, if the node rejects the message as a whole
 
-**Exactly once.** The id is (a random client id, a sequence). Three numbers travel with each
-message, and each has one rule:
+**Exactly once.** An offer's id is (random client id, sequence number). Each message carries
+three numbers:
 
-* *sequence*: given once, never again to another offer.
-* *acked*: the lowest sequence whose verdict this client does not know. The fold may forget
-  everything below it, and refuses what arrives late from there. It is read at each sending.
-* *base*: the revision this client knew when it first sent the message, kept when it is sent
-  again. A journal that has forgotten the client can so tell an id that is new to it from one
-  that it may have applied and forgotten; the latter comes back ``Expired``.
+* *sequence*: assigned once, and never reused for another offer.
+* *acked*: the lowest sequence whose verdict this client does not know, read at each attempt. The
+  fold may discard the verdicts below it, and refuses late duplicates from that range.
+* *base*: the revision that this client had seen when it first sent the message; unchanged in retries.
+  With it, a journal that has evicted the client's session can distinguish a new id from one that it
+  may have applied before the eviction. The latter gets the verdict ``Expired``.
 
-**No answer.** A message that may have been taken in is sent again, as it is, to whoever leads
-now; the fold returns the first verdict of what it has seen. An offer whose caller has gone
-(deadline, cancellation) is not brought to commit by that: if it was never sent it is dropped,
-and the caller is told so; if it was, it is *withdrawn*: its id is sent again with an offer
-that is always rejected. So either the first copy had been applied, and the answer is its
-verdict, or the id is used up, and no late copy of it can be applied any more. ``acked`` can
-pass it then, and ``outcome`` knows what became of it.
+**Lost responses.** A message that may have been applied is resent unchanged to the current leader; the
+fold deduplicates it and returns the original verdicts. Retries never commit an *abandoned* offer, whose
+caller timed out or was cancelled. If it was never sent, it is dropped, and the caller's error says so.
+Otherwise it is *withdrawn*: its id is resent with an offer that is always rejected. Either the original
+was applied first, and the response is its verdict, or the withdrawal uses up the id, and no delayed
+copy of the original can be applied. Then ``acked`` can advance past it, and ``outcome`` can report
+the result.
 
-**Cost.** There is no task and no event for an offer: the caller's own task sleeps and is
-rescheduled by the worker that has its verdict. A fixed number of workers each carry one
-message at a time, so what arrives while all are away gathers for the next (natural batching).
-Deadlines are one timer for all offers.
+**Cost.** An offer needs no task or event of its own: the caller's task sleeps, and the worker that
+receives the verdict reschedules it. Each of a fixed number of workers sends one message at a time, so
+offers that arrive while all are busy form the next message (natural batching). All deadlines share
+one timer.
 """
 
 from __future__ import annotations
@@ -79,32 +79,32 @@ RENEWALS_MAX = 3
 TRIES_UNPACED_MAX = 4
 PROBE_OFFERS_MAX = 64
 PROBE_BYTES_MAX = 64 * 1024
-"""What is sent to a node that may not lead."""
+"""Size limits of a message while the leader is unconfirmed."""
 OUTCOMES_KEPT_MAX = 1_024
-"""How many settled outcomes of abandoned offers a client remembers."""
+"""The number of outcomes of abandoned offers that a client keeps."""
 SWEEP_INTERVAL_S = 0.005
-"""Deadlines are kept to this precision, so that many of them cost one sweep."""
+"""Deadline granularity, so that one sweep handles many deadlines."""
 MANY_OUTSTANDING_MAX = 8_192
-"""Offers that one ``offer_many`` has in the queue and on the way: a long list fills the
-queue piece by piece, and does not make single offers wait for all of it."""
+"""Offers that one ``offer_many`` may have queued or in flight. A long list is enqueued in
+pieces, so that single offers do not wait behind all of it."""
 
 _WITHDRAWN_KEY = b"synod/withdrawn"
 WITHDRAWN = Offer(
     mutations=(Delete(_WITHDRAWN_KEY), Adjust(_WITHDRAWN_KEY, {"": 0})),
     label="withdrawn by its client",
 )
-"""Always rejected by the fold, and never early by a leader (nothing about it is a lasting
-fact): it adjusts what it has just deleted. So its rejection is remembered under its id."""
+"""An offer that adjusts a key it has just deleted. The fold always rejects it, and the leader never
+rejects it early (it violates no lasting fact), so the rejection is recorded under its id."""
 
 _PLACE = re.compile(r"offers\[(\d+)\]\.?(.*)", re.DOTALL)
 
 
 class _NothingToSend(Exception):
-    """Between waiting for its turn and getting it, all that a worker had to send was gone."""
+    """All of a worker's offers were taken or dropped while it waited to send."""
 
 
 class Submitter:
-    """The one way of offers from a client to the journal. ``run`` it; then call it."""
+    """Sends all of a client's offers to the journal. Start ``run`` before calling other methods."""
 
     def __init__(self, router: Router) -> None:
         config = router.config
@@ -138,7 +138,7 @@ class Submitter:
     async def offer(self, offer: Offer, timeout_s: float | None) -> Verdict:
         """Return the verdict of one offer.
 
-        Raises ``OfferUnknown`` if it may be committed but that could not be learned in time;
+        Raises ``OfferUnknown`` if no verdict arrived in time, so that it may be committed;
         ``Unavailable`` or ``Overloaded`` if it could not be submitted and never will be;
         ``OfferInvalid``. If the caller is cancelled, the offer may still be committed.
         """
@@ -151,36 +151,36 @@ class Submitter:
         return result  # type: ignore[no-any-return]
 
     async def offer_many(self, offers: Sequence[Offer], timeout_s: float | None) -> list[Verdict]:
-        """Return the verdicts of many offers, each decided by itself.
+        """Return the verdicts of many offers, each decided independently.
 
-        Raises ``OffersUnresolved`` with what became of each, if for some there is no verdict.
+        Raises ``OffersUnresolved``, with each offer's result, if some have no verdict.
         """
         await trio.lowlevel.checkpoint_if_cancelled()
         waiter = Waiter()
         deadline = self._deadline(timeout_s)
-        all_of_them: list[Pending] = []
+        entries: list[Pending] = []
         for offer in offers:
             if waiter.left >= MANY_OUTSTANDING_MAX:
                 await self._wait(waiter, MANY_OUTSTANDING_MAX // 2)
                 waiter.offers = [pending for pending in waiter.offers if not pending.done]
             try:
-                all_of_them.append(self._enqueue(offer, waiter, deadline))
-            except JournalError as error:  # this one cannot be packed: the others are not to blame
+                entries.append(self._enqueue(offer, waiter, deadline))
+            except JournalError as error:  # this offer cannot be encoded: fail it, but not the others
                 refused = Pending(0, b"", waiter, deadline)
                 refused.done, refused.result = True, error
-                all_of_them.append(refused)
+                entries.append(refused)
         if waiter.left:
             await self._wait(waiter, 0)
-        results = [pending.result for pending in all_of_them]
+        results = [pending.result for pending in entries]
         if any(isinstance(result, JournalError) for result in results):
             raise OffersUnresolved(results)
         return results
 
     async def settled(self, sequence: int) -> Verdict | None:
-        """Wait until it is known what became of an offer that was given up on.
+        """Wait for the outcome of an abandoned offer, and return it.
 
-        None: it was not committed and never will be. Raises KeyError for a sequence that was
-        not given up on, or so long ago that its outcome is no longer kept.
+        None: it was not committed and never will be. Raises KeyError if the sequence was not
+        abandoned, or its outcome is too old to be kept.
         """
         while (event := self._unsettled.get(sequence)) is not None:
             await event.wait()
@@ -229,7 +229,7 @@ class Submitter:
     # -- results ----------------------------------------------------------------------
 
     def _deliver(self, pending: Pending, result: Verdict | JournalError) -> None:
-        """Nothing about ``pending`` can change any more: give its caller the result."""
+        """Finish ``pending`` and deliver its final result."""
         waiter = pending.waiter
         pending.finish()
         if waiter is not None:
@@ -245,7 +245,7 @@ class Submitter:
             waiter.task = None
 
     def _advance(self) -> None:
-        """Let ``acked`` pass what is done; that may open the window for what is queued."""
+        """Advance ``acked`` past finished offers, which may let queued offers into the window."""
         window = self._window
         while window and window[0].done:
             window.popleft()
@@ -253,7 +253,7 @@ class Submitter:
             self._wake_worker()
 
     def _abandon(self, pending: Pending) -> bool:
-        """The caller of ``pending`` goes. Returns whether it may be committed all the same."""
+        """Detach ``pending`` from its caller. Return whether it may still be committed."""
         pending.waiter = None
         message = pending.message
         if message is not None and (message.maybe or message.in_flight):
@@ -268,10 +268,10 @@ class Submitter:
         return False
 
     def _settle(self, pending: Pending, result: Verdict | JournalError) -> None:
-        """It is known now what became of an abandoned offer."""
+        """Record the outcome of an abandoned offer."""
         verdict: Verdict | None = None
         if isinstance(result, JournalError):
-            verdict = EXPIRED  # refused after it may have been taken in: nobody will ever know
+            verdict = EXPIRED  # a retry was refused, but an earlier attempt may have been applied
         else:
             withdrawn = isinstance(result, Rejected) and result.key == _WITHDRAWN_KEY
             verdict = None if withdrawn else result
@@ -308,23 +308,23 @@ class Submitter:
         waiter = pending.waiter
         assert waiter is not None
         message = pending.message
-        trouble = (message.error if message is not None else None) or self._router.trouble
+        last_error = (message.error if message is not None else None) or self._router.trouble
         if self._abandon(pending):
-            why = f"its deadline passed; last error: {trouble or 'no answer came'}"
+            why = f"its deadline passed; last error: {last_error or 'no answer came'}"
             pending.result = OfferUnknown(OfferId(self.client, pending.sequence), why)
-        elif isinstance(trouble, Overloaded):
-            pending.result = Overloaded(trouble.limit, trouble.value, trouble.retry_after_ms)
+        elif isinstance(last_error, Overloaded):
+            pending.result = Overloaded(last_error.limit, last_error.value, last_error.retry_after_ms)
         else:
             pending.result = Unavailable(
                 "the offer could not be submitted before its deadline, and will not be committed;"
-                f" last error: {trouble or 'its turn did not come'}"
+                f" last error: {last_error or 'its turn did not come'}"
             )
         self._count_down(waiter)
 
     # -- messages -----------------------------------------------------------------------
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Carry messages until cancelled; then every caller that still waits gets an error."""
+        """Send messages until cancelled; then fail every caller that is still waiting."""
         self._closed = None
         try:
             async with trio.open_nursery() as nursery:
@@ -366,7 +366,7 @@ class Submitter:
             await self._carry()
 
     def _has_next(self) -> bool:
-        """Whether there is anything to take: queued, wanted, and within the windows of ids and bytes."""
+        """Return whether a queued, unabandoned offer fits both the sequence window and the send window."""
         queue = self._queue
         while queue and queue[0].done:
             queue.popleft()
@@ -376,14 +376,14 @@ class Submitter:
         return queue[0].sequence < self.acked + FOLD_SESSION_WINDOW_OFFERS_MAX
 
     def _take(self, message: Message) -> None:
-        """Fill ``message`` with what is queued, in order, as far as the limits allow."""
+        """Fill ``message`` from the queue, in order, up to the limits."""
         queue, config = self._queue, self._config
         offers = message.offers
         size = 0
         sequence_end = self.acked + FOLD_SESSION_WINDOW_OFFERS_MAX
         offers_max = config.message_offers_max
         bytes_max = min(config.message_bytes_max, self._send_window.room_bytes)
-        if self._router.leader is None:  # it may travel from node to node: keep it small
+        if self._router.leader is None:  # it may be redirected several times: keep it small
             offers_max, bytes_max = min(offers_max, PROBE_OFFERS_MAX), min(bytes_max, PROBE_BYTES_MAX)
         while queue and bytes_max and len(offers) < offers_max:
             pending = queue[0]
@@ -402,10 +402,10 @@ class Submitter:
             self._wake_worker()
 
     async def _carry(self) -> None:
-        """Take a message and submit it until each of its offers has its result or was dropped.
+        """Submit one message, retrying until each of its offers has a result or was dropped.
 
-        It is taken when it is this worker's turn to send, in the same step: so messages leave in
-        the order of the queue, and while no leader is known everything gathers in the queue.
+        The message is filled in the same step in which it is first sent. So messages leave in queue
+        order, and offers accumulate in the queue while the leader is unknown.
         """
         whole = Message([])
         todo = [whole]
@@ -428,11 +428,11 @@ class Submitter:
             except OfferInvalid as error:
                 todo.extend(self._refused(message, error))
             except WrongCluster as error:
-                if not message.offers:  # already the question for a base was refused
+                if not message.offers:  # the read of the base already failed
                     self._take(message)
                 self._refuse_all(message, error)
             except SpaceFull as error:
-                # Deletes are still taken: find the offers that are not.
+                # Deletes are still accepted: bisect to find the offers that are refused.
                 if len(message.sent) == 1:
                     self._refuse_all(message, error)
                 else:
@@ -440,7 +440,7 @@ class Submitter:
             except PermissionDenied as error:
                 if not message.offers:
                     self._take(message)
-                if len(message.sent) > 1:  # the others are not to fail for the company they travelled in
+                if len(message.sent) > 1:  # bisect, so that permitted offers in the batch still succeed
                     todo.extend(self._halves(message))
                 else:
                     self._refuse_all(message, error)
@@ -455,7 +455,7 @@ class Submitter:
                 if not (isinstance(error, NotLeader) and error.leader and message.timeouts):
                     message.error = error  # a mere redirect would hide the timeout
                 todo.append(message)
-            except JournalError as error:  # no correct node answers this to a submit
+            except JournalError as error:  # a correct node never returns this for a submit
                 log.warning("submit failed: %s", error)
                 self._refuse_all(message, error)
                 if not message.offers:  # it failed before anything was taken from the queue
@@ -465,7 +465,7 @@ class Submitter:
         self._send_window.unanswered_bytes -= whole.taken_bytes
 
     def _sending(self, message: Message) -> Callable[[Connection], Any]:
-        """Return the call that sends ``message`` once, packed as things stand at that moment."""
+        """Return a call that makes one attempt to send ``message``, encoding it at that moment."""
 
         async def send(connection: Connection) -> list[Verdict]:
             await self._learn_base(connection, message)
@@ -494,7 +494,7 @@ class Submitter:
                     self._send_window.note_response(trio.current_time() - sent_at, load_bytes, len(packed[0]))
                 return verdicts
             except (NotLeader, NotSent, Overloaded, OfferInvalid, PermissionDenied, SpaceFull, WrongCluster):
-                raise  # by the port's contract nothing of this try was taken in
+                raise  # ``Connection`` guarantees that this attempt had no effect
             except BaseException:
                 message.maybe = True
                 raise
@@ -514,7 +514,7 @@ class Submitter:
             consistency = LINEARIZABLE if message.renewals else LOCAL
             reply = await connection.get([], at=None, consistency=consistency)
             if message.disbelieved is not None and reply.revision <= message.disbelieved:
-                # The journal has not moved since: it would not believe the same base now.
+                # The revision has not advanced, and the same base would be refused again.
                 above = at_least(message.disbelieved + 1)
                 try:
                     reply = await connection.get([], at=None, consistency=above)
@@ -525,10 +525,10 @@ class Submitter:
             self._based = True  # the journal may well be empty, and seen stay at 0
         message.base = self._router.seen
 
-    # -- answers ------------------------------------------------------------------------
+    # -- responses ----------------------------------------------------------------------
 
     def _answered(self, message: Message, verdicts: list[Verdict]) -> list[Message]:
-        """Hand out the verdicts; returns a message of what has to be sent under a newer base."""
+        """Deliver the verdicts; return a message with the offers to resend under a newer base, if any."""
         forgotten: list[Pending] = []
         highest = self._router.seen
         for pending, verdict in zip(message.sent, verdicts, strict=True):
@@ -547,9 +547,9 @@ class Submitter:
         return again
 
     def _forgotten(self, message: Message, forgotten: list[Pending]) -> list[Message]:
-        """The journal does not know this client any more, and does not believe its base.
+        """Handle ``Expired`` verdicts: this client's session was evicted, and the message's base is too old.
 
-        What cannot have been applied before may simply be offered again under a newer base.
+        Offers that cannot have been applied by an earlier attempt are resent under a newer base.
         """
         renew: list[Pending] = []
         for pending in forgotten:
@@ -571,13 +571,13 @@ class Submitter:
         return [again]
 
     def _refused(self, message: Message, error: OfferInvalid) -> list[Message]:
-        """One offer of the message is invalid: it gets the error, the others go on without it."""
+        """Fail the one invalid offer of the message, and retry the others without it."""
         place = _PLACE.fullmatch(error.where)
         index = int(place[1]) if place else -1
         if len(message.sent) == 1:
             index = 0
         if not 0 <= index < len(message.sent):
-            return self._halves(message)  # it does not say which: find out
+            return self._halves(message)  # the error names no offer: bisect
         pending = message.sent[index]
         where = (place[2] if place else error.where) or "offer"
         self._fail(pending, message, OfferInvalid(where, error.why))
@@ -591,14 +591,14 @@ class Submitter:
         self._advance()
 
     def _fail(self, pending: Pending, message: Message, error: JournalError) -> None:
-        """An offer was refused; unless an earlier try may have been taken in, that is final."""
+        """Fail a refused offer; with ``OfferUnknown`` if an earlier attempt may have been applied."""
         if message.maybe and pending.waiter is not None:
             self._deliver_unknown(pending, f"a retry was refused: {error}")
         else:
             self._deliver(pending, error)
 
     def _deliver_unknown(self, pending: Pending, why: str) -> None:
-        """Nobody will ever know what became of ``pending``; ``outcome`` says ``Expired``."""
+        """Deliver ``OfferUnknown`` for an outcome that can never be known; ``outcome`` gives ``Expired``."""
         self._remember(pending.sequence, EXPIRED)
         self._deliver(pending, OfferUnknown(OfferId(self.client, pending.sequence), why))
 
@@ -606,11 +606,11 @@ class Submitter:
         delay = max(error.retry_after_ms / 1000, self._config.backoff_min_s) * 2 ** min(message.overloads, 8)
         message.overloads += 1
         await trio.sleep(min(delay, self._config.overload_delay_max_s) * self._router.rng.uniform(1.0, 1.5))
-        # A message that is by itself over the limit would never be taken in.
+        # Split it eventually: a message that alone exceeds the node's limit would never be admitted.
         return self._halves(message) if message.overloads >= 3 else [message]
 
     def _halves(self, message: Message) -> list[Message]:
-        """Return the message in two parts, to be sent one after the other (the last one first)."""
+        """Split the message in two. The first half comes last, since ``_carry`` pops from the end."""
         offers = [pending for pending in message.offers if not pending.done]
         if len(offers) < 2:
             return [message]

@@ -1,19 +1,19 @@
-"""Tails that go on: from another node after any failure, without gap, repetition or step back.
+"""Tails that resume on another node after any failure, without gaps, duplicates or reordering.
 
-A reader task per tail, in the client's nursery, keeps a stream open at some node and hands
-on what it delivers through a short bounded channel, so a slow consumer slows its own stream
-and nothing else. (The stream does not live in the consumer's task: what it opens there would
-be nested in whatever cancel scope the consumer happened to be in at its first message.)
+Each tail has a reader task in the client's nursery, which keeps a stream open to one node and
+passes its messages through a short bounded channel, so a slow consumer slows only its own stream.
+(The stream does not live in the consumer's task, where its cancel scopes would be nested in
+whichever scope the consumer happened to be in at its first message.)
 
-The proof of contiguity is here and is believed from nobody: every message has to start right
-after the one before it, its commits must lie in the range it covers, in order, and must be all
-of them where everything was asked for. A message that fails this is dropped together with its
-stream, and the tail resumes at another node after the last revision that it had proved.
+The client verifies contiguity itself: each message must start right after the previous one, and its
+commits must be in order, within the range that it covers, and complete if the tail is unfiltered. A
+message that fails this check is dropped together with its stream, and the tail resumes on another
+node after the last verified revision.
 
-Two kinds of node look alive and are not. One that sends nothing at all is left after
-``tail_silence_max_s``. One that is cut off from the others sends progress for ever: so a tail
-that was idle for ``tail_idle_check_s`` asks the journal for its present revision, and leaves a
-node that does not get there. A quiet client finds both kinds by other means (``journal.client.quiet``).
+Two kinds of failed node keep the stream open. A hung node sends nothing, and is left after
+``tail_silence_max_s``. A partitioned node keeps sending progress messages, so a tail that is idle
+for ``tail_idle_check_s`` reads the journal's current revision, and leaves a node that does not reach
+it. A quiet client detects both by other means (``journal.client.quiet``).
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ log = logging.getLogger("journal.client")
 
 IDLE_CHECK_TIMEOUT_S = 2.0
 GRACE_S = 2.0
-"""How long a node may need to deliver what the journal is known to have committed."""
+"""Time allowed for a node to deliver a revision that is known to be committed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +73,7 @@ E = TypeVar("E", bound="TailMessage | SnapshotPage")
 
 
 class Tail(Generic[E]):
-    """An asynchronous iterator over the history: ``TailMessage``s, and ``SnapshotPage``s if asked for.
+    """An asynchronous iterator over the history: ``TailMessage``s, and ``SnapshotPage``s if requested.
 
     Messages without commits are delivered if they cover any revision, so that a reader of few keys sees the
     journal's progress.
@@ -89,7 +89,7 @@ class Tail(Generic[E]):
         keys: Sequence[bytes] = (),
     ) -> None:
         self.revision = Revision(0)
-        """Everything up to here has been delivered, by the iteration or by ``commits``: resume after it."""
+        """The last revision delivered, by iteration or by ``commits``. Resume after it."""
         self.current = Revision(0)
         """The journal's revision as last reported by the tail's node."""
         self.interest = interest(prefixes, keys)
@@ -102,29 +102,29 @@ class Tail(Generic[E]):
         self._position = Revision(after or 0)
         self._send, self._receive = trio.open_memory_channel[TailMessage | SnapshotPage](1)
         self._arrived: deque[TailMessage | SnapshotPage] = deque()
-        self._commits_taken = 0  # of the first of those
+        self._commits_taken = 0  # from the first message in ``_arrived``
         self._error: JournalError | None = None
         self._advanced_at = -math.inf
         self._target = Revision(0)
         self._target_at = 0.0
-        self._silences = 0  # since the tail was last up to date
+        self._silences = 0  # stream timeouts since the tail was last up to date
         self._backoff = router.backoff()
 
     def __aiter__(self) -> Tail[E]:
         return self
 
     async def __anext__(self) -> E:
-        """Return the next message. Raises ``RevisionCompacted`` (and no snapshot was asked for),
+        """Return the next message. Raises ``RevisionCompacted`` (only without ``snapshot``),
         ``RevisionInFuture``, ``WrongCluster``, or ``Unavailable`` once the client is closed."""
         while (message := self.take()) is None:
             await self.arrival()
         return message
 
-    # Waiting and taking are apart, and only taking moves ``revision``: so a wait that is cancelled, here or
-    # in another thread, loses nothing.
+    # Waiting and taking are separate steps, and only taking advances ``revision``. So a cancelled wait, here
+    # or in another thread, loses no message.
 
     async def arrival(self) -> None:
-        """Return when there is something to take. Raises as the iteration does."""
+        """Wait until a message is available to ``take``. Raises the same errors as iteration."""
         if not self._arrived:
             try:
                 self._arrived.append(await self._receive.receive())
@@ -132,7 +132,7 @@ class Tail(Generic[E]):
                 raise self._error or Unavailable("the tail is closed") from self._error
 
     def take_in(self) -> None:
-        """As ``arrival``, but without waiting. Not while a task waits in that: it may hold an earlier one."""
+        """Poll for a message without waiting. Do not call during ``arrival``: it could reorder messages."""
         if not self._arrived:
             with suppress(trio.WouldBlock):
                 try:
@@ -141,7 +141,7 @@ class Tail(Generic[E]):
                     raise self._error or Unavailable("the tail is closed") from self._error
 
     def take(self) -> E | None:
-        """Return the message that has arrived, less the commits that were taken singly; None: none has."""
+        """Return the available message, without the commits that were already taken singly, or None."""
         if not self._arrived:
             return None
         message = self._arrived.popleft()
@@ -156,7 +156,7 @@ class Tail(Generic[E]):
         return cast("E", message)
 
     def take_commit(self) -> Commit | None:
-        """Return the next commit that has arrived; None: none has."""
+        """Return the next available commit, or None."""
         while self._arrived:
             message = self._arrived[0]
             assert isinstance(message, TailMessage), "a tail with a snapshot is read message by message"
@@ -173,7 +173,7 @@ class Tail(Generic[E]):
 
     @property
     def has_message(self) -> bool:
-        """Say whether the next message has arrived already."""
+        """True if the next message has already arrived."""
         return bool(self._arrived) or self._receive.statistics().current_buffer_used > 0
 
     def commits(self) -> Commits:
@@ -183,13 +183,13 @@ class Tail(Generic[E]):
     # -- the reader -----------------------------------------------------------------
 
     async def prepare(self, timeout_s: float | None) -> None:
-        """Find out where to start, if the caller did not say: at the present revision."""
+        """Set the start position: the current revision, unless the caller gave one or wants a snapshot."""
         if self._after is None and not self._snapshot:
             self._position = await self._reads.revision(LINEARIZABLE, timeout_s)
         self.revision = self._position
 
     async def run(self) -> None:
-        """Read until cancelled, or until there is an error that no other node can help with."""
+        """Read messages until cancelled, or until an error occurs that a failover cannot fix."""
         with self._send:
             try:
                 if self._snapshot and self._after is None:
@@ -200,7 +200,7 @@ class Tail(Generic[E]):
                 self._error = error
 
     async def _one_node(self) -> None:
-        """Stream from the present node until something happens to it."""
+        """Stream from the home node until it fails or the home changes, then prepare to resume."""
         endpoint = self._router.home
         before = self._position
         delay = 0.0
@@ -244,37 +244,37 @@ class Tail(Generic[E]):
 
     @property
     def _silence_s(self) -> float:
-        """If several nodes seem silent, their messages may only be slow to arrive."""
+        """The stream timeout. It grows if several nodes time out, since the link may just be slow."""
         return self._config.tail_silence_max_s * timeouts.backoff(self._silences - 1)
 
     async def _stream(self, endpoint: str) -> None:
-        """Hand on what ``endpoint`` sends. Returns when it has been silent for too long."""
+        """Deliver the messages from ``endpoint``. Returns when the stream times out."""
         config = self._config
         now = trio.current_time()
         self._advanced_at, self._target = now, Revision(0)
-        # One scope for the whole stream, whose deadline is put off with each message: the
-        # stream is left as it was entered.
+        # One cancel scope for the whole stream, with a deadline that each message extends, so that
+        # the stream's own scopes are exited in the order of nesting.
         with trio.CancelScope(deadline=now + self._router.fleet.term_s(self._silence_s)) as silence:
             connection = await self._router.connection(endpoint)
-            wanted = self.interest
+            key_filter = self.interest
             is_quiet = (
                 config.is_quiet
                 and isinstance(connection, CanRenew)
                 and not self._router.may_be_proxy(endpoint)
             )
             progress_s = config.tail_progress_interval_s
-            # A connector may be older, too, and lack these arguments.
-            more: dict[str, Any] = {"keys": sorted(wanted.keys)} if wanted.keys else {}
+            # Passed only if needed: an older connector may lack these parameters.
+            options: dict[str, Any] = {"keys": sorted(key_filter.keys)} if key_filter.keys else {}
             if is_quiet:
-                progress_s, more["is_quiet"] = PROGRESS_S, True
+                progress_s, options["is_quiet"] = PROGRESS_S, True
             async with connection.tail(
-                self._position, wanted.asked(), progress_interval_s=progress_s, **more
+                self._position, key_filter.asked(), progress_interval_s=progress_s, **options
             ) as messages:
                 async for message in messages:
                     silence.deadline = math.inf
                     self._prove(message, endpoint)
-                    if wanted.keys:
-                        message = message._replace(commits=wanted.of(message.commits))
+                    if key_filter.keys:
+                        message = message._replace(commits=key_filter.of(message.commits))
                     if message.last >= message.first:
                         self._router.saw(message.last)
                         self._advanced_at = trio.current_time()
@@ -289,7 +289,7 @@ class Tail(Generic[E]):
             raise Unavailable(f"{endpoint} ended the stream")
 
     def _prove(self, message: TailMessage, endpoint: str) -> None:
-        """Raise ``ProtocolViolation`` unless ``message`` follows on what was proved so far."""
+        """Raise ``ProtocolViolation`` unless ``message`` continues the verified history without a gap."""
         first, last = message.first, message.last
         if first != self._position + 1 or last < first - 1:
             raise ProtocolViolation(
@@ -320,17 +320,17 @@ class Tail(Generic[E]):
                 try:
                     await self._reads.revision(LINEARIZABLE, IDLE_CHECK_TIMEOUT_S)
                 except JournalError:
-                    return  # nobody knows: another node would not help
+                    return  # the whole journal is unavailable: another node would not help
             self._advanced_at = self._target_at = trio.current_time()
             self._target = self._router.seen
 
     async def _deliver_snapshot(self) -> None:
-        """Hand on the space as it is now, page by page, all at one revision."""
+        """Deliver the current state of the selected keys, page by page, all at one revision."""
         while True:
             try:
                 await self._snapshot_once()
                 return
-            except RevisionCompacted as error:  # it took so long that its revision is gone: again
+            except RevisionCompacted as error:  # its revision was compacted meanwhile: start again
                 log.info("snapshot for a tail starts again: %s", error)
 
     async def _snapshot_once(self) -> None:

@@ -1,11 +1,11 @@
-"""Transactions: read, decide, write; committed only if what was read still holds.
+"""Optimistic transactions: the writes commit only if nothing that was read has changed.
 
-All reads of one run are made at one revision and tracked, keys and ranges; the writes wait
-until the function returns and go as one offer, conditioned on what was read. So the function
-may run several times, and must have no effect but through its transaction.
+All reads of one run are made at one revision, and their keys and ranges are recorded. Writes are
+buffered until the function returns, then sent as one offer that is conditional on those reads. The
+function may therefore run several times, and must have no side effects outside its transaction.
 
-A transaction that writes nothing needs no offer: its reads are one consistent picture, taken
-at a linearizable revision.
+A read-only transaction needs no offer: its reads form a consistent snapshot at a linearizable
+revision.
 """
 
 from __future__ import annotations
@@ -44,13 +44,13 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 RETRIED = frozenset({Reason.READ, Reason.RANGE, Reason.COMPACTED, Reason.FUTURE})
-"""Rejections that reading again may cure. The others (bounds, a missing key) are about what the
-function wanted, not about what it had read, and would come again."""
+"""Rejections that a rerun may resolve. The others (bounds, a missing key) concern the function's
+writes, not stale reads, and would recur."""
 
 
 @dataclass(slots=True)
 class _Written:
-    """What this transaction will have written at a key: a value, or nothing (deleted)."""
+    """A buffered write to one key: its new value, or None for a delete."""
 
     value: bytes | None
     lease: int = 0
@@ -65,7 +65,7 @@ class Transaction:
     _consistency: Consistency
     _timeout_s: float | None
     label: str = ""
-    """Shown to whoever conflicts with this transaction."""
+    """A description that appears in the receipts of offers that conflict with this transaction."""
     revision: Revision | None = None
     """The revision of its reads; None until the first. After the commit: the commit's own."""
     _keys: dict[bytes, Record | None] = field(default_factory=dict)
@@ -96,29 +96,29 @@ class Transaction:
         return self._keys[key]
 
     async def scan(self, start: bytes, end: bytes, limit: int | None = None) -> list[tuple[bytes, bytes]]:
-        """Return (key, value) of start <= key < end in order (``end=b""``: no upper bound).
+        """Return (key, value) for start <= key < end, in order (``end=b""``: no upper bound).
 
-        All of the range counts as read; with a ``limit`` only the part that was scanned.
+        The whole range counts as read; with a ``limit``, only the part that was scanned.
         """
-        # Own deletions may hide keys of the base, so a limit has to look further by as many.
+        # Buffered deletes may hide stored keys, so read that many keys beyond the limit.
         hidden = len(self._written) if limit is not None else 0
         base_limit = None if limit is None or self._deleted_ranges else limit + hidden
         reply = await self._reads.scan(start, end, self.revision, self._level(), base_limit, self._timeout_s)
         self.revision = reply.revision
-        looked_at = end if reply.next_key is None else reply.next_key
-        if not looked_at or start < looked_at:
-            self._ranges[start, looked_at] = None
-        found: dict[bytes, bytes] = {}
+        scanned_to = end if reply.next_key is None else reply.next_key
+        if not scanned_to or start < scanned_to:
+            self._ranges[start, scanned_to] = None
+        values: dict[bytes, bytes] = {}
         for key, record in reply.items:
             if self._own(key) is None and record.value is not None:
-                found[key] = record.value
+                values[key] = record.value
         for key, written in self._written.items():
-            if start <= key and (not looked_at or key < looked_at):
+            if start <= key and (not scanned_to or key < scanned_to):
                 if written.computed:
                     raise InvalidRequest("transaction", f"{key!r} was adjusted here: read it before that")
                 if written.value is not None:
-                    found[key] = written.value
-        return sorted(found.items())[:limit]
+                    values[key] = written.value
+        return sorted(values.items())[:limit]
 
     def _level(self) -> Consistency:
         return self._consistency if self.revision is None else at_least(self.revision)
@@ -164,27 +164,27 @@ class Transaction:
         self._written[key] = _Written(None, computed=True)
 
     def set_add(self, key: bytes, field_name: str, *members: Member) -> None:
-        """Add members to a set field; rejected if one is there."""
+        """Add members to a set field; the commit is rejected if one is already present."""
         self._mutations.append(SetAdd(key, field_name, members))
         self._written[key] = _Written(None, computed=True)
 
     def set_remove(self, key: bytes, field_name: str, *members: Member) -> None:
-        """Remove members from a set field; rejected if one is not there."""
+        """Remove members from a set field; the commit is rejected if one is absent."""
         self._mutations.append(SetRemove(key, field_name, members))
         self._written[key] = _Written(None, computed=True)
 
     def expect(self, key: bytes, revision: int) -> None:
-        """Commit only if ``key`` is at this modification revision then (0: absent).
+        """Commit only if ``key`` still has this modification revision (0: absent).
 
-        Otherwise the function is not run again: ``OfferRejected`` is raised. So ``held.fence`` of a
-        lock belongs here.
+        Otherwise ``OfferRejected`` is raised, and the function is not run again. Use this for a
+        lock's ``held.fence``.
         """
         self._expected[key] = revision
 
     # -- the offer --------------------------------------------------------------------
 
     def offer(self) -> Offer | None:
-        """Return the offer that this run amounts to; None if it wrote nothing."""
+        """Return the offer that commits this run, or None if it wrote nothing."""
         if not self._mutations:
             return None
         return Offer(
@@ -211,7 +211,7 @@ async def transact(
     timeout_s: float | None,
     sleep: Callable[[float], Awaitable[None]] = trio.sleep,
 ) -> T:
-    """Run ``function`` until what it wrote is committed through ``submit``: see ``Journal.transact``.
+    """Run ``function`` until its writes are committed through ``submit``; see ``Journal.transact``.
 
     It waits only in ``reads``, ``submit`` and ``sleep``, so that it can run outside trio, too.
     """
@@ -221,7 +221,7 @@ async def transact(
         conflict: OfferRejected | RevisionCompacted
         try:
             value = await function(transaction)
-        except RevisionCompacted as compacted:  # it took so long that its revision is gone
+        except RevisionCompacted as compacted:  # its read revision was compacted while it ran
             conflict = compacted
         else:
             offer = transaction.offer()
@@ -237,6 +237,6 @@ async def transact(
         router.counters.conflicts += 1
         if attempt >= config.conflict_attempts_max:
             raise conflict
-        # Those who collide come apart: the wait grows with the number of collisions.
+        # Randomized exponential backoff separates conflicting transactions.
         await sleep(rng.uniform(0, min(config.backoff_max_s, 0.001 * 2.0**attempt)))
     raise AssertionError("unreachable")

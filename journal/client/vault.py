@@ -1,4 +1,4 @@
-"""Finds a node that can seal a secret, or open it."""
+"""Routing of encrypt and decrypt requests to a node that has the sealing keys."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from journal.errors import VaultClosed
 async def where_keys_are(
     router: Router, ask: Callable[[Connection], Awaitable[bytes]], timeout_s: float | None
 ) -> bytes:
-    """Ask one node after the other until one has the keys: while a key is being added, or nodes get their
-    identities, only some do. Raises ``VaultClosed`` where none has."""
+    """Try each node until one has the keys: while a key is being added, or nodes are getting their
+    identities, only some do. Raises ``VaultClosed`` if none has them."""
     closed = VaultClosed("no node is available")
     for _ in router.endpoints:
         try:

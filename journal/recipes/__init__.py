@@ -1,4 +1,4 @@
-"""What programs build on the journal most often, for ``journal.client``, ``aio`` and ``sync`` alike.
+"""Coordination recipes, as in ZooKeeper or etcd, for ``journal.client``, ``aio`` and ``sync``.
 
 .. code-block:: python
 
@@ -6,19 +6,19 @@
         await journal.offer(held.fenced(Put(b"backup-of-today", b"done")))
 
 =====================  ===================================================================
-``lock``               one at a time; ``election`` and ``leader``: who it is
-``semaphore``          so many at a time
-``barrier``            all wait for one thing
-``double_barrier``     begin together, end together
-``enqueue``, ``take``  each item goes to one consumer, and is removed with what it came to
-``count``              a counter that never collides
-``wait_for``           a key as one needs it
+``lock``               mutual exclusion; ``election`` and ``leader``: leader election
+``semaphore``          at most N holders at a time
+``barrier``            wait until a key is deleted
+``double_barrier``     N parties enter a block together and leave it together
+``enqueue``, ``take``  a work queue: an item is removed atomically with its results
+``count``              a conflict-free counter
+``wait_for``           wait until a key meets a condition
 =====================  ===================================================================
 
-All rest on the journal's leases, conditions and tails, and so can yours: each is a few lines in ``locks``,
-``meetings`` and ``work``. What they share: who came first has its turn first; who waits watches what it waits
-for, and nobody else wakes; who dies is out of the way once its lease ends; and who lost its lease
-without knowing can do no harm where it offers what is ``fenced``.
+All are built on the journal's leases, conditional offers and tails; see ``locks``, ``meetings`` and ``work``
+to write your own. Waiters are served in FIFO order. Each watches only the keys that it waits for, so there is
+no thundering herd. A dead process's claims are released when its lease expires. A holder that has lost its
+lease without noticing can do no harm, provided that its offers are ``fenced``.
 """
 
 from journal.client import LeaseLost

@@ -1,7 +1,7 @@
-"""One implementation of a recipe for ``journal.client``, ``journal.aio`` and ``journal.sync``.
+"""Decorators that make one recipe work with ``journal.client``, ``journal.aio`` and ``journal.sync``.
 
-A recipe is written once, for the trio client. Given that one, it is awaited or entered as it is written;
-given another, it runs in that client's thread, and the caller waits for it.
+A recipe is written once, for the trio client, with which it runs directly. With either of the other clients,
+it runs in that client's thread, and the caller waits for it.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ T = TypeVar("T", covariant=True)
 
 
 class Call(Protocol[P, T]):
-    """A recipe that returns something: ``await`` it, except with ``journal.sync``."""
+    """A recipe that is a function: ``await`` it, except with ``journal.sync``."""
 
     @overload
     def __call__(
@@ -33,7 +33,7 @@ class Call(Protocol[P, T]):
 
 
 class Block(Protocol[P, T]):
-    """A recipe that holds something while a block runs: ``async with``, or for ``journal.sync`` ``with``."""
+    """A recipe that is a context manager: use ``async with``, or ``with`` for ``journal.sync``."""
 
     @overload
     def __call__(
@@ -46,7 +46,7 @@ class Block(Protocol[P, T]):
 
 
 def call(recipe: Callable[Concatenate[Journal, P], Coroutine[Any, Any, T]]) -> Call[P, T]:
-    """Make a recipe of an asynchronous function."""
+    """Turn an asynchronous function into a recipe."""
 
     @wraps(recipe)
     def either(journal: Journal | AsyncJournal | SyncJournal, *args: Any, **kwargs: Any) -> Any:
@@ -58,7 +58,7 @@ def call(recipe: Callable[Concatenate[Journal, P], Coroutine[Any, Any, T]]) -> C
 
 
 def block(recipe: Callable[Concatenate[Journal, P], AsyncIterator[T]]) -> Block[P, T]:
-    """Make a recipe of an asynchronous generator that yields once."""
+    """Turn an asynchronous generator that yields once into a context manager recipe."""
     manager = asynccontextmanager(recipe)
 
     @wraps(recipe)

@@ -1,4 +1,4 @@
-"""Who may: locks, elections and semaphores."""
+"""Locks, leader election and semaphores."""
 
 from __future__ import annotations
 
@@ -30,9 +30,9 @@ if TYPE_CHECKING:
     from journal.versions import Record
 
 TTL_S = 10.0
-"""How long a holder that died, or was cut off, keeps the others waiting."""
+"""Default lease TTL: how long a dead or partitioned holder blocks the others."""
 PERMITS_MAX = 900
-"""Of one semaphore: the first in its line watches them all."""
+"""Limit per semaphore, because its first waiter watches the keys of all permits."""
 
 
 @block
@@ -42,13 +42,13 @@ async def lock(
     """Hold the lock ``name`` while the block runs; waiters get it in order of arrival. (``election`` is the
     same; other clients find the holder with ``leader``.)
 
-    The block is cancelled, and ``LeaseLost`` raised, before anybody else can have the lock: when its lease
-    was not renewed for 90 % of ``ttl_s``. If somebody revokes the lease or deletes ``held.key``, that happens
-    as soon as the news arrives. With ``journal.sync`` nothing can cancel the block: its calls of that client
+    If its lease is not renewed for 90 % of ``ttl_s``, the block is cancelled and ``LeaseLost`` raised, before
+    another client can get the lock. If the lease is revoked or ``held.key`` deleted, that happens as soon as
+    this client learns of it. With ``journal.sync`` the block cannot be cancelled: its calls of that client
     raise ``LeaseLost`` instead, and other work should check ``held.lease.sure``.
 
-    A holder may still act too late, so offer what the lock protects as ``held.fenced(...)``. ``value`` is
-    for others to read. ``timeout_s`` limits the wait, and 0 only tries; raises ``NotInTime``.
+    A paused holder may still write late, so make protected writes with ``held.fenced(...)``. Other clients
+    can read ``value``. ``timeout_s`` limits the wait (0: try without waiting); raises ``NotInTime``.
     """
     async with journal.lease(ttl_s) as lease:
         with in_time(timeout_s, f"{name!r} was not free"):
@@ -60,7 +60,7 @@ async def lock(
 
 
 election = lock
-"""Whoever holds the lock leads, and its ``value`` says who that is."""
+"""Leader election: the lock's holder is the leader, and its ``value`` identifies it."""
 
 
 @call
@@ -88,10 +88,10 @@ async def semaphore(
     ttl_s: float = TTL_S,
     timeout_s: float | None = None,
 ) -> AsyncIterator[Held]:
-    """Hold one of ``permits`` while the block runs; all else is as with ``lock``.
+    """Hold one of ``permits`` permits while the block runs; otherwise it behaves like ``lock``.
 
-    Only the first in line watches for a permit, so a release wakes one waiter. Raises ``InvalidRequest``
-    while somebody holds it or waits for it with another number of ``permits``.
+    Only the first waiter watches the permits, so a release wakes one waiter. Raises ``InvalidRequest`` if
+    another client holds or awaits the semaphore with a different number of ``permits``.
     """
     if not 1 <= permits <= PERMITS_MAX:
         raise InvalidRequest("permits", f"{permits} is not within 1 to PERMITS_MAX={PERMITS_MAX}")
@@ -118,19 +118,19 @@ async def semaphore(
 
 
 async def _line_up_agreeing(journal: Journal, name: bytes, permits: int, lease: Lease) -> Held:
-    """Take a place, and state ``permits`` under ``NAME/size/`` for as long as the lease lasts.
+    """Join the line, and record ``permits`` under ``NAME/size/``, bound to the lease.
 
-    The offer is conditional only on the keys of other sizes, so those who agree do not conflict.
+    The offer is conditional only on the keys of other sizes, so clients with the same size do not conflict.
     """
-    folder, place = name + b"/size/", place_key(name, Line.SEMAPHORE, lease)
-    own = b"%s%04d-" % (folder, permits)
-    (start, end), (below, above) = prefix_range(folder), prefix_range(own)
-    puts = Put(place, b"", lease.id), Put(b"%s%013x" % (own, lease.id), b"", lease.id)
+    prefix, place = name + b"/size/", place_key(name, Line.SEMAPHORE, lease)
+    size_prefix = b"%s%04d-" % (prefix, permits)
+    (start, end), (below, above) = prefix_range(prefix), prefix_range(size_prefix)
+    puts = Put(place, b"", lease.id), Put(b"%s%013x" % (size_prefix, lease.id), b"", lease.id)
     while True:
-        revision, sizes = await entries(journal, folder, rb"\d{4}-[0-9a-f]{13,16}")
+        revision, sizes = await entries(journal, prefix, rb"\d{4}-[0-9a-f]{13,16}")
         for key, _record in sizes:
-            if not key.startswith(own):
-                other = int(key.removeprefix(folder)[:4])
+            if not key.startswith(size_prefix):
+                other = int(key.removeprefix(prefix)[:4])
                 raise InvalidRequest("permits", f"{name!r} is in use with {other} permits, not {permits}")
         try:
             offer = Offer(puts, ranges=((start, below), (above, end)), at=revision)

@@ -1,4 +1,4 @@
-"""When to go on: conditions on a key, barriers, and blocks that begin and end together."""
+"""Barriers, double barriers, and waiting for a condition on a key."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ if TYPE_CHECKING:
 
 
 def exists(record: Record | None) -> bool:
-    """A condition for ``wait_for``: the key is there."""
+    """Return whether the key exists. A condition for ``wait_for``."""
     return record is not None
 
 
 def is_absent(record: Record | None) -> bool:
-    """A condition for ``wait_for``: the key is not there."""
+    """Return whether the key is absent. A condition for ``wait_for``."""
     return record is None
 
 
@@ -37,8 +37,8 @@ async def wait_for(
 ) -> Record | None:
     """Return the record of ``key`` (None: absent) as soon as ``condition(record)`` holds.
 
-    It is called for the current record and for every later one, however short-lived. It must not
-    block, nor call the client. Raises ``NotInTime``.
+    ``condition`` is called for the current record and for every later one, however short-lived. It must not
+    block or call the client. Raises ``NotInTime``.
     """
     with in_time(timeout_s, f"{key!r} did not meet the condition"):
         while True:
@@ -46,7 +46,7 @@ async def wait_for(
             if condition(reply.records[0]):
                 return reply.records[0]
             await before_waiting()
-            with suppress(RevisionCompacted):  # what came meanwhile is gone: look again
+            with suppress(RevisionCompacted):  # the changes since the read were compacted: read again
                 async with journal.tail(reply.revision, keys=[key]) as tail:
                     async for commit in tail.commits():
                         record = await journal.get(key, at=commit.revision, timeout_s=None)
@@ -67,10 +67,10 @@ async def barrier(journal: Journal, key: bytes, *, timeout_s: float | None = Non
 async def double_barrier(
     journal: Journal, name: bytes, parties: int, *, ttl_s: float = TTL_S, timeout_s: float | None = None
 ) -> AsyncIterator[None]:
-    """Begin the block when ``parties`` have arrived, and leave it when all have finished theirs.
+    """Enter the block once ``parties`` clients have arrived, and exit it once all have finished theirs.
 
-    A party that dies is not waited for. An error in the block leaves at once. ``timeout_s`` limits the entry;
-    raises ``NotInTime``. It can be used again, by the same or others, at any time.
+    A party that dies is not waited for. An exception in the block exits immediately. ``timeout_s`` limits the
+    wait to enter; raises ``NotInTime``. The barrier can be reused at any time, by the same or other clients.
     """
     if parties < 1:
         raise InvalidRequest("parties", f"{parties} is below 1")
@@ -85,7 +85,7 @@ async def double_barrier(
 
 
 async def _begin(journal: Journal, name: bytes, own: Held, parties: int) -> bytes:
-    """Return one's group once it is complete. Whoever sees enough who wait tells them so, all at once."""
+    """Wait for a full group and return its id. A party that sees enough waiters groups them atomically."""
     while True:
         revision, places = await line(journal, name, Line.BARRIER)
         group = dict(places).get(own.key)
@@ -97,14 +97,14 @@ async def _begin(journal: Journal, name: bytes, own: Held, parties: int) -> byte
         if len(waiting) < parties:
             await changed(journal, revision, keys=[own.key])
             continue
-        told = tuple([Put(key, own.key, record.lease) for key, record in waiting])
-        with suppress(OfferRejected):  # another one told them, or one of them has gone
-            await journal.offer(Offer(told, expect=tuple([(key, record.mod) for key, record in waiting])))
+        puts = tuple([Put(key, own.key, record.lease) for key, record in waiting])
+        with suppress(OfferRejected):  # another party has grouped them, or one of them has left
+            await journal.offer(Offer(puts, expect=tuple([(key, record.mod) for key, record in waiting])))
 
 
 async def _end(journal: Journal, name: bytes, own: Held, group: bytes) -> None:
-    """Return once nobody of the group is in its block. The first of them stays to the end and watches the
-    others, one by one; they watch the first, so each is woken once."""
+    """Wait until the whole group has finished. Its first party stays to the end and watches the others one
+    by one; they watch only the first, so each is woken once."""
     while True:
         revision, places = await line(journal, name, Line.BARRIER)
         keys = [key for key, record in places if record.value == group]

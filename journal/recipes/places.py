@@ -1,14 +1,14 @@
-"""Places in a line: who came first is first, and each waits for the one before it.
+"""FIFO waiting lines, the basis of the blocking recipes.
 
-A place is a key under ``NAME/line/``, bound to its owner's lease, so that the places of the dead vanish. The
-revision that made it says when its owner came. Whoever waits watches one key, the place before its own: when
-one goes, one wakes.
+A *place* in a line is a key under ``NAME/line/``, bound to its owner's lease, so that it is deleted if the
+owner dies. Places are ordered by creation revision. Each waiter watches only its predecessor's key, so a
+release wakes one waiter.
 
-**Names.** Keys are ``NAME/FOLDER/ID``, and an id has no slash. The keys of the name ``NAME/line/3``
-lie under ``NAME/line/``, too, so a folder is never read by its prefix alone: ``entries`` takes only what has
-the form of an id. The id of a place ends with the recipe that it is for, so that a lock and a queue of one
-name do not wait for each other. Earlier releases wrote no such ending: their places count for every recipe,
-and they count every place.
+**Names.** Keys are ``NAME/DIRECTORY/ID``, and an id has no slash. The keys of a recipe named ``NAME/line/3``
+are under ``NAME/line/``, too, so a prefix scan is not enough: ``entries`` keeps only keys that end in a valid
+id. A place's id has a suffix that names its recipe, so that a lock and a queue with the same name do not
+block each other. Earlier releases wrote no suffix: their places count for every recipe, and those clients
+count every place.
 """
 
 from __future__ import annotations
@@ -36,15 +36,15 @@ if TYPE_CHECKING:
 
 PAGE_KEYS = 1_000
 WATCH_AGAIN_S = 1.0
-"""After an error of the tail by which a holder watches its key."""
+"""Retry delay after an error of the tail with which a holder watches its key."""
 TRY_S = 10.0
-"""What the calls of a single try may take."""
+"""Timeout for the requests of a non-blocking attempt (``timeout_s=0``)."""
 
 _TRY: ContextVar[trio.CancelScope | None] = ContextVar("try", default=None)
 
 
 class Line(Enum):
-    """The lines of one name, by the endings of their places."""
+    """The kinds of line that a name can have; each value is the suffix of its places' keys."""
 
     LOCK = b".lock"
     SEMAPHORE = b".semaphore"
@@ -58,18 +58,18 @@ class NotInTime(JournalError, TimeoutError):
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """What a lock or semaphore gives its holder: proof that it holds it."""
+    """A handle to a held lock, permit or queue item, with its fencing token."""
 
     key: bytes
-    """Exists as long as it is held."""
+    """The key that represents the claim; it exists as long as the claim is held."""
     revision: Revision
     """The fencing token: every later holder has a higher one. For systems outside the journal."""
     lease: Lease
-    """It is held until this lease ends; ``lease.sure`` says whether it is still held, as far as is known."""
+    """The lease that the claim is bound to; ``lease.sure`` is true while it is certain to be alive."""
 
     @property
     def fence(self) -> tuple[bytes, int]:
-        """The condition that it is still held: one for ``Offer.expect``."""
+        """A condition for ``Offer.expect``: the claim is still held."""
         return self.key, self.revision
 
     def fenced(self, *mutations: Mutation, label: str = "") -> Offer:
@@ -82,13 +82,13 @@ def place_key(name: bytes, kind: Line, lease: Lease) -> bytes:
 
 
 async def line_up(journal: Journal, name: bytes, kind: Line, lease: Lease, value: bytes = b"") -> Held:
-    """Take the last place in a line of ``name``."""
+    """Join the end of a line of ``name``."""
     key = place_key(name, kind, lease)
     return await bind(journal, key, lease, Offer((Put(key, value, lease.id),)))
 
 
 async def bind(journal: Journal, key: bytes, lease: Lease, offer: Offer) -> Held:
-    """Commit an offer that binds ``key`` to ``lease``. Raises ``LeaseLost`` if that has ended meanwhile."""
+    """Commit an offer that binds ``key`` to ``lease``. Raises ``LeaseLost`` if the lease is gone."""
     try:
         return Held(key, await journal.offer(offer), lease)
     except OfferRejected as rejected:
@@ -100,23 +100,23 @@ async def bind(journal: Journal, key: bytes, lease: Lease, offer: Offer) -> Held
 async def entries(
     journal: Journal, folder: bytes, form: bytes, limit: int | None = None
 ) -> tuple[Revision, list[tuple[bytes, Record]]]:
-    """Return the records in ``folder`` whose id matches the pattern ``form``, in order, and their revision.
+    """Return a revision, and the records under ``folder`` whose id matches the regex ``form``, in key order.
 
-    Only the first ``limit`` are read, and of the keys of a nested name at most a page.
+    Reads only the first ``limit`` records, and at most one page of the keys of each nested name.
     """
     pattern = re.compile(re.escape(folder) + form)
     while True:
         start, end = prefix_range(folder)
         revision: Revision | None = None
-        own: list[tuple[bytes, Record]] = []
-        with suppress(RevisionCompacted):  # between two pages
+        matches: list[tuple[bytes, Record]] = []
+        with suppress(RevisionCompacted):  # compacted between two pages: start again
             while True:
-                wanted = PAGE_KEYS if limit is None else limit - len(own)
-                page = await journal.scan(start, end, at=revision, limit=wanted, timeout_s=None)
+                page_keys = PAGE_KEYS if limit is None else limit - len(matches)
+                page = await journal.scan(start, end, at=revision, limit=page_keys, timeout_s=None)
                 revision = page.revision
-                own += [(key, record) for key, record in page.items if pattern.fullmatch(key)]
-                if page.next_key is None or len(own) == limit:
-                    return revision, own
+                matches += [(key, record) for key, record in page.items if pattern.fullmatch(key)]
+                if page.next_key is None or len(matches) == limit:
+                    return revision, matches
                 nested, slash, _ = page.next_key.removeprefix(folder).partition(b"/")
                 start = prefix_range(folder + nested + slash)[1] if slash else page.next_key
 
@@ -124,7 +124,7 @@ async def entries(
 async def line(
     journal: Journal, name: bytes, kind: Line = Line.LOCK
 ) -> tuple[Revision, list[tuple[bytes, Record]]]:
-    """Return the places of a line, who came first first, and the revision at which they were read."""
+    """Return a revision, and the places of a line at that revision, in order of arrival."""
     revision, places = await entries(journal, name + b"/line/", rb"[0-9a-f]{13,16}(\%s)?" % kind.value)
     return revision, sorted(places, key=lambda place: place[1].create)
 
@@ -136,9 +136,9 @@ async def reach_front(
     own: Held,
     is_any_free: Callable[[], Awaitable[bool]] | None = None,
 ) -> None:
-    """Return when everybody who came before has gone. Raises ``LeaseLost`` where one's own place has.
+    """Wait until ``own`` is first in its line. Raises ``LeaseLost`` if its key is deleted.
 
-    While ``is_any_free``, those are only passing through, and even a single try lets them.
+    While ``is_any_free`` returns true, the predecessors are not blocked, so even ``timeout_s=0`` waits.
     """
     while True:
         revision, places = await line(journal, name, kind)
@@ -156,7 +156,7 @@ async def reach_front(
 async def claim(
     journal: Journal, place: Held, key: bytes, value: bytes, condition: tuple[bytes, int]
 ) -> Held:
-    """Exchange the first place of a line for ``key``. Raises ``LeaseLost`` if the place is gone."""
+    """Atomically replace the first place of a line with ``key``. Raises ``LeaseLost`` if it is gone."""
     offer = Offer((Put(key, value, place.lease.id), Delete(place.key)), expect=(place.fence, condition))
     try:
         held = await bind(journal, key, place.lease, offer)
@@ -169,7 +169,7 @@ async def claim(
 
 
 def lost(held: Held) -> LeaseLost:
-    """Return the error for one whose key is gone."""
+    """Return the error to raise when the key of ``held`` is gone."""
     return LeaseLost(held.lease.id, why=_why_lost(held))
 
 
@@ -179,17 +179,17 @@ def _why_lost(held: Held) -> str:
 
 @asynccontextmanager
 async def holding(journal: Journal, held: Held, *, confirm: bool = True) -> AsyncIterator[None]:
-    """Cancel the block, as the loss of the lease would, when the key of ``held`` goes.
+    """Cancel the block, as a lost lease would, if the key of ``held`` is deleted.
 
-    ``confirm``: look once more at the end, for a loss whose news has not arrived yet.
+    ``confirm``: read the key again at the end, to catch a deletion that the tail has not delivered yet.
     """
     lease = held.lease
     with lease.tied_to(partial(_until_gone, journal, held)):
         yield
-    if lease.scope.cancel_called:  # a block that did not wait for anything was not cancelled
+    if lease.scope.cancel_called:  # a block that never awaited did not see the cancellation
         raise lease.loss()
     if confirm:
-        # The block has ended in time: a journal that does not answer now is no reason for doubt.
+        # The block finished while the lease was sure, so an unavailable journal does not count as a loss.
         with trio.CancelScope(shield=True), suppress(JournalError):
             if not _is_held(held, await journal.get(held.key, timeout_s=CLOSE_TIMEOUT_S)):
                 lease.forfeit(_why_lost(held))
@@ -207,7 +207,7 @@ async def _until_gone(journal: Journal, held: Held) -> str:
         try:
             await changed(journal, revision, keys=[held.key])
             reply = await journal.get_many([held.key], timeout_s=None)
-        except JournalError:  # the keeper of the lease meets the same, and knows what it means
+        except JournalError:  # the lease's keep-alive task gets the same error, and handles it
             await trio.sleep(WATCH_AGAIN_S)
             continue
         if not _is_held(held, reply.records[0]):
@@ -218,7 +218,7 @@ async def _until_gone(journal: Journal, held: Held) -> str:
 async def changed(
     journal: Journal, after: int, prefixes: Sequence[bytes] = (), keys: Sequence[bytes] = ()
 ) -> None:
-    """Return when one of them was changed after a revision, or may have been."""
+    """Wait until a watched key changes after revision ``after``, or that history is compacted."""
     await before_waiting()
     await _changed(journal, after, prefixes, keys)
 
@@ -230,7 +230,7 @@ async def _changed(journal: Journal, after: int, prefixes: Sequence[bytes], keys
 
 
 async def before_waiting() -> None:
-    """End a block of ``in_time`` that may only try."""
+    """Cancel the enclosing ``in_time`` block if it is non-blocking (``timeout_s=0``)."""
     if (scope := _TRY.get()) is not None:
         scope.cancel()
         await trio.lowlevel.checkpoint()
@@ -238,7 +238,7 @@ async def before_waiting() -> None:
 
 @contextmanager
 def in_time(timeout_s: float | None, what: str) -> Iterator[None]:
-    """Give a block ``timeout_s``; None: as long as it takes; 0: until it would wait. Raises ``NotInTime``."""
+    """Limit a block to ``timeout_s`` (None: no limit; 0: until it would wait). Raises ``NotInTime``."""
     with trio.move_on_after(inf if timeout_s is None else timeout_s or TRY_S) as scope:
         token = _TRY.set(scope if timeout_s == 0 else None)
         try:

@@ -1,4 +1,4 @@
-"""What is shared out: queues, whose items each go to one, and counters."""
+"""Work queues and counters."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from journal.versions import Record
 
 EMPTY = b"\x80"
-"""A msgpack map without fields."""
+"""An empty msgpack map."""
 ITEM_ID = rb"[0-9a-f]{36}"
 """A revision, a random number, and a position among the values of one ``enqueue``."""
 
@@ -46,13 +46,13 @@ class Taken:
     held: Held
     """Proof of the exclusive claim; later claims have a higher ``revision``."""
     results: list[Mutation] = field(default_factory=list)
-    """What is committed together with the item's removal: both, or neither."""
+    """Mutations to commit atomically with the item's removal. Append to it in the block."""
 
 
 @call
 async def enqueue(journal: Journal, name: bytes, *values: bytes) -> Revision:
-    """Append ``values`` to the queue ``name``, all or none. Errors as ``Journal.offer``."""
-    now = await journal.revision()  # who comes after another has ended finds a higher one
+    """Append ``values`` to the queue ``name`` atomically. Raises the same errors as ``Journal.offer``."""
+    now = await journal.revision()  # an enqueue that starts after another has returned gets a higher id
     head = b"%s/item/%016x%s" % (name, now, secrets.token_hex(8).encode())
     return await journal.offer(
         Offer(tuple([Put(b"%s%04x" % (head, number), value) for number, value in enumerate(values)]))
@@ -67,7 +67,7 @@ async def take(
 
     If the block raises, or its process dies, another consumer gets the item. So put the work's writes in
     ``taken.results``: they take effect once, however often the item was taken. ``LeaseLost`` and
-    ``timeout_s`` as with ``lock``; ``OfferUnknown``: it may be removed, or be handed out again.
+    ``timeout_s`` work as for ``lock``. After ``OfferUnknown``, the item may be removed or be delivered again.
     """
 
     async def is_any_free() -> bool:
@@ -80,7 +80,7 @@ async def take(
             number, record = await _first_free(journal, name, place)
             item, key = b"%s/item/%s" % (name, number), b"%s/taken/%s" % (name, number)
             held = await claim(journal, place, key, b"", (item, record.mod))
-        async with holding(journal, held, confirm=False):  # the offer below does
+        async with holding(journal, held, confirm=False):  # the fenced offer below confirms it
             yield (taken := Taken(record.value, held))
         try:
             await journal.offer(held.fenced(Delete(item), Delete(key), *taken.results))
@@ -91,7 +91,7 @@ async def take(
 
 
 async def _first_free(journal: Journal, name: bytes, place: Held) -> tuple[bytes, Record]:
-    """Return the first item that nobody has, waiting for one. Only the first consumer in line is here."""
+    """Wait for an unclaimed item and return the first. Only the first consumer in line calls this."""
     while True:
         revision, item = await _free_item(journal, name)
         if item is not None:
@@ -102,10 +102,10 @@ async def _first_free(journal: Journal, name: bytes, place: Held) -> tuple[bytes
 
 
 async def _free_item(journal: Journal, name: bytes) -> tuple[Revision, tuple[bytes, Record] | None]:
-    """Return the revision of the look, and the id and record of the first item that nobody has."""
-    queue, hands = name + b"/item/", name + b"/taken/"
-    revision, taken = await entries(journal, hands, ITEM_ID)
-    busy = {key.removeprefix(hands) for key, _record in taken}
+    """Return the revision of the read, and the id and record of the first unclaimed item, if any."""
+    queue, claims = name + b"/item/", name + b"/taken/"
+    revision, taken = await entries(journal, claims, ITEM_ID)
+    busy = {key.removeprefix(claims) for key, _record in taken}
     _, first = await entries(journal, queue, ITEM_ID, limit=len(busy) + 1)
     items = ((key.removeprefix(queue), record) for key, record in first)
     return revision, next((item for item in items if item[0] not in busy), None)
@@ -115,8 +115,8 @@ async def _free_item(journal: Journal, name: bytes) -> tuple[Revision, tuple[byt
 async def count(journal: Journal, key: bytes, by: int = 1) -> int:
     """Add ``by`` to the counter at ``key``, and return the new value. Safe for concurrent callers.
 
-    With the default, no two calls return the same. Raises ``OfferUnknown`` if it may have been added, and
-    ``RevisionCompacted`` if it was but the result is compacted; after any other error it was not.
+    With ``by=1``, no two calls return the same value. Raises ``OfferUnknown`` if it may have been added, and
+    ``RevisionCompacted`` if it was added but the result is compacted; after any other error it was not added.
     """
     while True:
         try:
@@ -124,13 +124,13 @@ async def count(journal: Journal, key: bytes, by: int = 1) -> int:
         except OfferRejected as rejected:
             if rejected.receipt.reason is not Reason.ABSENT:
                 raise
-            with suppress(OfferRejected):  # another one has made it
+            with suppress(OfferRejected):  # another client has created it
                 await journal.offer(Offer((Put(key, EMPTY),), expect=((key, 0),)))
         else:
             return int(fields(await journal.get(key, at=revision, timeout_s=None))["count"])
 
 
 def fields(record: Record | None) -> dict[str, Any]:
-    """Return the numbers and sets that ``Adjust`` and its like work on; none of an absent key."""
-    found: dict[str, Any] = {} if record is None or record.value is None else msgpack.unpackb(record.value)
-    return found
+    """Return the map of numbers and sets that ``Adjust`` and the set mutations change; empty if absent."""
+    decoded: dict[str, Any] = {} if record is None or record.value is None else msgpack.unpackb(record.value)
+    return decoded
