@@ -1,7 +1,7 @@
-"""The HTTP server of every process: for those who watch it, and for clients of the API.
+"""The HTTP server that every process uses, for monitoring endpoints and for the API.
 
-``messages`` has what requests and replies are. PURE. ``server`` serves them, on h11 and trio; ``door`` lets
-their senders in, by TLS or plain.
+``messages`` defines requests and responses. PURE. ``server`` serves them, using h11 and trio. ``door``
+accepts connections, with TLS or in plaintext.
 """
 
 from journal.http.door import Door

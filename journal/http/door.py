@@ -1,4 +1,4 @@
-"""How a port is entered: plain or by TLS, at one address, as the first byte says."""
+"""TLS and plaintext on one port: the first byte of a connection selects between them."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ from journal.security.credentials import Credentials, CredentialsUnusable, calle
 from journal.security.policy import Caller
 
 HANDSHAKE = 0x16
-"""The first byte of whoever speaks TLS, and of no HTTP request."""
+"""The first byte of a TLS handshake; no HTTP request starts with it."""
 ALPN = "http/1.1"
 
 
 class Door:
-    """Lets callers in as ``access`` says; None: all, and plain. A renewed certificate is shown at once.
+    """Authenticates connections according to ``access`` (None: plaintext, open to all).
 
-    ``is_revoked`` says of somebody with a certificate whether that counts no more. ``allows_plain``: plain
-    HTTP is served from anywhere, whatever ``access`` says.
+    A renewed certificate is used at once. ``is_revoked`` checks a caller's certificate. With
+    ``allows_plain``, plaintext HTTP is served to any address, regardless of ``access``.
     """
 
     def __init__(
@@ -40,21 +40,21 @@ class Door:
         self._is_revoked = is_revoked
         self._trouble = ""
         if access is not None:
-            # Its own, for it says of its connections that they carry HTTP/1.1.
+            # A separate instance, because ``_newest`` restricts its context's ALPN to HTTP/1.1.
             self._credentials = Credentials(access.credentials.folder)
             self._context = self._newest()
 
     @property
     def scheme(self) -> str:
-        """Of the URLs that lead here."""
+        """The URL scheme of this port."""
         return "http" if self._access is None else "https"
 
     async def enter(
         self, stream: trio.SocketStream, log: FilteringBoundLogger
     ) -> tuple[trio.abc.Stream, Caller]:
-        """Return what to read and write, and who is there. May last: the caller sets the deadline.
+        """Do the TLS handshake, if any; return the stream to use and its ``Caller``. It has no timeout.
 
-        Raises ``trio.BrokenResourceError`` where nobody comes in.
+        Raises ``trio.BrokenResourceError`` if the client disconnects or the handshake fails.
         """
         try:
             address = stream.socket.getpeername()
@@ -62,12 +62,12 @@ class Door:
                 return stream, caller_of(address, None)
         except OSError as error:
             raise trio.BrokenResourceError("the client has disconnected") from error
-        secret = trio.SSLStream(stream, self._usable(log), server_side=True)
-        await secret.do_handshake()
-        return secret, caller_of(address, secret)  # type: ignore[arg-type]  # it has what an SSLObject has
+        tls_stream = trio.SSLStream(stream, self._usable(log), server_side=True)
+        await tls_stream.do_handshake()
+        return tls_stream, caller_of(address, tls_stream)  # type: ignore[arg-type]  # acts as an SSLObject
 
     def refusal(self, caller: Caller) -> str:
-        """Return why a caller that came in is not served; empty: it is."""
+        """Return why a connected caller must be refused, or "" if it may be served."""
         if self._access is None:
             return ""
         who, cluster = caller.identity, self._credentials.identity.cluster
@@ -86,7 +86,7 @@ class Door:
         return context
 
     def _usable(self, log: FilteringBoundLogger) -> ssl.SSLContext:
-        """Return what to speak TLS by: of the newest certificate that is of any use."""
+        """Return the TLS context of the newest valid certificate."""
         try:
             self._context = self._newest()
             self._trouble = ""
@@ -98,13 +98,13 @@ class Door:
 
 
 def is_loopback(address: str) -> bool:
-    """Whether ``host:port`` is on this machine, and reached by nobody else."""
-    found = ipaddress.ip_address(host_of(address))
-    return (getattr(found, "ipv4_mapped", None) or found).is_loopback
+    """Return whether ``host:port`` is a loopback address."""
+    ip = ipaddress.ip_address(host_of(address))
+    return (getattr(ip, "ipv4_mapped", None) or ip).is_loopback
 
 
 async def _first_byte(connection: trio.socket.SocketType) -> int:
-    """Return the first byte that comes, and leave it there. Raises ``OSError``."""
+    """Peek at the first byte without consuming it. Raises ``OSError``."""
     data = await connection.recv(1, socket.MSG_PEEK)
     if not data:
         raise OSError("the client has disconnected")

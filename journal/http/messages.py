@@ -1,4 +1,4 @@
-"""What an HTTP request and its reply are, whoever serves them. PURE."""
+"""HTTP requests and responses, independent of the server. PURE."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ TEXT = "text/plain; charset=utf-8"
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """A whole request."""
+    """An HTTP request with its complete body."""
 
     method: str = "GET"
     path: str = "/"
@@ -27,38 +27,38 @@ class Request:
     """Names are in lower case."""
     body: bytes = b""
     caller: Caller = NOBODY
-    """Who sent it."""
+    """The sender's identity and address."""
 
     @property
     def query(self) -> dict[str, str]:
-        """The query's parameters; of a name that is there twice, the last value."""
+        """The query parameters; for a repeated name, the last value."""
         return dict(parse_qsl(self.query_string, keep_blank_values=True))
 
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """What is answered to a request."""
+    """An HTTP response."""
 
     body: bytes
     status: int = HTTPStatus.OK
     content_type: str = TEXT
     headers: Mapping[str, str] = field(default_factory=dict)
     stream: AsyncIterator[bytes] | None = None
-    """What follows the body bit by bit: each piece when it is there, and no deadline for all of it."""
+    """Chunks to send after ``body``, each as soon as it is available, with no overall deadline."""
     upgrade: Callable[[Any], Awaitable[None]] | None = None
-    """With status 101: gets the connection (``trio.abc.Stream``) and has it to itself until it returns."""
+    """With status 101: a handler that takes over the connection (``trio.abc.Stream``) until it returns."""
     is_finite: bool = False
-    """Whether ``stream`` has an end. If that is not reached the connection breaks, so the client knows."""
+    """True if ``stream`` has an end. If it is cut short, the connection is aborted so the client notices."""
     until: Callable[[], Awaitable[None]] | None = None
-    """Runs beside ``stream``, and ends it by returning: also while no piece comes."""
+    """Runs concurrently with ``stream``, and ends it by returning, even while the stream is idle."""
 
 
 Respond = Callable[[Request], Awaitable[Reply]]
-"""Makes the reply to a request."""
+"""A request handler."""
 
 
 def text(said: str, status: int = HTTPStatus.OK) -> Reply:
-    """Return a reply of one line."""
+    """Return a one-line plain-text response."""
     return Reply(f"{said}\n".encode(), status)
 
 

@@ -1,4 +1,4 @@
-"""RecordIO, as Mesos's APIs stream their events: a length, a line feed, and that many bytes. PURE."""
+"""RecordIO, the framing of Mesos event streams: a length, a line feed, and that many bytes. PURE."""
 
 from __future__ import annotations
 
@@ -8,6 +8,6 @@ from typing import Any
 
 
 def frame(event: Mapping[str, Any]) -> bytes:
-    """Return one record of JSON. Send it as one chunk: some clients need that, ASCII, and a single line."""
+    """Return one JSON record. Send it as one chunk: some clients require that, ASCII, and a single line."""
     data = json.dumps(event, separators=(",", ":")).encode("ascii")
     return b"%d\n%s" % (len(data), data)

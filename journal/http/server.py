@@ -1,12 +1,12 @@
-"""HTTP/1.1 with keep-alive, on h11 and trio.
+"""An HTTP/1.1 server with keep-alive, using h11 and trio.
 
-It runs beside the process's other work, in the same thread, so a reply may be made of the process's state
-without a lock. hypercorn was tried: under trio its 0.18 ends as a whole when one client sends
-bytes that are no HTTP, and it shields its sends from every deadline, so one client that does not
-read holds up the stop. The server in prometheus_client brings a thread, and aiohttp an event loop.
+It runs in the process's main event loop, so a handler can read the process's state without a lock.
+hypercorn 0.18 is unsuitable: under trio the whole server exits when one client sends invalid HTTP, and it
+shields its sends from every deadline, so one client that does not read blocks shutdown. The server in
+prometheus_client needs a thread, and aiohttp another event loop.
 
-What clients can take is bounded (``Limits``). Whatever a connection does ends at most that connection.
-A port speaks TLS and plain (``door``).
+Clients' resource use is bounded (``Limits``). An error on one connection closes only that connection.
+One port serves both TLS and plaintext (``door``).
 """
 
 from __future__ import annotations
@@ -31,43 +31,43 @@ from journal.security.policy import NOBODY, Caller
 RECEIVE_BYTES = 64 * 1024
 GOODBYE_S = 1.0
 OVERFLOW_MAX = 128
-"""Connections past the limit that wait for their first request; a newer one pushes out the oldest."""
+"""Connections over the limit that may wait for their first request; a new one evicts the oldest."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
-    """What clients can take. The defaults are for a few pages that are looked at."""
+    """Resource limits and timeouts. The defaults suit a few monitoring pages."""
 
     connections_max: int = 64
-    """Open at once. A further one replaces an idle one; if all are busy its request gets 503."""
+    """Open connections. A further one evicts an idle one; if all are busy, its request gets 503."""
     files_share: float = 0.1
-    """Their share of the process's budget (``journal.open_files``); the overflow adds a quarter of it."""
+    """Their share of the file descriptor budget (``journal.open_files``); overflow adds a quarter of it."""
     head_bytes_max: int = 16 * 1024
     body_bytes_max: int = 16 * 1024
     larger_bodies: tuple[tuple[str, str, int], ...] = ()
-    """Exceptions to that: a header in lower case, its value, and the bytes for a request that has it."""
+    """Higher body limits for requests with a certain header: (lower-case name, value, maximum bytes)."""
     bodies_bytes_max: int | None = None
-    """Of all bodies that are being read or served. Past it, a request of over ``RECEIVE_BYTES`` gets 429."""
+    """Total bytes of all bodies being read or served. Above it, a body over ``RECEIVE_BYTES`` gets 429."""
     request_timeout_s: float = 20.0
-    """How long a request may take to come, and a piece of its reply to be read."""
+    """Timeout for receiving a request, and for sending each chunk of its response."""
     keep_alive_s: float = 90.0
-    """How long an idle connection is kept: longer than scrapes are apart."""
+    """Timeout of an idle connection; longer than the interval between metrics scrapes."""
     graceful_s: float = 5.0
-    """How long requests that are being served may still take when the server is told to stop."""
+    """Grace period at shutdown for requests in progress."""
     entry_timeout_s: float = 10.0
-    """Where TLS is spoken: how long the first byte may take to come, and what follows to agree on it."""
+    """On a TLS port: timeout for the first byte and the handshake."""
 
     def body_bytes_for(self, headers: Mapping[str, str]) -> int:
-        larger = (most for name, value, most in self.larger_bodies if headers.get(name) == value)
+        larger = (limit for name, value, limit in self.larger_bodies if headers.get(name) == value)
         return max([self.body_bytes_max, *larger])
 
 
 Page = Callable[[Request], Reply]
-"""Makes the reply to GET and HEAD of one path. It must not block."""
+"""A handler for GET and HEAD of one path. It must not block."""
 
 
 def by_path(pages: Mapping[str, Page]) -> Respond:
-    """Return what serves a few fixed pages."""
+    """Return a handler that dispatches to a fixed set of pages by path."""
 
     async def respond(request: Request) -> Reply:
         page = pages.get(request.path)
@@ -81,17 +81,17 @@ def by_path(pages: Mapping[str, Page]) -> Respond:
 
 
 async def listeners(listen: str) -> list[trio.SocketListener]:
-    """Listen on ``host:port``. Raises ``ValueError`` or ``OSError`` that say why not."""
+    """Listen on ``host:port``. Raises ``ValueError`` or ``OSError``."""
     host, port = host_port(listen)
     return await trio.open_tcp_listeners(port, host=host)
 
 
 class HttpServer:
-    """Serves ``respond`` to any number of clients. What it raises is a bug: logged, and answered with 500.
+    """Serves requests with ``respond``. An exception from it is a bug: it is logged, and answered with 500.
 
-    ``refusal`` makes the reply to a request that could not be read, from its status and what is wrong.
-    ``oversized`` does so instead for one whose body is too large, from its head.
-    ``uncounted`` says how many open connections have a limit of their own in place of ``connections_max``.
+    ``refusal`` builds the response to a refused or unreadable request, from a status and a message.
+    ``oversized`` replaces it for a request whose body is too large, and gets the request's head.
+    ``uncounted`` returns the number of open connections that have their own limit, not ``connections_max``.
     """
 
     def __init__(
@@ -124,7 +124,7 @@ class HttpServer:
         return allowed(self._limits.connections_max, self._limits.files_share)
 
     async def serve(self, sockets: list[trio.SocketListener], stop: trio.Event | None = None) -> None:
-        """Serve until cancelled, or until ``stop`` is set: then let what is being served end in time."""
+        """Serve until cancelled, or until ``stop`` is set; then give requests ``graceful_s`` to finish."""
         async with trio.open_nursery() as connections:
             async with trio.open_nursery() as accepting:
                 listen = partial(trio.serve_listeners, handler_nursery=connections)
@@ -143,12 +143,12 @@ class HttpServer:
         await self._serve(_Connection(stream, self._limits, stream.socket.close), stream)
 
     async def serve_entered(self, stream: trio.abc.Stream, caller: Caller, abort: Callable[[], None]) -> None:
-        """Serve a connection that another listener has let in. ``abort`` releases its socket at once."""
+        """Serve a connection that another listener has accepted. ``abort`` closes its socket immediately."""
         await self._serve(_Connection(stream, self._limits, abort, caller), None)
 
     async def _serve(self, connection: _Connection, entering: trio.SocketStream | None) -> None:
         self._connections.add(connection)
-        # Past the limit it displaces nobody until it has sent a request: a leaked connection never does.
+        # Over the limit, it evicts no admitted connection until it sends a request; a leaked one never does.
         (self._overflow if self._admitted.is_full else self._admitted).admit(connection)
         try:
             if entering is not None:
@@ -156,8 +156,8 @@ class HttpServer:
             while await self._exchange(connection):
                 pass
         except (trio.BrokenResourceError, trio.ClosedResourceError, h11.ProtocolError):
-            pass  # the client went away, or speaks something else: its own affair
-        except Exception as error:  # a bug of ours ends this connection and no other
+            pass  # the client disconnected or does not use HTTP: not worth logging
+        except Exception as error:  # a bug closes only this connection
             self._log.error("http.bug", exc_info=error)
         finally:
             self._connections.discard(connection)
@@ -169,7 +169,7 @@ class HttpServer:
                 self._overflow.discard(connection)
 
     def _admit(self, connection: _Connection) -> bool:
-        """Find a place for a connection that has sent a request, unless it has one. False: all are busy."""
+        """Admit a connection that has sent a request, if it is not admitted yet. False: all are busy."""
         if connection in self._admitted:
             self._admitted.touch(connection)
         elif self._admitted.admit(connection):
@@ -179,11 +179,11 @@ class HttpServer:
         return True
 
     def _has_room_for_bodies(self) -> bool:
-        most = self._limits.bodies_bytes_max
-        return most is None or sum(connection.body_bytes for connection in self._connections) <= most
+        limit = self._limits.bodies_bytes_max
+        return limit is None or sum(connection.body_bytes for connection in self._connections) <= limit
 
     async def _exchange(self, connection: _Connection) -> bool:
-        """Read one request and answer it; return whether there may be another one."""
+        """Read one request and send its response; return whether to keep the connection open."""
         connection.is_idle, connection.body_bytes = True, 0
         try:
             request = await connection.request(self._has_room_for_bodies)
@@ -230,14 +230,14 @@ class HttpServer:
 
 
 class BodyTooLarge(Exception):
-    """A request's body is, or says that it is, larger than allowed."""
+    """A request's body, or its declared length, exceeds the limit."""
 
     def __init__(self, head: Request) -> None:
         self.head = head
 
 
 class _NoRoom(Exception):
-    """For a body, beside those of other connections."""
+    """The bodies of all connections together exceed ``bodies_bytes_max``."""
 
 
 class _Connection:
@@ -252,18 +252,18 @@ class _Connection:
         self._limits = limits
         self._h11 = h11.Connection(h11.SERVER, max_incomplete_event_size=limits.head_bytes_max)
         self.is_idle = True
-        """Whether no request is being served."""
+        """True while no request is being served."""
         self.is_evicted = False
         self.body_bytes = 0
-        """Of the request that is being read or served."""
+        """The body size of the request that is being read or served."""
         self._cut = False
-        """Whether a send was cancelled half-way: nothing can follow it."""
+        """True after a send was interrupted; nothing more can be sent."""
         self.patience = trio.CancelScope()
-        """Cancelled when the server stops. In it is what may last: waiting for the next request, and a
-        reply that comes bit by bit."""
+        """Cancelled when the server stops. It encloses long waits: for the next request, and for a
+        streaming response."""
 
     async def enter(self, socket: trio.SocketStream, door: Door, log: FilteringBoundLogger) -> None:
-        """Agree on how to speak. Raises ``trio.BrokenResourceError`` where that fails, or lasts too long."""
+        """Negotiate TLS or plaintext. Raises ``trio.BrokenResourceError`` on failure or timeout."""
         with self.patience:
             self.patience.deadline = trio.current_time() + self._limits.entry_timeout_s
             self._stream, self._caller = await door.enter(socket, log)
@@ -277,12 +277,12 @@ class _Connection:
         self._abort()
 
     async def aclose(self) -> None:
-        """Say goodbye, where TLS has a word for that and it can be said at once, and close."""
+        """Close the connection, sending TLS's close_notify if that takes at most ``GOODBYE_S``."""
         with trio.move_on_after(GOODBYE_S), suppress(trio.BrokenResourceError, trio.ClosedResourceError):
             await self._stream.aclose()
 
     async def request(self, has_room: Callable[[], bool]) -> Request | None:
-        """Return the next request; None where there is none: the client has gone, or was idle too long.
+        """Return the next request, or None if the client has disconnected or was idle for too long.
 
         Raises ``h11.RemoteProtocolError``, ``BodyTooLarge``, ``_NoRoom`` or ``trio.TooSlowError``.
         """
@@ -300,17 +300,17 @@ class _Connection:
                 return None
             assert isinstance(head, h11.Request), head
             headers = {name.decode("latin-1"): value.decode("latin-1") for name, value in head.headers}
-            most = self._limits.body_bytes_for(headers)
-            body = await self._body(headers.get("content-length", "0"), most, has_room)
+            limit = self._limits.body_bytes_for(headers)
+            body = await self._body(headers.get("content-length", "0"), limit, has_room)
         path, _, query = head.target.decode("latin-1").partition("?")
         request = Request(head.method.decode("latin-1"), path, query, headers, body or b"", self._caller)
         if body is None:
             raise BodyTooLarge(request)
         return request
 
-    async def _body(self, length: str, most: int, has_room: Callable[[], bool]) -> bytes | None:
-        """None: it is too large."""
-        if len(length) > 18 or int(length) > most:  # h11 has seen to it that these are digits
+    async def _body(self, length: str, limit: int, has_room: Callable[[], bool]) -> bytes | None:
+        """Read the request body; return None if it exceeds ``limit``."""
+        if len(length) > 18 or int(length) > limit:  # h11 has checked that these are digits
             return None
         if self._h11.they_are_waiting_for_100_continue:
             await self._send(h11.InformationalResponse(status_code=100, headers=[]))
@@ -318,7 +318,7 @@ class _Connection:
         while isinstance(event := await self._event(), h11.Data):
             body += event.data
             self.body_bytes = len(body)
-            if len(body) > most:
+            if len(body) > limit:
                 return None
             if len(body) > RECEIVE_BYTES and not has_room():
                 raise _NoRoom
@@ -332,13 +332,13 @@ class _Connection:
         return event
 
     async def _receive(self) -> bool:
-        """Take in what comes next; return False at the stream's end."""
+        """Feed the next received bytes to h11; return False at the end of the stream."""
         data = await self._stream.receive_some(RECEIVE_BYTES)
         self._h11.receive_data(bytes(data))
         return bool(data)
 
     async def send(self, method: str, reply: Reply, *, last: bool) -> None:
-        """Send a reply. Raises ``trio.BrokenResourceError`` where nobody reads it in time."""
+        """Send a response. Raises ``trio.BrokenResourceError`` if the client does not read it in time."""
         headers = {"content-type": reply.content_type, **reply.headers}
         if reply.stream is None:  # else h11 frames it: in chunks, or up to the connection's end
             headers["content-length"] = str(len(reply.body))
@@ -363,9 +363,9 @@ class _Connection:
         await self._send(h11.EndOfMessage())
 
     async def hand_over(self, reply: Reply, use: Callable[[trio.abc.Stream], Awaitable[None]]) -> None:
-        """Leave HTTP behind, and let ``use`` speak something else until the server stops.
+        """Upgrade the connection, and let ``use`` run another protocol on it until the server stops.
 
-        Raises ``h11.LocalProtocolError`` where the request did not ask for that.
+        Raises ``h11.LocalProtocolError`` if the request did not ask for an upgrade.
         """
         if self._h11.trailing_data[0]:
             raise trio.BrokenResourceError("it did not wait for the response")
@@ -375,16 +375,16 @@ class _Connection:
             await use(self._stream)
 
     async def _stream_out(self, pieces: AsyncIterator[bytes], reply: Reply) -> None:
-        """Send pieces as they come, until they end, the server stops, or the client has gone."""
+        """Send chunks as they come, until they end, the server stops, or the client disconnects."""
         is_gone = is_whole = False
-        trouble: Exception | None = None
+        failure: Exception | None = None
 
         async def watch() -> None:
             nonlocal is_gone
             try:
                 while await self._receive():
                     if len(self._h11.trailing_data[0]) > RECEIVE_BYTES:
-                        return  # it sends on, and will be read when its turn comes
+                        return  # a pipelining client: read the rest after this response
             except trio.BrokenResourceError:
                 pass
             is_gone = True
@@ -405,18 +405,18 @@ class _Connection:
                             await self._send(h11.Data(data=piece))
                     is_whole = True
                 except Exception as error:  # kept, because the nursery would wrap it in a group
-                    trouble = error
+                    failure = error
                 sending.cancel_scope.cancel()
         self.patience = trio.CancelScope()
-        if trouble is not None:
-            raise trouble
+        if failure is not None:
+            raise failure
         if is_gone:
             raise trio.BrokenResourceError("the client has disconnected")
         if reply.is_finite and not is_whole:
             raise trio.BrokenResourceError("the server stopped during the response")
 
     async def refuse(self, reply: Reply) -> None:
-        """Say what is wrong with a request that could not be read, as far as that is still possible."""
+        """Send an error response and mark the connection for closing, unless a response has already begun."""
         if self._h11.our_state in (h11.IDLE, h11.SEND_RESPONSE):
             await self.send("", reply, last=True)
 
@@ -432,7 +432,7 @@ class _Connection:
         self._cut = False
 
     def next(self) -> bool:
-        """Make ready for another request on this connection; return False if there can be none."""
+        """Prepare for the next request; return False if the connection cannot be reused."""
         if self._h11.our_state is not h11.DONE or self._h11.their_state is not h11.DONE:
             return False
         self._h11.start_next_cycle()

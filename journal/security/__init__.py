@@ -1,18 +1,18 @@
-"""Who is who: identities, the certificates that prove them, and what each may do.
+"""Authentication, authorization and secrets: identities, their certificates, and their permissions.
 
 ===============  ====================================================================================
-``identity``     what an identity is, and which client ids and leases are its own. PURE
-``policy``       who calls, and the rules that a node asks before it serves. PURE
-``credentials``  the folder of one identity: its key, its certificate, and whom it trusts; TLS by them
-``access``       how a program speaks to nodes: plain, or by an identity
-``alerts``       a server's side of TLS that says why it refuses
-``authority``    what signs certificates, and ``registrar``, which does so for whoever may have one
-``keyring``      the authorities' keys on the nodes' disks
-``rotation``     how the authority is exchanged while all go on. PURE
-``tokens``       what lets somebody in, once. PURE
-``life``         how long a certificate lasts, and when to worry. PURE
-``records``      what the journal keeps of all that: tokens, and whose certificates count no more. PURE
-``vault``        seals what the journal may hold and nobody may read there
-``audit``        the log of who was let in, refused, and given what
+``identity``     identities, and the client ids and lease ids that each owns. PURE
+``policy``       callers, and the authorization checks that a node makes. PURE
+``credentials``  an identity's directory (key, certificate, trusted CAs) and its TLS contexts
+``access``       a program's connection security: plaintext, or TLS with an identity
+``alerts``       makes a TLS server send its alert when a handshake fails
+``authority``    the certificate authority (CA); ``registrar`` issues certificates with it
+``keyring``      the CA keys on the nodes' disks
+``rotation``     the steps of a CA rotation without downtime. PURE
+``tokens``       single-use join tokens. PURE
+``life``         certificate lifetimes, renewal times and expiry alarms. PURE
+``records``      security records in the journal: CAs, tokens, issued and revoked certificates. PURE
+``vault``        encryption of secrets that are stored in the journal
+``audit``        the audit log of logins, refusals and grants
 ===============  ====================================================================================
 """

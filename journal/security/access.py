@@ -1,4 +1,4 @@
-"""How a program speaks to nodes: plain, or by an identity. Without one, nothing of TLS is imported."""
+"""A client's choice between plaintext and TLS. Without an identity, no TLS module is imported."""
 
 from __future__ import annotations
 
@@ -15,45 +15,45 @@ if TYPE_CHECKING:
 IDENTITY_VARIABLE = "SYNOD_IDENTITY"
 TLS_VARIABLE = "SYNOD_TLS"
 TLS_CHOICES = ("off", "allow", "local", "require")
-"""As ``credentials.Tls`` has them; a test compares the two."""
+"""The values of ``credentials.Tls``; a test checks that they match."""
 
 
 class Access(NamedTuple):
-    """An identity, and whether nodes that speak plain only are spoken to all the same."""
+    """An identity's credentials, and the policy for falling back to plaintext."""
 
     credentials: Credentials
     tls: Tls
 
     def may_be_plain(self, address: str) -> bool:
-        """Whether to speak plain to a node that knows no TLS, and is at this IP address."""
+        """Return whether plaintext is allowed with a peer at this IP address that does not use TLS."""
         if self.tls == "local":
             from ipaddress import ip_address
 
-            found = ip_address(address.partition("%")[0] or "::")
-            return (getattr(found, "ipv4_mapped", None) or found).is_loopback
+            ip = ip_address(address.partition("%")[0] or "::")
+            return (getattr(ip, "ipv4_mapped", None) or ip).is_loopback
         return self.tls == "allow"
 
 
 class Terms(TypedDict):
-    """What ``journal.client.connect`` takes of an access."""
+    """The security keyword arguments of ``journal.client.connect``."""
 
     identity: Credentials | None
     tls: str
 
 
 def terms(access: Access | None) -> Terms:
-    """Return how to connect by an access, whatever the environment says; None: plain."""
+    """Return ``connect`` arguments for ``access`` (None: plaintext) that override the environment."""
     if access is None:
         return {"identity": None, "tls": "off"}
     return {"identity": access.credentials, "tls": access.tls}
 
 
 def find_access(identity: str | Path | Credentials | None = None, tls: str | None = None) -> Access | None:
-    """Return how to speak to nodes; None: plain, as nobody.
+    """Resolve the connection security settings; return None for anonymous plaintext.
 
-    ``identity``: its folder, or what was read from it; None: what SYNOD_IDENTITY names, if anything. ``tls``:
-    one of ``TLS_CHOICES``; None: what SYNOD_TLS says, else "require" with an identity, and "off" without.
-    Raises ``InvalidRequest``, and ``CredentialsUnusable`` where the folder is no good.
+    ``identity``: its directory, or loaded credentials; None: SYNOD_IDENTITY, if set. ``tls``: one of
+    ``TLS_CHOICES``; None: SYNOD_TLS, else "require" with an identity, and "off" without.
+    Raises ``InvalidRequest``, or ``CredentialsUnusable`` if the directory holds no valid identity.
     """
     identity = identity or os.environ.get(IDENTITY_VARIABLE)
     tls = tls or os.environ.get(TLS_VARIABLE) or ("require" if identity else "off")
@@ -67,5 +67,5 @@ def find_access(identity: str | Path | Credentials | None = None, tls: str | Non
         )
     from journal.security.credentials import Credentials, Tls
 
-    read = identity if isinstance(identity, Credentials) else Credentials(identity)
-    return Access(read, Tls(tls))
+    credentials = identity if isinstance(identity, Credentials) else Credentials(identity)
+    return Access(credentials, Tls(tls))

@@ -1,8 +1,8 @@
-"""A server's side of TLS that says why it refuses.
+"""Makes a TLS server send its alert when it rejects a handshake.
 
-OpenSSL has the alert ready that tells a client why its certificate is not accepted. But asyncio and trio hang
-up without sending it, and the client would take that for a node that ends. So a handshake that has failed
-seems to wait for more: then they send what is ready. It fails at the next word, or when its time is over.
+OpenSSL prepares an alert that tells the client why its certificate was rejected. But asyncio and trio close
+the connection without sending it, which the client would mistake for a node shutting down. So a failed
+handshake first reports "want read", which makes them flush the alert. It fails at the next read or timeout.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import ssl
 
 
 class Telling(ssl.SSLObject):
-    """For ``SSLContext.sslobject_class``."""
+    """An ``SSLContext.sslobject_class`` that delays a handshake error until the alert has been sent."""
 
     _failure: ssl.SSLError | None = None
 

@@ -1,7 +1,7 @@
-"""The log of who was let in, refused, and given what: one JSON object a line, never a secret.
+"""The audit log of logins, refusals and grants: one JSON object per line, never containing a secret.
 
-It is apart from a process's other log: for those who ask later who did what, from where. What was committed
-is not in it: the journal itself says who offered that.
+It is separate from the process's main log, and records who did what and from which address. Commits are not
+in it, since the journal itself records who offered each.
 """
 
 from __future__ import annotations
@@ -17,23 +17,23 @@ from typing import Any
 from journal.security.policy import Caller
 
 BYTES_MAX = 64 * 1024 * 1024
-"""Of the file; then it becomes ``NAME.1``, and the one before goes."""
+"""Maximum file size. The file is then rotated to ``NAME.1``, replacing the previous one."""
 PLACE = Path("audit") / "audit.log"
-"""Where it is in the folder of a process. Not in a node's data folder itself: LevelDB takes every ``*.log``
-there for its own."""
+"""The log's path within a process's directory. It is in a subdirectory, because LevelDB treats every
+``*.log`` in a node's data directory as its own."""
 TEXT_MAX = 1_000
-"""Characters of one value: callers choose some of them."""
+"""Maximum characters per value, since callers control some values."""
 REPEATS_MAX, REPEATS_S = 120, 60.0
-"""So many refusals of one caller are written in so many seconds, and then one that says so: nobody
-pushes the others' entries out of the file in a moment."""
+"""Rate limit for one caller's refusals: entries per period in seconds. One further entry notes the omission.
+This keeps a single caller from quickly rotating other entries out of the log."""
 LOGIN_S = 3_600.0
-"""A certificate that comes from one host again and again is noted once in so long."""
+"""Repeated logins with one certificate from one host are logged once per this interval."""
 COUNTED_MAX = 10_000
-"""Callers that either of these is kept track of for."""
+"""Maximum number of callers tracked for each of these two limits."""
 
 
 class _Counts:
-    """How often each thing happened in the present period."""
+    """Occurrence counts per key in the current time window."""
 
     def __init__(self, period_s: float) -> None:
         self._period_s = period_s
@@ -50,8 +50,8 @@ class _Counts:
 
 
 class Audit:
-    """Appends to a file, which it makes with the first word; without one it does nothing. What cannot be
-    written must not stop anybody."""
+    """Appends to the audit log, creating the file on the first write; does nothing if ``path`` is None.
+    Write errors are ignored, so that they never fail a request."""
 
     def __init__(self, path: Path | None) -> None:
         self._path = path
@@ -59,16 +59,16 @@ class Audit:
         self._refusals, self._logins = _Counts(REPEATS_S), _Counts(LOGIN_S)
 
     def login(self, caller: Caller) -> None:
-        """Note that somebody came in by a certificate."""
+        """Log that a caller authenticated with a certificate."""
         self.hourly("login", caller, serial=str(caller.serial))
 
     def hourly(self, event: str, caller: Caller, **fields: str) -> None:
-        """Note ``event``, unless the same was noted of this caller within ``LOGIN_S``."""
+        """Log ``event``, unless an identical one was logged for this caller within ``LOGIN_S``."""
         if self._logins.add((event, caller.identity, _host(caller), *fields.values())) == 1:
             self.write(event, caller, **fields)
 
     def write(self, event: str, caller: Caller, **fields: Any) -> None:
-        """Note ``event``, such as ``refused``, and what there is to say of it."""
+        """Log ``event``, such as ``refused``, with its fields."""
         if self._path is None:
             return
         repeats = self._refusals.add((caller.identity, _host(caller))) if event == "refused" else 0
@@ -83,7 +83,7 @@ class Audit:
             "from": caller.address,
             **{name: value[:TEXT_MAX] if isinstance(value, str) else value for name, value in fields.items()},
         }
-        line = json.dumps(entry, ensure_ascii=True, default=str) + "\n"  # ASCII: no terminal obeys it
+        line = json.dumps(entry, ensure_ascii=True, default=str) + "\n"  # ASCII: no terminal escapes
         try:
             if self._size + len(line) > BYTES_MAX:
                 self._path.replace(self._path.with_name(f"{self._path.name}.1"))

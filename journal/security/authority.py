@@ -1,4 +1,4 @@
-"""What signs certificates: the key of a cluster's authority, which nothing but its nodes' disks holds."""
+"""The cluster's certificate authority (CA). Its private key is stored only on the nodes' disks."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ from journal.security.identity import Identity
 LIFE = timedelta(days=90)
 AUTHORITY_LIFE = timedelta(days=3650)
 BACKDATED = timedelta(hours=1)
-"""Clocks of machines differ."""
+"""Certificates are backdated by this much to tolerate clock skew."""
 
 
 class Authority:
-    """Signs. ``new`` makes one; ``pack`` and ``unpack`` are for the nodes' disks."""
+    """A CA's key and certificate. ``new`` creates one; ``pack`` and ``unpack`` serialize it for storage."""
 
     def __init__(
         self, key: ec.EllipticCurvePrivateKey, certificate: x509.Certificate, endorsed: bytes = b""
@@ -34,16 +34,16 @@ class Authority:
         self._key = key
         self.certificate = certificate
         self.endorsed = endorsed
-        """Where it takes another one's place: that one's word for it (PEM). Sent along with what it signs, it
-        convinces those who have not heard of it yet."""
+        """This CA's certificate cross-signed by its predecessor (PEM), if any. It is sent in certificate
+        chains, so that peers that trust only the old CA accept them."""
 
     @classmethod
     def new(cls, cluster: str, before: Authority | None = None) -> Authority:
-        """Make one; ``before``: in whose place."""
+        """Create a CA. ``before`` is the CA that it replaces, which cross-signs it."""
         key = ec.generate_private_key(ec.SECP256R1())
-        made = NameOID.SERIAL_NUMBER, f"{new_serial() >> 64:x}"  # two of one name would be mixed up
-        names = (NameOID.COMMON_NAME, f"Synod {cluster}"[:64]), made
-        name = x509.Name([x509.NameAttribute(*each) for each in names])
+        serial = NameOID.SERIAL_NUMBER, f"{new_serial() >> 64:x}"  # CAs with one subject would be confused
+        names = (NameOID.COMMON_NAME, f"Synod {cluster}"[:64]), serial
+        name = x509.Name([x509.NameAttribute(*attribute) for attribute in names])
         above = before.certificate.serial_number if before is not None else 0
         certificate = _authority(name, name, key.public_key(), key, above)
         if before is None:
@@ -53,17 +53,17 @@ class Authority:
 
     @property
     def pem(self) -> bytes:
-        """Its certificate, for those who are to trust it."""
+        """The CA's certificate, for trust stores."""
         return self.certificate.public_bytes(serialization.Encoding.PEM)
 
     @property
     def expires_at(self) -> float:
-        """In seconds since 1970."""
+        """The expiry time of its certificate, as Unix time."""
         return self.certificate.not_valid_after_utc.timestamp()
 
     @property
     def fingerprint(self) -> str:
-        """The SHA-256 of its certificate, in hex: by it a stranger knows it again."""
+        """The SHA-256 of its certificate, in hex. A joining machine verifies the CA with it."""
         return self.certificate.fingerprint(hashes.SHA256()).hex()
 
     def pack(self) -> bytes:
@@ -71,7 +71,7 @@ class Authority:
 
     @classmethod
     def unpack(cls, data: bytes) -> Authority:
-        """Raises ``ValueError``."""
+        """Parse the output of ``pack``. Raises ``ValueError``."""
         key = serialization.load_pem_private_key(data, None)
         if not isinstance(key, ec.EllipticCurvePrivateKey):
             raise ValueError("a CA's key must be an elliptic-curve key")  # noqa: TRY004
@@ -88,8 +88,8 @@ class Authority:
     ) -> bytes:
         """Return a certificate (PEM) of ``who`` for a public key (PEM). Raises ``ValueError``.
 
-        ``hosts``: names and addresses by which programs reach it that know no identities, such as browsers.
-        ``above``: a serial that its own is to be above, whatever this machine's clock says.
+        ``hosts``: extra names and addresses, for clients that verify host names, such as browsers.
+        ``above``: the serial will be greater than this, regardless of this machine's clock.
         """
         key = serialization.load_pem_public_key(public_key)
         if not isinstance(key, ec.EllipticCurvePublicKey):
@@ -101,7 +101,7 @@ class Authority:
         ]
         subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, who.short)])
         now = datetime.now(UTC)
-        end = min(now + life, self.certificate.not_valid_after_utc)  # after it nobody would believe this one
+        end = min(now + life, self.certificate.not_valid_after_utc)  # it cannot outlive its CA
         serial = max(new_serial(), above + 1)
         builder = _builder(
             subject, self.certificate.subject, key, now, end, self._key.public_key(), serial=serial
@@ -127,19 +127,19 @@ def new_key() -> tuple[bytes, bytes]:
 
 
 def write_identity(folder: Path, private_key: bytes, certificate: bytes, trusted: Sequence[bytes]) -> None:
-    """Write the folder of an identity (``credentials``). Each file is exchanged as a whole."""
+    """Write an identity's directory (see ``credentials``). Each file is replaced atomically."""
     folder.mkdir(parents=True, exist_ok=True, mode=0o700)
     write_whole(folder / TRUSTED, b"".join(trusted), 0o644)
     write_whole(folder / OWN, private_key + certificate, 0o600)
 
 
 def write_whole(path: Path, data: bytes, mode: int) -> None:
-    """Put a file into another one's place, durably, readable by ``mode`` from its first byte on."""
+    """Replace a file atomically and durably. It has the permissions ``mode`` from its creation on."""
     fresh = path.with_name(f".{path.name}.{os.getpid()}")
     descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode)
     try:
         with os.fdopen(descriptor, "wb") as file:
-            if os.geteuid() == 0:  # a renewal by sudo must not take the file from the user whose folder it is
+            if os.geteuid() == 0:  # after a renewal with sudo, the directory's owner must still own the file
                 owner = path.parent.stat()
                 with contextlib.suppress(OSError):
                     os.fchown(descriptor, owner.st_uid, owner.st_gid)
@@ -159,7 +159,7 @@ def _authority(
     signer: ec.EllipticCurvePrivateKey,
     above: int = 0,
 ) -> x509.Certificate:
-    """Return an authority's certificate. It may endorse one other authority, which takes its place."""
+    """Return a CA certificate. Its path length of 1 lets it cross-sign its successor."""
     now = datetime.now(UTC)
     serial = max(new_serial(), above + 1)
     builder = _builder(name, issuer, public, now, now + AUTHORITY_LIFE, signer.public_key(), serial)
@@ -190,12 +190,12 @@ def _builder(
 
 
 def new_serial() -> int:
-    """Return a number that rises with time, so that all certificates from before a moment can be revoked."""
+    """Return a serial that increases with time, so that all certificates before a moment can be revoked."""
     return time.time_ns() // 1_000_000 << 64 | int.from_bytes(os.urandom(8), "big")
 
 
 def serial_of(certificate: bytes) -> int:
-    """Return the serial of a certificate (PEM). Of two authorities the later one has the higher."""
+    """Return the serial of a certificate (PEM). A later CA always has a higher serial."""
     return x509.load_pem_x509_certificate(certificate).serial_number
 
 

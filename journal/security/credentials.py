@@ -1,11 +1,11 @@
-"""The folder of one identity: its key, its certificate, and whom it trusts; and TLS by them.
+"""An identity's directory (key, certificate and trusted CAs), and the TLS contexts built from it.
 
 ================  ======================================================================================
-``identity.pem``  the private key and the certificate: one file, for they are exchanged together (0600)
-``trusted.pem``   the certificates of the authorities whose word counts
+``identity.pem``  the private key and the certificate, in one file to be replaced atomically (0600)
+``trusted.pem``   the certificates of the trusted CAs
 ================  ======================================================================================
 
-Files are read again when they have changed: a renewed certificate counts from the next connection on, without
+The files are reloaded when they change, so a renewed certificate is used from the next connection on, without
 a restart.
 """
 
@@ -26,35 +26,35 @@ from journal.security.policy import Caller
 OWN = "identity.pem"
 TRUSTED = "trusted.pem"
 UNLISTED = "unlisted"
-"""An empty file beside an identity of ``synod ca issue``, until a command has used it."""
+"""A marker file in an identity created by ``synod ca issue``; removed once a command has used it."""
 ALPN = ("h2", "http/1.1")
 
 
 class CredentialsUnusable(JournalError):
-    """The folder has no identity, or one that cannot be used; the text says why."""
+    """The directory has no identity, or an invalid one; the message says why."""
 
 
 class Tls(StrEnum):
-    """Who is heard at a port, or spoken to."""
+    """The TLS mode of a listener or a client."""
 
     OFF = "off"
-    """All is plain, and nobody is known."""
+    """Plaintext only; all callers are anonymous."""
     ALLOW = "allow"
-    """TLS by whoever can, plain by the others."""
+    """TLS if the peer supports it, else plaintext."""
     LOCAL = "local"
-    """TLS, and plain from this machine only."""
+    """TLS; plaintext only on this machine."""
     REQUIRE = "require"
-    """TLS alone."""
+    """TLS only."""
 
 
 def host_name_of(role: Role) -> str:
-    """Return the host name that certificates of a role have, and no others: so a client that expects a node
-    is not answered by an agent. It is in no DNS."""
+    """Return the host name that only this role's certificates contain. Host name verification then keeps
+    an agent from impersonating a node. The name is not in DNS."""
     return f"{role}.synod.internal"
 
 
 class Credentials:
-    """See the module. Raises ``CredentialsUnusable``, then and later, where the files are no good."""
+    """An identity loaded from its directory. Any use raises ``CredentialsUnusable`` for invalid files."""
 
     def __init__(self, folder: str | Path) -> None:
         self.folder = Path(folder)
@@ -64,7 +64,7 @@ class Credentials:
 
     @property
     def expires_at(self) -> float:
-        """When the certificate ends, in seconds since 1970."""
+        """The certificate's expiry time, as Unix time."""
         self._refresh()
         return self._life.ends_at
 
@@ -74,18 +74,18 @@ class Credentials:
         return self._life
 
     def server_context(self) -> ssl.SSLContext:
-        """Return what a port speaks TLS by: it asks for a certificate, and serves who has none as nobody."""
+        """Return a listener's TLS context. A client certificate is optional; without it one is anonymous."""
         self._refresh()
         if "server" not in self._contexts:
             context = self._context(ssl.PROTOCOL_TLS_SERVER)
             context.verify_mode = ssl.CERT_OPTIONAL
-            context.num_tickets = 0  # who comes again shows again who it is
+            context.num_tickets = 0  # no session resumption: each connection presents its certificate
             self._contexts["server"] = context
         return self._contexts["server"]
 
     def client_context(self, *extra_protocols: str) -> ssl.SSLContext:
-        """Return what a port is spoken to by. The server's name to give is ``host_name_of`` the role that is
-        expected there. ``extra_protocols`` are offered after those of ``ALPN``."""
+        """Return a client's TLS context. As the server name, pass ``host_name_of`` the expected role.
+        ``extra_protocols`` are offered after those of ``ALPN``."""
         self._refresh()
         name = " ".join(("client", *extra_protocols))
         if name not in self._contexts:
@@ -117,18 +117,18 @@ class Credentials:
     def _read(self) -> Identity:
         seen = self._stamps()
         try:
-            # The standard library tells the fields of a file's certificate by this function alone.
+            # The standard library has no other function that decodes a certificate file.
             certificate = ssl._ssl._test_decode_cert(str(self.folder / OWN))  # type: ignore[attr-defined]
         except (OSError, ssl.SSLError) as error:
             raise self._unusable(f"{OWN} holds no certificate ({error})") from None
-        found = identity_of(certificate)
-        if found is None:
+        who = identity_of(certificate)
+        if who is None:
             raise self._unusable(f"the certificate in {OWN} names no identity")
         self._seen = seen
         made_at = issued_at(int(certificate["serialNumber"], 16))
         self._life = Life(made_at, ssl.cert_time_to_seconds(certificate["notAfter"]))
         self._contexts.clear()
-        return found
+        return who
 
     def _unusable(self, why: str) -> CredentialsUnusable:
         return CredentialsUnusable(f"no usable identity in {self.folder}: {why}")
@@ -138,7 +138,7 @@ class Credentials:
 
 
 def load_identity(context: ssl.SSLContext, file: str | Path) -> None:
-    """OpenSSL opens the file for the certificate, and again for the key. A renewal may come in between."""
+    """Load the key and certificate, retrying once: OpenSSL opens the file twice, and may race a renewal."""
     try:
         context.load_cert_chain(file)
     except ssl.SSLError:
@@ -146,7 +146,7 @@ def load_identity(context: ssl.SSLContext, file: str | Path) -> None:
 
 
 def caller_of(address: Any, tls: ssl.SSLObject | ssl.SSLSocket | None) -> Caller:
-    """Return who made a connection. ``address``: as sockets tell it; ``tls``: None where it came plain."""
+    """Return a connection's caller. ``address``: from ``getpeername``. ``tls``: None for plaintext."""
     host, port = address[:2] if isinstance(address, tuple) else ("", 0)
     where = endpoint_of(host, port) if host else ""
     if tls is None:
@@ -155,13 +155,13 @@ def caller_of(address: Any, tls: ssl.SSLObject | ssl.SSLSocket | None) -> Caller
 
 
 def caller_by(certificate: dict[str, Any] | None, address: str) -> Caller:
-    """Return who is at the other end of a TLS connection, by the certificate that it has shown."""
+    """Return the caller of a TLS connection, given the certificate that it presented, if any."""
     serial = int(str((certificate or {}).get("serialNumber", "0")), 16)
     return Caller(identity_of(certificate), address, True, serial)
 
 
 def identity_of(certificate: dict[str, Any] | None) -> Identity | None:
-    """Return whom a certificate names that TLS has verified (``SSLSocket.getpeercert``); None: nobody."""
+    """Return the identity in a verified certificate (from ``SSLSocket.getpeercert``), or None."""
     for kind, value in (certificate or {}).get("subjectAltName", ()):
         if kind == "URI":
             try:

@@ -1,8 +1,8 @@
-"""Who a process or a person is: ``synod://CLUSTER/ROLE/NAME``. PURE.
+"""Identities of processes and people: ``synod://CLUSTER/ROLE/NAME``. PURE.
 
-An identity's certificate names it. What it makes in the journal names it as well, without a table that says
-so: its client ids begin with its role and name, and its leases' ids hold a digest of them. So every commit
-tells who offered it, and nobody offers under another one's id, or ends another one's lease.
+An identity is stated in its certificate. Ownership in the journal needs no lookup table: an identity's client
+ids begin with its role and name, and its lease ids contain a digest of them. So every commit shows who
+offered it, and no caller can offer under another's client id or revoke another's lease.
 """
 
 from __future__ import annotations
@@ -16,24 +16,24 @@ from typing import Final, NamedTuple
 from journal.limits import CLIENT_ID_BYTES_MAX
 
 NAME_MAX: Final = 40
-"""Characters of a name: with the longest role it leaves 13 random bytes of a client id."""
+"""Maximum length of a name. With the longest role, it leaves 13 random bytes in a client id."""
 
 _SCHEME: Final = "synod://"
 _NAME: Final = re.compile(rf"[A-Za-z0-9][A-Za-z0-9._-]{{0,{NAME_MAX - 1}}}")
 _CLUSTER: Final = re.compile(r"[A-Za-z0-9._~-]{1,255}")
 
 OWNED_LEASE: Final = 1 << 52
-"""The ids of leases that belong to an identity are from this up to its double, so that readers of JSON keep
-them whole. Those that are drawn without an identity are below."""
+"""Lease ids owned by an identity range from this to twice this, so that JSON parsers read them exactly.
+Anonymous clients' lease ids are below it."""
 _RANDOM_BITS: Final = 26
 
 
 class IdentityInvalid(ValueError):
-    """A text that names no identity."""
+    """A string is not a valid identity."""
 
 
 class Role(StrEnum):
-    """What an identity is for; ``docs/reference/security.md`` has what each may do."""
+    """An identity's role. ``docs/reference/security.md`` lists each role's permissions."""
 
     NODE = "node"
     OPERATOR = "operator"
@@ -45,7 +45,7 @@ class Role(StrEnum):
 
 
 class Identity(NamedTuple):
-    """Of a process or a person. Make one with ``identity``, which checks it, or ``parse_identity``."""
+    """The identity of a process or person. Create it with ``identity`` (validated) or ``parse_identity``."""
 
     cluster: str
     role: Role
@@ -60,12 +60,12 @@ class Identity(NamedTuple):
         return f"{self.role}/{self.name}"
 
     def new_client(self, rng: Random) -> bytes:
-        """Return a client id of this identity, never used before."""
+        """Return a new random client id owned by this identity."""
         start = f"{self.short}:".encode()
         return start + rng.randbytes(min(16, CLIENT_ID_BYTES_MAX - len(start)))
 
     def new_lease(self, rng: Random) -> int:
-        """Return a lease id of this identity, never used before."""
+        """Return a new random lease id owned by this identity."""
         return self._leases + rng.getrandbits(_RANDOM_BITS)
 
     def owns_lease(self, lease: int) -> bool:
@@ -78,7 +78,7 @@ class Identity(NamedTuple):
 
 
 def identity(cluster: str, role: str, name: str) -> Identity:
-    """Return an identity. Raises ``IdentityInvalid``."""
+    """Validate the parts and return an identity. Raises ``IdentityInvalid``."""
     if not _CLUSTER.fullmatch(cluster):
         raise IdentityInvalid(f"cluster {cluster!r} is not 1 to 255 letters, digits and any of . _ ~ -")
     if role not in set(Role):
@@ -91,7 +91,7 @@ def identity(cluster: str, role: str, name: str) -> Identity:
 
 
 def parse_identity(text: str) -> Identity:
-    """Return the identity that ``text`` names in full. Raises ``IdentityInvalid``."""
+    """Parse a full identity URI. Raises ``IdentityInvalid``."""
     parts = text.removeprefix(_SCHEME).split("/")
     if not text.startswith(_SCHEME) or len(parts) != 3:
         raise IdentityInvalid(f"{text!r} is not {_SCHEME}CLUSTER/ROLE/NAME")
@@ -99,15 +99,15 @@ def parse_identity(text: str) -> Identity:
 
 
 def is_node(who: Identity | None, node: int) -> bool:
-    """Whether an identity is that of the node with this number."""
+    """Return whether ``who`` is the identity of the node with this id."""
     return who is not None and who.role is Role.NODE and who.name == str(node)
 
 
 def owner_of(client: bytes) -> str:
-    """Return the role and name (``Identity.short``) that a client id belongs to; empty: to nobody."""
+    """Return the role and name (``Identity.short``) that own a client id; empty if it is anonymous."""
     start, colon, _random = client.partition(b":")
     role, slash, name = start.partition(b"/")
     if not (colon and slash and name.isascii()):
         return ""
-    is_one = role.decode("ascii", "replace") in set(Role) and _NAME.fullmatch(name.decode("ascii"))
-    return start.decode("ascii") if is_one else ""
+    is_valid = role.decode("ascii", "replace") in set(Role) and _NAME.fullmatch(name.decode("ascii"))
+    return start.decode("ascii") if is_valid else ""

@@ -1,9 +1,9 @@
-"""What only nodes have in the folder of their identity, beside the keys that seal (``vault``).
+"""The CA keys and related files in a node's identity directory. For its encryption keys, see ``vault``.
 
 ====================  ===================================================================================
-``authority/*.pem``   an authority each, with its key (``Authority.pack``); named by its fingerprint
-``tokens/*.json``     join tokens of before there was a journal to keep them: those that ``synod init`` made
-``issued/*.pem``      certificates that were signed on this disk, until the node has told the journal of them
+``authority/*.pem``   one CA per file, with its key (``Authority.pack``); named by its fingerprint
+``tokens/*.json``     join tokens that ``synod init`` created before the journal existed
+``issued/*.pem``      certificates signed offline, until the node has recorded them in the journal
 ====================  ===================================================================================
 """
 
@@ -22,15 +22,15 @@ AUTHORITIES = "authority"
 TOKENS = "tokens"
 ISSUED = "issued"
 OPERATOR = "operator"
-"""Where the first operator's identity is, within the first node's."""
+"""The first operator's identity directory, inside the first node's."""
 
 
 _unpacked = lru_cache(maxsize=8)(Authority.unpack)
-"""Every agent asks for the CAs now and then, and parsing a key is slow."""
+"""Cached, because every agent polls for the CAs and parsing a key is slow."""
 
 
 class Keyring:
-    """In the folder of a node's identity. Raises ``CredentialsUnusable`` where it cannot be read."""
+    """Access to these files in one directory. Raises ``CredentialsUnusable`` if they cannot be read."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -40,19 +40,19 @@ class Keyring:
         return (self._folder / AUTHORITIES).exists()
 
     def authorities(self) -> dict[str, Authority]:
-        """Return the authorities by their fingerprints, the newest last. There is one at least."""
+        """Return the CAs by fingerprint, the newest last. There is at least one."""
         folder = self._folder / AUTHORITIES
         try:
-            read = [_unpacked(file.read_bytes()) for file in folder.glob("*.pem")]
+            loaded = [_unpacked(file.read_bytes()) for file in folder.glob("*.pem")]
         except (OSError, ValueError) as error:
             raise CredentialsUnusable(f"{folder} cannot be read: {error}") from None
-        if not read:
+        if not loaded:
             raise CredentialsUnusable(f"{folder} holds no CA key: only nodes have it")
-        read.sort(key=lambda authority: authority.certificate.serial_number)
-        return {authority.fingerprint: authority for authority in read}
+        loaded.sort(key=lambda authority: authority.certificate.serial_number)
+        return {authority.fingerprint: authority for authority in loaded}
 
     def take_in(self, authorities: Iterable[bytes]) -> None:
-        """Keep authorities that another node has as well. Raises ``ValueError`` for what is none."""
+        """Store packed CAs received from another node. Raises ``ValueError`` if one is malformed."""
         folder = self._folder / AUTHORITIES
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         for packed in authorities:
@@ -62,24 +62,24 @@ class Keyring:
                 write_whole(file, authority.pack(), 0o600)
 
     def forget_before(self, oldest: bytes) -> None:
-        """Forget the authorities that were before this one (PEM). A later one stays: the journal may be about
-        to tell of it."""
+        """Delete the CAs older than ``oldest`` (PEM). Newer ones are kept: the journal may be about to
+        list them."""
         for fingerprint, authority in list(self.authorities().items())[:-1]:
             if authority.certificate.serial_number < serial_of(oldest):
                 (self._folder / AUTHORITIES / f"{fingerprint}.pem").unlink(missing_ok=True)
 
     def note_issued(self, certificate: bytes) -> None:
-        """Keep a certificate (PEM) that was signed here, without the journal."""
+        """Store a certificate (PEM) that was signed offline, without the journal."""
         folder = self._folder / ISSUED
         folder.mkdir(exist_ok=True, mode=0o700)
         write_whole(folder / f"{serial_of(certificate):x}.pem", certificate, 0o600)
 
     def issued(self) -> list[Path]:
-        """Return the files of ``note_issued``."""
+        """Return the files that ``note_issued`` wrote."""
         return sorted((self._folder / ISSUED).glob("*.pem"))
 
     def token(self, digest: str) -> Token | None:
-        """Return a join token that is kept here and not in the journal."""
+        """Return the join token with this digest if it is stored on disk rather than in the journal."""
         try:
             return read_token((self._folder / TOKENS / f"{digest}.json").read_bytes())
         except FileNotFoundError:

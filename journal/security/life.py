@@ -1,23 +1,23 @@
-"""How long a certificate lasts, and when somebody should look why it was not renewed. PURE."""
+"""Certificate lifetimes: when to renew, and when to warn that renewal is overdue. PURE."""
 
 from __future__ import annotations
 
 from typing import Final, NamedTuple
 
 RENEWED_AT: Final = (0.5, 0.8)
-"""Certificates are renewed at a random part of their lives between these: not all at once."""
+"""A certificate is renewed at a random fraction of its lifetime in this range, to spread the load."""
 ALARM_LEFT: Final = 0.2
-"""With less than this part left, it was not."""
+"""With less than this fraction of the lifetime left, renewal is overdue."""
 DAY_S: Final = 86_400
 
 
 def issued_at(serial: int) -> float:
-    """Return when a certificate was made, in seconds since 1970: what it says itself is backdated."""
+    """Return a certificate's issue time (Unix time) from its serial; its ``notBefore`` is backdated."""
     return (serial >> 64) / 1000
 
 
 class Life(NamedTuple):
-    """Of a certificate, in seconds since 1970."""
+    """A certificate's issue and expiry times, as Unix time."""
 
     made_at: float
     ends_at: float
@@ -27,11 +27,11 @@ class Life(NamedTuple):
         return max(self.ends_at - self.made_at, 1.0)
 
     def passed(self, now: float) -> float:
-        """Return which part of it is over: 1 and more when it has expired."""
+        """Return the fraction of the lifetime that has elapsed; 1 or more means expired."""
         return (now - self.made_at) / self.lasts_s
 
     def alarm(self, who: str, now: float) -> str:
-        """Return what is wrong with it, empty where nothing is."""
+        """Return a warning if the certificate has expired or its renewal is overdue, else an empty string."""
         if self.passed(now) <= 1 - ALARM_LEFT:
             return ""
         if now >= self.ends_at:

@@ -1,7 +1,7 @@
-"""Who calls a node, and the rules that it asks before it serves. PURE.
+"""Callers, and the interface through which a node authorizes their requests. PURE.
 
-The journal knows no tasks, so it has no roles' table of its own: whoever starts a node brings the rules
-(``cluster/access/policy.py`` for Synod's). Without any, everybody may do everything.
+The journal knows nothing of tasks, so it defines no permissions itself: the program that starts a node
+supplies the policy (Synod's is ``cluster/access/policy.py``). Without a policy, everything is allowed.
 """
 
 from __future__ import annotations
@@ -13,20 +13,20 @@ from typing import Any, NamedTuple, Protocol
 from journal.security.identity import Identity, owner_of
 
 Read = Callable[[bytes], bytes | None]
-"""Returns the present value of a key, None where there is none."""
+"""A function that returns a key's current value, or None if it is absent."""
 
 
 class Caller(NamedTuple):
-    """Who made a connection."""
+    """The peer of an incoming connection."""
 
     identity: Identity | None = None
-    """None: nobody knows, as it came plain, or without a certificate."""
+    """None: anonymous, because it used plaintext or presented no certificate."""
     address: str = ""
-    """From where, ``host:port``."""
+    """The remote address, ``host:port``."""
     is_secret: bool = False
-    """Whether it came by TLS."""
+    """True if the connection uses TLS."""
     serial: int = 0
-    """Of its certificate."""
+    """The serial of its certificate."""
 
     def __str__(self) -> str:
         return self.identity.short if self.identity is not None else f"an anonymous caller at {self.address}"
@@ -36,31 +36,31 @@ NOBODY = Caller()
 
 
 class Policy(Protocol):
-    """What callers may do. A ``may_`` returns why not, in words that name who, what, and which role would
-    do; empty: it may. Words in parentheses name the one case: what differs by them alone is of one kind."""
+    """Authorization rules. Each ``may_`` method returns "" to allow, or a reason that names the caller, the
+    action and the required role. Details go in parentheses; reasons that differ only there are one kind."""
 
     def may_offer(self, caller: Caller, offers: Sequence[Any], read: Read) -> str:
-        """Whether it may make these offers, checked and raw (``journal.offers``)."""
+        """Authorize these offers, given in validated raw form (``journal.offers``)."""
         ...
 
     def may_read(self, caller: Caller, start: bytes, end: bytes) -> str:
-        """Whether it may read, and follow, the keys from ``start`` up to ``end`` (empty: to the last one)."""
+        """Authorize reading and tailing the keys from ``start`` up to ``end`` (empty: no upper bound)."""
         ...
 
     def may_call(self, caller: Caller, method: str) -> str:
-        """Whether it may call a method at all: ``/package.Service/Method``."""
+        """Authorize calling the RPC method ``/package.Service/Method``."""
         ...
 
     def may_hold(self, caller: Caller, lease: int) -> str:
-        """Whether it may grant, keep, use and end a lease."""
+        """Authorize granting, renewing, using and revoking a lease."""
         ...
 
     def may_open(self, caller: Caller, name: bytes, reason: bytes, read: Read) -> str:
-        """Whether it may see what is sealed at the key ``name``. ``reason``: the key of what needs it."""
+        """Authorize decrypting the value at the key ``name``, for use by the record at the key ``reason``."""
         ...
 
     def is_routine(self, caller: Caller, name: bytes) -> bool:
-        """True if it decrypts such values so often that they would push all else out of the audit log."""
+        """Return whether the caller decrypts such values so often that they would flood the audit log."""
         ...
 
 
@@ -70,10 +70,10 @@ def _client_prefix(who: Identity) -> bytes:
 
 
 def may_be(caller: Caller, client: bytes) -> str:
-    """Return why ``caller`` may not offer as this client; empty: it may. That no offer names another than who
-    made it is no matter of roles."""
+    """Return why ``caller`` may not use this client id, or "" if it may. This check against impersonation
+    applies to every role."""
     if caller.identity is None:
-        # Every offer comes by here, and few of the ids that nobody owns have a colon.
+        # Fast path, since every offer passes here: few anonymous client ids contain a colon.
         owner = owner_of(client) if b":" in client else ""
         return f"{caller} may not offer as {owner}: connect with that identity" if owner else ""
     if client.startswith(_client_prefix(caller.identity)):

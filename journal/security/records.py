@@ -1,13 +1,13 @@
-"""What the journal keeps of identities; never a secret, for every tail shows it. PURE.
+"""Identity records in the journal. They contain no secrets, because any tail can see them. PURE.
 
 =============================  =======================================================================
-``identity/authorities``       whose word counts, and who of them signs: two while they are exchanged
-``identity/issued/ROLE/NAME``  the last certificate that is known of an identity
-``identity/revoked/ROLE/NAME`` below which serial its certificates count no more
+``identity/authorities``       the trusted CAs (two during a rotation), and which of them signs
+``identity/issued/ROLE/NAME``  an identity's latest known certificate
+``identity/revoked/ROLE/NAME`` the serial below which its certificates are revoked
 ``identity/token/HASH``        a join token, by the hash of its secret
 =============================  =======================================================================
 
-Values are JSON, for people who look.
+Values are JSON, to be human-readable.
 """
 
 from __future__ import annotations
@@ -27,18 +27,18 @@ ISSUED: Final = b"identity/issued/"
 REVOKED: Final = b"identity/revoked/"
 TOKENS: Final = b"identity/token/"
 BINDINGS: Final = b"identity/clusters/"
-"""Before ``ROLE/NAME``: the clusters that an identity is bound to, which only the policy reads."""
+"""Followed by ``ROLE/NAME``: the clusters that an identity is bound to. Only the policy reads it."""
 FOR_GOOD: Final = 1 << 150
-"""As the serial of a revocation, above any that a renewal could get: the identity will not come back."""
+"""The serial of a permanent revocation: it is above any that a renewal could get."""
 
 
 class Authorities(NamedTuple):
-    """Whom all trust. While they are exchanged there are two, the old one first."""
+    """The trusted CAs. During a rotation there are two, the old one first."""
 
     trusted: tuple[str, ...]
     """Their certificates, PEM."""
     signs: int = 0
-    """Which of them signs."""
+    """The index of the CA that signs."""
 
     @property
     def are_exchanged(self) -> bool:
@@ -53,40 +53,40 @@ class Issued(NamedTuple):
 
     serial: int
     authority: str
-    """The fingerprint of who signed the last one that it is known to have."""
+    """The fingerprint of the CA that signed the last certificate the identity is known to hold."""
     expires_s: int
-    """Since 1970."""
+    """The expiry time, as Unix time."""
     before_restore: bool = False
-    """Whether it names the cluster that this one was restored from, and so is refused here."""
+    """True if it names the cluster that this one was restored from, and so is rejected here."""
     earlier_expires_s: int = 0
-    """When its earlier certificates have all expired: they may have had a longer life."""
+    """The latest expiry time of the identity's earlier certificates, which may outlive this one."""
 
     @property
     def all_expire_s(self) -> int:
         return max(self.expires_s, self.earlier_expires_s)
 
     def pack(self) -> bytes:
-        return _pack(self._asdict() | {"serial": str(self.serial)})  # too long a number for many readers
+        return _pack(self._asdict() | {"serial": str(self.serial)})  # too large for many JSON parsers
 
 
 class Token(NamedTuple):
-    """What a join token is good for."""
+    """The stored record of a join token: the identity that it grants, and its validity."""
 
     role: str
     name: str
-    """Empty: whoever joins keeps the name that it has, if nobody else has it."""
+    """Empty: the joining process keeps its own name, unless that is taken."""
     hosts: tuple[str, ...]
-    """By which browsers and the like reach who joins."""
+    """Host names and addresses for the certificate, for clients such as browsers."""
     expires_s: int
-    """Since 1970."""
+    """The expiry time, as Unix time."""
     used_by: str = ""
-    """The hash of the key that it was used for; the same one may ask again, as an answer may be lost."""
+    """The hash of the key that redeemed it. The same key may retry, since a response may be lost."""
 
     def pack(self) -> bytes:
         return _pack(self._asdict())
 
     def why_not(self, asker: str, now: float) -> str:
-        """Return why it does not let in whoever has the key of this hash; empty: it does."""
+        """Return why the key with the hash ``asker`` may not redeem this token, or "" if it may."""
         if self.used_by and self.used_by != asker:
             return f"this join token was used already, for {self.role}/{self.name}: each is valid once"
         if now >= self.expires_s:
@@ -95,7 +95,7 @@ class Token(NamedTuple):
 
 
 def revoked_key(who: str) -> bytes:
-    """Return where it says that certificates of a role and name (``Identity.short``) count no more."""
+    """Return the key of the revocation record for a role and name (``Identity.short``)."""
     return REVOKED + who.encode()
 
 
@@ -104,7 +104,7 @@ def pack_revoked(below: int) -> bytes:
 
 
 def revoked_below(value: bytes | None) -> int:
-    """Return the serial below which certificates are refused, by the value at ``revoked_key``."""
+    """Return the serial below which certificates are revoked, given the value at ``revoked_key``."""
     if not value:
         return 0
     with _fields(REVOKED, value) as fields:
@@ -112,10 +112,10 @@ def revoked_below(value: bytes | None) -> int:
 
 
 def is_revoked(read: Read, who: Identity, serial: int) -> bool:
-    """Whether a certificate counts no more, though it has not expired."""
+    """Return whether the identity's certificate with this serial is revoked."""
     try:
         return serial < revoked_below(read(revoked_key(who.short)))
-    except InvalidRequest:  # somebody wrote it by hand: whatever it says, it was not meant to let in
+    except InvalidRequest:  # a malformed, hand-written record: fail closed
         return True
 
 
@@ -134,7 +134,7 @@ def read_issued(value: bytes) -> Issued:
 
 
 def read_authorities(value: bytes | None) -> Authorities | None:
-    """Return whom all trust; None: it was never written down."""
+    """Parse the record of trusted CAs; return None if it was never written."""
     if not value:
         return None
     with _fields(AUTHORITIES, value) as fields:
@@ -156,7 +156,7 @@ def _pack(fields: dict[str, Any]) -> bytes:
 
 @contextmanager
 def _fields(place: bytes, value: bytes) -> Iterator[dict[str, Any]]:
-    """Yield the fields of a record. Raises ``InvalidRequest`` where they are not those of its kind."""
+    """Yield a record's fields, turning parse errors in the block into ``InvalidRequest``."""
     try:
         yield json.loads(value)
     except (ValueError, TypeError, KeyError, OverflowError, RecursionError):

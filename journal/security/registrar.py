@@ -1,4 +1,4 @@
-"""Signs for others, by the authorities' keys on this node's disk."""
+"""Issuance of certificates, with the CA keys on this node's disk."""
 
 from __future__ import annotations
 
@@ -20,47 +20,47 @@ from journal.security.records import Authorities, Issued
 from journal.security.vault import Vault
 
 LOOPBACK = ("localhost", "127.0.0.1", "::1")
-"""Everybody is reached by these on its own machine."""
+"""The names by which any process is reachable on its own machine."""
 
 
 class Registrar:
-    """In the folder of a node's identity."""
+    """Issues and inspects certificates, using a node's identity directory."""
 
     def __init__(self, folder: Path, life: timedelta = LIFE) -> None:
-        """``life``: of the certificates that it signs."""
+        """``life`` is the lifetime of the certificates that it issues."""
         self.keyring = Keyring(folder)
         self.life = life
         self._folder = folder
 
     def in_force(self, recorded: Authorities | None) -> Authorities:
-        """Return whose word counts: as the journal says, unless it says nothing, or was restored from a
-        backup of before the authority that this node has."""
+        """Return the trusted CAs: the journal's record, or this node's oldest CA if there is no record or
+        it was restored from a backup that predates that CA."""
         oldest = next(iter(self.keyring.authorities().values()))
         if recorded is None or serial_of(recorded.trusted[-1].encode()) < oldest.certificate.serial_number:
             return Authorities((oldest.pem.decode(),))
         return recorded
 
     def trusted(self, authorities: Authorities | None) -> list[bytes]:
-        """Return whose word counts, PEM, the newest last; by the journal, where that says anything."""
+        """Return the trusted CAs' certificates (PEM), newest last: from ``authorities``, else from disk."""
         if authorities is not None:
             return [pem.encode() for pem in authorities.trusted]
         own = [authority.pem for authority in self.keyring.authorities().values()]
-        # A rotation that lost a race has left a key that nobody trusts.
+        # A rotation that lost a race may have left the key of a CA that was never trusted.
         with suppress(FileNotFoundError):
             written = (self._folder / TRUSTED).read_bytes()
             return [pem for pem in own if pem in written] or own
         return own
 
     def signer(self, role: Role, authorities: Authorities | None) -> Authority:
-        """Return who signs for a role. Raises ``Unavailable`` where this node has not its key yet."""
+        """Return the CA that signs for a role. Raises ``Unavailable`` if this node lacks its key so far."""
         trusted = self.trusted(authorities)
-        # While the authority is exchanged, nodes are the first to have certificates by the new one.
+        # During a rotation, nodes are the first to get certificates from the new CA.
         index = -1 if role is Role.NODE or authorities is None else authorities.signs
-        wanted = fingerprint_of(trusted[index])
-        found = self.keyring.authorities().get(wanted)
-        if found is None:
-            raise Unavailable(f"this node has not received the key of the CA {wanted[:16]} yet")
-        return found
+        fingerprint = fingerprint_of(trusted[index])
+        authority = self.keyring.authorities().get(fingerprint)
+        if authority is None:
+            raise Unavailable(f"this node has not received the key of the CA {fingerprint[:16]} yet")
+        return authority
 
     def grant(
         self,
@@ -70,7 +70,7 @@ class Registrar:
         authorities: Authorities | None = None,
         above: int = 0,
     ) -> tuple[bytes, Issued]:
-        """Return a certificate with what convinces others of it, and what the journal notes of it.
+        """Issue a certificate; return its chain (PEM) and its record for the journal.
 
         Raises ``InvalidRequest`` for a key or hosts that cannot be signed.
         """
@@ -79,14 +79,16 @@ class Registrar:
             certificate = authority.sign(who, public_key, hosts, self.life, above)
         except (ValueError, TypeError) as error:
             raise InvalidRequest("public_key", str(error)) from None
-        made = x509.load_pem_x509_certificate(certificate)
-        issued = Issued(made.serial_number, authority.fingerprint, int(made.not_valid_after_utc.timestamp()))
-        is_exchanged = len(self.trusted(authorities)) > 1
-        return certificate + (authority.endorsed if is_exchanged else b""), issued
+        parsed = x509.load_pem_x509_certificate(certificate)
+        issued = Issued(
+            parsed.serial_number, authority.fingerprint, int(parsed.not_valid_after_utc.timestamp())
+        )
+        is_rotating = len(self.trusted(authorities)) > 1
+        return certificate + (authority.endorsed if is_rotating else b""), issued
 
     def write(self, who: Identity, hosts: Iterable[str], folder: Path) -> bytes:
-        """Write a new identity into a folder, without the journal; return its certificate. A node's gets the
-        nodes' keys, too."""
+        """Write a new identity to a directory, without the journal; return its certificate. A node's
+        directory also gets the CA keys and the sealing keys."""
         if who.role is Role.NODE and folder != self._folder:
             authorities, sealing = self.node_keys()
             Vault.install(folder, sealing)
@@ -97,34 +99,38 @@ class Registrar:
         return certificate
 
     def describe(self, certificate: bytes) -> tuple[Identity, Issued] | None:
-        """Return whom a certificate (PEM) names, and what the journal notes of it; None if it is malformed,
-        or by no authority that this node has."""
+        """Return a certificate's (PEM) identity and its record for the journal; None if it is malformed,
+        or was not issued by one of this node's CAs."""
         try:
-            shown = x509.load_pem_x509_certificate(certificate)
-            names = shown.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+            parsed = x509.load_pem_x509_certificate(certificate)
+            names = parsed.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
             [uri] = names.get_values_for_type(x509.UniformResourceIdentifier)
-            _hosts, authority = self.read(certificate, shown.serial_number)
-            expires_s = int(shown.not_valid_after_utc.timestamp())
-            return parse_identity(uri), Issued(shown.serial_number, authority, expires_s)
+            _hosts, authority = self.read(certificate, parsed.serial_number)
+            expires_s = int(parsed.not_valid_after_utc.timestamp())
+            return parse_identity(uri), Issued(parsed.serial_number, authority, expires_s)
         except (ValueError, x509.ExtensionNotFound, InvalidRequest):
             return None
 
     def read(self, certificate: bytes, serial: int) -> tuple[list[str], str]:
-        """Return the hosts in a certificate of this serial, and its authority. Raises ``InvalidRequest``."""
+        """Verify a certificate's serial and issuer; return its hosts and its CA's fingerprint.
+
+        Raises ``InvalidRequest``."""
         try:
-            shown = x509.load_pem_x509_certificate(certificate)
-            if shown.serial_number != serial:
+            parsed = x509.load_pem_x509_certificate(certificate)
+            if parsed.serial_number != serial:
                 raise InvalidRequest("certificate", "is not the one that this connection uses")
             for fingerprint, authority in self.keyring.authorities().items():
-                if _is_by(shown, authority):
+                if _is_by(parsed, authority):
                     return hosts_in(certificate), fingerprint
             raise InvalidRequest("certificate", "was not issued by a CA that this node knows")
         except (ValueError, x509.ExtensionNotFound) as error:
             raise InvalidRequest("certificate", f"cannot be read: {error}") from None
 
     def node_keys(self) -> tuple[list[bytes], bytes]:
-        """Return what nodes have on their disks, and nobody else: the authorities, and the keys that seal."""
-        return [each.pack() for each in self.keyring.authorities().values()], Vault(self._folder).pack()
+        """Return the secrets that only nodes hold: the packed CAs, and the sealing keys."""
+        return [authority.pack() for authority in self.keyring.authorities().values()], Vault(
+            self._folder
+        ).pack()
 
 
 def _is_by(certificate: x509.Certificate, authority: Authority) -> bool:
@@ -137,10 +143,10 @@ def _is_by(certificate: x509.Certificate, authority: Authority) -> bool:
 
 def hosts_in(certificate: bytes) -> list[str]:
     """Return the hosts that a certificate (PEM) is for. Raises ``ValueError``, ``x509.ExtensionNotFound``."""
-    shown = x509.load_pem_x509_certificate(certificate)
-    names = shown.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    own = {host_name_of(role) for role in Role}
-    hosts = [name for name in names.get_values_for_type(x509.DNSName) if name not in own]
+    parsed = x509.load_pem_x509_certificate(certificate)
+    names = parsed.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    role_names = {host_name_of(role) for role in Role}
+    hosts = [name for name in names.get_values_for_type(x509.DNSName) if name not in role_names]
     return [*hosts, *map(str, names.get_values_for_type(x509.IPAddress))]
 
 

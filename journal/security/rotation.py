@@ -1,11 +1,11 @@
-"""How a cluster exchanges its authority, while all go on. PURE.
+"""The steps of a CA rotation without downtime. PURE.
 
-1. A new one is made, which the old one endorses: so its word counts at once, also with those who have not
-   heard of it. The nodes take its key over, and have certificates by it when they have.
-2. It signs for all, and all renew.
-3. The old one goes.
+1. A new CA is created and cross-signed by the old one, so its certificates are valid at once, even for peers
+   that do not know it yet. Each node copies its key, and then gets a certificate from it.
+2. The new CA signs for all roles, and all identities renew.
+3. The old CA is removed.
 
-What stands in the journal says how far it is. So whoever leads goes on with it.
+The current step is recorded in the journal, so any leader can continue the rotation.
 """
 
 from __future__ import annotations
@@ -24,25 +24,25 @@ def waits_for(
     revoked: Mapping[str, int],
     now: float,
 ) -> list[str]:
-    """Return who has to renew before the next step, as role/name.
+    """Return the identities (role/name) that must renew before the next step.
 
-    ``newest``: the fingerprint of the new authority. ``nodes``: the members. ``issued`` and ``revoked``: by
-    role and name, the last certificates, and the serials below which they do not count.
+    ``newest``: the new CA's fingerprint. ``nodes``: the members. ``issued`` and ``revoked``: by role/name,
+    the latest certificate, and the serial below which certificates are revoked.
     """
-    found = [f"{Role.NODE}/{node}" for node in sorted(nodes)]
+    candidates = [f"{Role.NODE}/{node}" for node in sorted(nodes)]
     if authorities.signs:
-        found += sorted(
+        candidates += sorted(
             who
             for who, certificate in issued.items()
             if not who.startswith(f"{Role.NODE}/")
             and certificate.expires_s > now
             and certificate.serial >= revoked.get(who, 0)
         )
-    return [who for who in found if who not in issued or issued[who].authority != newest]
+    return [who for who in candidates if who not in issued or issued[who].authority != newest]
 
 
 def following(authorities: Authorities) -> Authorities:
-    """Return what is next when nobody is waited for any more."""
+    """Return the record for the next step, to be written once ``waits_for`` is empty."""
     if authorities.signs:
         return Authorities(authorities.trusted[-1:])
     return authorities._replace(signs=len(authorities.trusted) - 1)

@@ -1,7 +1,7 @@
 """Join tokens: ``synod-ROLE-FINGERPRINT-SECRET``. PURE.
 
-Who has one knows by the fingerprint whether it speaks to the cluster that the token is of, before it says
-anything; then the secret lets it in, once. The cluster keeps the secret's hash alone.
+The holder first verifies the cluster's CA against the fingerprint, and only then sends the secret, which is
+valid once. The cluster stores only the secret's hash.
 """
 
 from __future__ import annotations
@@ -19,26 +19,26 @@ _TOKEN: Final = re.compile(rf"synod-({'|'.join(Role)})-([a-z2-7]{{52}})-([a-z2-7
 
 
 class TokenInvalid(ValueError):
-    """A text that is no join token."""
+    """A string is not a valid join token."""
 
 
 class JoinToken(NamedTuple):
-    """See the module."""
+    """A parsed join token."""
 
     role: Role
     fingerprint: str
-    """Of the cluster's authority (``Authority.fingerprint``)."""
+    """The fingerprint of the cluster's CA (``Authority.fingerprint``)."""
     secret: bytes
 
     def __str__(self) -> str:
         return f"synod-{self.role}-{_text(bytes.fromhex(self.fingerprint))}-{_text(self.secret)}"
 
     def __repr__(self) -> str:
-        return f"JoinToken({self.role})"  # a log must not show it
+        return f"JoinToken({self.role})"  # keep the secret out of logs
 
     @property
     def digest(self) -> str:
-        """What the cluster knows it by."""
+        """The hash of the secret, under which the cluster stores the token."""
         return digest_of(self.secret)
 
 
@@ -47,13 +47,13 @@ def digest_of(secret: bytes) -> str:
 
 
 def parse_token(text: str) -> JoinToken:
-    """Return the token that ``text`` is. Raises ``TokenInvalid``, which does not repeat it."""
-    found = _TOKEN.fullmatch(text.strip())
-    if found is None:
+    """Parse a join token. Raises ``TokenInvalid``, whose message does not contain ``text``."""
+    match = _TOKEN.fullmatch(text.strip())
+    if match is None:
         raise TokenInvalid(
             "it is not a join token: expected synod-ROLE- and 80 more characters; copy all of it"
         )
-    role, fingerprint, secret = found.groups()
+    role, fingerprint, secret = match.groups()
     return JoinToken(Role(role), _bytes(fingerprint).hex(), _bytes(secret))
 
 

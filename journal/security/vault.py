@@ -1,13 +1,13 @@
-"""What seals secrets, so that the journal may hold them: only its nodes' disks have the keys.
+"""Encryption ("sealing") of secrets that are stored in the journal. Only the nodes' disks have the keys.
 
-``sealing.keys`` in a node's identity folder has a line ``ID HEX`` a key: 32 random bytes. The last one seals,
-all open. A new key is added to all nodes (``Vault.add``) before any of them seals with it (``Vault.use``).
-No key is ever removed: history and old snapshots need the old ones. The journal, its snapshots and its
-backups show nothing without the file.
+``sealing.keys`` in a node's identity directory has one line ``ID HEX`` per key of 32 random bytes. The last
+key encrypts; all decrypt. A new key is added to all nodes (``Vault.add``) before any encrypts with it
+(``Vault.use``). No key is ever removed, since history and old snapshots need them. Without this file, the
+journal, its snapshots and its backups reveal no secret.
 
-What is sealed is bound to the key of its record: put under another one, it does not open. Its form::
+A ciphertext is bound to its record's key: copied to another key, it does not decrypt. Its format::
 
-    01 | length of ID | ID | 12 random bytes | AES-256-GCM's text and tag (associated data: the record's key)
+    01 | length of ID | ID | 12-byte nonce | AES-256-GCM ciphertext and tag (associated data: record's key)
 """
 
 from __future__ import annotations
@@ -39,13 +39,13 @@ _ID: Final = re.compile(r"[A-Za-z0-9_-]{1,32}")
 _LINE: Final = re.compile(rf"({_ID.pattern}) ([0-9a-f]{{64}})")
 
 Keys = dict[str, bytes]
-"""Keys by id. The last one seals."""
+"""Keys by id. The last one encrypts."""
 
 
 class Vault:
-    """Seals and opens by the keys of an identity folder. The file is read again when it has changed.
+    """Encrypts and decrypts with the keys in an identity directory, reloading the file when it changes.
 
-    Raises ``VaultClosed``, then and later, where there is none or it cannot be used. ``make`` makes one.
+    Any use raises ``VaultClosed`` if the file is missing or invalid. ``make`` creates it.
     """
 
     def __init__(self, folder: str | Path) -> None:
@@ -56,7 +56,7 @@ class Vault:
 
     @classmethod
     def make(cls, folder: str | Path) -> Vault:
-        """Return the vault of a folder, with a first key where it has none yet."""
+        """Return a directory's vault, creating its first key if it has none."""
         path = Path(folder) / SEALING
         if not path.exists():
             path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -65,10 +65,10 @@ class Vault:
 
     @classmethod
     def install(cls, folder: str | Path, keys: bytes) -> Vault:
-        """Return the vault of a folder that gets another node's keys (``pack``) and keeps its own.
+        """Merge another node's keys (from ``pack``) into a directory's own, and return its vault.
 
-        Raises ``VaultClosed``, and leaves the file as it was, if ``keys`` is malformed. A damaged file is set
-        aside, not deleted.
+        Raises ``VaultClosed``, and leaves the file unchanged, if ``keys`` is malformed. A corrupt local file
+        is renamed, not deleted.
         """
         theirs = _read(keys, "the received keys")
         Path(folder).mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -82,17 +82,17 @@ class Vault:
 
     @property
     def key_ids(self) -> list[str]:
-        """The ids of its keys. The last one seals."""
+        """The ids of its keys. The last one encrypts."""
         self._refresh()
         return list(self._keys)
 
     def pack(self) -> bytes:
-        """Return the keys, for another node's disk and nobody else."""
+        """Return the key file's content. It must be sent only to other nodes."""
         self._refresh()
         return self._path.read_bytes()
 
     def add(self, key: str, secret: bytes) -> None:
-        """Store a key that opens, and does not seal yet. Raises ``InvalidRequest``."""
+        """Store a key for decryption only, until ``use``. Raises ``InvalidRequest``."""
         if not _ID.fullmatch(key):
             raise InvalidRequest("id", "must be 1 to 32 letters, digits, hyphens and underscores")
         if len(secret) != _KEY_BYTES:
@@ -109,30 +109,30 @@ class Vault:
         _change(self._path, add)
 
     def use(self, key: str) -> None:
-        """Seal with a stored key from now on. Raises ``InvalidRequest`` if there is no such key."""
+        """Encrypt with a stored key from now on. Raises ``InvalidRequest`` if there is no such key."""
         if key not in self.key_ids:
             raise InvalidRequest("use", f"this node has no sealing key {key[:32]!r}")
         _change(self._path, lambda keys: _sealing_with(keys, key))
 
     def add_key(self) -> str:
-        """Add a key that seals at once; return its id. Only for a vault that no other node shares."""
+        """Add a key and use it at once; return its id. Only for a vault that no other node shares."""
         key, secret = new_key()
         self.add(key, secret)
         self.use(key)
         return key
 
     def seal(self, name: bytes, data: bytes) -> bytes:
-        """Return ``data`` sealed, for the record at the key ``name``."""
+        """Encrypt ``data`` for the record at the key ``name``."""
         self._refresh()
         key, cipher = next(reversed(self._keys.items()))
         nonce = os.urandom(_NONCE_BYTES)
         return _head(key) + nonce + cipher.encrypt(nonce, data, name)
 
     def open(self, name: bytes, sealed: bytes) -> bytes:
-        """Return what was sealed for the record at ``name``.
+        """Decrypt a value that was encrypted for the record at ``name``.
 
-        Raises ``InvalidRequest`` where it was not, or is not what was sealed; ``VaultClosed`` where another
-        node may have the key, and this one has not.
+        Raises ``InvalidRequest`` if it was encrypted for another record or is corrupt, and ``VaultClosed`` if
+        this node lacks its key, which another node may have.
         """
         self._refresh()
         if len(sealed) < 2 or sealed[0] != _FORM:
@@ -165,7 +165,7 @@ def new_key() -> tuple[str, bytes]:
 
 
 def key_id_of(sealed: bytes) -> str | None:
-    """Return the id of the key that sealed a value; None if it does not have the form of a sealed value."""
+    """Return the id of the key that encrypted a value, or None if it is not in the ciphertext format."""
     if len(sealed) < 2 or sealed[0] != _FORM or len(sealed) < 2 + sealed[1] + _NONCE_BYTES + _TAG_BYTES:
         return None
     key = sealed[2 : 2 + sealed[1]].decode("ascii", "replace")
@@ -173,10 +173,10 @@ def key_id_of(sealed: bytes) -> str | None:
 
 
 def merged(own: Keys, theirs: Keys) -> Keys:
-    """Return a node's keys together with another node's.
+    """Merge this node's keys with another node's.
 
-    Their sealing key takes over only if it is new here: then this node missed a rotation. Otherwise the other
-    node may be the one that is behind.
+    The other node's encryption key is adopted only if it is new here, which means that this node missed a
+    rotation. Otherwise the other node may be the one that is behind.
     """
     newest = next(reversed(theirs))
     return _sealing_with(theirs | own, next(reversed(own)) if newest in own else newest)
@@ -187,7 +187,7 @@ def _sealing_with(keys: Keys, key: str) -> Keys:
 
 
 def _change(path: Path, change: Callable[[Keys], Keys]) -> None:
-    """Rewrite the file under a lock: a lost update would lose a key, and all that it sealed."""
+    """Rewrite the file under a lock: a lost update would lose a key, and all that it encrypted."""
     folder = os.open(path.parent, os.O_RDONLY)
     try:
         fcntl.flock(folder, fcntl.LOCK_EX)
@@ -201,7 +201,7 @@ def _change(path: Path, change: Callable[[Keys], Keys]) -> None:
 
 
 def _read(data: bytes, where: str) -> Keys:
-    """Return the keys by id, in their order. Errors name the line, and never what is in it."""
+    """Parse a key file, keeping the order. Errors give the line number, never the line's content."""
     keys = {}
     for number, line in enumerate(data.decode("ascii", "replace").splitlines(), 1):
         match = _LINE.fullmatch(line)
