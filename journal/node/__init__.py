@@ -1,15 +1,21 @@
-"""One node of the journal: its turns, and the parts that they are made of.
+"""A journal node: runs the Paxos core (``journal.paxos``) against a disk, a network and a clock.
 
-* ``node``: the turns, and the node's face. ``config``: its settings. ``on_trio``: who gives it its turns in
-  simulations.
-* ``writer``, ``folding``, ``backlog``: what is made durable, and what was chosen on its way into the space.
-* ``tails``, ``watches``: commits for any number of tails.
-* ``standing``, ``members``, ``pending_change``, ``commands``: who leads, and changes of the members.
-* ``leases``, ``lease_clock``, ``floor``: what a leader offers by itself.
-* ``identities``, ``unreached``: whether the peers are who they were, and where everybody is.
-* ``recovery``, ``snapshots``, ``upkeep``, ``retention``: from the disk, and how it is looked after.
-* ``room``, ``full_disks``, ``resting``: the space left on the disk, and how a cluster goes on without any.
-* ``report``: what a node says of itself.
+``node`` is the API, ``loop`` the event loop, ``config`` the settings and ``report`` the status. ``parts``
+wires the components, ``inbox`` queues peer messages, and ``trio_driver`` runs the loop in simulations.
+
+* ``disk``: group commit, recovery, snapshots, free space and background maintenance.
+* ``fold``: applies chosen entries to the key space, feeds tails, and decides when to compact.
+* ``lease``: the leader's lease deadlines, renewal and expiry.
+* ``membership``: leader state, leadership transfer, membership changes and peer incarnations.
+* ``requests``: forwarding to the leader, duplicate checks, and the leader's own proposals.
+
+Three guarantees, and where to read them:
+
+* **A promise is synced before it is sent.** ``Turns.drain`` gives the core's records, and the Promise and
+  Accepted messages that depend on them, to ``disk.writer``, which releases the messages after the fsync.
+* **Reads are linearizable** by the read-index protocol, which uses no clock: ``Node.read_barrier``.
+* **A lease cannot expire early.** Its TTL restarts at every election, and a renewal is acknowledged only
+  after a quorum has confirmed the leader: ``lease.clock``.
 """
 
 from journal.node.config import NodeConfig

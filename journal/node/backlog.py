@@ -1,7 +1,7 @@
-"""How much a node has learned that it has not folded and stored yet. PURE.
+"""Size of the chosen entries that are not yet folded and stored. PURE.
 
-A node that is far behind is sent entries faster than it can fold them, or than its disk takes them. What is
-between waits in memory: so past ``learned_bytes_max`` it asks for no more (``Paxos.is_backlogged``).
+A node that is catching up receives entries faster than it can fold or write them, and they wait in memory.
+For backpressure it stops requesting more at ``learned_bytes_max`` (``Paxos.is_backlogged``).
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from journal.types import Slot
 
 
 class Backlog:
-    """The sizes of chosen entries, until the slot is folded and all of it is in storage."""
+    """Counts each chosen entry's bytes until its slot is folded and the result is in storage."""
 
     __slots__ = ("_slots", "bytes")
 
@@ -23,14 +23,14 @@ class Backlog:
         self._slots: deque[tuple[Slot, int]] = deque()
 
     def chosen(self, entries: Iterable[AcceptedValue]) -> None:
-        """Count entries in, in slot order."""
+        """Add newly chosen entries, in slot order."""
         for slot, _ballot, value in entries:
             size = len(value)
             self.bytes += size
             self._slots.append((slot, size))
 
     def stored(self, slot: Slot) -> None:
-        """Count out every slot up to ``slot``."""
+        """Remove every slot up to ``slot``."""
         slots = self._slots
         while slots and slots[0][0] <= slot:
             self.bytes -= slots.popleft()[1]

@@ -1,4 +1,4 @@
-"""Entries that are not made of offers (memberships, compactions), and who waits for them. PURE."""
+"""Queue of control entries (membership changes, compactions, no-ops) and their callbacks. PURE."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ class Command:
 
 
 class Commands:
-    """They go before offers, one a slot. Few: each is asked for by a person or by the leader itself."""
+    """Proposed ahead of offers, one per slot. They are rare: only operators and the leader create them."""
 
     def __init__(self) -> None:
         self._waiting: deque[Command] = deque()
         self._inflight: dict[Slot, Command] = {}
 
     def __len__(self) -> int:
-        """How many wait to be proposed."""
+        """Return the number of entries not yet proposed."""
         return len(self._waiting)
 
     def add(self, value: bytes, reply: CommandReply) -> None:
@@ -39,13 +39,13 @@ class Commands:
         self._inflight[slot] = command
 
     def folded(self, slot: Slot, revision: Revision) -> None:
-        """Answer who waits for ``slot``."""
+        """Reply to the command that was proposed in ``slot``, if any."""
         command = self._inflight.pop(slot, None)
         if command is not None:
             command.reply(revision)
 
     def fail(self, error: JournalError) -> None:
-        """Answer everybody with the text of ``error``, and the slot in which the entry may yet be chosen."""
+        """Fail all commands with ``error``'s text and the slot in which each may yet be chosen (0: none)."""
         commands = [*((Slot(0), command) for command in self._waiting), *self._inflight.items()]
         self._waiting.clear()
         self._inflight.clear()

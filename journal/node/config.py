@@ -1,4 +1,4 @@
-"""What a node is given: its settings, and the ports to time and network that a simulator swaps."""
+"""A node's settings, and its injected dependencies, which the simulator replaces."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ from journal.workload import Workload
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeConfig:
-    """Everything that may be set about a node. ``validate`` checks it."""
+    """A node's settings. Check them with ``validate``."""
 
     node: NodeId
     cluster: str
     """The cluster's id: peers and clients of another cluster are refused."""
     mark: str = ""
-    """Of its history, as the folder has it (``journal.witness``)."""
+    """History mark from the data directory; identifies a restore from backup (``journal.witness``)."""
     endpoint: str
-    """Where clients and peers reach this node, ``host:port``."""
+    """This node's address for clients and peers, ``host:port``."""
     paxos: PaxosConfig
     limits: Limits = field(default_factory=Limits)
 
@@ -35,27 +35,27 @@ class NodeConfig:
     read_timeout_s: float = 3.0
     """How long a read waits for a leader to confirm it, or for a revision to arrive."""
     stop_timeout_s: float = 3.0
-    """How long a stop waits for the handover and for what is in flight."""
+    """Time limit of a graceful stop, which waits for the leadership transfer and in-flight offers."""
     flush_interval_s: float = 0.1
-    """How long folded state may wait for a log write to ride with."""
+    """Maximum time that key-space records wait to be batched with a log write."""
     retain_revisions: int = 0
-    """The leader compacts what is older than the last so many revisions. 0: it does not by number."""
+    """The leader compacts all but this many recent revisions. 0: no limit by count."""
     retain_s: float = 0.0
-    """The leader compacts what is older than so many seconds. 0: it does not by time."""
+    """The leader compacts revisions older than this. 0: no limit by age."""
     bounds_history: bool = False
-    """As leader of an empty journal, it records the default retention (``journal.retention``)."""
+    """If true, record the default retention as leader of an empty journal (``journal.retention``)."""
     workload: Workload = field(default_factory=Workload)
     pipeline_slots_max: int = 2
-    """Slots in flight past which a part-full entry waits for more offers."""
+    """With this many slots in flight, a partly filled entry waits for more offers."""
     disk_free_bytes_min: int = DISK_FREE_BYTES_MIN
-    """With less than this left on the data folder's file system, ``health`` raises an alarm."""
+    """``health`` raises an alarm if the data directory's file system has less free space than this."""
     http_port: int = 0
-    """Where it is watched, for its status; 0: nowhere."""
+    """Port of the HTTP monitoring listener, reported in the status. 0: none."""
     relocation: Relocation | None = None
-    """Where the members are, if all of them were moved while nobody ran (``paxos.relocation``)."""
+    """The members' new addresses, if all moved while the cluster was down (``paxos.relocation``)."""
 
     def validate(self) -> None:
-        """Raise ValueError that names the field that is wrong."""
+        """Raise ``ValueError``, naming the invalid field."""
         self.limits.validate()
         self.paxos.validate()
         if not self.cluster or len(self.cluster) > 64:
@@ -77,7 +77,7 @@ class NodeConfig:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Environment:
-    """What every part of a node may use."""
+    """Dependencies shared by all components of a node."""
 
     config: NodeConfig
     storage: Storage
@@ -86,4 +86,4 @@ class Environment:
     log: Log
     counters: Counters
     disk: Disk | None = None
-    """The storage again, if its space can be measured and reclaimed."""
+    """The same object as ``storage``, if its disk usage can be measured and reclaimed."""

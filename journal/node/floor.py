@@ -1,10 +1,10 @@
-"""A revision above the forgotten floor, at the leader: new clients must not wait for other people's offers.
+"""Keeps the revision at or above the forgotten floor, so that new clients can commit.
 
-The forgotten floor (``space.sessions``) is one above the revision at which a forgotten client was last
-decided. If that is the present revision (its last offer was rejected), the floor is ahead of the journal:
-no client can know a base that reaches it, so each new one is told ``Expired``, spends no slot, and moves
-nothing. Unless somebody who is still known commits, that stays so for ever. So the leader moves the journal
-on by one, with an offer that changes nothing: once for each time that the floor gets ahead.
+The forgotten floor (``space.sessions``) is one above the revision at which a forgotten client's last offer
+was decided. If that is the current revision (the offer was rejected), the floor is ahead of the journal. No
+client can then have a high enough base, so every new client gets ``Expired``, which uses no slot and advances
+nothing. That lasts until a known client commits, which may be never. So whenever the floor gets ahead, the
+leader advances the revision by one with an offer that changes nothing.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from journal.offers import Offer, Verdict, pack_nameless
 from journal.space import Space
 
 FLOOR_LABEL: Final = "above the forgotten clients"
-"""The label of the leader's own offer: what a tail shows of it."""
+"""Label of the leader's offer, as tails show it."""
 
 _KEY: Final = b"synod/floor"
 
 
 class FloorKeeper:
-    """Sees to it that some base is high enough for a new client."""
+    """Advances the revision when the forgotten floor is ahead of it."""
 
     def __init__(self, space: Space, standing: Standing, admission: Admission, limits: Limits) -> None:
         self._space = space
@@ -36,19 +36,19 @@ class FloorKeeper:
         self._is_offered = False
 
     def tend(self) -> None:
-        """Offer a revision, where it is this node's to do, and none is on its way. Costs a comparison."""
+        """As leader, submit the empty offer if it is needed and not in flight. Normally one comparison."""
         space = self._space
         if space.forgotten_floor <= space.revision or self._is_offered or not self._standing.leads:
             return
-        # A condition and no mutation: accepted at a revision of its own, unless the key was written
-        # above the revision that is read here, and then the journal has moved on by that.
+        # A condition without mutations is accepted and gets its own revision. It is rejected only if the
+        # key was written after this revision, and then that write has advanced the journal.
         offer = Offer(mutations=(), reads=(_KEY,), at=space.revision, label=FLOOR_LABEL)
         batch = unpack_batch(pack_nameless([offer], space.revision), self._limits)
         self._is_offered = True
         try:
             self._admission.submit(batch, self._answered)
         except Overloaded:
-            self._is_offered = False  # the next fold or tick asks again, if what is in flight moved nothing
+            self._is_offered = False  # the next fold or tick retries, if the floor is still ahead
 
     def _answered(self, _result: list[Verdict] | JournalError) -> None:
         self._is_offered = False

@@ -1,8 +1,8 @@
-"""What was chosen and is not folded yet: a node folds it in slot order, a part in each turn.
+"""The apply loop: folds chosen entries into the key space in slot order, a bounded amount per turn.
 
 A single offer may take seconds: it may delete a million keys, or compute on a large value a thousand times.
-So a slot of which only the space can tell what it costs is folded in steps (``Space.fold_in_steps``), over as
-many turns as it takes. To its clients the node stands still meanwhile, at the slot before; its peers hear it.
+So a slot whose cost depends on the key space is folded in steps (``Space.fold_in_steps``), over several
+turns. Meanwhile clients see the state as of the previous slot, and the node keeps responding to its peers.
 """
 
 from __future__ import annotations
@@ -27,19 +27,19 @@ from journal.space.work import OPERATION, Steps
 from journal.types import Slot
 
 WOKEN: Final = 8
-"""So many tails are woken at the cost of a plain offer."""
+"""Waking this many tails costs as much as folding one simple offer."""
 STEPS_PART: Final = 4
-"""A slot that is folded in steps gets this part of a turn's share: it fills one turn after the other, and
-between them everybody else must get along, on a busy machine, too."""
+"""A slot folded in steps gets 1/N of a turn's work budget. It uses its full share in every turn, and other
+work must still make progress between turns, even on a busy machine."""
 LONG_S: Final = 0.1
-"""From then on keep-alives pass the slot, and reads wait for it beyond their timeout."""
+"""After this time a fold is *long*: keep-alives bypass its slot, and reads wait for it past their timeout."""
 
 UNREADABLE = (ProtocolViolation, ValueError, TypeError, LookupError, OverflowError)
-"""What a fold may raise over an entry that never was checked (``checked``)."""
+"""Exceptions that the fold may raise for an entry that was never validated (``Checked``)."""
 
 
 class Folding:
-    """Chosen entries on their way into the space, and from there to whoever waits for them."""
+    """Queue of chosen entries. Folds them and passes the results to the writer, tails and waiting callers."""
 
     def __init__(
         self,
@@ -52,7 +52,7 @@ class Folding:
         commands: Commands,
     ) -> None:
         self.work_max = env.config.limits.turn_work_max
-        """With so much folded a turn begins no further slot (``journal.space.work``)."""
+        """Work budget of a turn; no further slot is started once it is spent (``journal.space.work``)."""
         self._space = space
         self._checked = checked
         self._writer = writer
@@ -64,11 +64,11 @@ class Folding:
         self._waiting: deque[AcceptedValue] = deque()
         self._backlog = Backlog()
         self._steps: Steps[Folded] | None = None
-        """Of the first that waits, if it is half folded."""
+        """Remaining steps of the first waiting slot, if it is partly folded."""
         self._spent_s = 0.0
-        """On the steps before."""
+        """Time spent on that slot's earlier steps."""
         self._revoked: dict[Slot, set[int] | None] = {}
-        """By waiting slot that a keep-alive has passed: the leases that it may end."""
+        """Cache for ``outlives``: the leases that each waiting slot may revoke."""
 
     def __len__(self) -> int:
         """Slots that wait to be folded."""
@@ -76,47 +76,48 @@ class Folding:
 
     @property
     def is_halfway(self) -> bool:
-        """Whether a slot is half folded. Then the space can be read, and nothing else."""
+        """True while a slot is partly folded. The key space then supports only reads."""
         return self._steps is not None
 
     @property
     def bytes(self) -> int:
-        """Of entries that are not folded yet, or whose fold is not in storage."""
+        """Size of the entries that are not yet folded, or whose results are not yet in storage."""
         return self._backlog.bytes
 
     @property
     def is_long(self) -> bool:
-        """Whether the slot that is half folded has taken ``LONG_S`` already."""
+        """True if the partly folded slot has already taken ``LONG_S``."""
         return self.is_halfway and self._spent_s >= LONG_S
 
     def outlives(self, lease: int, slot: Slot) -> bool:
-        """Say whether a long fold is under way, and ``lease`` is sure to be there once ``slot`` is folded."""
+        """Return whether a long fold is running and ``lease`` is certain to exist after ``slot``."""
         if not self.is_long or slot > self._waiting[-1].slot or lease not in self._space.leases:
             return False
-        known = self._revoked
+        cached = self._revoked
         self._revoked = {
-            it.slot: known[it.slot] if it.slot in known else _revoked_by(it.value) for it in self._waiting
+            entry.slot: cached[entry.slot] if entry.slot in cached else _revoked_by(entry.value)
+            for entry in self._waiting
         }
         return all(revoked is not None and lease not in revoked for revoked in self._revoked.values())
 
     def chosen(self, entries: Sequence[AcceptedValue]) -> None:
-        """Take entries in, in slot order."""
+        """Queue newly chosen entries, in slot order."""
         self._waiting.extend(entries)
         self._backlog.chosen(entries)
 
     def stored(self, slot: Slot) -> None:
-        """All folds up to ``slot`` are in storage."""
+        """Record that the results of all slots up to ``slot`` are in storage."""
         self._backlog.stored(slot)
 
     def installed(self, slot: Slot) -> None:
-        """A snapshot has taken the place of all folds up to ``slot``, and the space is to be loaded again."""
+        """Drop the slots up to ``slot``, which a snapshot has replaced. The caller reloads the key space."""
         self._steps = None
         while self._waiting and self._waiting[0].slot <= slot:
             self._waiting.popleft()
         self._backlog.stored(slot)
 
     def fold(self, now: float) -> int:
-        """Fold what a turn has room for; return the number of offers. Raises ``EntryUnreadable``."""
+        """Fold up to one turn's work budget; return the number of offers. Raises ``EntryUnreadable``."""
         offers = work = 0
         counters, clock = self._counters, self._clock
         while self._waiting and work < self.work_max:
@@ -138,8 +139,8 @@ class Folding:
                             work += next(self._steps)
                         self._spent_s += clock.now() - started
                         return offers
-                    except StopIteration as over:
-                        folded = over.value
+                    except StopIteration as finished:
+                        folded = finished.value
                         self._steps = None
             except UNREADABLE as error:
                 raise EntryUnreadable(
@@ -175,7 +176,7 @@ class Folding:
 
 
 def _revoked_by(entry: bytes) -> set[int] | None:
-    """Return the leases that an entry may end; None if it cannot be read."""
+    """Return the leases that an entry may revoke; None if it cannot be decoded."""
     try:
         batches = unpack_offers(entry)[1] if kind_of(entry) == KIND_OFFERS else ()
         mutations = (mutation for batch in batches for offer in batch[3] for mutation in offer[6])

@@ -1,20 +1,20 @@
-"""How a node passes on to the leader what only that can serve. PURE.
+"""Forwarding of leader-only calls from other nodes to the leader. PURE.
 
-The network may lose, repeat, delay and reorder messages, and leaders change. Four rules cope with that:
+The network may lose, duplicate, delay and reorder messages, and leaders change. Four rules handle that:
 
-* **One hop.** A node serves a forwarded call itself or refuses it, so no call can go round in a loop.
-* **At most once a message.** A message names the leader's ballot, and has a number that rises at its sender.
-  The leader ignores other ballots, and numbers that it has passed. A restarted leader has another ballot.
-* **Only what is harmless is sent again**: a call that was refused, and offers that have ids.
-* **A refusal is true.** Once an earlier message may have been served, any refusal becomes "unknown".
+* **One hop.** A node serves a forwarded call itself or refuses it, so there are no forwarding loops.
+* **Each message is served at most once.** It carries the leader's ballot and the sender's sequence number.
+  The leader ignores other ballots, and numbers up to the highest seen. A restarted leader has a new ballot.
+* **Only safe calls are retried**: refused calls, lease calls, and offers that have ids.
+* **A refusal means "not applied".** If an earlier attempt may have been served, it becomes "outcome unknown".
 
-A result is held back until this node has folded as far as the leader had, so its caller reads its own writes
-here, as it would there. A node that lags for longer than a read may take answers all the same.
+A result is delayed until this node has folded as far as the leader had, so the caller reads its own writes
+here. A node that lags for longer than the read timeout responds anyway.
 
-Calls travel in the peers' own messages, not by gRPC, so they are simulated and share the peers' connection.
-When that is congested, offers wait in a ``FairQueue``, and small ones of other clients go *express*.
-A large batch that is late may only be on a thin link, so a small *probe* follows it first. If the leader then
-says that it is not serving the batch, it is sent again.
+Calls travel as peer messages, not by gRPC, so the simulator covers them and they share the peer connection.
+Under congestion, offers wait in a ``FairQueue``, and other clients' small batches use an *express* lane.
+An overdue large batch may just be on a slow link, so a small *probe* is sent first. If the leader replies
+that it is not serving the batch, the batch is resent.
 """
 
 from __future__ import annotations
@@ -52,23 +52,23 @@ from journal.space import Space
 from journal.types import Ballot, NodeId, Slot
 
 CALLS_MAX, BYTES_MAX = 16_384, 16 * 1024 * 1024
-"""Of the calls that one node has taken and not answered. They share a queue with its votes."""
+"""Limits on a node's unanswered forwarded calls. They share a send queue with its Paxos messages."""
 ELECTION_S = 5.0
-"""How long offers wait for a leader. Other calls do not wait."""
+"""Time that a call waits for a leader. Lease calls do not wait, and only offers are queued without one."""
 ANSWER_S, CHANGE_S = 10.0, 120.0
-"""How long a call waits in the backlog, and then for its answer. A change of members has several steps."""
+"""Timeout in the backlog, and again for the response. Longer for a membership change: it has many steps."""
 RESEND_S = 2.0
-"""It doubles each time: the leader may only be slow."""
+"""First retry interval. It doubles with each retry, because the leader may only be slow."""
 CHEAP_BYTES = 4096
-"""Repeating such a batch does no harm on a congested link."""
+"""A batch up to this size can be resent without burdening a congested link."""
 EXPRESS_BYTES_MAX, ENVELOPE_BYTES = 48 * 1024, 256
-"""Of unanswered express calls, each with its envelope. Votes and renewals share their lane."""
+"""Limit on unanswered express calls, envelopes included. Votes and renewals share their lane."""
 PROBE = 0
-"""The number of a probe. A leader of version 1.0.0 ignores it, and the batch is repeated later."""
+"""Sequence number that marks a probe. A 1.0.0 leader ignores it, and the batch is resent later."""
 LAST_WORDS_S = 1.0
-"""How long a replaced leader's answer is waited for, where the call cannot be sent again."""
+"""Time to wait for a deposed leader's response to a call that cannot be retried."""
 STARTS_MAX = 1_000
-"""Runs of other nodes whose numbers a leader remembers."""
+"""Maximum number of (sender, start) pairs whose sequence numbers a leader tracks."""
 _UINT_BYTES = {0xCC: 2, 0xCD: 3, 0xCE: 5, 0xCF: 9}
 """The lengths of msgpack's larger integers, by their first byte."""
 
@@ -84,59 +84,59 @@ class _Pending:
     is_repeatable: bool
     client: bytes
     express_bytes: int = 0
-    """Its share of ``EXPRESS_BYTES_MAX``, if it goes express."""
+    """Its share of ``EXPRESS_BYTES_MAX``, if it uses the express lane."""
     first_sent_at: float = inf
     resend_at: float = inf
     probe_at: float = inf
     probes: int = 0
     stuck_since: float = inf
-    """Since when no leader takes it."""
+    """Time since which no leader has been available for it."""
     number: int = 0
     earlier: list[int] = field(default_factory=list)
-    """The numbers of its messages that went unanswered."""
+    """Sequence numbers of its unanswered earlier attempts."""
     refused_by: Ballot | None = None
     is_in_doubt: bool = False
-    """Whether an earlier message of it may have been served."""
+    """True if an earlier attempt may have been served."""
     content: Hashable = None
-    """Of a large batch with ids: what its client's repeats have in common with it."""
+    """Key that matches the client's retries of this call. Set only for large batches with ids."""
     repeats: list[Call] = field(default_factory=list)
-    """They get its result, and do not cross the link again."""
+    """Client retries that share this call's result instead of being sent again."""
 
 
 class Forwarder:
-    """The side of the node that a client has called. Its messages gather in ``outbox``."""
+    """The sending side, at the node that the client called. Outgoing messages collect in ``outbox``."""
 
     def __init__(self, env: Environment, core: Paxos, space: Space, standing: Standing, start: int) -> None:
-        """``start``: a random number of this run of the node."""
+        """``start``: a random number that identifies this run of the node."""
         self.outbox: list[Envelope] = []
         self._node, self._clock, self._counters = env.config.node, env.clock, env.counters
         self._fold_s, self._batch_bytes_max = env.config.read_timeout_s, env.config.limits.batch_bytes_max
         self._core, self._space, self._standing, self._start = core, space, standing, start
         self._heard = Ballot.ZERO
-        """That of the newest leader whose heartbeat came."""
+        """Highest ballot seen in a heartbeat."""
         self._is_older = False
-        """Whether that is of a version which takes no forwarded calls."""
+        """True if that ballot's leader runs a version without forwarding."""
         self._target: Ballot | None = None
-        """Where the calls in ``_sent`` went."""
+        """Ballot of the leader to which the calls in ``_sent`` were sent."""
         self._number = self._bytes = self._count = self._express_bytes = 0
         self._ordinary_calls = Counter[bytes]()
-        """By client, its unanswered calls that do not go express. It must not overtake them."""
+        """Unanswered non-express calls per client. A client's express calls must not overtake them."""
         self._unsent: deque[_Pending] = deque()
         self._backlog = FairQueue[_Pending]()
         self._by_content: dict[Hashable, _Pending] = {}
         self._sent: dict[int, _Pending] = {}
         self._earlier: dict[int, _Pending] = {}
-        """A late result counts as well, or a slow leader could never answer in time."""
+        """Calls by superseded sequence number. Late results count, or a slow leader would never succeed."""
         self._answered: deque[tuple[Slot, float, _Pending, Any]] = deque()
-        """Results, each with the slot that it waits for, and for how long."""
+        """Delayed results, each with the slot to fold first and the deadline for that."""
 
     def __len__(self) -> int:
         return self._count
 
     def add(self, call: Call) -> None:
-        """Take a call. Raises ``NotLeader``, ``OfferInvalid`` or ``Overloaded``, or replies later."""
-        is_unled = self._leader is None and call.kind not in SUBMITS
-        if is_unled or self._is_led_by_older:
+        """Queue a call. Raises ``NotLeader``, ``OfferInvalid`` or ``Overloaded``, or replies later."""
+        needs_leader = self._leader is None and call.kind not in SUBMITS
+        if needs_leader or self._is_led_by_older:
             raise self._standing.leader_error()
         argument = leader_calls.pack_argument(call)
         if len(argument) > self._batch_bytes_max:
@@ -206,7 +206,7 @@ class Forwarder:
         return self._heard if self._core.leader == self._heard.node and not self._is_older else None
 
     def work(self, now: float, serve: Serve) -> None:
-        """Send what can be sent, and answer what has been folded."""
+        """Send queued calls if a leader is known, and release results whose slots are folded."""
         leader = self._leader
         if leader != self._target:
             self._leave_target(now)
@@ -221,7 +221,7 @@ class Forwarder:
         elif leader is not None:
             unsent, self._unsent = self._unsent, deque()
             for pending in unsent:
-                if pending.refused_by == leader:  # it is handing over
+                if pending.refused_by == leader:  # it is transferring leadership
                     self._unsent.append(pending)
                 else:
                     self._send(pending, leader, now)
@@ -272,7 +272,7 @@ class Forwarder:
         self.outbox.append(Envelope(self._node, leader.node, message))
 
     def _probe(self, pending: _Pending, leader: Ballot, now: float) -> None:
-        """It has the call's kind, and so stays behind the call in the send queue."""
+        """Send a probe. It has the call's kind, so it stays behind the call in the send queue."""
         pending.probe_at = now + RESEND_S * 2**pending.probes
         pending.probes += 1
         probe = Forward(leader, self._start, PROBE, pending.call.kind, pending.number.to_bytes(8), b"")
@@ -293,7 +293,7 @@ class Forwarder:
             reply(error)
 
     def step(self, message: Forwarded, now: float) -> None:
-        """Take in a leader's answer. Raises ``ProtocolViolation``."""
+        """Handle a response from the leader. Raises ``ProtocolViolation``."""
         if message.number == PROBE:
             if message.start == self._start and (lost := self._sent.get(int.from_bytes(message.result))):
                 lost.resend_at = now
@@ -338,14 +338,14 @@ class Forwarder:
                 pending.stuck_since = min(pending.stuck_since, now)
             else:
                 pending.stuck_since = inf
-            patience_s = 0.0 if pending.call.kind in ABOUT_LEASES or self._is_led_by_older else ELECTION_S
-            if now >= min(pending.deadline, pending.stuck_since + patience_s):
+            timeout_s = 0.0 if pending.call.kind in ABOUT_LEASES or self._is_led_by_older else ELECTION_S
+            if now >= min(pending.deadline, pending.stuck_since + timeout_s):
                 self._finish(pending, self._standing.leader_error())
             else:
                 self._unsent.append(pending)
 
     def fail(self, error: JournalError) -> None:
-        """Answer everybody, because this node stops. ``error`` must leave outcomes open."""
+        """Complete all calls because this node is stopping. ``error`` must not imply a definite outcome."""
         self._unsent.extend(self._backlog.take_all())
         results = [(pending, result) for _slot, _deadline, pending, result in self._answered]
         results += [(pending, error) for pending in (*self._sent.values(), *self._unsent)]
@@ -363,7 +363,7 @@ class Forwarder:
         self._bytes -= len(pending.argument)
         self._backlog.unanswered_bytes -= len(pending.argument)
         if pending.is_in_doubt and pending.call.kind in SUBMITS:
-            if isinstance(result, list) and EXPIRED in result:  # its caller knows of one try only
+            if isinstance(result, list) and EXPIRED in result:  # the caller does not know about the retry
                 result = Unavailable(_unknown(pending.call, "the journal has forgotten this client"))
             elif isinstance(result, JournalError) and type(result) not in (Unavailable, InvalidRequest):
                 result = Unavailable(_unknown(pending.call, str(result)))
@@ -377,7 +377,7 @@ def _client_of(batch: bytes) -> bytes:
 
 
 def _content_of(call: Call, client: bytes) -> Hashable:
-    """Return all that decides a batch's result. That leaves out ``acked``, which may rise between repeats."""
+    """Return a key of all that determines a batch's result. It omits ``acked``, which a retry may raise."""
     rest = memoryview(call.argument)[3 + len(client) :]
     acked_bytes = _UINT_BYTES.get(rest[0], 1)
     certificate = call.caller and (call.caller.identity, call.caller.serial, call.caller.is_secret)
@@ -391,20 +391,20 @@ def _unknown(call: Call, why: str) -> str:
 
 
 class Receiver:
-    """The leader's side. Its answers gather in ``outbox``."""
+    """The leader's side of forwarding. Responses collect in ``outbox``."""
 
     def __init__(self, env: Environment, core: Paxos, space: Space, standing: Standing) -> None:
         self.outbox: list[Envelope] = []
         self._node, self._core, self._space, self._standing = env.config.node, core, space, standing
         self.judge: Callable[[Call], None] = lambda _call: None
-        """Raises ``PermissionDenied``. The node that took the call may not enforce roles."""
+        """Authorization hook; raises ``PermissionDenied``. The forwarding node may not enforce roles."""
         self._ballot: Ballot | None = None
-        """The last one that this run has led and taken calls in. It can still refuse them truthfully."""
+        """Last ballot in which this run received calls as leader. It can still safely refuse calls for it."""
         self._numbers: dict[tuple[NodeId, int], int] = {}
         self._serving: set[tuple[NodeId, int, int]] = set()
 
     def step(self, sender: NodeId, message: Forward, serve: Serve) -> None:
-        """Raises ``ProtocolViolation``."""
+        """Serve a forwarded call at most once, or answer a probe. Raises ``ProtocolViolation``."""
         leads = self._standing.leads
         if leads and self._ballot != self._core.ballot:
             self._ballot, self._numbers = self._core.ballot, {}
@@ -440,7 +440,7 @@ class Receiver:
             reply(error)
 
     def _check_certificate(self, caller: Caller | None) -> None:
-        """The node that took the call may lag, and not know of a revocation yet."""
+        """Reject a revoked certificate. The forwarding node may lag and not know of the revocation."""
 
         def read(key: bytes) -> bytes | None:
             record = self._space.get(key)

@@ -1,7 +1,7 @@
-"""A node's part in bounding the history: it knows the retention, and as leader proposes compactions.
+"""Automatic compaction: tracks the retention policy and, as leader, proposes compactions.
 
-Age and number are the leader's to judge. Size is each node's own, because disks differ: a node whose history
-is too large asks for a compaction in its heartbeat replies (``room``).
+The leader enforces the limits on age and revision count. Disks differ, so each node checks the size limit
+itself, and requests a compaction in its heartbeat replies if its history is too large (``Room``).
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ from journal.storage import Reader
 from journal.types import Revision
 
 INTERVAL_S: Final = 1.0
-"""Compactions by age or number are at least this far apart."""
+"""Minimum interval between compactions by age or revision count."""
 DEFAULTS_LABEL: Final = "bound the history"
 
 
 class History:
-    """Owned by the node, which calls ``tick`` from its loop."""
+    """The retention policy in force and the ages of revisions. The node's loop calls ``tick``."""
 
     def __init__(self, env: Environment, space: Space, admission: Admission) -> None:
         self._config = env.config
@@ -45,18 +45,18 @@ class History:
         self._record: bytes | None = None
         self._retention = self._in_force(None)
         self.error = ""
-        """What is wrong with the record of the retention. Everything is kept until it is set again."""
+        """Error message if the retention record is malformed. All history is kept until it is replaced."""
 
     @property
     def retention(self) -> Retention:
         space = self._space
         if space.revision != self._read_at:
             try:
-                found = space.get(retention.KEY)
+                stored = space.get(retention.KEY)
             except RecordDamaged:
-                return Retention()  # the fold or the scrub meets it too, and has it repaired
+                return Retention()  # the fold or the scrub will also hit the damage and trigger a repair
             self._read_at = space.revision
-            record = None if found is None else found.value
+            record = None if stored is None else stored.value
             if record != self._record:
                 self._take(record)
         return self._retention
@@ -77,7 +77,7 @@ class History:
         return retention.in_force(record, node_hours=hours, node_revisions=config.retain_revisions)
 
     def lead(self) -> None:
-        """This node was elected. Give a new journal the default retention, before any client's offer."""
+        """On election, give an empty journal the default retention, ahead of any client's offer."""
         if not self._config.bounds_history or self._space.revision:
             return
         # This node may not have folded all that was chosen: the condition holds only in an empty journal.
@@ -93,14 +93,15 @@ class History:
     @property
     def needs_recall(self) -> bool:
         """Whether ages matter, and those of what happened before the start are still unknown."""
+        """True if retention is by age, and the ages of revisions from before startup are not loaded yet."""
         return not self._is_recalled and bool(self._retention.hours)
 
     def sample(self, view: Reader) -> list[tuple[int, int]]:
-        """Read what ``recall`` needs. Another thread may do it."""
+        """Read the log timestamps that ``recall`` needs. May run in another thread."""
         try:
             return sample_times(view, self._started_at_slot)
         except RecordDamaged:
-            return []  # the history is kept longer, as if all of it were from the start
+            return []  # keeps history longer, as if all of it dated from startup
 
     def recall(self, samples: list[tuple[int, int]]) -> None:
         self._is_recalled = True
@@ -109,7 +110,7 @@ class History:
     # -- compaction -------------------------------------------------------------------
 
     def unread_after(self) -> int:
-        """Return the revision up to which every reader that the node knows of has read."""
+        """Return the revision up to which all of the workload's known readers have read."""
         unread = self._config.workload.unread_after(self._space)
         return self._space.revision if unread is None else unread
 
@@ -119,14 +120,14 @@ class History:
     def propose(
         self, now: float, compact: Callable[[Revision, CommandReply], None], *, asked: int, is_full: bool
     ) -> None:
-        """As leader, propose the compaction that is due. ``asked``: the one that a node's disk needs.
+        """As leader, propose a compaction if one is due. ``asked``: the revision that the disks require.
 
-        Readers that lag hold back what has merely expired, but not at the price of a full disk.
+        Lagging readers delay compaction by age or count, unless a disk is full.
         """
         space = self._space
         if self._is_proposing:
             return
-        # A node that lags may ask by a retention that was changed since.
+        # A lagging node's request may be based on an outdated retention policy.
         target = min(asked, space.revision) if asked > space.compacted and self.retention.disk_percent else 0
         if now >= self._next_at:
             self._next_at = now + INTERVAL_S
@@ -141,4 +142,4 @@ class History:
 
 
 def _ignore(_result: object) -> None:
-    """If the leadership moves first, the next leader offers it again."""
+    """Ignore the result: if leadership changes first, the next leader submits the offer again."""

@@ -1,19 +1,19 @@
-"""Whether a peer is the one it was, and whether the peers take this node for itself.
+"""Detects nodes that have lost their data directory, by comparing incarnations.
 
-A voter that has lost its data folder has lost its promises: let in under its number, it could
-help to choose a second value for a slot. An empty folder is refused unless the operator says
-that the node is new (``storage.identity``); this is for the operator who says so wrongly.
+A voter that has lost its data directory has lost its promises: if it rejoined under its old id, it could
+help to choose a second value for a slot. An empty directory is refused unless the operator declares the
+node new (``storage.identity``); this module guards against a wrong declaration.
 
-Each folder has a random *incarnation*. Two nodes tell each other theirs when a stream is
-opened, and each keeps the first one that it was told for a number; it is on the disk before
-anything of the peer is taken in, so whoever has counted a vote knows whose it was. A peer that
-comes with another one is *disowned*: nothing is taken from it or sent to it. It is told so, and
-then keeps still for good: it neither votes nor stands, whoever else would still have it.
+Each directory has a random *incarnation*. Two nodes exchange theirs when a stream opens, and each keeps the
+first that it sees for a node id. It is durable before any of that peer's messages is processed, so a node
+that has counted a vote knows which incarnation cast it. A peer that presents another one is *disowned*: no
+messages are exchanged with it. On learning that, it permanently stops voting and running for leader, even
+if other nodes would still accept it.
 
-Only members are recorded. Who is about to join may lose its folder and try again: it has no vote.
+Only members are recorded. A node that has not joined yet has no vote, so it may lose its directory and retry.
 
-What this cannot see: a folder that was put back from an old copy (``course`` does), and a node that lost its
-folder before the peers that are left had ever met it. So it is the second line of defence, not the first.
+This is a second line of defence. It cannot detect a directory restored from an old copy (``Course`` does),
+nor a node that lost its directory before any of the remaining peers had connected to it.
 """
 
 from __future__ import annotations
@@ -32,21 +32,21 @@ PeerReply = Callable[[NodeId | JournalError], None]
 
 
 class Identities:
-    """One node's memory of incarnations. Writes nothing itself: the node owns the one writer."""
+    """The incarnations known to one node. It only queues writes; the node's single writer stores them."""
 
     def __init__(self, storage: Storage, node: NodeId, incarnation: bytes, log: Log) -> None:
         """Raises ``RecordDamaged``."""
         self.incarnation = incarnation
         self.disowned = load_disowned(storage)
-        """Why this node keeps still; empty while it is itself."""
+        """Reason why this node has stopped participating; empty if it has not."""
         self.refused: dict[NodeId, str] = {}
-        """The peers that do not take this node's stream, and why: for its status."""
+        """Peers that refuse this node's stream, with their reasons, for the status."""
         self._node = node
         self._log = log
         self._known = load_peers(storage)
         self._witness: Witness | None = None
         self._waiting: dict[NodeId, list[PeerReply]] = {}
-        """Known, but not on the disk yet: who waits for that."""
+        """Callbacks that wait for a peer's incarnation to become durable."""
         self._writes: list[Write] = []
         self._told: set[NodeId] = set()
         if self.disowned:
@@ -60,18 +60,18 @@ class Identities:
         newest: Membership,
         reply: PeerReply,
     ) -> None:
-        """Call ``reply`` once ``peer`` may be dealt with. ``members``: all of present and coming ones.
+        """Call ``reply`` once ``peer``'s messages may be processed. ``members``: current and pending ones.
 
-        Raises ``Disowned``, or ``WrongCluster`` where it was removed.
+        Raises ``Disowned``, or ``WrongCluster`` if the peer was removed or this node is disowned.
         """
         if self.disowned:
             why, _dot, _advice = self.disowned.partition(". ")
             raise WrongCluster(f"node {self._node} no longer participates: {why}")
-        known = self._known.get(peer)
-        if known is not None and known != incarnation:
+        recorded = self._known.get(peer)
+        if recorded is not None and recorded != incarnation:
             if peer not in self._told:
                 self._told.add(peer)
-                self._log.error("peer.disowned", peer=peer, known=known.hex(), came_with=incarnation.hex())
+                self._log.error("peer.disowned", peer=peer, known=recorded.hex(), came_with=incarnation.hex())
             raise Disowned(
                 f"node {peer} has another incarnation than node {self._node} has on record: its data"
                 " directory was lost or replaced, and its promises with it, so it must never vote as node"
@@ -85,7 +85,7 @@ class Identities:
                     " a new number: `synod member add NEW=HOST:PORT`"
                 )
             reply(peer)
-        elif known is None:
+        elif recorded is None:
             self._known[peer] = incarnation
             self._witness = None
             self._waiting[peer] = [reply]
@@ -96,13 +96,13 @@ class Identities:
             reply(peer)
 
     def witness(self, cluster: str, mark: str) -> Witness:
-        """Return who can bear witness to what this node of ``cluster`` tells: itself, and whom it has met."""
+        """Return the identity of this node's history: its own incarnation and those of its known peers."""
         if self._witness is None:
             self._witness = witness_of(cluster, [*self._known.items(), (self._node, self.incarnation)], mark)
         return self._witness
 
     def disown(self, reason: str) -> None:
-        """A peer knows another incarnation of this node: keep still from now on, and after restarts."""
+        """Stop participating permanently, also across restarts, because this node has lost its promises."""
         if self.disowned:
             return
         self.disowned = reason
@@ -112,7 +112,7 @@ class Identities:
     # -- the disk ----------------------------------------------------------------------
 
     def take_writes(self) -> tuple[list[Write], Callable[[], None]]:
-        """Return what is to be written, and what to call when it is durable."""
+        """Return the pending writes, and the callback to run once they are durable."""
         writes, self._writes = self._writes, []
         peers = list(self._waiting)
 
@@ -128,7 +128,7 @@ class Identities:
         return bool(self._writes)
 
     def fail(self, error: JournalError) -> None:
-        """The node stops: answer who waits."""
+        """Fail all waiting callbacks because the node is stopping."""
         waiting, self._waiting = self._waiting, {}
         for replies in waiting.values():
             for reply in replies:

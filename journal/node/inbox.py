@@ -1,6 +1,6 @@
-"""What the peers said and no turn has stepped yet.
+"""Queue of peer messages, and their dispatch to the Paxos core and other components.
 
-A turn steps a bounded part of it, in the order in which it came; the rest waits for the next one.
+Each turn processes a bounded number in arrival order; the rest wait for the next turn.
 """
 
 from __future__ import annotations
@@ -30,40 +30,40 @@ from journal.paxos.messages import (
 from journal.types import NodeId
 
 IDLE_MESSAGES = frozenset({Heartbeat, HeartbeatReply, ReadIndex, ReadIndexReply})
-"""What peers say to each other without a tick having more to do for it: to stay in touch, and to read."""
+"""Messages that create no work for ticks, so an idle node stays at its slow tick rate."""
 
 QUIET_ANSWERS_MAX = 64
-"""Answers to heartbeats that wait for the next turn, as long as nothing else waits for them."""
+"""Limit on heartbeat replies that are queued without waking the loop, while the core awaits none."""
 
 INBOX_MESSAGES_MAX = 20_000
-"""Envelopes that wait for the loop; more are dropped, which the protocol tolerates."""
+"""Limit on queued messages. Further ones are dropped, which the protocol tolerates."""
 
 VALUE_MESSAGES = (Accept, Learned)
 ASIDE_MESSAGES = (Heartbeat, HeartbeatReply, Forward, Forwarded, *SNAPSHOT_MESSAGES, *REPAIR_MESSAGES)
 
 
 class Host(Protocol):
-    """The node, as its inbox needs it."""
+    """The node's interface to its inbox."""
 
     def wake(self) -> None:
-        """Take a turn soon, because there is work."""
+        """Schedule a turn."""
         ...
 
     def send(self, envelopes: Sequence[Envelope]) -> None: ...
 
     def hear(self, sender: NodeId, told: Sequence[Reached], now: float) -> None:
-        """``sender`` says how far the storages of the members have come, this node's among them."""
+        """Handle the members' storage positions, including this node's, as ``sender`` knows them."""
         ...
 
 
 class Inbox:
-    """The envelopes that wait, in their order."""
+    """Unprocessed peer messages, in arrival order."""
 
     def __init__(self, parts: Parts, node: Host, serve: Serve) -> None:
         self.messages: list[Envelope] = []
         self.limits = parts.env.config.limits
         self._answers: list[tuple[float, Envelope]] = []
-        """Answers to heartbeats that only say who lives, each with when it came."""
+        """Heartbeat replies that only show liveness, each with its arrival time."""
         self._node = node
         self._clock = parts.env.clock
         self._counters = parts.env.counters
@@ -82,7 +82,7 @@ class Inbox:
         return len(self.messages)
 
     def deliver(self, envelope: Envelope) -> None:
-        """Take in what has arrived."""
+        """Queue a received message, and wake the loop if it needs prompt handling."""
         if (
             type(envelope.message) is HeartbeatReply
             and len(self._answers) < min(QUIET_ANSWERS_MAX, self.limits.turn_answers_max)
@@ -99,14 +99,13 @@ class Inbox:
             self._counters.inbox_dropped += 1
 
     def _is_about_renewals(self, message: object) -> bool:
-        """Such messages come all the time, and must not keep an idle node ticking fast."""
+        """Detect batched renewals. They arrive constantly, and must not keep an idle node ticking fast."""
         if type(message) is Forward:
             return message.kind == Kind.KEEP_ALIVES
         return type(message) is Forwarded and self._forwarder.awaits_renewals(message.number)
 
     def _step_answers(self) -> int:
-        """Step the answers to heartbeats that had no turn of their own, each as of when it came; return how
-        many there were."""
+        """Process the deferred heartbeat replies, each as of its arrival time; return their number."""
         answers, self._answers = self._answers, []
         for came_at, envelope in answers:
             if not self._identities.disowned:
@@ -120,7 +119,7 @@ class Inbox:
             self._logger.warning("peer.violation", peer=envelope.sender, reason=str(violation))
 
     def step(self, now: float) -> None:
-        """Step what has come, in its order; what a turn has no room for stays in the inbox."""
+        """Process messages in order, up to the turn's budget; the rest stay queued."""
         messages_max = self.limits.turn_answers_max - self._step_answers()
         inbox = self.messages
         if not inbox:
@@ -156,7 +155,7 @@ class Inbox:
                 self._logger.warning("peer.violation", peer=envelope.sender, reason=str(violation))
 
     def _step_aside(self, envelope: Envelope, now: float) -> None:
-        """Step a message that is not for the core, or not for it alone. Raises ``ProtocolViolation``."""
+        """Dispatch a message that is not only for the Paxos core. Raises ``ProtocolViolation``."""
         message = envelope.message
         if isinstance(message, Forward):
             self._receiver.step(envelope.sender, message, self._serve)
@@ -177,15 +176,15 @@ class Inbox:
                 self._core.step(envelope, now)
 
     def _leave(self, inbox: list[Envelope], index: int) -> None:
-        """Go on with ``inbox`` from ``index`` in the next turn."""
+        """Defer ``inbox[index:]`` to the next turn."""
         if index < len(inbox):
             self.messages[:0] = inbox[index:]
             del inbox[index:]
             self._node.wake()
 
     def _has_no_room_for(self, taken: int) -> bool:
-        """Whether one more value would wait for the disk for too long. It comes again, or is asked for.
+        """Return whether the write queue is full, so a value must be dropped. It is resent or requested.
 
-        ``taken``: bytes of this turn's messages, which are queued for the disk at its end only.
+        ``taken``: bytes of the values already processed in this turn, which are not in the write queue yet.
         """
         return self._writer.log_bytes + taken >= self.limits.write_queue_bytes_max

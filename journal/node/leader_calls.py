@@ -1,4 +1,4 @@
-"""The calls that only a leader can serve, and their form between nodes. PURE."""
+"""The calls that only a leader can serve, and their wire encoding. PURE."""
 
 from __future__ import annotations
 
@@ -21,16 +21,16 @@ _CALLERS_MAX = 10_000
 
 
 class Kind(IntEnum):
-    """The numbers are on the wire. Beside each: its argument, and its result."""
+    """Call types; the numbers are part of the wire format. Comments give the argument, then the result."""
 
     SUBMIT = 1  # a packed batch; its verdicts
-    SUBMIT_COMPARED = 2  # the same, but a repeated id must bring the same offer
-    KEEP_ALIVE = 3  # a lease; its term in ms
-    LEASE_LEFT = 4  # a lease; what is left of its term in ms
+    SUBMIT_COMPARED = 2  # the same, but a reused id must carry the same offer
+    KEEP_ALIVE = 3  # a lease; its TTL in ms
+    LEASE_LEFT = 4  # a lease; its remaining TTL in ms
     COMPACT = 5  # a revision, and whether to force; the journal's revision
     TRANSFER = 6  # a node or None; the new leader
     CHANGE_MEMBERS = 7  # a ``MemberChange``; the journal's revision
-    KEEP_ALIVES = 8  # leases; for each its term in ms, ``NOT_FOUND`` or ``EXPIRING``
+    KEEP_ALIVES = 8  # leases; for each its TTL in ms, ``NOT_FOUND`` or ``EXPIRING``
 
 
 NOT_FOUND, EXPIRING = 0, -1
@@ -42,7 +42,7 @@ class Call(NamedTuple):
     kind: Kind
     argument: Any
     reply: Callable[[Any], None]
-    """Gets the result or a ``JournalError``, once."""
+    """Called once, with the result or a ``JournalError``."""
     caller: Caller | None = None
 
 
@@ -55,7 +55,7 @@ def pack_argument(call: Call) -> bytes:
 
 
 def unpack_call(number: int, packed: bytes, caller: bytes, reply: Callable[[Any], None]) -> Call:
-    """Raises ``ProtocolViolation``. A batch is checked where it is taken in."""
+    """Decode a forwarded call. Raises ``ProtocolViolation``. Batches are validated later, on admission."""
     try:
         kind = Kind(number)
         argument = packed if kind in SUBMITS else _argument(kind, msgpack.unpackb(packed))

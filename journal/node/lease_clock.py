@@ -1,25 +1,23 @@
-"""When leases end, as the leader sees it. PURE.
+"""The leader's lease deadlines, and why a lease cannot expire early. PURE.
 
-A lease itself is in the space: granted, bound and revoked by offers. Only its clock
-is here, at the leader, so that keeping a lease alive costs no journal write. Three
-rules keep that clock from ending a lease too early (too late is harmless):
+A lease is replicated state: offers grant it, attach keys to it and revoke it. Only its deadline is kept here,
+in the leader's memory, so a renewal costs no journal write. Late expiry is harmless; three rules prevent
+early expiry:
 
-* a new leader gives every lease a full term, because it knows no older clock, and more
-  while their holders are still returning (``lease_grace``);
-* a keep-alive counts from its answer, which is given only after a quorum has
-  confirmed the leadership since it arrived (a read-index round, no disk), so a deposed
-  leader cannot promise a term that its successor does not grant;
-* time in which this process did not run (paused, or its loop stuck) is not counted:
-  the keep-alives of that time sit unread in the sockets. A slow disk stops neither
-  this clock nor the keep-alives, as no write stands in their way. Nor does a long fold,
-  unless it may end the lease; and no lease expires while a keep-alive of it waits.
+* A new leader does not know its predecessor's deadlines, so it gives every lease a full TTL, and more while
+  holders are still reconnecting (``Grace``).
+* A renewal's TTL runs from its response, which is sent only after a quorum has confirmed the leadership since
+  the request arrived (a read-index round, no disk write). So a deposed leader cannot acknowledge a TTL that
+  its successor does not honour.
+* Time during which this process was paused or its loop was stuck is not counted, because the renewals of that
+  time sit unread in the sockets. A slow disk delays neither this clock nor renewals, which wait for no write.
+  Nor does a long fold, unless it may revoke the lease; and no lease expires while its renewal is pending.
 
-Expiry is itself an offer, ``LeaseRevoke``; until it is folded the lease lives.
+Expiry is itself an offer, ``LeaseRevoke``; the lease exists until that is folded.
 
-There may be very many leases, and after a change of leader all of them may be over at
-the same moment. So no call here looks at all of them: a tick goes a bounded way round
-them, and what is over waits, and may be renewed still, until ``take`` gives it out in
-portions.
+There may be very many leases, and after a leader change all may fall due at once. So the work is incremental:
+each tick scans a bounded number of leases, and overdue ones can still be renewed until ``take`` returns them,
+in batches.
 """
 
 from __future__ import annotations
@@ -31,13 +29,13 @@ from typing import Protocol
 from journal.node.lease_grace import Grace
 
 STALL_S = 0.5
-"""A tick that comes this much later than the last one shows that the process stood still."""
+"""A gap between ticks longer than this means that the process was paused."""
 ROUND_S, LOOKS_MIN = 1.0, 100
-"""Many leases are looked at once in about so long, however often a busy node ticks."""
+"""Target duration of a full scan of many leases, whatever the tick rate, and the least checked per tick."""
 
 
 class LeaseTerm(Protocol):
-    """What is needed of ``journal.space``'s lease record."""
+    """The fields of ``journal.space``'s lease record that this module needs."""
 
     @property
     def ttl_ms(self) -> int: ...
@@ -50,13 +48,13 @@ class LeaseClock:
     """The deadlines of all leases, while this node leads; empty otherwise."""
 
     def __init__(self, looks_max: int) -> None:
-        """``looks_max``: leases that one tick looks at."""
+        """``looks_max``: maximum number of leases checked per tick."""
         self._looks_max = looks_max
         self._deadlines: dict[int, tuple[LeaseTerm, float]] = {}
-        """Of which grant, as an id may be granted again; and by a clock that stands still when the process
-        does: ``now`` less ``_stood``."""
+        """Grant and deadline by lease id; an id may be granted again. Deadlines exclude process pauses:
+        compare them with ``now`` minus ``_stood``."""
         self._over: dict[int, LeaseTerm] = {}
-        """The grants that were found past their deadline, in that order, and not renewed since."""
+        """Overdue grants that have not been renewed since, in order of detection."""
         self._expiring: set[int] = set()
         self._round: Iterator[int] = iter(())
         self._ticked: float | None = None
@@ -64,7 +62,7 @@ class LeaseClock:
         self._grace = Grace()
 
     def lead(self, now: float, inherited: Iterable[int] = ()) -> None:
-        """Start to lead: every lease gets a full term, from when a tick first meets it."""
+        """Start the clock on election. Each lease gets a full TTL from when a tick first scans it."""
         self.follow()
         self._grace = Grace(now - self._stood, inherited)
         self._ticked = now
@@ -78,37 +76,37 @@ class LeaseClock:
         self._grace = Grace()
 
     def note_held_up(self, now: float) -> None:
-        """Note that a client, which may hold a lease, has to wait for a connection."""
+        """Record that a client, which may hold a lease, has to wait for a connection."""
         self._grace.note_held_up(now - self._stood)
 
     def is_expiring(self, lease: int) -> bool:
         return lease in self._expiring
 
     def renew(self, lease: int, term: LeaseTerm, since: float) -> None:
-        """Give ``lease`` a term from ``since``; never shortens what it has."""
+        """Give ``lease`` a full TTL from ``since``. Never moves a deadline earlier."""
         if lease in self._expiring:
             return
         self._grace.note_renewal(lease, term.ttl_ms / 1000, since - self._stood)
         deadline = since - self._stood + term.ttl_ms / 1000
-        known = self._deadlines.get(lease)
-        if known is None or known[0] is not term or known[1] < deadline:
+        tracked = self._deadlines.get(lease)
+        if tracked is None or tracked[0] is not term or tracked[1] < deadline:
             self._deadlines[lease] = term, deadline
         self._over.pop(lease, None)
 
     def left_ms(self, lease: int, term: LeaseTerm, now: float) -> int:
-        """Return what is left of a term. One that no tick has met yet is whole."""
-        known = self._deadlines.get(lease)
-        if known is None or known[0] is not term:
+        """Return the remaining TTL; the full TTL if no tick has scanned the lease yet."""
+        tracked = self._deadlines.get(lease)
+        if tracked is None or tracked[0] is not term:
             return term.ttl_ms
-        deadline = max(known[1], self._grace.ends_at(term.ttl_ms / 1000))
+        deadline = max(tracked[1], self._grace.ends_at(term.ttl_ms / 1000))
         return max(0, round((deadline - (now - self._stood)) * 1000))
 
     def settled(self, lease: int) -> None:
-        """Its expiry was folded, or it could not be proposed: then it is met again."""
+        """Clear the expiring state: the revocation was folded, or it failed and a later scan retries it."""
         self._expiring.discard(lease)
 
     def tick(self, leases: Mapping[int, LeaseTerm], now: float) -> None:
-        """Go on round the leases, and note whose term is over."""
+        """Continue the scan of the leases, and record the overdue ones."""
         if self._ticked is None:
             return
         stalled = now - self._ticked
@@ -121,21 +119,21 @@ class LeaseClock:
         )
         looks = self._look(leases, lived, looks_max)
         if looks < looks_max:
-            # The next round: all that live, then all that are known, for those of them that are gone.
+            # Start the next scan: existing leases, then tracked ones, to drop those that were revoked.
             self._round = chain(list(leases), list(self._deadlines))
             self._look(leases, lived, looks_max - looks)
 
     def _look(self, leases: Mapping[int, LeaseTerm], lived: float, looks_max: int) -> int:
-        """Look at the next ones; return how many there were."""
+        """Check up to ``looks_max`` further leases; return how many were checked."""
         deadlines, looks = self._deadlines, 0
         for lease in islice(self._round, looks_max):
             looks += 1
-            term, known = leases.get(lease), deadlines.get(lease)
+            term, tracked = leases.get(lease), deadlines.get(lease)
             if term is None:
                 deadlines.pop(lease, None)
-            elif known is None or known[0] is not term:
+            elif tracked is None or tracked[0] is not term:
                 deadlines[lease] = term, lived + term.ttl_ms / 1000
-            elif known[1] <= lived and lease not in self._expiring and not self._is_put_off(term, lived):
+            elif tracked[1] <= lived and lease not in self._expiring and not self._is_put_off(term, lived):
                 self._over[lease] = term
         return looks
 
@@ -145,8 +143,8 @@ class LeaseClock:
     def take(
         self, leases: Mapping[int, LeaseTerm], *, leases_max: int, keys_max: int, spared: Container[int] = ()
     ) -> list[int]:
-        """Return what is to end now: at most so many leases with so many keys together, but one whatever it
-        has. Each is *expiring* then, until ``settled``, and cannot be renewed."""
+        """Return the overdue leases to revoke now, within both limits; the first may exceed ``keys_max``.
+        Each is then *expiring* until ``settled``, and cannot be renewed."""
         taken: list[int] = []
         keys = 0
         while self._over and len(taken) < leases_max:
@@ -162,5 +160,5 @@ class LeaseClock:
         return taken
 
     def _is_same_grant(self, lease: int, term: LeaseTerm) -> bool:
-        """Say whether ``term`` is the grant that ran out. Its id may be granted again before ``take``."""
+        """Return whether ``term`` is the overdue grant. Its id may be granted again before ``take``."""
         return self._over[lease] is term

@@ -1,9 +1,9 @@
-"""How long a new leader puts expiry off while the holders of leases are still returning. PURE.
+"""Grace period in which a new leader delays lease expiry while holders are still reconnecting. PURE.
 
-After an outage a fleet may need more than a term to connect again, and every lease that expires adds three
-writes to that load. So a term begins again with each sign that clients are held up: an inherited lease is
-renewed for the first time, and late; or the leader defers a handshake. An ordinary failover shows neither
-sign, and delays no expiry. A bound ensures that the leases of dead holders end.
+After an outage a fleet may need more than one TTL to reconnect, and every expiry adds three writes to that
+load. So the TTL restarts at each sign that clients are delayed: an inherited lease gets its first renewal
+late, or the leader defers a handshake. An ordinary failover shows neither sign and delays no expiry. The
+grace period is bounded, so the leases of dead holders do expire.
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ from collections.abc import Iterable
 from math import inf
 
 LATE_SHARE = 0.5
-"""Of a term. A holder that is connected renews after a third."""
+"""Fraction of the TTL after which a first renewal is late. A connected holder renews after a third."""
 TERMS_MAX, EXTRA_S_MAX = 10, 600.0
-"""The grace ends this many terms after the election, or this long after the first term if that is sooner."""
+"""The grace ends at most this many TTLs after the election, and at most this long after the first TTL."""
 
 
 class Grace:
-    """The grace of one leadership. Times are those of its lease clock."""
+    """The grace period of one leadership. Times are on its lease clock, which excludes process pauses."""
 
     def __init__(self, began_at: float = -inf, inherited: Iterable[int] = ()) -> None:
         self._began_at = began_at
@@ -35,5 +35,5 @@ class Grace:
         self._held_up_at = now
 
     def ends_at(self, ttl_s: float) -> float:
-        """Return the time before which no lease with this term expires."""
+        """Return the time before which no lease with this TTL expires."""
         return min(self._held_up_at + ttl_s, self._began_at + min(TERMS_MAX * ttl_s, ttl_s + EXTRA_S_MAX))

@@ -1,4 +1,4 @@
-"""Leases at the leader: kept alive without journal writes, and ended by an offer."""
+"""Leases at the leader: renewed without journal writes, and expired by an offer."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from journal.types import Revision, Slot
 
 
 class LeaseKeeper:
-    """Owns the lease clock of a node; ``journal.node.lease_clock`` has its rules."""
+    """Serves renewals and proposes expiries. ``LeaseClock``'s module explains why none comes early."""
 
     def __init__(
         self,
@@ -32,9 +32,9 @@ class LeaseKeeper:
     ) -> None:
         self._leases = LeaseClock(env.config.limits.lease_looks_max)
         self._is_ending = False
-        """Whether leases that end are on their way: the next ones wait for them."""
+        """True while a batch of expiries is in flight; the next batch waits for it."""
         self._is_taking_over = False
-        """Whether this node leads, but has not started the clock yet."""
+        """True if this node leads but has not started the lease clock yet."""
         self._inherited_slot: Slot | None = None
         """No later slot holds an entry of an earlier leader. None: not known yet."""
         self._core = core
@@ -42,14 +42,14 @@ class LeaseKeeper:
         self._standing = standing
         self._admission = admission
         self._renewing = Counter[int]()
-        """Keep-alives that wait, by lease."""
+        """Number of pending keep-alives per lease."""
         self._limits = env.config.limits
         self._clock = env.clock
         self._counters = env.counters
         self._logger = env.log
 
     def lead(self, now: float) -> None:
-        """This node leads from now on: every lease gets a full term."""
+        """Take over the leases on election; each gets a full TTL."""
         self._is_taking_over, self._inherited_slot = True, None
         self.take_over(now)
 
@@ -58,13 +58,13 @@ class LeaseKeeper:
         self._leases.follow()
 
     def tick(self, now: float) -> None:
-        """End what has run out, a portion at a time."""
+        """Expire overdue leases, one batch at a time."""
         self.take_over(now)
         self._leases.tick(self._space.leases, now)
         self._end_some()
 
     def note_deferred(self) -> None:
-        """Note that this node has told a client to connect later."""
+        """Record that this node has asked a client to connect later."""
         self._leases.note_held_up(self._clock.now())
 
     def take_over(self, now: float) -> None:
@@ -74,7 +74,7 @@ class LeaseKeeper:
             self._leases.lead(now, self._space.leases)
 
     def _has_folded_inherited(self) -> bool:
-        """Say whether all entries of earlier leaders are folded. Any of them may grant an id again."""
+        """Return whether all entries of earlier leaders are folded. Any of them may grant an id again."""
         if self._inherited_slot is None and self._core.is_recovered:
             self._inherited_slot = self._core.chosen
         return self._inherited_slot is not None and self._space.applied >= self._inherited_slot
@@ -87,8 +87,8 @@ class LeaseKeeper:
         *,
         renew: bool = True,
     ) -> None:
-        """See ``Node.keep_alive``; without ``renew``, ``Node.lease_left``. ``read_barrier`` says that this
-        node still led after it was called."""
+        """Implement ``Node.keep_alive``, or ``Node.lease_left`` without ``renew``. The reply waits for
+        ``read_barrier``, which confirms that this node was still leader after the call arrived."""
         if not self._standing.leads:
             raise self._standing.leader_error()
 
@@ -111,8 +111,8 @@ class LeaseKeeper:
                 self._leases.renew(lease, term, self._clock.now())
                 reply(term.ttl_ms)
 
-        if renew and (known := self._space.leases.get(lease)):  # even if the barrier is overloaded
-            self._leases.renew(lease, known, self._clock.now())
+        if renew and (grant := self._space.leases.get(lease)):  # even if the barrier is overloaded
+            self._leases.renew(lease, grant, self._clock.now())
         read_barrier(confirmed)
         if renew:
             self._note_waiting(lease, 1)
@@ -123,20 +123,20 @@ class LeaseKeeper:
         read_barrier: Callable[[ReadReply], None],
         reply: Callable[[list[int] | JournalError], None],
     ) -> None:
-        """As ``keep_alive`` for each lease, with one barrier for all."""
+        """Run ``keep_alive`` for each lease, with one shared read barrier."""
         waiting: list[ReadReply] = []
-        terms: list[int] = []
+        ttls_ms: list[int] = []
 
         def note(result: int | JournalError) -> None:
             failure = NOT_FOUND if isinstance(result, LeaseNotFound) else EXPIRING
-            terms.append(result if isinstance(result, int) else failure)
+            ttls_ms.append(result if isinstance(result, int) else failure)
 
         def confirmed(result: Revision | JournalError) -> None:
             if not self._standing.leads:
                 result = self._standing.leader_error()
             for confirm in waiting:
                 confirm(result)
-            reply(result if isinstance(result, JournalError) else terms)
+            reply(result if isinstance(result, JournalError) else ttls_ms)
 
         for lease in leases:
             self.keep_alive(lease, waiting.append, note)
@@ -151,7 +151,7 @@ class LeaseKeeper:
             del self._renewing[lease]
 
     def _spared(self) -> Container[int]:
-        """Return the leases that must not expire now: a renewal or a revocation of each is under way.
+        """Return the leases that must not expire now, because a renewal or revocation is in progress.
 
         An expiry names only an id, in every release. Queued behind a revocation, it could end a later grant
         of that id. Offers that arrive after it are folded after it, so they need no such care.
@@ -159,11 +159,11 @@ class LeaseKeeper:
         return ChainMap(self._renewing, self._admission.revoking)
 
     def _end_some(self) -> None:
-        """Offer the end of some leases, unless the last ones are still on their way.
+        """Submit a batch of expiries, unless the previous batch is still in flight.
 
-        After a change of leader all leases may be over at once. All their ends together would hold up every
-        node for seconds, so that somebody else would be elected and have to begin again. What is folded of
-        them is done, whoever leads next.
+        After a leader change all leases may fall due at once. Revoking them together would block every node
+        for seconds and cause another election, whose winner would start over. With small batches, progress
+        survives a leader change.
         """
         limits = self._limits
         if self._is_ending:

@@ -1,7 +1,7 @@
-"""What a leader does for operators: it hands over, and changes the members, one at a time.
+"""Leadership transfers and membership changes, at the leader.
 
-Both wait: a transfer until another node leads, a change until enough was heard of the peers to know
-whether a majority of the voters that it leaves is there (``pending_change``).
+Both are asynchronous. A transfer waits until another node leads. A change waits until the leader knows
+whether a majority of the resulting voters is alive (``PendingChange``).
 """
 
 from __future__ import annotations
@@ -21,20 +21,20 @@ from journal.paxos.timeouts import STALL_TIMEOUTS
 from journal.types import NodeId, Revision
 
 LEAVE_RETRY_TIMEOUTS = 3
-"""Between two tries of a leader with a bad disk to hand over. Nothing is proposed during one."""
+"""Election timeouts between transfer attempts by a leader with a bad disk. Proposals pause during each."""
 STORING_TIMEOUTS = 4
-"""What a test entry may take beyond the time of a transfer. With more, a client would give up its attempt."""
+"""Election timeouts that a test entry may take beyond the transfer timeout. More, and clients time out."""
 
 Command = Callable[[bytes, CommandReply], None]
-"""Proposes an entry that is not made of offers, and says what became of it."""
+"""Proposes a control entry, and passes its outcome to the callback."""
 
 
 class Members:
-    """The changes of the members and of who leads them: at most one of each at a time."""
+    """Runs at most one membership change and one leadership transfer at a time."""
 
     def __init__(self, env: Environment, core: Paxos, standing: Standing, command: Command) -> None:
         self.handed_to: NodeId | None = None
-        """Whom this node hands the leadership to because it stops."""
+        """Target of the leadership transfer that was started for a graceful stop."""
         self._config = env.config
         self._core = core
         self._standing = standing
@@ -46,7 +46,7 @@ class Members:
         self._next_test_at = -inf
         self._change: PendingChange | None = None
         self._settling: tuple[CommandReply, Revision] | None = None
-        """Who asked for a change that is made, until those who left with it are needed no more."""
+        """Callback and revision of a committed change, held until the removed nodes are no longer needed."""
         self._transfer_reply: tuple[float, NodeId, Callable[[NodeId | JournalError], None]] | None = None
 
     def tick(self, now: float) -> None:
@@ -92,7 +92,7 @@ class Members:
             reply(Unavailable("the leadership transfer timed out"))
 
     def hand_over(self, now: float) -> None:
-        """On a stop: queued offers are refused, those in flight get until the deadline."""
+        """Transfer leadership to stop. Queued offers are refused; in-flight ones get until the deadline."""
         target = self._standing.best_peer(now) if self._standing.leads else None
         if target is not None:
             try:
@@ -103,13 +103,13 @@ class Members:
                 self.handed_to = target
 
     def leave_disk(self, now: float, event: str) -> None:
-        """Hand over, because this leader's disk takes no more entries. ``event`` says why in the log."""
+        """Transfer leadership because this node's disk is full or hangs. ``event`` is the log event."""
         if now < self._leaves_at or self._transfer_reply is not None or not self._standing.leads:
             return
         try:
             self.transfer(None, lambda _result: None)
         except Unavailable:
-            return  # nobody is far enough yet
+            return  # no voter can take over yet
         self._leaves_at = now + LEAVE_RETRY_TIMEOUTS * self._config.paxos.election_timeout_s
         self._logger.warning(event, action="the leadership is handed over")
 
@@ -119,7 +119,7 @@ class Members:
         """See ``Node.change_members``."""
         now = self._clock.now()
         if not self._core.is_recovered:
-            # A change that the leader before had proposed may be chosen yet, and this one would undo it.
+            # A change proposed by the previous leader may yet be chosen, and this one would undo it.
             raise Unfinished("this node has just become leader: try again")
         _first, newest = self._core.newest_membership
         if self._changing_members or not self._is_settled:
@@ -134,28 +134,30 @@ class Members:
             self._changing_members = False
             reply(result)
 
-        def made(result: Revision | JournalError) -> None:
+        def committed(result: Revision | JournalError) -> None:
             if isinstance(result, JournalError):
                 done(result)
             else:
                 self._settling = done, result
 
-        patience = self._config.paxos.election_timeout_s
+        timeout_s = self._config.paxos.election_timeout_s
         first_slot = self._core.chosen + self._core.slots_in_flight + 1
-        storing_deadline = now + STORING_TIMEOUTS * patience + self._core.transfer_timeout_s
-        self._change = PendingChange(change, after, now, now + patience, made, first_slot, storing_deadline)
+        storing_deadline = now + STORING_TIMEOUTS * timeout_s + self._core.transfer_timeout_s
+        self._change = PendingChange(
+            change, after, now, now + timeout_s, committed, first_slot, storing_deadline
+        )
         self._weigh_change(now)
 
     @property
     def _is_settled(self) -> bool:
-        """Whether the change before needs nobody any more who has left with it."""
+        """True if the nodes that the previous change removed are no longer needed."""
         core = self._core
         first, newest = core.newest_membership
         return is_settled(self._config.node, core.chosen_for_good, core.peers_progress, first, newest)
 
     def _weigh_change(self, now: float) -> None:
-        """Make the change that waits once enough is heard of the peers, or refuse it; tell when one that was
-        made is settled."""
+        """Propose the pending change once it is safe, or refuse it at its deadline. Reply to a committed
+        change once it is settled."""
         if self._settling is not None and self._is_settled:
             (reply, revision), self._settling = self._settling, None
             reply(revision)
@@ -191,7 +193,7 @@ class Members:
             self._command(pack_membership(pending.after.pack()), pending.reply)
 
     def _test_disks(self, now: float) -> None:
-        """Propose a no-op, and later another: a chosen one is not repeated for a node that has missed it."""
+        """Propose no-ops as test writes, repeatedly: a chosen one is not resent to a node that missed it."""
 
         def chosen(_result: Revision | JournalError) -> None:
             self._next_test_at = self._clock.now() + self._config.paxos.retry_interval_s
@@ -201,8 +203,8 @@ class Members:
             self._command(NOOP, chosen)
 
     def _must_hand_over(self, change: MemberChange, now: float) -> bool:
-        """Whether ``change`` is for another leader to make. One that moves would send clients to where it is
-        not yet; but where nobody else can lead it has to."""
+        """Return whether another leader must make ``change``, which removes or moves this node. A leader
+        that moved itself would send clients to an address it lacks, so it does that only as a last resort."""
         if change.node != self._config.node:
             return False
         return isinstance(change, Remove) or (
@@ -210,7 +212,7 @@ class Members:
         )
 
     def _record_relocation(self) -> None:
-        """The members were moved while nobody ran: have the journal say so (``paxos.relocation``)."""
+        """Record in the journal the addresses that changed while the cluster was down (``relocation``)."""
         core = self._core
         if not (core.is_relocated and self._standing.leads and core.is_recovered):
             return
@@ -227,10 +229,10 @@ class Members:
         )
         self._command(pack_membership(core.newest_membership[1].pack()), recorded)
 
-    # -- the end ----------------------------------------------------------------------
+    # -- failure ----------------------------------------------------------------------
 
     def drop_change(self, error: JournalError) -> None:
-        """This node leads no more: the change that waits is not made."""
+        """Fail the pending or settling change because this node is no longer leader."""
         pending, self._change = self._change, None
         if pending is not None:
             pending.reply(error)
@@ -243,7 +245,7 @@ class Members:
             )
 
     def fail(self, error: JournalError) -> None:
-        """Answer everybody who waits."""
+        """Fail the pending change and the pending transfer."""
         self.drop_change(error)
         if self._transfer_reply is not None:
             _deadline, _to, reply = self._transfer_reply

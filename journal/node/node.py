@@ -1,15 +1,15 @@
-"""One node of the journal, as its clients, its peers and those who watch it find it.
+"""A journal node's API for clients, peers and monitoring.
 
-What it does by itself is in ``turns``; what it is made of in ``parts``.
+The event loop is the base class, ``Turns``; the components are in ``parts``.
 
-The node takes storage, transport, driver, clock and randomness as arguments; a simulator swaps
-them all. Its methods are synchronous, take a callback where the answer comes later, and
-may be called from the node's own OS thread in or outside of trio (grpc.aio's handlers run
-there in guest mode). Callbacks run inside a turn: they must not block nor raise.
+Storage, transport, driver, clock and randomness are injected, so the simulator can replace them all. Methods
+are synchronous and take a callback if the result comes later. Call them from the node's own OS thread, inside
+or outside trio (grpc.aio's handlers run there in guest mode). Callbacks run inside a turn, and must not
+block or raise.
 
-What only a leader can serve takes ``forward``. With it, another node passes the call on (``forwarding``)
-instead of raising ``NotLeader``, and whatever the leader would raise goes to the callback. The ``caller``
-travels along.
+Leader-only methods take ``forward``. If it is set, a non-leader forwards the call and its ``caller`` to the
+leader (``Forwarder``) instead of raising ``NotLeader``, and any error that the leader would raise goes to the
+callback.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ from journal.witness import Witness, check_mark
 
 
 class Node(Turns):
-    """One node. Build it, ``run`` it in a nursery, talk to it through its methods."""
+    """A journal node. Start ``run`` in a nursery, then call its methods."""
 
     def __init__(
         self,
@@ -83,14 +83,14 @@ class Node(Turns):
         driver: Driver | None = None,
         disk: Disk | None = None,
     ) -> None:
-        """``membership`` is the cluster's first one; later ones are found in the log.
+        """``membership`` is the cluster's initial membership; later ones are read from the log.
 
-        ``incarnation``: which data folder this is (``storage.identity``), for a transport that asks.
-        ``links``, ``disk_free`` and ``certificate`` say how the streams to the peers are, how many bytes are
-        left on the disk, and how long it can prove who it is, where somebody knows: for those who watch the
-        node. Timeouts also follow the links' round-trip times.
-        ``driver``: who gives it its turns; None: a task of trio.
-        ``disk``: ``storage`` again, if its space can be measured and reclaimed.
+        ``incarnation``: the data directory's id (``storage.identity``), for the transport's handshake.
+        ``links``, ``disk_free`` and ``certificate`` report the state of the peer streams, the free disk
+        space and the certificate's validity period, if known, for monitoring. Timeouts also adapt to the
+        links' round-trip times.
+        ``driver``: schedules the turns; the default is a ``TrioDriver``.
+        ``disk``: the same object as ``storage``, if its disk usage can be measured and reclaimed.
         """
         config.validate()
         env = Environment(
@@ -114,7 +114,7 @@ class Node(Turns):
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Run until ``stop`` has finished, or raise ``StorageError``: a failed write, a damaged record.
 
-        Every callback that still waits is answered with ``Unavailable`` on the way out.
+        On exit, all pending callbacks get ``Unavailable``.
         """
         self._follow_membership()
         self._writer.batch([self._course.start_write()], sync=True, written=self._course.begun)
@@ -136,13 +136,13 @@ class Node(Turns):
             self._snapshots.close()
         if failure is not None:
             raise failure
-        # What was folded last goes to disk too; without it a restart would fold it again.
+        # Store the latest fold results too, so that a restart need not fold them again.
         self._writer.flush()
         self._record_identities()
         await self._writer.write_rest()
 
     def stop(self) -> None:
-        """Begin a graceful stop: hand the leadership over, finish what is in flight, return from ``run``."""
+        """Begin a graceful stop: transfer leadership, finish in-flight work, then return from ``run``."""
         if not self._stopping:
             self._stopping = True
             self._logger.info("node.stopping")
@@ -152,7 +152,7 @@ class Node(Turns):
 
     @property
     def disowned(self) -> str:
-        """Why the peers do not take it for itself any more, so that it keeps still; empty where they do."""
+        """Reason why this node stopped participating after losing its promises; empty if it has not."""
         return self._identities.disowned
 
     @property
@@ -161,8 +161,8 @@ class Node(Turns):
 
     @property
     def history(self) -> str:
-        """Of which history its revisions are (``journal.witness``). Empty as long as its peers may not take
-        it for itself: it has known no leader since the start, and has no revision, or no peer or mark."""
+        """Id of the history that its revisions belong to (``journal.witness``). Empty while peers may still
+        disown it: it has seen no leader since startup, and has no revision, or neither a peer nor a mark."""
         witness = self._identities.witness(self.config.cluster, self.config.mark)
         is_known = self.space.revision and (witness.mark or len(witness.folders) > 1)
         if not (self.counters.leader_changes or is_known) or not self.incarnation or self.disowned:
@@ -170,22 +170,22 @@ class Node(Turns):
         return str(witness)
 
     def check_history(self, witness: Witness) -> None:
-        """Raise ``WrongCluster`` where what ``witness`` is for is of another history than this node's."""
+        """Raise ``WrongCluster`` if ``witness`` identifies a different history from this node's."""
         cluster, mark = self.config.cluster, self.config.mark
-        if self.disowned:  # its folder bears no witness, and the history is none the worse for that
+        if self.disowned:  # its incarnation proves nothing, but the history may still be the same
             check_mark(cluster, mark, witness.mark)
         else:
             self._identities.witness(cluster, mark).check(witness)
 
     @property
     def member_endpoint(self) -> str:
-        """Where this node is reached as the members have it; empty where it is none, as far as it knows."""
+        """This node's address in the membership; empty if it is not a member, as far as it knows."""
         return self._core.endpoints.get(self.config.node, "")
 
     def admit_peer(self, peer: NodeId, incarnation: bytes, reply: PeerReply) -> None:
-        """Call ``reply`` once ``peer`` is durably known as the one with this ``incarnation``.
+        """Call ``reply`` once ``peer``'s ``incarnation`` is durably recorded.
 
-        Raises ``Disowned`` where it was met with another one, ``WrongCluster`` where it was removed.
+        Raises ``Disowned`` if another incarnation is on record, ``WrongCluster`` if the peer was removed.
         """
         core = self._core
         self._identities.admit(peer, incarnation, frozenset(core.endpoints), core.newest_membership[1], reply)
@@ -193,10 +193,10 @@ class Node(Turns):
             self.wake()
 
     def peer_refused(self, peer: NodeId, error: JournalError | None) -> None:
-        """``peer`` does not take this node's stream, or (None) takes it again.
+        """Record that ``peer`` refuses this node's stream, or accepts it again (``error`` is None).
 
-        Where it knows another incarnation of this node, this one has forgotten what it promised.
-        From here on it says nothing more, to anybody.
+        If the peer has another incarnation of this node on record, this node has lost its promises, and it
+        permanently stops sending to all peers.
         """
         if error is None:
             self._identities.refused.pop(peer, None)
@@ -206,13 +206,13 @@ class Node(Turns):
             self._keep_still(str(error))
 
     def known_of(self, peer: NodeId) -> tuple[Reached, ...]:
-        """Return how far the storage of ``peer`` is known to have come."""
+        """Return the known storage positions of ``peer``."""
         return self._course.known_of(peer)
 
     # -- calls that only a leader serves ----------------------------------------------
 
     def judge_forwarded_by(self, judge: Callable[[Call], None]) -> None:
-        """Ask ``judge`` before a call is served that another node has passed on."""
+        """Set the authorization hook for calls that other nodes forward."""
         self._receiver.judge = judge
 
     def _pass_on(self, call: Call, forward: bool) -> None:
@@ -223,7 +223,7 @@ class Node(Turns):
         self.wake()
 
     def _serve_call(self, call: Call) -> None:
-        """Serve a call that was passed on. It is never passed on again."""
+        """Serve a call at this node. It is never forwarded again."""
         kind, argument, reply, caller = call
         match kind:
             case Kind.SUBMIT | Kind.SUBMIT_COMPARED:
@@ -253,7 +253,7 @@ class Node(Turns):
     # -- offers ---------------------------------------------------------------------
 
     def judge_by(self, judge: Judge) -> None:
-        """Ask ``judge`` before offers are taken in."""
+        """Set the authorization hook that runs before offers are admitted."""
         self._arrivals.judge = judge
 
     def submit(
@@ -265,12 +265,12 @@ class Node(Turns):
         forward: bool = False,
         compare: bool = False,
     ) -> None:
-        """Take in one packed batch; ``reply`` gets its verdicts, in order, or an error.
+        """Submit one packed batch; ``reply`` gets its verdicts, in order, or an error.
 
-        ``caller``: who asks; None: the node itself. ``compare``: another offer under a used id is an error
-        (``repeats``). Raises ``OfferInvalid``, ``PermissionDenied``, ``NotLeader``, ``Overloaded`` or
-        ``SpaceFull`` at once; then nothing was taken in. Where the message waits to be checked ``reply``
-        gets that.
+        ``caller``: the requester; None for the node itself. ``compare``: report an error if a used id carries
+        a different offer (``compared``). Raises ``OfferInvalid``, ``PermissionDenied``, ``NotLeader``,
+        ``Overloaded`` or ``SpaceFull`` if nothing was admitted. If validation is deferred, ``reply`` gets
+        that error instead.
         """
         if not self._standing.leads or self._stopping:
             self._pass_on(
@@ -285,7 +285,7 @@ class Node(Turns):
         reply(result if isinstance(result, JournalError) else compared(data, result, self.tails.offers_at))
 
     def _admit(self, batch: RawBatch, reply: Reply) -> None:
-        """Take in a batch that is checked. Raises as ``submit`` does."""
+        """Admit a validated batch. Raises as ``submit`` does."""
         if not self._standing.leads or self._stopping:
             raise self._standing.leader_error()
         if (refusal := self._room.refusal(batch, self._clock.now())) is not None:
@@ -296,10 +296,10 @@ class Node(Turns):
             self._take_in(batch, reply)
 
     def _submit_once_there(self, batch: RawBatch, reply: Reply) -> None:
-        """Take in a batch of a client that knows more than this node has folded, once that is folded.
+        """Admit a batch whose base is ahead of this node's revision, after a read barrier.
 
-        If it never will be, the client knows it of another history: what it offered there must not be
-        decided a second time here. Nothing would show it later: the revision grows past any base.
+        If the base is still ahead then, it comes from another history, and an offer made there must not be
+        decided a second time here. This cannot be detected later: the revision grows past any base.
         """
 
         def folded(revision: Revision | JournalError) -> None:
@@ -326,9 +326,10 @@ class Node(Turns):
             self._driver.wake_in(wait_s)
 
     def outcome(self, client: bytes, sequence: int, base: int = 0) -> Verdict | None:
-        """Return what became of an offer id, as far as this node has folded. None: not seen.
+        """Return the verdict for an offer id, as far as this node has folded. None: not seen.
 
-        ``Expired``: it may be forgotten. ``base``, a revision from before the offer, can rule that out.
+        ``Expired`` means that it may have been forgotten. ``base``, a revision from before the offer, can
+        rule that out.
         """
         self.check_readable()
         verdict = self.space.outcome(client, sequence, base)
@@ -346,9 +347,11 @@ class Node(Turns):
     ) -> None:
         """Call ``reply`` with this node's revision once ``space`` may be read.
 
-        ``linearizable``: it shows every offer that was answered before this call.
-        ``at_least``: it stands at that revision or later. Both need not be given; then the
-        reply comes at once. ``may_skip``: see ``ReadBarriers.add``. Raises ``Overloaded``.
+        ``linearizable``: the read reflects every offer acknowledged before this call. It uses a read index:
+        after the call arrives, the leader confirms its ballot with a quorum and names a slot that covers all
+        those offers (``journal.paxos.reads``). ``reply`` waits until this node has folded that slot.
+        ``at_least``: also wait for this revision. With neither option, ``reply`` is called at once.
+        ``may_skip``: see ``ReadBarriers.add``. Raises ``Overloaded``.
         """
         self.check_readable()
         self.check_following()
@@ -360,21 +363,21 @@ class Node(Turns):
             return
         now = self._clock.now()
         self._reads.add(reply, now, at_least=at_least, linearizable=linearizable, may_skip=may_skip)
-        self._driver.wake()  # a read needs turns, and no ticks
+        self._driver.wake()  # not ``self.wake``: a read needs a turn, but no faster ticks
 
     def check_readable(self) -> None:
-        """Raise ``Unavailable`` where this node has no space to read from, not even an old one."""
+        """Raise ``Unavailable`` if this node has no key space to read, not even a stale one."""
         self._snapshots.check_readable()
 
     def check_following(self) -> None:
-        """Raise ``NotLeader`` if this node rests and has missed entries. It serves no data then, since one of
-        them may revoke the caller. The leader is named for a client that knows no other node."""
+        """Raise ``NotLeader`` if a full disk has made this node miss entries. One of them may revoke the
+        caller, so it serves no data. The error names the leader, for clients that know no other node."""
         if self._core.rests and self._report.lag:
             why = f"the disk of node {self.config.node} is full, so it has fallen behind"
             raise NotLeader(*self.leader_endpoint, why)
 
     def damaged(self, error: RecordDamaged) -> None:
-        """Tell the node that a reader of its space met a damaged record."""
+        """Report a damaged record that a reader of the key space has found."""
         self._care.notice(error)
         self.wake()
 
@@ -388,32 +391,32 @@ class Node(Turns):
         caller: Caller | None = None,
         forward: bool = False,
     ) -> None:
-        """Give ``lease`` a new term from now; ``reply`` gets its length in ms.
+        """Restart the TTL of ``lease``; ``reply`` gets the TTL in ms.
 
-        Raises ``NotLeader``, ``LeaseNotFound`` (if no later fold can bring it), ``Overloaded``.
+        Fails with ``NotLeader``, ``Overloaded``, or ``LeaseNotFound`` (checked after a read barrier).
         """
         self._at_leader(Call(Kind.KEEP_ALIVE, lease, reply, caller), forward)
 
     def renew(
         self, lease: int, reply: Callable[[int | JournalError], None], caller: Caller | None = None
     ) -> None:
-        """As ``keep_alive`` at any node, but gathered with other clients' (``renewals``)."""
+        """Like ``keep_alive`` with forwarding, but batched with other clients' renewals (``Renewals``)."""
         if self._stopping or self._identities.disowned:
             raise Unavailable(self._identities.disowned or "the node is stopping")
         try:
             self.check_following()
-        except NotLeader as error:  # a client that is sent to the leader would leave its tails here
+        except NotLeader as error:  # a client redirected to the leader would leave its tails on this node
             raise Unavailable(str(error)) from None
         if caller and caller.identity and not caller.identity.owns_lease(lease):
-            # That needs a permission, and a batch names no callers whom the leader could judge.
+            # Renewing another's lease needs a permission, and a batch carries no callers to authorize.
             self.keep_alive(lease, reply, caller=caller, forward=True)
             return
         self._renewals.add(lease, reply)
-        if self._renewals.due_at <= self._clock.now():  # else a heartbeat or a tick brings the turn
+        if self._renewals.due_at <= self._clock.now():  # otherwise a heartbeat or tick triggers the turn
             self._driver.wake()
 
     def lease_left(self, lease: int, reply: Callable[[int | JournalError], None]) -> None:
-        """``reply`` gets the ms that ``lease`` has left by the leader's clock. Errors as ``keep_alive``."""
+        """Call ``reply`` with the remaining TTL in ms, by the leader's clock. Errors as ``keep_alive``."""
         self._at_leader(Call(Kind.LEASE_LEFT, lease, reply), forward=True)
 
     # -- history ----------------------------------------------------------------------
@@ -427,9 +430,9 @@ class Node(Turns):
         caller: Caller | None = None,
         forward: bool = False,
     ) -> None:
-        """Forget history below ``revision`` on all nodes. Raises ``NotLeader``, ``RevisionInFuture``.
+        """Discard history below ``revision`` on all nodes. Raises ``NotLeader``, ``RevisionInFuture``.
 
-        It stops at what the workload has not read yet, except with ``force`` or while full disks stop writes.
+        Revisions that the workload has not read are kept, except with ``force`` or if full disks stop writes.
         """
         if self._standing.leads:
             self._compact(revision, reply, force=force)
@@ -446,10 +449,10 @@ class Node(Turns):
         caller: Caller | None = None,
         forward: bool = False,
     ) -> None:
-        """Hand the leadership to ``to`` (None: to the peer that knows most).
+        """Transfer leadership to ``to`` (None: to the most up-to-date voter).
 
-        ``reply`` gets the new leader, or ``Unavailable`` if it did not come about in time.
-        Raises ``NotLeader``; ``Unavailable`` where ``to`` cannot lead, with the reason.
+        ``reply`` gets the new leader, or ``Unavailable`` on timeout.
+        Raises ``NotLeader``, or ``Unavailable`` with the reason if ``to`` cannot lead.
         """
         if not self._standing.leads:
             self._pass_on(Call(Kind.TRANSFER, to, reply, caller), forward)
@@ -465,18 +468,18 @@ class Node(Turns):
         caller: Caller | None = None,
         forward: bool = False,
     ) -> None:
-        """Add, promote or remove one node. ``reply`` is called when the change rules and those who have left
-        are needed no more (``pending_change.is_settled``), or with ``ChangeRefused`` where it would do harm
-        as things are: the learner lags, the majority would be lost. A leader that is asked to remove itself
-        hands over first, and replies with ``NotLeader``, which says who leads then: ask that one.
+        """Add, promote, move or remove one node. ``reply`` is called once the change is in effect and removed
+        nodes are no longer needed (``pending_change.is_settled``), or with ``ChangeRefused`` if it is unsafe
+        now: the learner lags, or the majority would be lost. A leader asked to remove itself transfers
+        leadership first, and replies with ``NotLeader``, naming the node at which to retry.
 
-        Raises ``NotLeader``, ``InvalidRequest`` (the change makes no sense) or ``Unavailable`` (another
-        one is under way).
+        Raises ``NotLeader``, ``InvalidRequest`` (the change is invalid) or ``Unavailable`` (another change is
+        in progress).
         """
         if not self._standing.leads or self._stopping:
             self._pass_on(Call(Kind.CHANGE_MEMBERS, change, reply, caller), forward)
             return
-        if self._writer.is_holding_back:  # the change would not become durable, and keep all others waiting
+        if self._writer.is_holding_back:  # the change could not become durable, and would block later ones
             raise ChangeRefused("the leader's disk is full: run `synod compact` first")
         self._members.change_members(change, reply)
         self.wake()
@@ -486,8 +489,8 @@ class Node(Turns):
     def read_snapshot(
         self, view: int, after: bytes, reply: Callable[[SnapshotPart | JournalError], None]
     ) -> None:
-        """Give a client what follows ``after`` in the view that it calls ``view``; with an empty ``after``
-        the view is taken now, of all that is folded. ``reply`` may get ``Unavailable``."""
+        """Read the snapshot records after key ``after`` from ``view``, an id chosen by the client. An empty
+        ``after`` opens the view on everything folded so far. ``reply`` may get ``Unavailable``."""
         self._snapshots.read(view, after, reply)
 
     # -- status -----------------------------------------------------------------------
@@ -498,7 +501,7 @@ class Node(Turns):
 
     @property
     def ballot(self) -> Ballot:
-        """The one that this node has promised."""
+        """The ballot that this node has promised."""
         return self._core.ballot
 
     @property
@@ -508,18 +511,20 @@ class Node(Turns):
 
     @property
     def generation(self) -> int:
-        """A number that changes with the members and with the CAs, so that no fleet has to poll for them."""
+        """A number that changes with the membership and the CAs, so that clients need not poll for them."""
         self.check_readable()
         authorities = self.space.get(AUTHORITIES)
-        rules = self._core.membership == self._core.newest_membership[1]
-        return 1 + 2 * (self._core.newest_membership[0] + (authorities.mod if authorities else 0)) + rules
+        is_in_effect = self._core.membership == self._core.newest_membership[1]
+        return (
+            1 + 2 * (self._core.newest_membership[0] + (authorities.mod if authorities else 0)) + is_in_effect
+        )
 
     def alarms(self) -> tuple[Alarm, ...]:
-        """Return what is wrong with this node, the gravest first."""
+        """Return this node's alarms, most severe first."""
         return self._report.alarms(stopping=self._stopping)
 
     def not_ready(self) -> str:
-        """Return why this node should be sent no clients at present; empty where it is ready."""
+        """Return why clients should not be routed to this node now; empty if it is ready."""
         return not_ready(self.alarms(), self._report.lag) or (RESTS if self._core.rests else "")
 
     def status(self) -> NodeStatus:
@@ -527,7 +532,7 @@ class Node(Turns):
 
     @property
     def write_under_way_s(self) -> float:
-        """How long the present write to the disk takes already; 0 where there is none."""
+        """Elapsed time of the disk write in progress; 0 if there is none."""
         return self._writer.under_way_s
 
     @property
@@ -536,7 +541,7 @@ class Node(Turns):
 
     @property
     def is_compacting(self) -> bool:
-        """Whether history that is compacted, or a log from which nobody is served, is still being removed."""
+        """True while compacted history or unneeded log entries are still being deleted."""
         return self._upkeep.is_compacting
 
     @property
@@ -545,7 +550,7 @@ class Node(Turns):
 
     @property
     def rejected_early(self) -> Mapping[str, int]:
-        """Offers that the early check answered, by reason."""
+        """Counts of offers that the leader rejected without proposing them, by reason."""
         return self._admission.rejected_early
 
     def activity(self) -> Activity:

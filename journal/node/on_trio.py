@@ -1,12 +1,12 @@
-"""What drives a node: who gives it its turns, and who carries its batches to the disk.
+"""The trio driver: schedules a node's turns and performs its disk writes.
 
-A node decides in *turns* (``node.Node``), plain functions that never wait. Whoever has something for it asks
-for a turn, and many who ask before it comes share it. While a batch is on its way to the disk the node
-goes on; when it is there the node is told, and has another turn.
+A node runs in *turns* (``Turns``), synchronous functions that never block. Any event may request a turn,
+and requests that arrive before it starts share it. The node keeps running while a batch is being written;
+when the write completes, the driver runs its callback and schedules another turn.
 
-``TrioDriver`` does both as tasks of trio, on whatever storage and clock: in the simulator and in tests. Where
-asyncio hosts trio, ``rpc.driver.HostDriver`` does the same without trio's scheduler between a message
-and the turn that it asks for, and without a task between the turn and the disk's thread.
+``TrioDriver`` uses trio tasks and works with any storage and clock; the simulator and tests use it. When
+asyncio hosts trio, ``rpc.driver.HostDriver`` does the same, but bypasses trio's scheduler between a message
+and its turn, and needs no task between the turn and the disk thread.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class TrioClock:
 
 
 class TrioDriver:
-    """A driver of trio tasks. See ``Driver``."""
+    """Implements ``Driver`` with trio tasks."""
 
     def __init__(self, clock: Clock) -> None:
         """``clock``: the node's."""
@@ -73,7 +73,7 @@ class TrioDriver:
                 if alarm is None:
                     await trio.sleep_forever()
                 await self._clock.sleep_until(alarm[0])
-                if alarm is self._alarm:  # else another one took its place in the very moment
+                if alarm is self._alarm:  # otherwise it was replaced just as it fired
                     self._alarm = None
                     alarm[1]()
 
@@ -97,7 +97,7 @@ class TrioDriver:
         while True:
             try:
                 await self._taken.wait()
-            finally:  # also where it is cancelled: what was handed over is stored all the same
+            finally:  # a submitted batch is written even on cancellation
                 self._taken = trio.Event()
                 await self._carry()
 

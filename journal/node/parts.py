@@ -1,4 +1,4 @@
-"""The parts of a node: what does which piece of its work, and what each of them is given."""
+"""The components of a node, and their wiring."""
 
 from __future__ import annotations
 
@@ -41,22 +41,22 @@ from journal.storage.log import LogStore
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Parts:
-    """One of each."""
+    """All components of one node."""
 
     env: Environment
     log_store: LogStore
     space: Space
     core: Paxos
-    """Agrees with the peers on what is in each slot."""
+    """The Multi-Paxos state machine."""
     checked: Checked
     identities: Identities
     course: Course
-    """How far the storages of the members have come."""
+    """The members' storage positions, to detect a directory restored from an old copy."""
     standing: Standing
     commands: Commands
     reads: ReadBarriers
     driver: Driver
-    """Gives the node its turns."""
+    """Schedules the node's turns."""
     writer: Writer
     tails: TailHub
     admission: Admission
@@ -68,7 +68,7 @@ class Parts:
     forwarder: Forwarder
     renewals: Renewals
     receiver: Receiver
-    """Of the calls that other nodes forward."""
+    """Serves the calls that other nodes forward."""
     care: DiskCare
     snapshots: SnapshotHost
     history: History
@@ -77,15 +77,15 @@ class Parts:
 
     @property
     def catch_up(self) -> CatchUp:
-        """Fetches a snapshot where the node needs one."""
+        """The component that fetches a snapshot when the node needs one."""
         return self.snapshots.catch_up
 
 
 class Host(writer.Host, snapshots.Host, Protocol):
-    """The node, as its parts need it."""
+    """The node's interface to its components."""
 
     def command(self, value: bytes, reply: CommandReply) -> None:
-        """Propose an entry that is not made of offers; ``reply`` is told what became of it."""
+        """Propose a control entry, and pass its outcome to ``reply``."""
         ...
 
 
@@ -98,7 +98,7 @@ def build(
     disk_free: Callable[[], int | None],
     driver: Driver | None,
 ) -> Parts:
-    """Build the parts of ``node`` from what its storage has. The arguments are those of ``Node``.
+    """Recover the state from storage and build the components of ``node``. Arguments are as for ``Node``.
 
     Raises ``StorageError``.
     """

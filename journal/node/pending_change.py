@@ -1,9 +1,9 @@
-"""A change of the members that waits until the leader knows who is alive now. PURE.
+"""Safety checks that a membership change must pass before it is proposed. PURE.
 
-A peer may have died a moment ago, and to a new leader all of them count as alive for a while.
-A change that leaves a majority of the dead cannot be taken back, so it is weighed only by what
-was heard since it was asked for. Heartbeats need no disk, and an idle node cannot know that its disk hangs:
-so a majority of the new voters must also have stored an entry since then.
+A peer may have died a moment ago, and a new leader assumes for a while that all peers are alive. A change
+that leaves no live majority cannot be undone, so only responses received since the request count. Heartbeats
+need no disk, and an idle node cannot know that its disk hangs, so a majority of the new voters must also have
+stored an entry since the request.
 """
 
 from __future__ import annotations
@@ -21,23 +21,23 @@ from journal.types import NodeId, Revision
 
 @dataclass(frozen=True, slots=True)
 class PendingChange:
-    """What was asked for, and when."""
+    """A requested membership change that has not been proposed yet."""
 
     change: MemberChange
     after: Membership
-    """The membership that it makes."""
+    """The resulting membership."""
     asked: float
     deadline: float
-    """When what was not heard by then counts as dead."""
+    """Peers that have not responded by this time count as dead."""
     reply: Callable[[Revision | JournalError], None]
     first_slot: int
-    """The first slot that is proposed after it was asked for."""
+    """The first slot proposed after the request."""
     storing_deadline: float
 
     def objection(
         self, leader: NodeId, chosen: int, progress: Mapping[NodeId, PeerProgress], window_slots_max: int
     ) -> str:
-        """Return why it must not be made as far as is known now; empty where it may be."""
+        """Return why the change is not known to be safe; empty if it is."""
         heard = {leader, *(node for node, peer in progress.items() if peer.last_heard > self.asked)}
         if isinstance(self.change, Promote):
             learner = self.change.node
@@ -60,7 +60,7 @@ class PendingChange:
         return ""
 
     def objection_to_disks(self, stored: set[NodeId]) -> str:
-        """As ``objection``, where ``stored`` have stored an entry since ``first_slot``."""
+        """Like ``objection``, for disks. ``stored``: the nodes that stored an entry since ``first_slot``."""
         if is_quorum(stored, self.after.voter_ids):
             return ""
         nodes = ", ".join(map(str, sorted(self.after.voter_ids - stored)))
@@ -70,14 +70,14 @@ class PendingChange:
 def is_settled(
     leader: NodeId, chosen: int, progress: Mapping[NodeId, PeerProgress], first: int, newest: Membership
 ) -> bool:
-    """Whether a quorum of ``newest``, which rules from slot ``first`` on, knows all slots before that for
-    good (``Paxos.chosen_for_good``).
+    """Return whether a quorum of ``newest``, which applies from slot ``first``, durably knows that all
+    earlier slots are chosen (``Paxos.chosen_for_good``).
 
-    Only then do those who have left matter no more. Until then a slot may be open, or known chosen to
-    few, in which *their* votes count: with one of them switched off and one of the others lost, it
-    could never be learned nor chosen again.
+    Only then are removed nodes no longer needed. Until then a slot in which *their* votes count may be open,
+    or known as chosen by only a few nodes. With a removed node shut down and one other node lost, that slot
+    could never be learned or chosen again.
     """
-    know = {node for node, peer in progress.items() if peer.chosen >= first - 1}
+    caught_up = {node for node, peer in progress.items() if peer.chosen >= first - 1}
     if chosen >= first - 1:
-        know.add(leader)
-    return is_quorum(know, newest.voter_ids)
+        caught_up.add(leader)
+    return is_quorum(caught_up, newest.voter_ids)

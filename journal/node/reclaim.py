@@ -1,8 +1,8 @@
-"""Gives the space of removed records back to the file system.
+"""Returns the space of deleted records to the file system.
 
-LevelDB frees a deleted record only when it happens to merge the table that holds it, and merges only as
-writes come in. A full disk takes no writes, so it would stay full. Here the merges are asked for: in a thread
-of their own and a piece at a time, so that the node can stop between two pieces.
+LevelDB frees a deleted record only when it merges (in its terms, compacts) the table that holds it, and only
+writes trigger merges. A full disk takes no writes, so it would stay full. This module requests merges, in a
+worker thread and one piece at a time, so that the node can stop between pieces.
 """
 
 from __future__ import annotations
@@ -27,17 +27,17 @@ MIB: Final = 1024 * 1024
 PIECE_BYTES: Final = 64 * MIB
 QUIET_GARBAGE_BYTES: Final = 8 * MIB
 BUSY_GARBAGE_BYTES_MAX: Final = 256 * MIB
-"""Merging slows writes down, so a busy node lets more garbage gather: a 64th of its disk, or this."""
+"""Merging slows writes, so a busy node tolerates more garbage: a 64th of its disk, up to this."""
 RETRY_S: Final = 5.0
-"""After a merge that freed little: a snapshot that is being read keeps what it sees."""
+"""Delay after a merge that freed little; an open snapshot pins the records that it sees."""
 
 OVERWRITTEN: Final = tuple((family, family_end(family)) for family in (CURRENT, RECENT, SESSION, STAGED))
-"""Families whose garbage lies between live records, so that it cannot be measured."""
+"""Record families whose garbage lies between live records, so it cannot be measured."""
 
 
 def is_garbage_due(survey: Survey, *, is_quiet: bool, is_low: bool, has_removed: bool) -> bool:
-    """Whether to merge the removed ranges. ``has_removed``: since the last time; the write buffer may hold
-    garbage that is not counted."""
+    """Return whether to merge the deleted ranges. ``has_removed``: records were deleted since the last merge,
+    so the write buffer may hold uncounted garbage."""
     if is_low:
         return has_removed or survey.garbage_bytes >= MIB
     busy = max(MIB, min(survey.capacity_bytes // 64, BUSY_GARBAGE_BYTES_MAX))
@@ -45,7 +45,7 @@ def is_garbage_due(survey: Survey, *, is_quiet: bool, is_low: bool, has_removed:
 
 
 def is_overwritten_due(moved_bytes: int, current_bytes: int, *, is_quiet: bool, is_low: bool) -> bool:
-    """Whether to merge the present versions, of which ``moved_bytes`` were replaced since the last time."""
+    """Return whether to merge the current versions. ``moved_bytes``: overwritten since the last merge."""
     if is_low:
         return moved_bytes >= max(MIB, current_bytes // 64)
     return is_quiet and moved_bytes >= max(QUIET_GARBAGE_BYTES, current_bytes // 2)
@@ -63,9 +63,9 @@ class Reclaimer:
         self._removed: tuple[Range, ...] = ()
         self._replaced_bytes = 0
         self._has_merged_all = False
-        """Since the start. What was replaced before it is not known."""
+        """True once all of ``OVERWRITTEN`` was merged in this run. Garbage from earlier runs is unknown."""
         self._cleared = 0
-        """Snapshots. Each has left a staged copy as garbage, and the space before it if it was installed."""
+        """Snapshots cleaned up after. Each leaves garbage: its staged copy, and any key space it replaced."""
         self._lacks_room = False
 
     def surveyed(self, *, is_quiet: bool) -> None:
@@ -83,7 +83,7 @@ class Reclaimer:
                 await self._clock.sleep_until(self._clock.now() + RETRY_S)
 
     async def _merge_removed(self) -> bool:
-        """Return False where it is no use trying again at once."""
+        """Merge the deleted ranges if that is due. Return False if an immediate retry would not help."""
         survey, is_low = self._room.surveyed, self._room.is_low
         has_removed = survey.removed != self._removed
         if not is_garbage_due(survey, is_quiet=self._is_quiet, is_low=is_low, has_removed=has_removed):
@@ -113,7 +113,7 @@ class Reclaimer:
         return True
 
     def _bytes_in(self, ranges: Iterable[Range]) -> int:
-        return sum(self._disk.bytes_in(*each) for each in ranges)
+        return sum(self._disk.bytes_in(*key_range) for key_range in ranges)
 
     async def _merge(self, ranges: Iterable[Range], *, is_empty: bool) -> bool:
         is_done = await merge(self._disk, ranges, is_empty=is_empty)
@@ -124,7 +124,7 @@ class Reclaimer:
 
 
 async def merge(disk: Disk, ranges: Iterable[Range], *, is_empty: bool) -> bool:
-    """Merge the tables of ``ranges``. False: there is no room for it. Raises ``StorageFailed``."""
+    """Merge the tables of ``ranges``; return False if disk space is short. Raises ``StorageFailed``."""
     for start, stop in ranges:
         pieces = split(disk, start, stop, PIECE_BYTES)
         while (piece := await trio.to_thread.run_sync(next, pieces, None)) is not None:
@@ -134,10 +134,10 @@ async def merge(disk: Disk, ranges: Iterable[Range], *, is_empty: bool) -> bool:
 
 
 async def make_room_to_install(storage: Storage, disk: Disk, limits: Limits) -> None:
-    """Before a node starts in the middle of an installation: free what that replaces, if space is short.
+    """At startup during a snapshot installation, delete the data being replaced if disk space is short.
 
-    A running node serves its old state until the new one is in place, so it holds the data three times.
-    Without room for that it starts again, and then twice is enough. Raises ``StorageError``.
+    A running node serves its old state until the new one is in place, so it holds three copies of the data.
+    Without space for that it restarts, and then two copies are enough. Raises ``StorageError``.
     """
     transfer = read_transfer(storage)
     if transfer is None or transfer.phase is not Phase.INSTALLING or transfer.end is None:

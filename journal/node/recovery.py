@@ -1,4 +1,4 @@
-"""What a node starts from: the log, the space and the core as its storage has them."""
+"""Startup recovery: loads the log, the key space and the Paxos state from storage."""
 
 from __future__ import annotations
 
@@ -19,17 +19,17 @@ from journal.types import Slot
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """The parts that hold the state of a node."""
+    """A node's recovered state."""
 
     log: LogStore
     space: Space
     core: Paxos
     transfer: Transfer | None
-    """The snapshot that it was about to fetch or install."""
+    """The snapshot fetch or installation that was in progress."""
     needed: Slot
-    """Without a space to go on with: it takes a snapshot of this slot or a later one. Else 0."""
+    """If the key space is unusable, the lowest slot whose snapshot can replace it; otherwise 0."""
     mended: tuple[Write, ...]
-    """Second copies that were damaged: to be written."""
+    """Writes that repair damaged copies of records that are stored twice."""
 
 
 def recover(
@@ -41,11 +41,11 @@ def recover(
     rng: random.Random,
     now: float,
 ) -> Start:
-    """Read what ``storage`` has. ``membership`` is the cluster's first; ``checked`` is asked
-    before anything is accepted. Raises ``StorageError``."""
+    """Load the state from ``storage``. ``membership`` is the cluster's initial one; ``checked`` validates
+    each value before it is accepted. Raises ``StorageError``."""
     limits, window = config.limits, config.limits.window_slots_max
     log = LogStore(storage, limits)
-    # Where no peer can give back what is damaged, the log must not be the only place that tells a value.
+    # A single node has no peer to repair damage from, so the log must not hold the only copy of a value.
     is_alone = len(log.newest_membership(membership).nodes) == 1
     sizes = {
         "cache_records_max": limits.space_cache_records_max,
@@ -57,21 +57,23 @@ def recover(
     trimmed = trimmed_slot(storage)
     space = Space(MISSING, **sizes)
     if snapshot is None:
-        there = Space.load(storage, **sizes)
-        # What was trimmed of the log cannot be folded: a space from before it cannot go on. While a
-        # snapshot is installed, what is there of a space is half of an old and half of a new one.
-        if there.applied >= trimmed:
-            space = there
+        stored = Space.load(storage, **sizes)
+        # Trimmed slots cannot be folded, so a key space from before them is unusable. So is one during a
+        # snapshot installation: it is a mix of the old and the new.
+        if stored.applied >= trimmed:
+            space = stored
     applied = max(space.applied, trimmed, Slot(0) if snapshot is None else snapshot.slot)
-    found = log.recover(applied, membership, window)
-    memberships = found.memberships if snapshot is None else snapshot.history(membership)
+    recovered = log.recover(applied, membership, window)
+    memberships = recovered.memberships if snapshot is None else snapshot.history(membership)
     core = Paxos(
         config.paxos,
-        Recovered(found.promised, applied, found.accepted, memberships, found.lost, config.relocation),
+        Recovered(
+            recovered.promised, applied, recovered.accepted, memberships, recovered.lost, config.relocation
+        ),
         rng=rng,
         now=now,
         check_value=checked.check,
     )
     core.abstains = space.applied < applied
     needed = applied if core.abstains else Slot(0)
-    return Start(log, space, core, transfer, needed, found.mended)
+    return Start(log, space, core, transfer, needed, recovered.mended)

@@ -1,8 +1,8 @@
-"""Gathers the lease renewals of many clients, so that the leader handles a few calls a second. PURE.
+"""Batches many clients' lease renewals, so that the leader handles only a few calls a second. PURE.
 
-A renewal is answered only after the leader has confirmed it, like any keep-alive, so gathering costs its
-client some of the term and no safety. The answer also vouches for this node: it is in touch with a leader,
-and its fold is not stuck. That is why a quiet client (``ClientConfig.is_quiet``) needs no other sign of life.
+Like any keep-alive, a renewal is answered only after the leader has confirmed it, so batching uses up some of
+the TTL but does not affect safety. The response also shows that this node reaches a leader and that its fold
+is not stuck. That is why a quiet client (``ClientConfig.is_quiet``) needs no other liveness check.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from journal.space import Space
 from journal.types import Slot
 
 GATHER_S = 1.0
-"""Between two batches. Among few clients, a renewal seldom waits."""
+"""Interval between batches. With few clients, a renewal seldom waits."""
 GATHERED_TTL_MS_MIN = 9_000
-"""A shorter lease has no time to spare."""
+"""Renewals of leases with a shorter TTL are sent at once."""
 ELECTION_S = 2.0
-"""How long a renewal waits for a leader. Refused at once, all clients would change nodes in each election."""
+"""Time that a renewal waits for a leader. Failing fast would make all clients switch nodes in an election."""
 RETRY_S = 0.1
 STUCK_S = 5.0
 BATCH_MAX, WAITING_MAX = 2_000, 65_536
@@ -41,16 +41,16 @@ class _Renewal(NamedTuple):
 
 
 class Renewals:
-    """Of one node. Every reply is called exactly once."""
+    """One node's pending renewals. Every reply is called exactly once."""
 
     def __init__(self, core: Paxos, space: Space, folding: Folding, now: Callable[[], float]) -> None:
         self.due_at = inf
-        """When ``pass_on`` has work."""
+        """Time at which ``pass_on`` should next be called."""
         self._core, self._space, self._folding, self._now = core, space, folding, now
         self._gathered: list[_Renewal] = []
         self._unanswered, self._passed_at = 0, -inf
         self._behind: tuple[Slot, float] | None = None
-        """A chosen slot that is not folded yet, and since when that is known."""
+        """A chosen slot that is not folded yet, and the time when that was noticed."""
 
     def add(self, lease: int, reply: Reply) -> None:
         """Raises ``Overloaded``, or ``Unavailable`` if this node's tails would miss commits."""
@@ -101,7 +101,7 @@ class Renewals:
                 self._finish(renewal, result)
 
     def fail(self, error: JournalError) -> None:
-        """Answer all that were not passed on, because this node stops."""
+        """Fail all unsent renewals because this node is stopping."""
         gathered, self._gathered, self.due_at = self._gathered, [], inf
         for renewal in gathered:
             self._finish(renewal, error)

@@ -1,8 +1,8 @@
-"""Tells an offer that is sent again from another one under the same id. PURE.
+"""Distinguishes a retried offer from a different offer that reuses its id. PURE.
 
-The fold answers a repeated id with its first verdict, whatever the offer. A client that numbers its offers
-wrongly would so be told "accepted" of a write that never happens. The fold cannot change, since all versions
-must decide alike. So the verdict is checked against the log before it leaves the leader.
+The fold returns the first verdict for a repeated id, whatever the content. A client that reuses an id by
+mistake would therefore get "accepted" for a write that never happens. The fold cannot be changed, since all
+versions must decide alike, so the leader checks the verdict against the log before it responds.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from journal.errors import InvalidRequest, JournalError
 from journal.offers import ADJUST, DELETE, EXPIRED, Verdict, raw_offers
 
 OffersAt = Callable[[Iterable[int]], Mapping[int, Any]]
-"""Returns the raw offers that made some revisions, as far as the log has them. Raises ``InvalidRequest``."""
+"""Returns the raw offers of the given revisions, if the log still has them. Raises ``InvalidRequest``."""
 
 
 def compared(data: bytes, verdicts: list[Verdict], offers_at: OffersAt) -> list[Verdict] | JournalError:
-    """Return the verdicts of a checked batch, or the error if one of them belongs to another offer."""
+    """Return the verdicts of a validated batch, or an error if one of them belongs to a different offer."""
     try:
         firsts = offers_at(verdict for verdict in verdicts if isinstance(verdict, int))
     except InvalidRequest as error:
@@ -40,6 +40,6 @@ def compared(data: bytes, verdicts: list[Verdict], offers_at: OffersAt) -> list[
 
 
 def _is_withdrawal(offer: Any) -> bool:
-    """Whoever gives up on an offer sends one under its id that is always rejected, to learn its fate."""
+    """Detect a withdrawal: an always-rejected offer sent under an abandoned id, to learn its outcome."""
     mutations = offer[6]
-    return [each[0] for each in mutations] == [DELETE, ADJUST] and mutations[0][1] == mutations[1][1]
+    return [mutation[0] for mutation in mutations] == [DELETE, ADJUST] and mutations[0][1] == mutations[1][1]

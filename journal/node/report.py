@@ -1,6 +1,6 @@
-"""What a node says of itself to those who watch it: status, alarms, whether it is ready.
+"""A node's status and alarms, for monitoring.
 
-It only looks; the rules are in ``journal.status``.
+This module only collects facts; the rules are in ``journal.status``.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ RESTS = "disk full: no entries are stored here until there is room, so fault tol
 
 
 class Report:
-    """The parts of a node, looked at together."""
+    """A read-only view across a node's components."""
 
     def __init__(
         self,
@@ -26,7 +26,7 @@ class Report:
         links: Callable[[], Mapping[NodeId, LinkStatus]],
         certificate: Callable[[], Life | None],
     ) -> None:
-        """``links`` says how the streams to the peers are, ``certificate`` how long it lasts."""
+        """``links`` returns the state of the peer streams, ``certificate`` the certificate's validity."""
         self._parts = parts
         self._config = parts.env.config
         self._links = links
@@ -35,11 +35,11 @@ class Report:
 
     @property
     def lag(self) -> int:
-        """Slots that this node is behind, as far as it has heard."""
+        """Number of slots known to be chosen that this node has not folded."""
         return max(0, self._parts.core.known_chosen - self._parts.space.applied)
 
     def alarms(self, *, stopping: bool) -> tuple[Alarm, ...]:
-        """Return what is wrong with this node, the gravest first."""
+        """Return this node's alarms, most severe first."""
         core, node = self._parts.core, self._config.node
         leaderless = refused = ""
         if core.leader is None:
@@ -93,29 +93,29 @@ class Report:
 
     def _damage_text(self) -> str:
         core, repair = self._parts.core, self._parts.care.repair
-        found = []
+        problems = []
         if core.waits_for is not None:
-            found.append(
+            problems.append(
                 f"slot {core.waits_for} waits for an intact copy: damaged on too many reachable nodes"
             )
         damaged = len(core.lost) + len(repair.damaged)
         if damaged:
-            found.append(f"{damaged} damaged log records wait for a peer's copy")
-        return "; ".join(found)
+            problems.append(f"{damaged} damaged log records wait for a peer's copy")
+        return "; ".join(problems)
 
     def _peers(self) -> tuple[PeerStatus, ...]:
-        """What is known of each other member: of its streams, and of how far it has learned."""
+        """Return each other member's connection state and replication progress."""
         core, links = self._parts.core, self._links()
-        known = core.peers_known
-        nobody = LinkStatus(connected=False, heard_ago_s=None, round_trip_s=None)
-        found = []
+        chosen_by_peer = core.peers_known
+        no_link = LinkStatus(connected=False, heard_ago_s=None, round_trip_s=None)
+        peers = []
         for node in sorted(core.endpoints):
             if node != self._config.node:
-                link, chosen = links.get(node, nobody), known.get(node, Slot(0))
+                link, chosen = links.get(node, no_link), chosen_by_peer.get(node, Slot(0))
                 lag = max(0, core.chosen - chosen) if chosen else 0
-                heard = (link.connected, link.heard_ago_s, link.round_trip_s)
-                found.append(PeerStatus(node, *heard, chosen, lag, link.why))
-        return tuple(found)
+                link_state = (link.connected, link.heard_ago_s, link.round_trip_s)
+                peers.append(PeerStatus(node, *link_state, chosen, lag, link.why))
+        return tuple(peers)
 
     def status(self, *, stopping: bool) -> NodeStatus:
         core, space = self._parts.core, self._parts.space

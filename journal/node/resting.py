@@ -1,4 +1,4 @@
-"""Whether a node with a full disk rests, and its way back. ``full_disks`` has the rules."""
+"""Decides when a node with a full disk stops storing entries (*rests*) and resumes. See ``full_disks``."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from journal.paxos.quorum import is_blocking
 from journal.snapshots.catchup import CatchUp
 
 UNSTORED_BYTES_MAX: Final = 256 * 1024 * 1024
-"""While a node holds a deletion back (``writer``), all that it folds stays in memory. It rests when so much
-has come on top of the deletion."""
+"""While the writer holds a deletion back (``Writer``), all fold results stay in memory. The node rests once
+this many bytes have accumulated after the deletion."""
 SNAPSHOT_RETRY_TIMEOUTS: Final = 10
-"""Election timeouts between two tries to fetch a snapshot on a full disk."""
+"""Election timeouts between attempts to fetch a snapshot onto a full disk."""
 
 
 class Resting:
-    """Owned by ``Room``. Sets ``rests`` of the core, and pauses the fetching of a snapshot."""
+    """Sets the core's ``rests`` flag and pauses snapshot fetching. Owned by ``Room``."""
 
     def __init__(self, env: Environment, core: Paxos, writer: Writer, catch_up: CatchUp) -> None:
         self._config = env.config
@@ -35,11 +35,11 @@ class Resting:
         self._is_making_room = False
         self._snapshot_at = -inf
         self.lacks_room_for_snapshot = False
-        """It has abandoned a snapshot that it needs. That gave room back, but it counts as full until the
-        snapshot fits: else it would fill its disk again and again."""
+        """True after abandoning a needed snapshot. That freed space, but the node counts as full until the
+        snapshot fits; otherwise it would fill its disk repeatedly."""
 
     def is_excused(self, now: float) -> bool:
-        """Whether the leader has said lately that it does without this node."""
+        """Return whether the leader has recently announced that this node need not store entries."""
         core = self._core
         if core.role is not Role.FOLLOWER or is_blocking({self._config.node}, core.membership.voter_ids):
             return False

@@ -1,7 +1,7 @@
-"""Which history is too old, or too large, to keep. PURE.
+"""Computes how much history exceeds the retention limits on age, count and size. PURE.
 
-Ages come from the node's monotonic clock, so a wall clock that jumps while it runs removes nothing. Only the
-ages of what happened before its start come from the times in the log, relative to the last of them.
+Ages come from the node's monotonic clock, so a jump of the wall clock while it runs deletes nothing. Only
+revisions from before startup are dated by the log's timestamps, relative to the last of those.
 """
 
 from __future__ import annotations
@@ -22,21 +22,21 @@ from journal.types import Slot
 NOTE_INTERVAL_S: Final = 0.25
 NOTES_MAX: Final = 2_048
 PRECISION: Final = 32
-"""History is cut at a note, so it is kept longer than asked by up to this part of its age."""
+"""History is cut at a recorded sample, so it may be kept up to 1/N longer than configured."""
 SAMPLES: Final = 64
-"""Entries of the log that are read to tell the age of what happened before the start."""
+"""Number of log entries read to date the revisions from before startup."""
 SLACK: Final = 16
-"""A compaction is proposed for a sixteenth of what is kept at a time, not for each revision."""
+"""Compaction waits until the excess is 1/N of the retained revisions, rather than running for each one."""
 
 
 class Ages:
-    """The revision that the journal had reached, at some times in the past."""
+    """Samples of (time, revision), thinned out as they age."""
 
     def __init__(self) -> None:
         self._notes: list[tuple[float, int]] = []
 
     def note(self, now: float, revision: int) -> None:
-        """Call it often."""
+        """Record the current revision. Call it often."""
         notes = self._notes
         if not notes or (revision > notes[-1][1] and now - notes[-1][0] >= NOTE_INTERVAL_S):
             notes.append((now, revision))
@@ -44,7 +44,7 @@ class Ages:
                 self._thin(now)
 
     def recall(self, samples: Sequence[tuple[int, int]], started: float, started_wall_ms: int) -> None:
-        """Add what the log says of the time before ``started``: (wall clock in ms, revision), in order."""
+        """Add the log's samples for the time before ``started``: (wall clock in ms, revision), in order."""
         times = list(accumulate((time_ms for time_ms, _revision in samples), max))
         if times:
             last = min(samples[-1][0], started_wall_ms)
@@ -68,7 +68,7 @@ class Ages:
 
 
 def sample_times(view: Reader, last: Slot) -> list[tuple[int, int]]:
-    """Return (wall clock in ms, revision) of entries from all over the log, up to the stored slot ``last``.
+    """Return (wall clock in ms, revision) of entries spread across the log, up to the stored slot ``last``.
 
     Raises ``RecordDamaged``.
     """
@@ -85,7 +85,7 @@ def sample_times(view: Reader, last: Slot) -> list[tuple[int, int]]:
 
 
 def expired(retention: Retention, ages: Ages, now: float, revision: int, compacted: int) -> int:
-    """Return the revision to compact to, by age and by number; 0 if it is not time yet."""
+    """Return the revision to compact to under the age and count limits; 0 if no compaction is due."""
     targets = []
     if retention.revisions:
         targets.append(revision - retention.revisions)
@@ -100,10 +100,10 @@ def share_bytes(retention: Retention, capacity: int) -> int:
 
 
 def history_bytes_max(retention: Retention, *, capacity: int, available: int, reserve: int) -> int | None:
-    """Return how much the history may take; None: any amount.
+    """Return the size limit of the history; None if there is none.
 
-    ``available``: what would be free without any history. Where other data leaves less than the history's
-    share, the history gives way before writes do.
+    ``available``: the space that would be free without any history. If other data leaves less than the
+    history's share of the disk, history is discarded before writes are refused.
     """
     if not retention.disk_percent:
         return None

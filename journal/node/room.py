@@ -1,15 +1,15 @@
-"""The space on a node's disk: how much is left, what the history takes, and what follows from both.
+"""Disk space management: measures free space and the size of the history, and reacts to both.
 
-With less and less left, a node
+As free space shrinks, a node
 
-1. asks the leader to compact when the history has outgrown its share;
-2. below ``low_bytes``: keeps next to no log for lagging peers, reclaims all garbage at once, and asks for as
-   much of the history to go as the retention allows. The leader grants that if no quorum has room;
-3. below the reserve: is *full*. The others go on without it if they can (``full_disks``); else the leader
-   takes only what frees something (``intake.when_full``);
-4. holds back in memory what a deletion would add to the history, if that does not fit (``writer``).
+1. asks the leader to compact when the history exceeds its share of the disk;
+2. below ``low_bytes``: keeps almost no log for lagging peers, reclaims all garbage at once, and asks for as
+   much compaction as the retention allows. The leader grants that if no quorum has free space;
+3. below the reserve: is *full*. The others continue without it if they can (``full_disks``); otherwise the
+   leader admits only offers that free space (``intake.when_full``);
+4. keeps in memory the old versions that a deletion adds to the history, if they do not fit (``Writer``).
 
-Measuring may block, so it is done beside the node's turns.
+Measuring may block, so it runs outside the node's loop.
 """
 
 from __future__ import annotations
@@ -44,42 +44,42 @@ from journal.storage.usage import Disk, Range, Usage
 from journal.types import NodeId
 
 LOGGED_PARTS: Final = 16
-"""There is a look at what is left on the disk whenever values of this part of its reserve were logged. Each
-is written about four times: to the log and the space, and again when LevelDB makes tables and merges them."""
+"""Free space is measured whenever 1/N of the reserve has been logged. Each value is written about four
+times: to the log, to the key space, and again when LevelDB builds tables and merges them."""
 KEPT_PART: Final = 0.875
-"""A history that has outgrown its share is cut to this part of it, so that the next cut is a while off."""
+"""An oversized history is cut to this fraction of its limit, so that the next compaction is not due soon."""
 PATIENCE_S: Final = 6.0
-"""So long after a disk became full, clients are told to retry if the journal is bounded (it is making room)
-or a quorum has room. Less than a command's timeout, so that a command ends with the reason."""
+"""For this long after a disk fills, clients get a retryable error if the history is bounded (space is being
+freed) or a quorum has space. It is below the CLI's timeout, so a command fails with the real cause."""
 ABSENCE_S: Final = 600.0
-"""A node with room may be silent this long, as for a reboot, before history is given up for a low disk."""
+"""Time that a node with free space may be down, as for a reboot, before a low disk costs history."""
 ABSENCE_WHEN_FULL_S: Final = 15.0
-"""The same while offers are refused for want of it: enough for a restart."""
+"""The same, while offers are being refused for lack of that node: enough for a restart."""
 RETRY_AFTER_MS: Final = 200
 HELD_BYTES_MAX: Final = 256 * 1024 * 1024
-"""With more deleted values held back in a node's memory, deletes are refused too, until a compaction."""
+"""If a node holds more deleted values than this in memory, deletes are refused too, until a compaction."""
 
 
 class Survey(NamedTuple):
-    """What takes the space in the folder."""
+    """Breakdown of the data directory's disk usage."""
 
     capacity_bytes: int = 0
     history_bytes: int = 0
     removed: tuple[Range, ...] = ()
-    """Where every record was removed."""
+    """Key ranges in which every record has been deleted."""
     garbage_bytes: int = 0
-    """What these ranges still take."""
+    """Space that those ranges still occupy."""
     compact_to: int = 0
-    """The compaction that would bring the history within its share; 0: none is needed."""
+    """Revision to compact to, to bring the history within its limit; 0: no compaction is needed."""
     log_from: int = 0
-    """Slots before this one take too much to be kept for lagging peers."""
+    """First slot to keep for lagging peers; earlier ones exceed the log's retention limits."""
     snapshot_bytes: int = 0
     for_room: int = 0
     """The last N revisions up to ``compact_to`` could stay if the disk were not low."""
 
 
 class Room:
-    """Owned by the node. ``look`` and ``survey`` may run in another thread; the rest runs in its loop."""
+    """A node's disk space. ``look`` and ``survey`` may run in another thread; the rest runs in the loop."""
 
     def __init__(
         self,
@@ -93,7 +93,7 @@ class Room:
         catch_up: CatchUp,
         disk_free: Callable[[], int | None],
     ) -> None:
-        """``disk_free``: the bytes left on the disk, where somebody knows better than the storage."""
+        """``disk_free``: overrides the storage's own measurement of free bytes, unless it returns None."""
         self._config = env.config
         self._reserve = env.config.limits.disk_reserve_bytes
         self._storage = env.storage
@@ -114,15 +114,15 @@ class Room:
         self._full_since = inf
         self._moved_at_renewal = (space.compacted, 0)
         self.size_bytes = 0
-        """What the data takes on the disk, as of the last look."""
+        """Size of the data on disk, as last measured."""
         self.surveyed = Survey()
         self.looked(*self.look())
 
     # -- measuring --------------------------------------------------------------------
 
     def is_look_due(self, now: float) -> bool:
-        """Now and then, and when much was written since: a fast journal writes more in a second than the
-        reserve holds."""
+        """Return whether to measure: periodically, and after heavy writing, because a fast journal writes
+        more in a second than the reserve holds."""
         logged = self._taken_bytes - self._logged_at_look
         return self._care.is_space_due(now) or logged * LOGGED_PARTS > self._reserve
 
@@ -135,7 +135,7 @@ class Room:
         return self._writer.logged_bytes + fetched
 
     def look(self) -> tuple[int | None, int]:
-        """Return the bytes that are free, if known, and those that the data takes."""
+        """Return the free bytes, if known, and the size of the data."""
         free = self._disk_free()
         if free is None:
             free = self._disk.tend_ballast(self._reserve) if self._disk else self._storage.free_bytes()
@@ -147,7 +147,7 @@ class Room:
         writer, compacted = self._writer, self._space.compacted
         if not self._care.is_full or compacted != self._moved_at_renewal[0]:
             self._moved_at_renewal = compacted, writer.moved_bytes
-        # A little is always let through: removals wait behind whatever is held back.
+        # Always allow a little, because removals queue behind the writes that are held back.
         least = self._reserve // 8 - (writer.moved_bytes - self._moved_at_renewal[1])
         writer.set_room(inf if free_bytes is None else max((free_bytes - self._reserve // 2) // 2, least, 0))
         self.tell_leader()
@@ -160,29 +160,37 @@ class Room:
                 return Survey(capacity)
             usage = Usage(view, disk, state)
             removed, history = tuple(usage.removed()), usage.history_bytes()
-            garbage = sum(disk.bytes_in(*each) for each in removed)
+            garbage = sum(disk.bytes_in(*key_range) for key_range in removed)
             available = (capacity if self.free_bytes is None else self.free_bytes) + history + garbage
-            most = history_bytes_max(retention, capacity=capacity, available=available, reserve=self._reserve)
-            cut = 0 if most is None or history <= most else usage.revision_within(int(most * KEPT_PART))
+            history_max = history_bytes_max(
+                retention, capacity=capacity, available=available, reserve=self._reserve
+            )
+            cut = (
+                0
+                if history_max is None or history <= history_max
+                else usage.revision_within(int(history_max * KEPT_PART))
+            )
             share = share_bytes(retention, capacity)
             for_room = cut - (usage.revision_within(int(share * KEPT_PART)) if cut and history > share else 0)
             log_bytes = min(limits.log_bytes_retained, self._reserve // 16 if self.is_low else inf)
             log_from = usage.slot_within(limits.log_slots_retained, int(log_bytes))
-            present = sum(
+            current_bytes = sum(
                 disk.bytes_in(family, family_end(family)) for family in FAMILIES if family != HISTORY
             )
         except RecordDamaged:
-            return Survey(capacity)  # the scrub finds it too, and has it repaired
-        return Survey(capacity, history, removed, garbage, cut, log_from, max(1, present + history), for_room)
+            return Survey(capacity)  # the scrub will also find the damage and trigger a repair
+        return Survey(
+            capacity, history, removed, garbage, cut, log_from, max(1, current_bytes + history), for_room
+        )
 
     @property
     def free_bytes(self) -> int | None:
-        """What is left on the file system, as of the last look. None: nobody can say."""
+        """Free space on the file system, as last measured. None: unknown."""
         return self._care.free_bytes
 
     @property
     def snapshots_cleared(self) -> int:
-        """How often the staged records of a snapshot have become garbage."""
+        """Number of times that a snapshot's staged records have become garbage."""
         return self._catch_up.cleared
 
     @property
@@ -193,7 +201,7 @@ class Room:
     def is_low(self) -> bool:
         return self.free_bytes is not None and self.free_bytes < low_bytes(self._reserve)
 
-    # -- what the leader is to do about it ----------------------------------------------
+    # -- reporting to the leader, and the leader's decisions ----------------------------
 
     def tell_leader(self) -> None:
         core, writer = self._core, self._writer
@@ -204,7 +212,7 @@ class Room:
         elif self.is_low or core.known_chosen - self._space.applied <= READY_LAG_SLOTS_MAX:
             core.compact_to = self.surveyed.compact_to
         else:
-            core.compact_to = 0  # the retention that it knows may have been changed since
+            core.compact_to = 0  # this node lags, so its retention policy may be outdated
         core.for_room = max(core.compact_to - (self.surveyed.compact_to - self.surveyed.for_room), 0)
         now = self._clock.now()
         self.resting.tend(now, self.free_bytes, self.size_bytes)
@@ -214,7 +222,7 @@ class Room:
         core.excuse(planned.excused, self.surveyed.snapshot_bytes if self._disk else self.size_bytes)
 
     def compaction_asked(self, now: float) -> int:
-        """As leader, return the compaction that the members' disks need."""
+        """As leader, return the revision to which the members' disks need the history compacted."""
         core, compacted = self._core, self._space.compacted
         peers = core.peers_progress.values()
         if core.compact_to <= compacted and all(peer.compact_to <= compacted for peer in peers):
@@ -223,11 +231,11 @@ class Room:
         return compaction(members, core.membership.voter_ids, compacted, self._plan_with(members))
 
     def needs_room(self, now: float) -> bool:
-        """Whether offers wait for a compaction, and not merely for a node that is briefly away."""
+        """Return whether offers need a compaction, and not merely the return of a briefly absent node."""
         return self.plan(now).needs_room and self._plan_with(self._expected(now)).needs_room
 
     def _expected(self, now: float) -> dict[NodeId, PeerProgress]:
-        """Lost history does not come back, but a silent node usually does."""
+        """Return live and recently seen members. Compaction is irreversible, and most nodes return."""
         absence_s = ABSENCE_WHEN_FULL_S if self.plan(now).needs_room else ABSENCE_S
         peers = self._core.peers_progress.items()
         return {node: peer for node, peer in peers if now - peer.last_heard < absence_s} | self._alive(now)
@@ -240,7 +248,7 @@ class Room:
         return {**{peer: progress[peer] for peer in self._standing.alive(now)}, self._config.node: own}
 
     def plan(self, now: float) -> Plan:
-        """Return what this node does about full disks. One that does not lead knows only of its own."""
+        """Return the current plan for full disks. A non-leader knows only about its own disk."""
         core = self._core
         progress = core.peers_progress
         if not core.full and not any(peer.full for peer in progress.values()):
@@ -254,14 +262,14 @@ class Room:
         )
 
     def full(self, now: float) -> SpaceFull | None:
-        """Why nothing that grows the space is taken in: a full node is needed. None: it is."""
+        """Return the error for offers that add data if a needed node is full; None if they are admitted."""
         node = self.plan(now).refuses_for
         if node is None:
             return None
         return SpaceFull(node, self._care.free_bytes if node == self._config.node else None, self._reserve)
 
     def refusal(self, batch: RawBatch, now: float) -> JournalError | None:
-        """As leader, return why there is no room for ``batch``; None if there is."""
+        """As leader, return the error if disk space does not allow ``batch``; otherwise None."""
         full = self.full(now)
         if full is None:
             self._full_since = inf
@@ -273,7 +281,7 @@ class Room:
             return None
         is_passing = self._history.retention.disk_percent or self.plan(now).is_passing
         if self._history.retention.disk_percent and self.plan(now).needs_room and not self.needs_room(now):
-            self._full_since = now  # it has not begun to make room
+            self._full_since = now  # compaction has not begun: it waits for an absent node
         if is_passing and now - self._full_since < PATIENCE_S:
             return Overloaded("disk_reserve_bytes", self._reserve, RETRY_AFTER_MS)
         return full
@@ -283,10 +291,10 @@ class Room:
         alive = self._standing.alive(now).difference(self.plan(now).excused)
         return self._core.overfull or any(progress[node].overfull for node in alive)
 
-    # -- for those who watch it -------------------------------------------------------
+    # -- monitoring -------------------------------------------------------------------
 
     def unbounded_text(self) -> str:
-        """Return the alarm about a history that grows without anybody having chosen so; empty if none."""
+        """Return the alarm for a history that is unbounded by accident; empty if there is none."""
         retention, survey = self._history.retention, self.surveyed
         if self._history.error:
             return f"all history is kept, because {self._history.error}: {SET_IT} replaces it"

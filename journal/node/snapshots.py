@@ -1,7 +1,7 @@
-"""Snapshots at a node: it serves them to peers and clients, and takes one in when it lags too far.
+"""Snapshots at a node: serves them to peers and clients, and installs one when the node lags too far.
 
-The rules are in ``journal.snapshots`` (``serve``, ``fetch``, ``catchup``); this is the node's side of them:
-what its core, its space and its writer have to do when a snapshot comes into the place of the space.
+The protocol is in ``journal.snapshots`` (``serve``, ``fetch``, ``catchup``). This module connects it to the
+node's Paxos core, key space and writer.
 """
 
 from __future__ import annotations
@@ -31,21 +31,21 @@ from journal.storage.state import State
 from journal.types import NodeId, Slot
 
 _Question = tuple[SnapshotAsk, Callable[[SnapshotChunk | SnapshotRefused, State | None], None]]
-"""And who waits for the answer, and for the state that it is of. An asker has one question open: a later
-one takes its place."""
+"""A request, and the callback for its response and the view's state. Each requester has one pending request;
+a later one replaces it."""
 
 
 class Host(Protocol):
-    """The node, as its snapshots need it."""
+    """The node's interface to ``SnapshotHost``."""
 
     def send_to(self, to: NodeId, message: Message) -> None: ...
 
     def drain(self, now: float) -> None:
-        """Do what the core has decided."""
+        """Carry out the core's pending effects."""
         ...
 
     def wake(self) -> None:
-        """Take a turn soon."""
+        """Schedule a turn."""
         ...
 
 
@@ -62,7 +62,7 @@ class SnapshotHost:
         folding: Folding,
         node: Host,
     ) -> None:
-        """``membership``: the cluster's first."""
+        """``membership``: the cluster's initial membership."""
         config, storage = env.config, env.storage
         self._config = config
         self._storage = storage
@@ -92,7 +92,7 @@ class SnapshotHost:
         self.peers_views = Server(storage, config.limits, membership, window)
         """The snapshots that other nodes fetch from this one."""
         self.clients_views = Server(storage, config.limits, membership, window)
-        """Those that clients save."""
+        """The snapshots that clients save."""
 
     def tick(self, now: float) -> None:
         self.catch_up.tick(now)
@@ -103,7 +103,7 @@ class SnapshotHost:
         self.clients_views.tick(now)
 
     def close(self) -> None:
-        """The node has ended: answer who waits, give up all views."""
+        """Refuse pending requests and release all views, because the node has stopped."""
         asked, self._asked = self._asked, {}
         for ask, reply in asked.values():
             reply(SnapshotRefused(ask.view, True, "the node is stopping"), None)
@@ -113,7 +113,7 @@ class SnapshotHost:
     # -- messages ---------------------------------------------------------------------
 
     def step(self, envelope: Envelope, now: float) -> None:
-        """Take a message about snapshots. Raises ``ProtocolViolation``."""
+        """Handle a snapshot message. Raises ``ProtocolViolation``."""
         sender, _to, message = envelope
         if isinstance(message, Trimmed):
             self.catch_up.on_trimmed(sender, message, now)
@@ -136,7 +136,7 @@ class SnapshotHost:
     # -- reading ----------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Answer questions, one after the other: what is read for one must not hold up the node's loop."""
+        """Serve requests one at a time, in a separate task so that their reads do not block the loop."""
         while True:
             await self._is_asked.wait()
             self._is_asked = trio.Event()
@@ -150,20 +150,20 @@ class SnapshotHost:
         if self.catch_up.is_installing:
             reply(SnapshotRefused(ask.view, True, "a snapshot is being installed here"), None)
             return
-        found = server.open_for(asker, ask, self._clock.now())
-        if isinstance(found, SnapshotRefused):
-            reply(found, None)
+        view = server.open_for(asker, ask, self._clock.now())
+        if isinstance(view, SnapshotRefused):
+            reply(view, None)
             return
         answer: SnapshotChunk | SnapshotRefused
         try:
-            with found.being_read() as source:
+            with view.being_read() as source:
                 answer = await self._storage.aside(partial(server.chunk, source, ask))
         except RecordDamaged as damage:
             self._logger.error("snapshot.damaged", asker=asker, reason=str(damage))
             answer = SnapshotRefused(ask.view, True, "a record is damaged here")
         if server is self.clients_views and isinstance(answer, SnapshotChunk) and answer.end:
             server.finished(asker)  # a peer still needs the log after its view
-        reply(answer, found.state)
+        reply(answer, view.state)
 
     # -- clients ----------------------------------------------------------------------
 
@@ -185,7 +185,7 @@ class SnapshotHost:
 
         if after:
             ask()
-        else:  # what is folded must be on the disk to be in the view
+        else:  # flush first: the view includes only fold results that are in storage
             self._writer.batch([], sync=False, written=ask)
             self._node.wake()
 
@@ -215,11 +215,11 @@ class SnapshotHost:
     # -- while one is installed -------------------------------------------------------
 
     def check_readable(self) -> None:
-        """Raise ``Unavailable`` where this node has no space to read from, not even an old one."""
+        """Raise ``Unavailable`` if this node has no key space to read, not even a stale one."""
         if self.catch_up.is_installing and self._reading is None and self._space.applied == 0:
             raise Unavailable(f"this node cannot serve reads yet: {self.catch_up.described}")
 
-    # -- what the course of catching up demands (``catchup.Host``) ----------------------
+    # -- ``catchup.Host`` -------------------------------------------------------------
 
     @property
     def chosen(self) -> Slot:
@@ -239,14 +239,14 @@ class SnapshotHost:
         now = self._clock.now()
         self._core.abstains = True
         self._core.install(end.slot, end.ballot, end.memberships, now)
-        # What the core persisted before this, and the promise that it has made now, are in the log's writes
-        # before the marker: whoever finds the marker finds the promise.
+        # Queue the core's earlier records and its new promise ahead of the marker, so that a recovery that
+        # finds the marker also finds the promise.
         self._node.drain(now)
         self.write([marker], sync=True, written=written)
 
     def keep_reading(self) -> None:
         if self._disk is not None and not has_room_to_install(self._storage, self._disk, self._config.limits):
-            # A view would keep the old space on the disk. The next start frees it (``reclaim``).
+            # A view would pin the old key space on disk. Stop instead; the next start frees it (``reclaim``).
             raise DiskFull("the snapshot does not fit beside the data that it replaces")
         self._reading = self._storage.view()
         self._space.read_from(self._reading)

@@ -1,4 +1,4 @@
-"""Where a node stands: whether it leads, who else does, and whom a leader hears. PURE over the core."""
+"""Queries about leadership: the current leader, live peers, the best successor. PURE over the core."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from journal.types import NodeId
 
 
 class Standing:
-    """What the parts of a node ask of its role. Changes nothing."""
+    """A read-only view of the node's role, shared by its components."""
 
     def __init__(self, config: NodeConfig, core: Paxos, identities: Identities) -> None:
         self._node = config.node
@@ -24,13 +24,13 @@ class Standing:
 
     @property
     def leader_endpoint(self) -> tuple[NodeId | None, str | None]:
-        """Who leads and where it is reached, as far as this node knows."""
+        """The leader's id and address, as far as this node knows."""
         if self._identities.disowned:
             return None, None
         return self._core.leader, self.endpoint_of(self._core.leader)
 
     def leader_error(self) -> Unavailable:
-        """Return what a client is told that should ask the leader."""
+        """Return the error for a leader-only call that this node cannot serve."""
         if self._identities.disowned:
             return Unavailable(f"this node no longer participates: {self._identities.disowned}")
         leader = self._core.leader
@@ -42,7 +42,7 @@ class Standing:
         return None if node is None else self._core.endpoints.get(node)
 
     def alive(self, now: float) -> set[NodeId]:
-        """Return the peers that this leader has heard from within an election timeout."""
+        """Return the peers that have responded to this leader within an election timeout."""
         return {
             node
             for node, progress in self._core.peers_progress.items()
@@ -50,8 +50,8 @@ class Standing:
         }
 
     def best_peer(self, now: float) -> NodeId | None:
-        """Return who would best lead in this leader's place: the living voter that knows most, and if
-        possible has room on its disk. Never one whose disk hangs."""
+        """Return the best successor: the most up-to-date live voter, preferring those with free disk space.
+        Never one whose disk hangs."""
         progress = self._core.peers_progress
         voters = self.alive(now) & self._core.membership.voter_ids
         alive = {node for node in voters if not progress[node].disk_hangs}

@@ -1,12 +1,11 @@
-"""The fan-out of commits: any number of tails, no queue for any of them.
+"""Fan-out of commits to any number of tails (change streams), without a queue per tail.
 
-A tail is a position: the last revision it has sent. It *reads* the commits after
-its position and *waits* when there are none. So a slow tail costs nothing but its
-position, and memory is bounded by one buffer of recent slots that all tails share;
-a tail that is behind that buffer is served from the log at its own pace.
+A tail is a position: the last revision that it has sent. It *reads* the commits after its position and
+*waits* if there are none. So a slow tail costs only its position, and memory is bounded by one shared buffer
+of recent slots. A tail that falls behind that buffer is served from the log at its own pace.
 
-Commits are the same whether they come from the buffer or from the log: both are made
-by ``journal.commits.commits`` from the entry and from what the fold recorded about it.
+Commits are identical whether they come from the buffer or from the log: ``journal.commits.commits`` builds
+both from the entry and the outcome that the fold recorded for it.
 """
 
 from __future__ import annotations
@@ -27,20 +26,20 @@ from journal.storage.log import LogStore
 from journal.types import Revision, Slot
 
 LABELS_MAX = 50_000
-"""Labels of revisions remembered for receipts: a cache of what the log says."""
+"""Size of the cache of offer labels by revision, which rejections use to name the conflicting offer."""
 
 LABEL_WORK = 10
-"""What it costs to read a slot for the label of an offer, beside its commits (``journal.work``)."""
+"""Fixed work units for reading a slot to find a label; its commits add more (``journal.space.work``)."""
 
 OFFERS_READ_BYTES_MAX, SLOT_READ_BYTES = 16 * 1024 * 1024, 4096
-"""Of the entries that are decoded to compare one batch with the log, and what each costs beside its size."""
+"""Limit on entry bytes decoded to compare one batch with the log, and the overhead charged per entry."""
 
 SKIP_CHANGES_MAX = 64
 """A reader skips to its own next change if it has missed no more than about this many."""
 
 
 class TailChunk(NamedTuple):
-    """The commits of revisions ``first`` to ``last``, all of them. Empty: ``last == first - 1``."""
+    """All commits of revisions ``first`` to ``last``. If empty, ``last == first - 1``."""
 
     first: Revision
     last: Revision
@@ -49,7 +48,7 @@ class TailChunk(NamedTuple):
 
 @dataclass(slots=True)
 class _Recent:
-    """One folded slot, its commits made on first use."""
+    """A buffered folded slot. Its commits are built on first use."""
 
     slot: Slot
     first: Revision
@@ -57,14 +56,14 @@ class _Recent:
     entry: bytes
     outcome: bytes
     size: int
-    """Of both: a small entry may compute large values."""
+    """Size of the entry plus the outcome: a small entry may compute large values."""
     offset: int
     """The sizes of all slots published so far, including this one."""
     commits: list[Commit] | None = None
 
 
 class TailHub:
-    """The commits of one node, for every tail on it."""
+    """Serves a node's commits to all of its tails."""
 
     def __init__(self, space: Space, log: LogStore, limits: Limits) -> None:
         self._space = space
@@ -75,18 +74,18 @@ class TailHub:
         self._flushed = space.applied
         self._labels: dict[int, str] = {}
         self._offers: tuple[int, list[Any]] = 0, []
-        """Those of the slot that ``offers_at`` has read last, behind the revision before it."""
+        """Cache for ``offers_at``: the revision before the slot read last, and its accepted offers."""
         self.label_work = 0
-        """What the labels of receipts have cost since the last tick (``journal.work``)."""
+        """Work spent on reading labels since the last tick (``journal.space.work``)."""
         self._waiters: dict[object, Callable[[], None]] = {}
         self._published = space.revision
-        """Up to here the watches have been told of all that concerns them."""
+        """Revision up to which the watches have been notified."""
         self.watches = Watches()
         self.mentions: dict[bytes, Callable[[], None]] = {}
-        """Whom to wake when an entry holds some bytes anywhere, or a snapshot may. For keys that are rarely
-        put: unlike a watch, it costs nothing for each key of other offers."""
+        """Callbacks to run when an entry contains the given bytes anywhere, or a snapshot is installed. For
+        rarely written keys: unlike a watch, this adds no per-key cost to other offers."""
         self.open = self.quiet = 0
-        """Tails that are open now; the rpc edge counts them with ``opened`` and ``closed``."""
+        """Numbers of open and of quiet tails. The RPC layer counts them with ``opened`` and ``closed``."""
 
     @property
     def revision(self) -> Revision:
@@ -94,14 +93,14 @@ class TailHub:
 
     @property
     def lag(self) -> int:
-        """Revisions that the watching tail which is furthest behind has still to be sent."""
+        """Number of revisions not yet sent to the slowest tail that has a watch."""
         unsent = self.watches.unsent
         return 0 if unsent is None else max(0, self._space.revision + 1 - unsent)
 
     # -- the node's side ----------------------------------------------------------
 
     def publish(self, entry: AcceptedValue, folded: Folded) -> int:
-        """Show the commits of the slot that was folded last to all tails; return how many they concern."""
+        """Publish the commits of the slot just folded; return the number of tails notified."""
         if folded.revision == folded.before:
             return 0
         size = len(entry.value) + len(folded.outcome)
@@ -122,11 +121,11 @@ class TailHub:
         for text, wake in self.mentions.items():
             if text in entry.value:
                 wake()
-        noted = self.watches.committed(folded, self._space.changed.records) if self.watches else 0
+        notified = self.watches.committed(folded, self._space.changed.records) if self.watches else 0
         if self._waiters:
-            noted += len(self._waiters)
+            notified += len(self._waiters)
             self._wake_all()
-        return noted
+        return notified
 
     def flushed(self, slot: Slot) -> None:
         """Slots up to ``slot`` can be read from storage now, so they may leave the buffer."""
@@ -134,12 +133,12 @@ class TailHub:
         self._trim()
 
     def read_from(self, log: LogStore) -> None:
-        """Read what is not in memory from ``log`` from now on."""
+        """Use ``log`` from now on for slots that are not in the buffer."""
         self._log = log
 
     def reload(self, log: LogStore) -> None:
-        """The space has become that of a snapshot, and ``log`` begins behind it: tails that are not there
-        yet will be told that what they miss is compacted."""
+        """Reset after a snapshot was installed. ``log`` starts after the snapshot, so tails that are behind
+        it will get ``RevisionCompacted``."""
         self._log = log
         self._recent.clear()
         self._recent_bytes = 0
@@ -167,50 +166,49 @@ class TailHub:
             self._recent_bytes -= recent.popleft().size
 
     def label_of(self, revision: Revision) -> str:
-        """Return the label of the offer that made ``revision``.
+        """Return the label of the offer that created ``revision``.
 
-        Empty where the log does not reach back, or where enough of it was read for labels since the last
-        tick.
+        Empty if the log no longer has it, or if this tick's budget for reading labels is spent.
         """
         label = self._labels.get(revision)
         if label is None:
             if self.label_work >= self._limits.turn_work_max:
                 return ""
             try:
-                found = self.read(Revision(revision - 1), 1).commits
+                slot_commits = self.read(Revision(revision - 1), 1).commits
             except RevisionCompacted:
-                found = []
-            except RecordDamaged as error:  # a label is not worth a node: it is mended, and told next time
+                slot_commits = []
+            except RecordDamaged as error:  # not worth stopping the node for a label; request a repair
                 self._log.on_damage(error)
                 return ""
-            self.label_work += LABEL_WORK + len(found)
+            self.label_work += LABEL_WORK + len(slot_commits)
             if len(self._labels) > LABELS_MAX:
                 self._labels.clear()
-            self._labels.update((commit.revision, commit.label) for commit in found)
+            self._labels.update((commit.revision, commit.label) for commit in slot_commits)
             label = self._labels.get(revision, "")
         return label
 
     def offers_at(self, revisions: Iterable[int]) -> dict[int, Any]:
-        """Return the raw offers that made some revisions, as far as the log has them.
+        """Return the raw offers that created the given revisions, if the log still has them.
 
-        Raises ``InvalidRequest`` if that would hold the node up.
+        Raises ``InvalidRequest`` if reading them would block the node for too long.
         """
-        by_revision, room = {}, OFFERS_READ_BYTES_MAX
+        by_revision, budget = {}, OFFERS_READ_BYTES_MAX
         for revision in sorted(revisions):
             before, offers = self._offers
             if not before < revision <= before + len(offers):
-                if room < 0:
+                if budget < 0:
                     why = "they were decided in too many slots to compare: resend them in smaller batches"
                     raise InvalidRequest("offers", why)
                 if (stored := self._slot_of(Revision(revision))) is None:
                     continue
-                room -= len(stored[0]) + SLOT_READ_BYTES
+                budget -= len(stored[0]) + SLOT_READ_BYTES
                 before, offers = self._offers = outcome_head(stored[1]).before, accepted_offers(*stored)
             by_revision[revision] = offers[revision - before - 1]
         return by_revision
 
     def _slot_of(self, revision: Revision) -> tuple[bytes, bytes] | None:
-        """Return the entry and the outcome."""
+        """Return the entry and the outcome of the slot that created ``revision``; None if unavailable."""
         if self._recent and self._recent[0].first <= revision:
             recent = self._recent[self._position_of(revision)]
             return recent.entry, recent.outcome
@@ -227,7 +225,7 @@ class TailHub:
     # -- a tail's side --------------------------------------------------------------
 
     def opened(self, *, is_quiet: bool = False) -> None:
-        """Count a tail in. Raises ``Overloaded`` past ``tails_max``."""
+        """Count a newly opened tail. Raises ``Overloaded`` past ``tails_max``."""
         if self.open >= self._limits.tails_max:
             raise Overloaded("tails_max", self._limits.tails_max, 1000)
         self.open += 1
@@ -253,14 +251,14 @@ class TailHub:
         return self._from_log(after, bytes_max)
 
     def is_within(self, first: int, bytes_max: int) -> bool:
-        """Say whether revision ``first`` needs no log, and at most ``bytes_max`` follow its slot."""
+        """Return whether revision ``first`` needs no log read, and at most ``bytes_max`` follow its slot."""
         recent = self._recent
         if not recent or first < recent[0].first:
             return first > self._space.revision
         return recent[-1].offset - recent[self._position_of(first)].offset <= bytes_max
 
     def take(self, watch: Watch, bytes_max: int, only: Sequence[tuple[bytes, bytes]] = ()) -> TailChunk:
-        """Return the next chunk of a watch that has something to take, and move the watch past it.
+        """Return the next chunk for a watch with pending commits, and move the watch past it.
 
         With ``only``, revisions that are known to leave these ranges unchanged are skipped unread.
         Raises as ``read`` does.
@@ -282,7 +280,7 @@ class TailHub:
             watch.note(Revision(last + 1))
 
     def wait(self, after: Revision, wake: Callable[[], None]) -> Callable[[], None]:
-        """Call ``wake`` once, when there is something after ``after``; at once if there is now.
+        """Call ``wake`` once, as soon as a revision later than ``after`` exists.
 
         Returns a function that cancels it.
         """
@@ -294,9 +292,9 @@ class TailHub:
         return lambda: self._waiters.pop(token, None) and None
 
     def watch(self, interest: Interest, wake: Callable[[], None], after: Revision) -> Watch:
-        """Return the watch of a tail that has everything up to ``after``, which ``unwatch`` is to remove.
+        """Register a watch for a tail that has read up to ``after``. Remove it with ``unwatch``.
 
-        ``wake`` is called whenever there is something to take.
+        ``wake`` is called whenever the watch has new pending commits.
         """
         watch = Watch(interest, wake, Revision(after + 1))
         self.watches.add(watch)
@@ -306,10 +304,10 @@ class TailHub:
         self.watches.remove(watch)
 
     def _position_of(self, revision: int) -> int:
-        """Return where the slot of a recent revision is."""
+        """Return the buffer index of the slot that contains ``revision``."""
         recent = self._recent
         low, high = 0, len(recent) - 1
-        # A tail that keeps up wants the newest slots: look from that end first.
+        # Most tails are up to date, so check the newest slots first.
         position = high
         while position > 0 and recent[position].first > revision and high - position < 8:
             position -= 1
@@ -325,25 +323,25 @@ class TailHub:
 
     def _from_recent(self, after: Revision, bytes_max: int) -> TailChunk:
         recent, position = self._recent, self._position_of(after + 1)
-        found: list[Commit] = []
+        collected: list[Commit] = []
         size = 0
         last = after
         while position < len(recent) and (not size or size < bytes_max):
             item = recent[position]
             if item.commits is None:
                 item.commits = commits(item.slot, item.entry, item.outcome)
-            found.extend(item.commits if item.first > after else item.commits[after + 1 - item.first :])
+            collected.extend(item.commits if item.first > after else item.commits[after + 1 - item.first :])
             last = item.last
             size += item.size
             position += 1
-        return TailChunk(Revision(after + 1), last, found)
+        return TailChunk(Revision(after + 1), last, collected)
 
     def _from_log(self, after: Revision, bytes_max: int) -> TailChunk:
-        found: list[Commit] = []
+        collected: list[Commit] = []
         last, size = after, 0
         slot = self._space.slots.of_revision(Revision(after + 1))
         # In a later slot, storage may still hold a value that this node accepted and that was not chosen.
-        while not found and slot <= self._flushed:
+        while not collected and slot <= self._flushed:
             entries = self._log.read(slot, self._flushed, bytes_max)
             if not entries:
                 raise self._log.missing(slot)
@@ -351,15 +349,15 @@ class TailHub:
                 slot = Slot(entry.slot + 1)
                 outcome = self._space.slots.outcome(entry.slot)
                 if outcome is not None:
-                    found.extend(
+                    collected.extend(
                         commit
                         for commit in commits(entry.slot, entry.value, outcome)
                         if commit.revision > after
                     )
                     size += len(entry.value) + len(outcome)
-                    if found and size >= bytes_max:
+                    if collected and size >= bytes_max:
                         break
-        if found:
-            last = found[-1].revision
+        if collected:
+            last = collected[-1].revision
         assert last > after, (after, self._space.revision)
-        return TailChunk(Revision(after + 1), last, found)
+        return TailChunk(Revision(after + 1), last, collected)

@@ -1,22 +1,21 @@
-"""The turns of a node: how it comes from what it hears to what it says.
+"""A node's event loop: feeds messages to the Paxos core and carries out its effects.
 
 ::
 
-    inbox -> core -> write (one synced batch) -> send what had to be durable
-               |-> send what need not be       |-> own acceptance back into the inbox
+    inbox -> core -> write and fsync (one batch) -> send Prepare, Promise, Accepted
+               |-> send other messages at once   |-> those to this node go back into the inbox
                |-> chosen -> fold -> verdicts, tails, reads
 
-All of it happens in *turns*: plain functions that never wait (``_turn``). A turn steps messages, proposes,
-sends, folds and answers, and at its end has the *writer* make durable, in one batch, all that has gathered
-since its last write; while that is under way, everything that arrives gathers for the next (natural batching:
-under load batches grow, alone an offer waits for nobody). Who gives the turns and carries the batches is
-the *driver*. Tasks only tick, and read what takes long, where it holds nobody up: for peers that are sent a
-snapshot, and of the disk.
+The loop runs in *turns*: synchronous calls that never block (``_turn``). A turn processes messages, proposes,
+sends, folds and responds. At its end the *writer* starts one batch with all records queued since its last
+write (group commit). The *driver* schedules turns and performs the writes. Separate tasks only run the timer
+and slow reads: snapshots for peers, and disk maintenance.
 
-What the fold writes to the space rides in the next batch of the log. It need not be
-synced before an answer: the entry it came from is durable on a quorum, and the fold is
-deterministic. Storage applies batches in order, so the applied slot on disk never runs
-ahead of what it folds.
+``drain`` enforces the acceptor's rule that a promise or accepted value is synced before it is acknowledged.
+
+The fold's writes to the key space join the next log batch. They need not be synced before a response,
+because the entry is durable on a quorum and the fold is deterministic. Storage applies batches in order,
+so on disk the applied slot is never ahead of the log.
 """
 
 from __future__ import annotations
@@ -40,17 +39,17 @@ from journal.status import LinkStatus
 from journal.types import NodeId, Revision, Slot
 
 IDLE_TICK_S = 0.25
-"""A node that has no work looks so often whether anything of its housekeeping is due."""
+"""Housekeeping interval of an idle node."""
 WORK_S = 0.5
-"""It ticks at the usual pace for so long after it last had some: longer than anything waits for a tick."""
+"""Time for which a node keeps its normal tick rate after its last work; longer than any wait for a tick."""
 TICK_SLACK_S = 0.001
-"""A tick comes rather a little late than too early, by whichever clock, to do what it is for."""
+"""Added to the timer, so that a tick fires slightly after its deadline by any clock, never before it."""
 LATE_TURNS_MAX = 4
-"""So many turns a tick waits for what had come before it to be stepped: a silence that is over is none."""
+"""Turns by which a tick may be delayed to empty the inbox, so that queued heartbeats prevent a timeout."""
 
 
 class Turns:
-    """What a node does by itself."""
+    """The event loop of a node; base class of ``Node``."""
 
     def __init__(
         self,
@@ -61,12 +60,12 @@ class Turns:
         stopped: Callable[[], None],
         links: Callable[[], Mapping[NodeId, LinkStatus]],
     ) -> None:
-        """``serve``: what only a leader can. ``stopped`` is called when all is done that a stop waits for."""
+        """``serve`` handles leader-only calls. ``stopped`` is called when a graceful stop is complete."""
         self.config = parts.env.config
         self.counters = parts.env.counters
         self.space = parts.space
         self.parts = parts
-        """What it is made of, for whoever wants to see: tests and the simulator."""
+        """The node's components, exposed for tests and the simulator."""
         self.tails = parts.tails
         self.links = links
         self._links_due_at = -inf
@@ -99,18 +98,18 @@ class Turns:
         self._renewals = parts.renewals
         self._inbox = Inbox(parts, self, serve)
         self._hung_up: list[NodeId] = []
-        """Peers whose connection has ended."""
+        """Peers whose connection has closed."""
 
         self._ticked_at = self._works_until = self._clock.now()
         self._tick_at = -inf
         self._has_stirred = True
-        """Since the last turn, by anything but what peers say while there is nothing to do."""
+        """True if work other than idle peer traffic has arrived since the last turn."""
         self._tended_at = -inf
         self._tick_due = False
         self._late_turns = 0
-        """Since the tick was due."""
+        """Turns by which the due tick has been delayed."""
         self._tick_late_at = inf
-        """Under load the ticker's task waits for several turns: from then on a turn ticks by itself."""
+        """Time after which any turn runs the tick itself; under load the timer task lags by several turns."""
         self._stopping = False
         self._stop_deadline: float | None = None
         self._stopped = stopped
@@ -120,7 +119,7 @@ class Turns:
         self._membership: tuple[Slot, Membership] | None = None
 
     def wake(self) -> None:
-        """Have a turn soon, because there is work."""
+        """Schedule a turn, and keep the normal tick rate for ``WORK_S``."""
         self._has_stirred = True
         self._driver.wake()
 
@@ -129,32 +128,32 @@ class Turns:
         self._driver.wake()
 
     def _set_alarm(self, now: float) -> None:
-        """Have the next tick when it has something to do: at a steady pace while there is work, else when the
-        core or the housekeeping is due. Forty ticks a second for nothing cost more than all the rest."""
+        """Schedule the next tick: at a fixed rate while busy, otherwise when the core or housekeeping is due.
+        On an idle node, forty ticks a second would cost more than everything else."""
         if self._has_stirred:
             self._has_stirred, self._works_until = False, now + WORK_S
         interval = self.config.tick_interval_s
         due = self._ticked_at + interval
         if now >= self._works_until and not self._upkeep.is_compacting:
             due = max(due, min(self._core.next_deadline(), self._ticked_at + IDLE_TICK_S))
-        # A turn that there is anyway ticks in place of one more; and where the alarm is late itself.
+        # Let a turn that runs anyway do the tick: it saves a wake-up when idle, and covers a late timer.
         self._tick_late_at = min(due + interval, self._ticked_at + max(2 * interval, IDLE_TICK_S / 2))
         if due != self._tick_at:
             self._tick_at = due
             self._driver.ring_in(due - now + TICK_SLACK_S, self._ring)
 
     def _turn(self) -> None:
-        """Do what there is to do at this moment. It never waits.
+        """Run one iteration of the loop, without blocking.
 
-        Between two turns the peers are heard, and the clock. So no step here grows with what waits for it:
-        each does as much as ``Limits`` gives to a turn, and asks for another one where there is more.
+        Network input and timers are handled only between turns. So each step does at most the work that
+        ``Limits`` allows per turn, however long its queue, and requests another turn for the rest.
         """
         now = self._clock.now()
         self._record_identities()
         self._course.advance()
         self._core.durable = self._writer.durable
         self._core.is_backlogged = self._folding.bytes >= self.config.limits.learned_bytes_max and (
-            bool(self._folding) or not self._writer.is_holding_back  # else it must get to a compaction
+            bool(self._folding) or not self._writer.is_holding_back  # else keep learning, up to a compaction
         )
         self._inbox.step(now)
         if self._hung_up and not self._inbox:
@@ -170,6 +169,7 @@ class Turns:
         if now >= self._renewals.due_at:
             self._renewals.pass_on(self._serve if self._standing.leads else self._forwarder.add)
         if (number := self._reads.next_round()) is not None:
+            # Linearizable reads: request a read index. ``drain`` receives it; ``answer`` waits for its fold.
             self._core.read(number, now)
         if self._arrivals.work_done:
             self._arrivals.work()
@@ -199,7 +199,7 @@ class Turns:
             self._set_alarm(now)
 
     def _forward(self, now: float) -> None:
-        """Send the calls and the answers of a whole turn together."""
+        """Send this turn's forwarded calls and responses together."""
         forwarder, receiver = self._forwarder, self._receiver
         forwarder.work(now, self._serve)
         envelopes, forwarder.outbox, receiver.outbox = forwarder.outbox + receiver.outbox, [], []
@@ -219,7 +219,7 @@ class Turns:
     # -- a turn's steps, in their order -----------------------------------------
 
     def _peer_hung_up(self, peer: NodeId) -> None:
-        """A peer's connection has ended. What it said before that is stepped first."""
+        """Record that a peer's connection has closed. Its queued messages are processed first."""
         self._hung_up.append(peer)
         self.wake()
 
@@ -235,9 +235,9 @@ class Turns:
             self._core.tick(now)
         if self._forwarder:
             self._forwarder.tick(now)
-        works = self._has_stirred or now < self._works_until or self._upkeep.is_compacting
-        if not works and now < self._tended_at + IDLE_TICK_S / 2:
-            return  # a heartbeat was due, and no housekeeping
+        is_busy = self._has_stirred or now < self._works_until or self._upkeep.is_compacting
+        if not is_busy and now < self._tended_at + IDLE_TICK_S / 2:
+            return  # this tick was only for a heartbeat; housekeeping is not due
         self._tended_at = now
         if not self._identities.disowned:
             self._leases.tick(now)
@@ -254,7 +254,7 @@ class Turns:
         if self._room.plan(now).hands_over:
             self._members.leave_disk(now, "leader.disk_full")
         elif self._is_behind_its_disk and self._core.disk_hangs:
-            # No challenge has come: the followers may be of an older version, or short of room.
+            # No follower has challenged this leader: they may run an older version, or be short of space.
             self._members.leave_disk(now, "leader.disk_hangs")
         if self._folding.is_long:
             self._reads.prolong(now, self.space.revision)
@@ -290,7 +290,7 @@ class Turns:
         work = 0
         while self._admission.waiting and core.can_propose and not self._is_behind_its_disk:
             if self._folding.is_halfway:
-                return  # the early check would ask a space that is neither here nor there
+                return  # the pre-proposal conflict check would read a partly folded key space
             if work >= self.config.limits.turn_work_max:
                 self.wake()
                 return
@@ -316,7 +316,7 @@ class Turns:
             self.drain(now)
 
     def _wait_s(self, now: float) -> float:
-        """Return how long offers that wait are to wait for others to share a slot with (``pace``)."""
+        """Return how long queued offers should wait for others to share their slot (``Pace``)."""
         return self._pace.wait_s(
             now,
             bytes=self._admission.waiting_bytes,
@@ -326,17 +326,19 @@ class Turns:
         )
 
     def _membership_lags(self) -> bool:
-        """Whether no-ops are needed before the newest membership rules the next slot to be proposed."""
+        """Return whether no-ops must fill the slots before the newest membership takes effect."""
         first, _membership = self._core.newest_membership
         return first > 1 and self._core.chosen + self._core.slots_in_flight + 1 < first
 
     def drain(self, now: float) -> None:
-        """Do what the core has decided."""
+        """Carry out the core's effects, under the contract in ``journal.paxos.effects``."""
         effects = self._core.drain()
         if effects:
             if effects.send_now:
                 self.send(effects.send_now)
             if effects.must_persist:
+                # Sync before send: queue the promise and accepted values, then the messages that need them.
+                # The writer passes those to ``is_durable`` only after the fsync.
                 self._writer.log(self._log.writes_for(effects))
             if effects.send_durable or effects.send_entries:
                 self._writer.when_durable(effects.send_durable, effects.send_entries)
@@ -358,27 +360,27 @@ class Turns:
         self._writer.make_durable(Slot(self._membership[0] - 1))
 
     def _send_entries(self, requests: list[SendEntries]) -> None:
-        """Answer peers that learn. Only behind the write of what was drained with the request: until then
-        the log may hold, for a slot that is known chosen, an older value that was never chosen. So it may
-        below a snapshot that is being installed: who asks for that asks somebody else next."""
+        """Serve Learn requests from the log. Call it only after the records drained with them are written:
+        until then a chosen slot may hold an older value that was never chosen. So may slots covered by a
+        snapshot being installed; requests for those are ignored, and the peer tries another node."""
         for to, first, last in requests:
             if first <= self._catch_up.replaces:
                 continue
             try:
                 entries = self._log.read(first, last, self.config.limits.learn_bytes_max)
             except RecordDamaged:
-                continue  # noticed: it is repaired, and the peer asks again, or another
+                continue  # already reported for repair; the peer retries here or elsewhere
             if not entries and not self._catch_up.is_installing:
                 if first < self.space.slots.first:
                     trimmed = Trimmed(self.space.slots.first, self._core.chosen)
                     self.send([Envelope(self.config.node, to, trimmed)])
                 elif first <= self._writer.flushed:
-                    self._log.missing(first)  # noticed: it is repaired, and the peer asks again
+                    self._log.missing(first)  # reports it for repair; the peer retries
             if entries:
                 learned = Learned(self._core.chosen, tuple(entries))
                 self.send([Envelope(self.config.node, to, learned)])
 
-    # -- what the parts ask and tell (``parts.Host``) ---------------------------------
+    # -- callbacks for the components (``parts.Host``) --------------------------------
 
     def command(self, value: bytes, reply: CommandReply) -> None:
         self._commands.add(value, reply)
@@ -424,18 +426,18 @@ class Turns:
         self.send([Envelope(self.config.node, to, message)])
 
     def send(self, envelopes: Sequence[Envelope]) -> None:
-        """Send what there is to say to peers. The only way out."""
+        """Send messages to peers, unless this node is disowned. All outgoing messages pass through here."""
         if not self._identities.disowned:
             self._transport.send(envelopes)
 
     def hear(self, sender: NodeId, told: Sequence[Reached], now: float) -> None:
-        """How far the storages of the members have come, this one's among them."""
+        """Handle the members' storage positions, including this node's, as ``sender`` knows them."""
         self.told_of_itself(sender, told)
         self._writer.space(self._course.hear(told, self._core.endpoints), now)
 
     def told_of_itself(self, by: NodeId, told: Sequence[Reached]) -> None:
-        """``by`` knows so much of this node. If its storage does not hold that, it is an old copy, which has
-        forgotten what it promised since: from here on it says nothing more, to anybody."""
+        """Check this node's storage against the positions that peer ``by`` has seen. If it is behind, it was
+        restored from an old copy and has lost promises, so the node permanently stops participating."""
         lacking = self._course.lacks(told)
         if lacking is not None:
             self._keep_still(self._course.describe(lacking, by))
@@ -454,7 +456,7 @@ class Turns:
     # -- roles ----------------------------------------------------------------------
 
     def _note_role(self, now: float) -> None:
-        """Act on what changed of role, ballot and leader since the last look."""
+        """React to changes of role, ballot and leader since the last call."""
         core = self._core
         leading = (True, core.ballot) if core.leader == self.config.node else (False, None)
         if leading != self._was_leading:
@@ -481,7 +483,7 @@ class Turns:
     def _follow_membership(self) -> None:
         first, membership = self._membership = self._core.newest_membership
         self._transport.set_peers(
-            {node: at for node, at in self._core.endpoints.items() if node != self.config.node}
+            {node: endpoint for node, endpoint in self._core.endpoints.items() if node != self.config.node}
         )
         voters = ",".join(str(member.node) for member in membership.voters)
         learners = ",".join(str(member.node) for member in membership.learners)

@@ -1,8 +1,8 @@
-"""Why a node that knows no leader may wait for ever: it, or everybody, is somewhere else by now. PURE.
+"""Diagnoses a leaderless node whose address, or all of whose peers' addresses, may have changed. PURE.
 
-A node cannot know that somebody has moved. But it knows where the journal has the members, who of them takes
-its streams, and whom it hears. That is told, with what to do if it is a move: to be cut off or alone looks
-the same, and passes.
+A node cannot know that an address has changed. It does know the addresses in the journal, which peers accept
+its streams, and which peers it receives from. It reports that, with the remedy for a move as a suggestion
+only: a partition or an outage of the other nodes looks the same, and is temporary.
 """
 
 from __future__ import annotations
@@ -13,28 +13,28 @@ from journal.status import PeerStatus
 from journal.types import NodeId
 
 SILENT_S = 3.0
-"""Peers say something each second."""
+"""A peer counts as silent after this time. Live peers send something every second."""
 
 
 def why_unreached(node: NodeId, endpoints: Mapping[NodeId, str], peers: Sequence[PeerStatus]) -> str:
-    """Return what ``node`` knows of its ways to and from ``peers``, if that may be why it waits.
+    """Describe ``node``'s connectivity to and from ``peers`` if it may explain the lack of a leader.
 
-    ``endpoints``: where the members are, as far as the node knows.
+    ``endpoints``: the members' addresses, as far as the node knows.
     """
     heard = [peer for peer in peers if peer.heard_ago_s is not None and peer.heard_ago_s <= SILENT_S]
-    taken = [peer.node for peer in peers if peer.connected]
-    there = endpoints.get(node)
-    if heard or not peers or there is None:
+    connected = [peer.node for peer in peers if peer.connected]
+    address = endpoints.get(node)
+    if heard or not peers or address is None:
         return ""
-    if taken:
+    if connected:
         return (
-            f"heard by {_nodes(taken)}, but not reached at {there}"
+            f"heard by {_nodes(connected)}, but not reached at {address}"
             f" (moved? `synod member move {node} HOST:PORT`)"
         )
-    if not all(peer.why for peer in peers):  # it has only begun to look
+    if not all(peer.why for peer in peers):  # some connection attempts have not failed yet
         return ""
-    places = ", ".join(f"{peer.node} at {endpoints.get(peer.node, '?')}" for peer in peers)
-    return f"reaches no other member: {places} (all moved? `synod node --moved`)"
+    addresses = ", ".join(f"{peer.node} at {endpoints.get(peer.node, '?')}" for peer in peers)
+    return f"reaches no other member: {addresses} (all moved? `synod node --moved`)"
 
 
 def _nodes(numbers: Sequence[int]) -> str:

@@ -1,8 +1,8 @@
-"""What a node does beside serving: it looks after its disk, and lets go of what is compacted.
+"""Background maintenance: disk scrubbing, space measurement, and deletion of compacted data.
 
-``repair.care`` finds and repairs damage, ``room`` watches the space left, and ``history`` says what the
-leader is to compact. What was compacted is removed in small steps, between other work; ``reclaim`` gives its
-space back to the file system.
+``DiskCare`` finds and repairs damage, ``Room`` tracks free space, and ``History`` decides what the leader
+compacts. Compacted records are deleted in small steps between other work; ``reclaim`` then returns their
+space to the file system.
 """
 
 from __future__ import annotations
@@ -31,17 +31,17 @@ from journal.types import Revision, Slot
 COMPACT_RECORDS_PER_STEP = 200
 COMPACT_STEPS_PER_TURN = 5
 SURVEY_QUIET_BYTES = 1024 * 1024
-"""With no more logged between two looks at the disk, there is time to reclaim even a little garbage."""
+"""If no more than this is logged between two disk measurements, even a little garbage is reclaimed."""
 QUIET_BYTES = 16 * 1024
-"""With no more values logged since the tick before, there is time to store present versions that are late, so
-that the log before compaction can go. Under load they wait: most are put again before they must be stored."""
+"""If no more than this is logged between two ticks, deferred current versions are stored, so that the
+compacted log can be trimmed. Under load they wait: most are overwritten before they must be stored."""
 COMPACT_TURN_S = 0.001
-"""No further step is begun in a tick after this long. So letting go takes a twenty-fifth of the loop's time
-at most, and lets go of up to 40,000 records a second where the machine has nothing else to do."""
+"""Time budget per tick for deleting compacted records. Deletion thus takes at most 4% of the loop's time, and
+removes up to 40,000 records a second on an otherwise idle machine."""
 
 
 class Upkeep:
-    """Called at every tick of the node."""
+    """A node's maintenance work, driven by its ticks."""
 
     def __init__(
         self,
@@ -78,26 +78,26 @@ class Upkeep:
     # -- the disk ---------------------------------------------------------------------
 
     def tend_disk(self, now: float, *, is_silent: bool) -> list[Envelope]:
-        """Look for damage, mend what was found, see how much space is left; return what to ask the peers.
+        """Repair damage and schedule scrubs and space measurements; return the repair requests for peers.
 
-        ``is_silent``: this node says nothing any more. Raises ``RecordDamaged`` where it cannot go on.
+        ``is_silent``: this node is disowned and sends nothing. Raises ``RecordDamaged`` if it must stop.
         """
         care, core = self._care, self._core
         installing = self._snapshots.catch_up.is_installing
         self._writer.log(care.tick(now, core, self._space))
         if care.failure is not None:
             raise care.failure
-        asked: list[Envelope] = []
+        requests: list[Envelope] = []
         if care.repair.damaged and not is_silent:
-            asked = care.ask(now, core.membership.nodes)
+            requests = care.ask(now, core.membership.nodes)
         self._history.tick(now)
         self._room.tell_leader()
         if self._room.is_look_due(now) or (care.is_scrub_due(now) and not installing):
             self._is_due.set()
-        return asked
+        return requests
 
     async def run(self) -> None:
-        """Look at the disk when it is due, where it holds nobody up: a file system may take its time."""
+        """Measure and scrub the disk when due, outside the loop, because the file system may be slow."""
         async with trio.open_nursery() as nursery:
             if self._reclaimer is not None:
                 nursery.start_soon(self._reclaimer.run)
@@ -112,10 +112,10 @@ class Upkeep:
                 await self._look()
             catch_up = self._snapshots.catch_up
             if care.is_scrub_due(self._clock.now()) and not catch_up.is_installing:
-                # The view is taken here: a moment later a snapshot may be half in the space's place.
+                # Open the view now: a moment later a snapshot may have partly replaced the key space.
                 with closing(storage.view()) as view:
-                    found = await storage.aside(partial(care.scrub_step, view))
-                care.scrubbed([] if catch_up.is_installing else found, self._clock.now())
+                    damaged = await storage.aside(partial(care.scrub_step, view))
+                care.scrubbed([] if catch_up.is_installing else damaged, self._clock.now())
 
     async def _look(self) -> None:
         storage, room, history = self._storage, self._room, self._history
@@ -142,20 +142,20 @@ class Upkeep:
     def propose_compaction(
         self, now: float, compact: Callable[[Revision, CommandReply], None], *, may_propose: bool
     ) -> None:
-        """Have the leader compact what the retention does not keep."""
+        """As leader, propose a compaction of the history that exceeds the retention limits."""
         if may_propose and self._standing.leads:
             room = self._room
             asked, is_full = room.compaction_asked(now), room.needs_room(now)
             self._history.propose(now, compact, asked=asked, is_full=is_full)
 
     def let_go(self, now: float) -> None:
-        """Remove a little of what is compacted: history, and the log from which nobody is served."""
+        """Delete a bounded amount of compacted history and of log entries that are no longer needed."""
         is_quiet = self._writer.logged_bytes - self._logged_at_tick <= QUIET_BYTES or self._room.is_low
         self._logged_at_tick = self._writer.logged_bytes
         if self._writer.is_holding_back:
             return
         if self._writer.space_writes and self._writer.batches == self._let_go_at:
-            return  # what was let go of last is still on its way to the disk
+            return  # the previous deletions have not been submitted to the disk yet
         self._let_go_at, began = self._writer.batches, self._clock.now()
         for _ in range(COMPACT_STEPS_PER_TURN):
             removed = self._space.compact_step(COMPACT_RECORDS_PER_STEP, settles=is_quiet)
@@ -168,15 +168,15 @@ class Upkeep:
 
     @property
     def is_compacting(self) -> bool:
-        """Whether history that is compacted, or a log from which nobody is served, is still being removed."""
+        """True while compacted history or unneeded log entries are still being deleted."""
         return (self._is_trimming or self._space.is_compacting) and not self._writer.is_holding_back
 
     def _trim_step(self) -> list[Write]:
-        """Let a little of the log go: what is folded, on the disk, compacted, and needed by nobody."""
+        """Return deletions for a few log slots that are folded, stored, compacted and not kept for peers."""
         limits = self._config.limits
         retained = self._space.slots.retained_from(limits.log_slots_retained, limits.log_bytes_retained)
         keep_from = min(self._writer.flushed + 1, max(retained, self._room.surveyed.log_from))
         view = self._snapshots.peers_views.oldest_slot
-        if view is not None:  # who installs it goes on with the slots behind it
+        if view is not None:  # the peer that installs this snapshot needs the slots after it
             keep_from = min(keep_from, view + 1)
         return self._space.slots.trim_step(Slot(keep_from), limits.log_trim_step_slots)

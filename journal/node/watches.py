@@ -1,13 +1,12 @@
-"""Which commits concern which tail: found once for each slot, not by each tail. PURE.
+"""Index of watched keys and prefixes: finds the affected tails once per slot, not once per tail. PURE.
 
-A tail over a few keys of a large journal has nothing to do with nearly everything that is
-committed. So it does not look: it has a *watch* here, and the keys of each folded slot are looked up
-among the prefixes and keys that are watched. A watch remembers the first revision that may concern its tail
-(``first``); where there is none, the tail knows without reading that nothing up to the present
-revision does.
+A tail over a few keys of a large journal is unaffected by nearly all commits, so it does not scan them. It
+registers a *watch*, and the keys of each folded slot are looked up among the watched keys and prefixes. A
+watch records the first revision that may affect its tail (``first``). If there is none, the tail knows
+without reading that it is up to date.
 
-What is looked up may be too much, never too little: keys of offers that were rejected may count, and
-the whole slot does. The tail reads the commits then, and filters them one by one.
+False positives are possible, false negatives are not: keys of rejected offers may match, and a match covers
+the whole slot. The tail then reads the commits and filters them individually.
 """
 
 from __future__ import annotations
@@ -24,38 +23,38 @@ if TYPE_CHECKING:
 
 
 class Watch:
-    """One tail's. ``take`` what may concern it, then say ``delivered``."""
+    """One tail's subscription. The tail calls ``take``, sends the commits, then calls ``delivered``."""
 
     __slots__ = ("_delivering", "_wake", "first", "interest")
 
     def __init__(self, interest: Interest, wake: Callable[[], None], first: Revision) -> None:
         self.interest = interest
-        """In the keys that concern it."""
+        """The watched keys and prefixes."""
         self.first: Revision | None = first
-        """The first revision that may concern it and that it has not taken. None: there is none."""
+        """First revision that may affect the tail and has not been taken; None if there is none."""
         self._wake = wake
         self._delivering: Revision | None = None
 
     def take(self) -> Revision | None:
-        """Return where to read from; None: nothing up to the present revision concerns this tail."""
+        """Return the revision to read from; None if no revision so far affects this tail."""
         self._delivering, self.first = self.first, None
         return self._delivering
 
     def delivered(self) -> None:
-        """What was taken is with the reader."""
+        """Record that the taken commits have been sent to the reader."""
         self._delivering = None
 
     def note(self, first: Revision) -> None:
-        """What concerns it begins at ``first``, or before, or has to be looked at from there."""
+        """Record that revisions from ``first`` on may affect this tail, and wake it if it was idle."""
         if self.first is None:
             self.first = first
             self._wake()
-        elif first < self.first:  # it was woken, and has not looked yet
+        elif first < self.first:  # already woken, but has not read yet
             self.first = first
 
     @property
     def unsent(self) -> Revision | None:
-        """The first revision that may concern its reader, who does not have it yet."""
+        """First revision that may affect the reader and has not been delivered."""
         return self.first if self._delivering is None else self._delivering
 
 
@@ -63,7 +62,7 @@ class Watches:
     """All watches on one node."""
 
     def __init__(self) -> None:
-        self._all: dict[Watch, None] = {}  # a dict for its order: who came first is told first
+        self._all: dict[Watch, None] = {}  # an ordered set: watches are notified in registration order
         self._of_everything: dict[Watch, None] = {}
         self._by_length: dict[int, dict[bytes, dict[Watch, None]]] = {}
         self._by_key: dict[bytes, dict[Watch, None]] = {}
@@ -101,37 +100,36 @@ class Watches:
                     del self._by_length[len(prefix)]
 
     def note_all(self, first: Revision) -> None:
-        """Have every tail look from ``first`` on."""
+        """Make every tail read from ``first`` on."""
         for watch in list(self._all):
             watch.note(first)
 
     def committed(self, folded: Folded, changed: Iterable[bytes]) -> int:
-        """A slot was folded, and ``changed`` keys: note it for those whom it may concern. Return how many
-        there were."""
+        """Notify the watches that a folded slot and its ``changed`` keys may affect; return their number."""
         first = folded.first_revision
-        noted = len(self._of_everything)
+        notified = len(self._of_everything)
         if self._by_length or self._by_key:
             keys = _keys(folded.batches, changed)
             for key in sorted(self._by_key.keys() & keys):
-                noted += len(self._by_key[key])
+                notified += len(self._by_key[key])
                 for watch in self._by_key[key]:
                     watch.note(first)
             for length, watched in self._by_length.items():
                 touched = watched.keys() & {key[:length] for key in keys}
                 for prefix in sorted(touched):
-                    noted += len(watched[prefix])
+                    notified += len(watched[prefix])
                     for watch in watched[prefix]:
                         watch.note(first)
         for watch in self._of_everything:
             watch.note(first)
-        return noted
+        return notified
 
 
 def _keys(batches: Sequence[Any], changed: Iterable[bytes]) -> set[bytes]:
-    """Return at least the keys that the commits of a slot name.
+    """Return a superset of the keys that a slot's commits mention.
 
-    A commit also names a key that its offer put and deleted again: the fold has changed nothing then, and
-    the key is found in the offer only.
+    A commit also mentions a key that its offer put and then deleted. The fold reports no change for such a
+    key, so it is taken from the offer.
     """
     keys = set(changed)
     for batch in batches:

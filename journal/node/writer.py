@@ -1,18 +1,19 @@
-"""The writer of a node: it has what has gathered made durable, then does what waited for it.
+"""Group commit: writes a node's records in batches, then releases the messages that waited for them.
 
-While a batch is being written everything that arrives gathers for the next one: under load batches
-grow by themselves, alone an offer waits for nobody. Log records come before those of the space in a
-batch, and batches are stored in the order in which they were taken: so the applied slot on the disk
-never runs ahead of what it folds, nor a marker ahead of the promise that belongs to it.
+**Sync before send.** ``log`` queues promises and accepted values, and ``when_durable`` the messages that
+depend on them. A batch with log records is always synced, and only ``_finish`` releases its messages.
 
-A few records of the space do not start a write: they ride with the next log records, or go after
-``flush_interval_s``. Many go at once where the disk has nothing else to do: else the next log records, which
-somebody waits for, would wait until all of those are stored, too.
+One batch is written at a time, and new records collect for the next: batches grow under load, and a lone
+offer is not delayed. Log records precede key-space records in a batch, and batches are stored in order. So on
+disk the applied slot is never ahead of the log, nor a snapshot marker ahead of its promise.
 
-**Holding back.** A deletion moves values into the history, so for a while it takes more space, not less. If
-that does not fit on the disk, the records of the space stay in memory and only the log is written: the node
-goes on as usual, and a crash only means folding those slots again. They are written when there is room, or
-when a compaction has made the values needless.
+A few key-space records do not trigger a write: they join the next log write, or go after
+``flush_interval_s``. Many go at once if the disk is idle, so that they do not delay the next log write.
+
+**Holding back.** A deletion moves values into the history, so it temporarily takes more space. If that does
+not fit on disk, key-space records stay in memory and only the log is written. The node runs as usual, and a
+crash only means folding those slots again. The records are written once there is space, or once a compaction
+has made the old values obsolete.
 """
 
 from __future__ import annotations
@@ -32,33 +33,33 @@ from journal.storage import Write
 from journal.types import Slot
 
 SPACE_RECORDS_ALONE = 64
-"""So many records of the space are worth a write of their own."""
+"""This many key-space records trigger a write of their own."""
 
 
 class Host(Protocol):
-    """The node, as its writer needs it."""
+    """The node's interface to its writer."""
 
     def folded(self) -> Slot:
         """Return the last slot whose records have been queued."""
         ...
 
     def flushed(self, slot: Slot) -> None:
-        """The records of every slot up to ``slot`` are in storage."""
+        """Record that the fold results of all slots up to ``slot`` are in storage."""
         ...
 
     def is_durable(self, envelopes: Sequence[Envelope]) -> None:
-        """What these messages say is on the disk: send them."""
+        """Send these messages: the records that they depend on are now synced."""
         ...
 
     def answer_learners(self, requests: list[SendEntries]) -> None: ...
 
     def wake(self) -> None:
-        """Take a turn soon."""
+        """Schedule a turn."""
         ...
 
 
 class Writer:
-    """What waits for the disk. At the end of each turn of the node it is ``kick``ed, and begins a write."""
+    """A node's write queue. The loop calls ``kick`` at the end of each turn to start the next write."""
 
     def __init__(
         self,
@@ -67,31 +68,31 @@ class Writer:
         host: Host,
         folded: Slot,
     ) -> None:
-        """``folded``: the last slot that the storage has the fold of."""
+        """``folded``: the last slot whose fold results are in storage."""
         self.storage = env.storage
         self.log_writes: list[Write] = []
-        """Of the acceptor: synced."""
+        """Queued records that need an fsync, such as the acceptor's promise and accepted values."""
         self.log_bytes = 0
-        """Values in ``log_writes``."""
+        """Size of the values in ``log_writes``."""
         self.logged_bytes = 0
-        """Values of the log, and older versions, taken to be written since the start."""
+        """Total size of the log values and old versions submitted for writing since startup."""
         self.space_writes: list[Write] = []
         self.held_bytes = 0
-        """Of the older versions in ``space_writes``."""
+        """Size of the old versions in ``space_writes``."""
         self.is_holding_back = False
         self.moved_bytes = 0
-        """Of the older versions taken to be written since the start."""
+        """Total size of the old versions submitted for writing since startup."""
         self.replaced_bytes = 0
-        """The same, with those that a compaction made needless first."""
+        """The same, plus old versions that a compaction made obsolete before they were written."""
         self._needless_bytes = 0
         self._room_bytes: float = inf
         self.learners: list[SendEntries] = []
-        """To be answered from the log: only behind the write of what was drained with the request."""
+        """Learn requests to serve from the log, once the records drained with them are written."""
         self.is_writing = False
         self.batches = 0
-        """Taken to be written since the start."""
+        """Number of batches submitted since startup."""
         self.flushed = self.durable = folded
-        """The last slot whose records are in storage, and the last one that a loss of power leaves there."""
+        """Last slot whose fold results are written, and last slot whose results survive a power loss."""
         self._space_writes_since = 0.0
         self._after_write: list[Envelope] = []
         self._when_written: list[Callable[[], None]] = []
@@ -108,17 +109,17 @@ class Writer:
 
     @property
     def under_way_s(self) -> float:
-        """How long the present write to the disk takes already; 0 where there is none."""
+        """Elapsed time of the disk write in progress; 0 if there is none."""
         return self._clock.now() - self._write_since if self.is_writing else 0.0
 
     @property
     def disk_times(self) -> DiskTimes:
         return DiskTimes(self.under_way_s, self.last_sync_s, self._last_sync_ended_at)
 
-    # -- what is to be written --------------------------------------------------------
+    # -- queueing ---------------------------------------------------------------------
 
     def log(self, writes: Iterable[Write]) -> None:
-        """Queue records of the log: they are synced. Within a turn."""
+        """Queue log records, which are written with an fsync. Call it within a turn."""
         queued = len(self.log_writes)
         self.log_writes.extend(writes)
         self.log_bytes += sum(len(value) for _key, value in self.log_writes[queued:] if value is not None)
@@ -126,25 +127,25 @@ class Writer:
             self._is_ready = True
 
     def space(self, writes: Iterable[Write], now: float) -> None:
-        """Queue records of the space, behind those of all slots folded before."""
+        """Queue key-space records, after those of all earlier slots."""
         if not self.space_writes:
             self._space_writes_since = now
         self.space_writes.extend(writes)
 
     def weigh(self, older_bytes: int) -> None:
-        """The records of the space that were queued last hold so much of older versions."""
+        """Account for ``older_bytes`` of old versions in the key-space records just queued."""
         self.held_bytes += older_bytes
         self.is_holding_back = self.held_bytes > self._room_bytes
 
     def set_room(self, room_bytes: float) -> None:
-        """So much of older versions fits on the disk."""
+        """Set how many bytes of old versions still fit on disk."""
         was_holding_back, self._room_bytes = self.is_holding_back, room_bytes
         self.weigh(0)
         if was_holding_back and not self.is_holding_back:
             self.flush()
 
     def compacted(self, revision: int) -> None:
-        """The records of a compaction were queued last: drop the values that are held back in vain."""
+        """Drop held-back values that the compaction just queued has made obsolete."""
         if self.is_holding_back:
             self.space_writes, left = without_history(self.space_writes, revision)
             self._needless_bytes += self.held_bytes - left
@@ -152,36 +153,36 @@ class Writer:
             self.set_room(self._room_bytes)
 
     def when_durable(self, envelopes: Sequence[Envelope], learners: Sequence[SendEntries]) -> None:
-        """Send, and answer, when all that was queued so far is on the disk. Within a turn."""
+        """Hold these messages and Learn requests until all queued log records are synced. Within a turn."""
         self._after_write.extend(envelopes)
         for request in learners:
             self.learners = [earlier for earlier in self.learners if earlier.to != request.to]
-            if self.is_writing and request.first <= self.flushed:  # stored slots wait for no slow disk
+            if self.is_writing and request.first <= self.flushed:  # stored slots need not wait for the disk
                 self._host.answer_learners([request._replace(last=min(request.last, self.flushed))])
             else:
                 self.learners.append(request)
         self._is_ready = True
 
     def batch(self, writes: list[Write], *, sync: bool, written: Callable[[], None]) -> None:
-        """Queue records and have them written soon; then call ``written``. Nothing is held back."""
+        """Write records soon, along with any that are held back, then call ``written``."""
         (self.log_writes if sync else self.space_writes).extend(writes)
         self._when_written.append(written)
         self.flush()
 
     def flush(self) -> None:
-        """Have all that is queued written soon."""
+        """Request a write of everything queued."""
         self._flush_wanted = True
         self._is_ready = True
         self._host.wake()
 
     def make_durable(self, slot: Slot) -> None:
-        """Have the records of every slot up to ``slot`` synced, if it is folded. Call it in each turn."""
+        """Request an fsync of the fold results up to ``slot``, once it is folded. Call it in each turn."""
         if self.durable < slot <= self._host.folded() and not (self.is_writing or self.is_holding_back):
             self._sync_wanted = True
             self.flush()
 
     def tick(self, now: float) -> None:
-        """Flush records of the space that have waited long enough for a log write to ride with."""
+        """Flush key-space records that have waited ``flush_interval_s`` for a log write."""
         is_due = self.space_writes and now - self._space_writes_since >= self._flush_interval_s
         if is_due and not self.is_holding_back:
             self.flush()
@@ -189,7 +190,7 @@ class Writer:
     # -- writing ----------------------------------------------------------------------
 
     def kick(self) -> None:
-        """Begin to make durable all that was gathered so far, unless a write is under way."""
+        """Start writing the queued records, unless a write is in progress."""
         if len(self.space_writes) >= SPACE_RECORDS_ALONE and not self.is_holding_back:
             self._flush_wanted = self._is_ready = True
         if not self._is_ready or self.is_writing:
@@ -205,7 +206,7 @@ class Writer:
         self._driver.write(self.storage, batch.writes, sync=batch.sync, written=lambda: self._written(batch))
 
     async def write_rest(self) -> None:
-        """Make durable what is left, when nobody drives the node any more. Raises ``StorageFailed``."""
+        """Write the remaining records after the driver has stopped. Raises ``StorageFailed``."""
         batch = self._take()
         if batch.writes is not None:
             await self.storage.write(batch.writes, sync=batch.sync)
@@ -247,7 +248,7 @@ class Writer:
         self._finish(batch)
 
     def _finish(self, batch: _Batch) -> None:
-        """What was to be stored is stored: do what waited for it."""
+        """Complete a stored batch: run its callbacks, and release the messages that waited for it."""
         if batch.writes is not None:
             self.flushed = batch.folded
             if batch.sync:
@@ -262,13 +263,13 @@ class Writer:
 
 @dataclass(slots=True)
 class _Batch:
-    """What is written at once, and what waits for it."""
+    """One atomic write, and the messages and callbacks that wait for it."""
 
     writes: list[Write] | None
-    """None: there is nothing to be written, it need only be behind what was."""
+    """None: nothing to write; the waiters only had to follow the previous batch."""
     sync: bool
     folded: Slot
-    """The last slot whose records it has."""
+    """The last slot whose fold results are in storage after this batch."""
     after: list[Envelope]
     learners: list[SendEntries]
     written: list[Callable[[], None]]

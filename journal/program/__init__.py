@@ -1,8 +1,8 @@
-"""Programs: what every process of Synod has (logs, ``/metrics``, probes), and a node as a process.
+"""Process scaffolding shared by all Synod programs (logs, ``/metrics``, probes), and the node process.
 
-* ``skeleton``: options, signals, probes and the connection, for all but nodes.
-* ``logs``, ``logfile``, ``watched``, ``families``, ``pidfd``, ``process``: for all of them.
-* ``node``: a node's folder and its exit codes; ``options``; ``secure``; ``node_metrics``; ``compiled``.
-* ``issued``: tells the journal of certificates that were signed on a node's disk.
-* ``rejoin``, ``rejoin_plan``: how a node that lost its folder finds its way back.
+* ``skeleton``: options, signals, probes and the journal connection, for all programs except nodes.
+* ``logs``, ``logfile``, ``monitoring``, ``metric_families``, ``clock``, ``pidfd``, ``process``: shared parts.
+* ``node``: a node's startup and exit codes, with ``options``, ``node_tls``, ``node_metrics``, ``compiled``.
+* ``issued``, ``retired``: add and delete the journal's records of certificates.
+* ``rejoin``, ``rejoin_plan``: automatic rejoin of a node that has lost its data directory.
 """

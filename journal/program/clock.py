@@ -23,11 +23,11 @@ if TYPE_CHECKING:
 
 TICK_S = 0.5
 INTERVAL_S = 2.0
-"""Between two heartbeats of a process that the nodes list."""
+"""Heartbeat interval of a process that the nodes list in their status."""
 UNLISTED_INTERVAL_S = 60.0
-"""Between two comparisons by an agent or balancer whose clock is right and does not jump."""
+"""Interval between comparisons by an agent or balancer whose clock is right and does not jump."""
 COMPARISONS_PER_S, PROBLEMS_PER_S = 2, 50
-"""Of all agents together."""
+"""Rate limits for all agents together."""
 TIMEOUT_S = 2.0
 TIMEOUT_MAX_S = 16.0
 """The timeout doubles up to this while no node answers. A reading is off by up to half its round trip."""
@@ -36,13 +36,13 @@ FIRST_COMPARISON_S = 1.0
 
 
 def unlisted_interval_s(journal: Journal, has_problem: bool = False) -> float:
-    if has_problem:  # all agents may have the same one, so as seldom as keeps it listed
+    if has_problem:  # all agents may have the same problem, so report just often enough to stay listed
         return min(journal.fleet.interval_s(INTERVAL_S, PROBLEMS_PER_S), TTL_S - TIMEOUT_S)
     return journal.fleet.interval_s(UNLISTED_INTERVAL_S, COMPARISONS_PER_S)
 
 
 def _uptime() -> float:
-    """Return a monotonic clock that runs on while the machine is suspended, so that waking up is no jump."""
+    """Return a monotonic clock that includes suspended time, so that resuming does not look like a jump."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
@@ -51,11 +51,11 @@ class Clock:
 
     def __init__(self, log: FilteringBoundLogger) -> None:
         self.compared = trio.Event()
-        """Set once any node has been asked successfully."""
+        """Set once any node has responded."""
         self.certain = trio.Event()
         """Set once it is known which clock is right. From then on ``now`` can always be acted on."""
         self._base = time.time() - _uptime()
-        """The chosen time less the monotonic clock. All times in this class are kept in that form."""
+        """The chosen time minus the monotonic clock. All times in this class are kept as such offsets."""
         self._journal_base: float | None = None
         self._timeout_s = TIMEOUT_S
         self._logged = ""
@@ -67,7 +67,7 @@ class Clock:
         return own if agree(own, chosen) else chosen
 
     def earliest(self) -> float:
-        """Return the earlier of ``now`` and this machine's clock: for the age of what the machine dated."""
+        """Return the earlier of ``now`` and this machine's clock, to compute the age of local timestamps."""
         return min(time.time(), self.now())
 
     def problem(self) -> str:
@@ -94,7 +94,7 @@ class Clock:
         return "" if self.certain.is_set() else self.problem()
 
     async def when_certain(self, run: Callable[..., Awaitable[None]], *arguments: object) -> None:
-        """Run something that acts on the time, as soon as the time is known."""
+        """Wait until the time is certain, then call ``run``."""
         await self.certain.wait()
         await run(*arguments)
 
@@ -120,7 +120,7 @@ class Clock:
                     break
 
     async def _compare(self, journal: Journal, heartbeat: Heartbeat) -> None:
-        """Ask all nodes. A majority decides at once, so that a node that hangs delays no start."""
+        """Query all nodes. A majority decides at once, so a hung node does not delay startup."""
         bases: dict[int, float | None] = {}
         voters: set[int] = set()
         asked = set(journal.endpoints)

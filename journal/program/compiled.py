@@ -1,8 +1,8 @@
-"""What was compiled (``plain``) must be of the source that is there now.
+"""Checks that the Cython build of ``journal.space.plain`` matches its current source.
 
-Where a source tree was updated and ``make setup`` has not run since, Python still takes the compiled module:
-a node would decide offers by the rules of before, and its peers by those of now. So ``setup.py`` notes beside
-what it compiles of which source that is, and a node looks before it starts.
+If the source tree was updated without ``make setup``, Python still imports the stale compiled module, and
+the node would decide offers by different rules than its peers. So ``setup.py`` records a hash of the source
+that it compiles, and a node verifies it before starting.
 """
 
 from __future__ import annotations
@@ -14,13 +14,13 @@ from typing import Final
 from journal.space import plain
 
 NOTE: Final = "plain.compiled"
-"""Beside the source: the SHA-256 of what was compiled, in hex."""
+"""File next to the source that holds the hex SHA-256 of the source that was compiled."""
 SOURCES: Final = ("plain.py", "plain.pxd")
 HERE: Final = Path(plain.__file__).parent
 
 
 def check_compiled(folder: Path = HERE) -> None:
-    """Raise ``ValueError`` where what is compiled in ``folder`` is not of the source there."""
+    """Raise ``ValueError`` if the compiled module in ``folder`` is out of date."""
     note = folder / NOTE
     if not plain.IS_COMPILED or not note.exists():
         return

@@ -1,7 +1,6 @@
-"""What metrics are made of, and the page that shows them: the same for nodes and all other processes.
+"""Constructors of Prometheus metric families, and the ``/metrics`` page, for all processes.
 
-A metric's name is ``synod_``, what it counts, and its unit last (``_total`` behind that for what
-only grows).
+A metric's name is ``synod_``, then the quantity, then its unit. Counters add ``_total``.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ class _Collected(Collector):
 
 
 def page(collect: Callable[[], Iterable[Metric]]) -> Page:
-    """Return ``/metrics``: what ``collect`` finds at the time of a scrape, and what any process has."""
+    """Return the ``/metrics`` page: ``collect``'s metrics at each scrape, plus process and GC metrics."""
     registry = CollectorRegistry()
     registry.register(_Collected(collect))
     ProcessCollector(registry=registry)
@@ -45,14 +44,14 @@ def gauge(name: str, help: str, value: float) -> Metric:
 
 
 def gauge_by(name: str, help: str, label: str, values: Mapping[str, float]) -> Metric:
-    """Return a gauge with a value for each that a label tells apart."""
+    """Return a gauge with one label; ``values`` is keyed by the label's value."""
     return gauge_table(name, help, (label,), {(key,): value for key, value in values.items()})
 
 
 def gauge_table(
     name: str, help: str, labels: Sequence[str], values: Mapping[tuple[str, ...], float]
 ) -> Metric:
-    """Return a gauge with several labels: ``values`` by what these say, in their order."""
+    """Return a gauge with several labels; ``values`` is keyed by their values, in order."""
     family = GaugeMetricFamily(name, help, labels=labels)
     for key, value in sorted(values.items()):
         family.add_metric(key, value)

@@ -1,9 +1,9 @@
-"""Keeps the journal's list of certificates true where it changed without the journal.
+"""Records in the journal the certificates that were issued or invalidated outside it.
 
 ``synod init`` and a restore sign an operator's certificate on a node's disk; a node signs for the tokens of
-``synod init`` before there is a majority; one of ``synod ca issue`` is shown to a node when it is first used.
-The node enters them, so that they are listed, can be revoked by name, and are waited for when the CA is
-rotated. After a restore it marks the old cluster's certificates, which are refused.
+``synod init`` before there is a majority; and a node sees a certificate of ``synod ca issue`` at first use.
+The node records them, so that they are listed, can be revoked by name, and are awaited by a CA rotation.
+After a restore it marks the old cluster's certificates, which are refused.
 """
 
 from __future__ import annotations
@@ -38,10 +38,10 @@ RETRY_S_MAX = 60.0
 
 
 async def list_issued(node: Node, access: Access, origin: Origin | None, log: FilteringBoundLogger) -> None:
-    """Run beside a node until cancelled."""
+    """Record pending certificates in the journal. Runs alongside a node until cancelled."""
     folder = access.credentials.folder
     registrar = Registrar(folder)
-    # Earlier releases kept no note of the first operator's certificate: it is looked at once a start.
+    # Earlier releases did not queue the first operator's certificate, so check it once per start.
     first = [file for file in (folder / OPERATOR / OWN,) if file.exists()]
     pause_s = POLL_S
     while True:
@@ -91,7 +91,7 @@ def disown(stored: Iterable[tuple[bytes, Record]], origin: Origin, now_s: int) -
 
 
 def forget_revoked_nodes(stored: Iterable[tuple[bytes, Record]], origin: Origin) -> list[Offer]:
-    """Return the offers that drop revocations of the old nodes: new ones of their numbers are not revoked."""
+    """Return offers that delete the old nodes' revocations, so that they do not apply to reused node ids."""
     return [
         Offer((Delete(key),), expect=((key, record.mod),), label="revoked before the restore")
         for key, record in stored
@@ -100,22 +100,24 @@ def forget_revoked_nodes(stored: Iterable[tuple[bytes, Record]], origin: Origin)
 
 
 async def _enter(journal: Journal, registrar: Registrar, file: Path, cluster: str) -> None:
-    """Enter a certificate, unless the journal knows a later one of that identity."""
+    """Record a certificate, unless the journal has this or a later one for that identity."""
     try:
         described = registrar.describe(await trio.Path(file).read_bytes())
     except OSError:
         return
     if described is None or described[0].cluster != cluster:
         return
-    who, issued = described
-    key = issued_key(who.short)
+    identity, issued = described
+    key = issued_key(identity.short)
     while True:
         record = await journal.get(key)
         with suppress(InvalidRequest):
-            known = None if record is None else read_issued(record.value)
-            if known is not None and known.serial >= issued.serial and not known.before_restore:
+            recorded = None if record is None else read_issued(record.value)
+            if recorded is not None and recorded.serial >= issued.serial and not recorded.before_restore:
                 return
         expect = ((key, 0 if record is None else record.mod),)
         with suppress(OfferRejected):
-            await journal.offer(Offer((Put(key, issued.pack()),), expect=expect, label=f"{who.short} issued"))
+            await journal.offer(
+                Offer((Put(key, issued.pack()),), expect=expect, label=f"{identity.short} issued")
+            )
             return

@@ -1,4 +1,4 @@
-"""A process's own log file, of bounded size, for processes that no service manager logs for.
+"""A size-bounded log file, for processes whose output no service manager collects.
 
 The process rotates the file itself: under ``synod up --detach`` nothing else is running that could.
 """
@@ -46,7 +46,7 @@ class LogFile:
         os.close(self._descriptor)
 
     def _rotate(self) -> None:
-        with suppress(FileNotFoundError):  # somebody deleted it
+        with suppress(FileNotFoundError):  # deleted externally
             self._path.replace(self._path.with_name(f"{self._path.name}.1"))
         previous, self._descriptor = self._descriptor, self._open()
         os.close(previous)

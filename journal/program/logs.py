@@ -1,8 +1,8 @@
-"""Structured logs: one event a line, as ``key=value`` for people or JSON for programs.
+"""Structured logs: one event per line, as ``key=value`` pairs or JSON.
 
-Events are short fixed names (``leader.elected``), and what varies is in fields
+Events have short fixed names (``leader.elected``), and variable data goes in fields
 (``node``, ``ballot``, ``slot``, ``revision``). An expected fault is a warning with
-its reason in a field; a traceback in a log means a bug of ours.
+its reason in a field; a traceback in a log means a bug in Synod.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ FORMATS = ("kv", "json")
 
 
 class _Lossy:
-    """A stream that drops what it cannot write: a full disk under the log must not end the process."""
+    """A stream that drops what it cannot write, so that a full log disk does not kill the process."""
 
     def __init__(self, stream: TextIO) -> None:
         self._stream = stream

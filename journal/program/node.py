@@ -1,13 +1,13 @@
-"""A whole node as a program: folder, node, transport, server, signals, exit code.
+"""The node process: opens the data directory, starts the node, transport and server, and handles signals.
 
-Expected faults (a folder of another node, a port in use, a failed disk) are one line of
-the log and an exit code, never a traceback:
+Expected faults (another node's directory, a port in use, a failed disk) produce one log line and an exit
+code, never a traceback:
 
 ====  =======================================================================
 code  meaning
 ====  =======================================================================
-0     stopped as asked, by SIGTERM or SIGINT
-1     the options, the address or the folder are not right: mend them and try again
+0     stopped by SIGTERM or SIGINT
+1     invalid options, address or data directory: correct them and try again
 3     the disk failed, or a record is damaged
 -7    (SIGBUS) the disk could not be read where LevelDB maps a table into memory
 ====  =======================================================================
@@ -83,10 +83,10 @@ EXIT_REFUSED = 1
 EXIT_STORAGE = 3
 
 REBUILDS_MAX = 3
-"""Times that a process has its space rebuilt: a disk or a memory that damages it again is to be looked at."""
+"""Limit on successive key-space rebuilds. Recurring damage points to a faulty disk or faulty memory."""
 
 REJOINS_MAX = 3
-"""The same for rejoining."""
+"""Limit on successive automatic rejoins."""
 DISOWNED_LOOK_S = 0.5
 WAITING_LOOK_S = 5.0
 MANIFEST_LOOK_S = 10.0
@@ -95,8 +95,8 @@ NO_SPACE_BACKOFF = 1.25
 NO_SPACE_LOG_S = 60.0
 
 THREAD_SWITCH_S = 0.0005
-"""How long the loop may keep Python's interpreter from the disk's thread, which needs it twice a batch. With
-the usual 5 ms a busy leader's batches came to the disk that much later."""
+"""GIL switch interval. The disk thread needs the GIL twice per batch, and Python's default of 5 ms would
+delay a busy leader's writes by that much."""
 
 REJOIN = (
     "check the disk before you start node {node} again. If the same error recurs, its data is lost, and with"
@@ -112,18 +112,18 @@ UNREADABLE = (
 
 
 def run(options: NodeOptions) -> int:
-    """Run a node until it is told to stop; return the exit code. For the main thread."""
+    """Run a node until it is signalled to stop; return the exit code. Call it in the main thread."""
     try:
         logs.configure(level=options.log_level, form=options.log_format)
     except ValueError as error:
         logging.error("%s", error)
         return EXIT_REFUSED
     if sys.__stderr__ is not None:
-        # A read that the disk fails in memory that LevelDB has mapped is a signal: say at least where.
+        # A read error in a table that LevelDB has memory-mapped raises SIGBUS; at least print a traceback.
         faulthandler.enable(sys.__stderr__, all_threads=False)
     log = logs.get_logger(node=options.node)
     raise_limit(log)
-    # What gRPC and asyncio have to say goes the way of all logs, in the same form.
+    # Route the log records of gRPC and asyncio into the structured log.
     forward = _Forward(log)
     logging.getLogger().addHandler(forward)
     try:
@@ -152,8 +152,8 @@ async def run_node(options: NodeOptions) -> int:
 
 
 async def _run_and_wait_for_space(options: NodeOptions, log: FilteringBoundLogger) -> None:
-    """Run a node; where a write finds the disk full, start it again as soon as its folder can be opened."""
-    said_at, waited_s = -inf, 0.0
+    """Run a node. If a write finds the disk full, restart it as soon as its directory can be opened."""
+    logged_at, waited_s = -inf, 0.0
     while True:
         started_at = trio.current_time()
         try:
@@ -162,12 +162,12 @@ async def _run_and_wait_for_space(options: NodeOptions, log: FilteringBoundLogge
         except _Reopen:
             continue
         except DiskFull as full:
-            if trio.current_time() >= said_at + NO_SPACE_LOG_S:
-                said_at = trio.current_time()
+            if trio.current_time() >= logged_at + NO_SPACE_LOG_S:
+                logged_at = trio.current_time()
                 log.error("disk.no_space", reason=str(full), action="the node restarts by itself")
         if trio.current_time() - started_at > NO_SPACE_LOG_S:
             waited_s = 0.0
-        # An attempt on a disk without a free byte costs some ballast, so those become ever rarer.
+        # Each attempt on a completely full disk uses up some ballast, so back off.
         due_s = waited_s * NO_SPACE_BACKOFF
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
             while True:
@@ -180,7 +180,7 @@ async def _run_and_wait_for_space(options: NodeOptions, log: FilteringBoundLogge
 
 
 async def _run_and_rejoin(options: NodeOptions, log: FilteringBoundLogger) -> None:
-    """Run a node; where its data is lost, and it was told to, let it rejoin and run again."""
+    """Run a node. If its data is lost and ``rejoin`` is configured, rejoin the cluster and run again."""
     for rejoins in count():
         try:
             if options.rejoin and is_under_way(options.dir) and not await _rejoin(options, "", log):
@@ -188,7 +188,7 @@ async def _run_and_rejoin(options: NodeOptions, log: FilteringBoundLogger) -> No
             await _run_and_rebuild(options, log)
             return
         except (DataLost, FolderDamaged, RecordDamaged, Disowned) as lost:
-            again = isinstance(lost, RecordDamaged) and is_of_space(lost)  # the disk damages whatever it has
+            again = isinstance(lost, RecordDamaged) and is_of_space(lost)  # rebuilds failed: the disk is bad
             if not options.rejoin or again or rejoins == REJOINS_MAX:
                 raise
             if not await _rejoin(options, str(lost), log):
@@ -196,7 +196,7 @@ async def _run_and_rejoin(options: NodeOptions, log: FilteringBoundLogger) -> No
 
 
 async def _rejoin(options: NodeOptions, reason: str, log: FilteringBoundLogger) -> bool:
-    """Have the cluster take the node in again, and make its new folder. False: it was told to stop."""
+    """Rejoin under a new id and create the new data directory. Return False if a signal interrupted it."""
     config, contacts = options.config(), options.contacts()
     plan = Plan(NodeId(options.node), config.endpoint, reason=reason)
     others = Others(list(contacts.values()), config.cluster, options.access(config.node))
@@ -220,7 +220,7 @@ async def _rejoin(options: NodeOptions, reason: str, log: FilteringBoundLogger) 
 
 
 async def _run_and_rebuild(options: NodeOptions, log: FilteringBoundLogger) -> None:
-    """Run a node; where its space is damaged, have it folded anew and run it again."""
+    """Run a node. If its key space is damaged, rebuild that from the log and run again."""
     for rebuilds in count():
         try:
             await _run_node(options, log)
@@ -244,7 +244,7 @@ async def _open(options: NodeOptions) -> LevelDBStorage:
 
 
 async def _take_mark(storage: Storage, identity: Identity, options: NodeOptions) -> Identity:
-    """Give a node that joins its cluster's mark. It asks at every start, until a peer has dealt with it."""
+    """Fetch the history mark for a joining node. Retried at each start while its storage is blank."""
     if not identity.joined or identity.mark or not is_blank(storage):
         return identity
     others = Others(list(options.contacts().values()), options.cluster, options.access(identity.node))
@@ -255,13 +255,13 @@ async def _take_mark(storage: Storage, identity: Identity, options: NodeOptions)
 
 
 async def _mark_damage(options: NodeOptions, damage: RecordDamaged, log: FilteringBoundLogger) -> None:
-    """Have the space rebuilt by the next run. Raises ``damage`` where it is not in the space."""
+    """Mark the key space for a rebuild at the next run. Re-raises ``damage`` if it is elsewhere."""
     if not is_of_space(damage):
         raise damage
     storage = await _open(replace(options, create=False, join=False))
     try:
         if needs_rebuild(storage):
-            raise damage  # found again where it had just been rebuilt
+            raise damage  # the rebuild itself hit the damage
         log.error("space.damaged", reason=str(damage), action="it is rebuilt from the log")
         await mark(storage)
     finally:
@@ -269,12 +269,12 @@ async def _mark_damage(options: NodeOptions, damage: RecordDamaged, log: Filteri
 
 
 async def _rebuild(storage: Storage, limits: Limits, log: FilteringBoundLogger) -> None:
-    """Fold the space anew, if that is asked for. Raises ``RecordDamaged``."""
+    """Rebuild the key space from the log if it is marked for that. Raises ``RecordDamaged``."""
     if needs_rebuild(storage):
         folded, stood = await rebuild(storage, limits)
         rest = "" if folded == stood else "learned from the peers"
         log.warning("space.rebuilt", slot=folded, stood_at=stood, rest=rest)
-    if storage.get(TRANSFER) is None:  # else a snapshot may be on its way into the space's place
+    if storage.get(TRANSFER) is None:  # otherwise a snapshot may have partly replaced the key space
         check_space(storage)
 
 
@@ -335,35 +335,35 @@ async def _run_node(options: NodeOptions, log: FilteringBoundLogger) -> None:
         audit = Audit(options.audit_log or options.dir / PLACE)
         Guard(server.edge, options.policy, audit, is_strict=options.roles == "enforce")
         watched = await _watched(node, options.http_listen, access, log) if options.http_listen else None
-        beside = [server.speak(Etcd(server.edge)), *([] if watched is None else [watched])]
+        tasks = [server.speak(Etcd(server.edge)), *([] if watched is None else [watched])]
         others = Others(list(options.contacts().values()), config.cluster, access)
         if options.rejoin == VOTER and identity.to_vote:
-            beside.append(partial(ask_for_vote, node, others, log))
+            tasks.append(partial(ask_for_vote, node, others, log))
         is_replaceable = trio.Event()
         if options.rejoin:
-            beside.append(partial(_stop_when_replaceable, node, others, log, is_replaceable))
-        beside.append(partial(_say_why_it_waits, node, log))
+            tasks.append(partial(_stop_when_replaceable, node, others, log, is_replaceable))
+        tasks.append(partial(_say_why_it_waits, node, log))
         if access is not None:
-            beside.append(keeper_of(node, access, log).run)
-            beside.append(partial(list_issued, node, access, origin, log))
-            beside.append(partial(sweep_retired, node, access, log))
+            tasks.append(keeper_of(node, access, log).run)
+            tasks.append(partial(list_issued, node, access, origin, log))
+            tasks.append(partial(sweep_retired, node, access, log))
         calm_the_collector()
-        beside.append(free_cycles)
+        tasks.append(free_cycles)
         sys.setswitchinterval(THREAD_SWITCH_S)
-        is_to_reopen, is_told_to_stop = trio.Event(), trio.Event()
-        beside.append(partial(_stop_to_shorten_manifest, node, storage, log, is_to_reopen))
+        must_reopen, stop_requested = trio.Event(), trio.Event()
+        tasks.append(partial(_stop_to_shorten_manifest, node, storage, log, must_reopen))
         try:
-            await run_served(node, server, log, beside, is_told_to_stop)
+            await run_served(node, server, log, tasks, stop_requested)
         except DiskFull:
-            if not is_told_to_stop.is_set():  # else what it could not store is folded again at its next start
+            if not stop_requested.is_set():  # otherwise the next start folds the unstored slots again
                 raise
         except (FolderDamaged, RecordDamaged) as damage:
-            if not is_told_to_stop.is_set():
+            if not stop_requested.is_set():
                 raise
-            raise StorageFailed(str(damage)) from damage  # or the callers would repair it, and run it again
-        if is_told_to_stop.is_set():
+            raise StorageFailed(str(damage)) from damage  # so that the callers do not repair and restart it
+        if stop_requested.is_set():
             return
-        if is_to_reopen.is_set():
+        if must_reopen.is_set():
             raise _Reopen
         if is_replaceable.is_set():
             raise Disowned(node.disowned)
@@ -372,43 +372,43 @@ async def _run_node(options: NodeOptions, log: FilteringBoundLogger) -> None:
 
 
 class _Reopen(Exception):
-    """The node has stopped only so that its folder is opened again."""
+    """The node has stopped only to reopen its database."""
 
 
 async def _stop_to_shorten_manifest(
-    node: Node, storage: LevelDBStorage, log: FilteringBoundLogger, is_to_reopen: trio.Event
+    node: Node, storage: LevelDBStorage, log: FilteringBoundLogger, must_reopen: trio.Event
 ) -> None:
-    """LevelDB's manifest grows with all that is written, until the folder is opened."""
+    """Restart the node when LevelDB's manifest is too large. It grows until the database is reopened."""
     at_start = await storage.aside(storage.manifest_bytes)
-    share = random.uniform(0.5, 1.0)  # nodes write the same, and must not all stop at once
+    share = random.uniform(0.5, 1.0)  # all nodes write the same data, and must not restart together
     limit = at_start + share * manifest_bytes_max(storage.capacity_bytes())
     while (size := await storage.aside(storage.manifest_bytes)) <= limit:  # noqa: ASYNC110  # it is a file
         await trio.sleep(MANIFEST_LOOK_S)
     log.info("storage.reopening", manifest_bytes=size)
-    is_to_reopen.set()
+    must_reopen.set()
     node.stop()
 
 
 async def _say_why_it_waits(node: Node, log: FilteringBoundLogger) -> None:
-    """Say once what keeps the node without a leader, where that lasts for longer than elections do."""
-    said = seen = ""
+    """Log once why the node has no leader, if that lasts longer than an election."""
+    logged = previous = ""
     while True:
         await trio.sleep(WAITING_LOOK_S)
-        waits = next((alarm.text for alarm in node.alarms() if alarm.name == "no_leader"), "")
-        if waits and waits == seen and waits != said:
-            log.warning("node.waits", reason=waits)
-            said = waits
-        elif not waits and said:
+        reason = next((alarm.text for alarm in node.alarms() if alarm.name == "no_leader"), "")
+        if reason and reason == previous and reason != logged:
+            log.warning("node.waits", reason=reason)
+            logged = reason
+        elif not reason and logged:
             log.info("node.waits_no_more")
-            said = ""
-        seen = waits
+            logged = ""
+        previous = reason
 
 
 async def _stop_when_replaceable(
     node: Node, others: Others, log: FilteringBoundLogger, is_replaceable: trio.Event
 ) -> None:
-    """Stop the node when it is disowned, and the others go on without it: then it can rejoin."""
-    while not node.disowned:  # noqa: ASYNC110  # it is no event of trio's, and nobody is in a hurry
+    """Stop the node so that it can rejoin, once it is disowned and the others have a leader without it."""
+    while not node.disowned:  # noqa: ASYNC110  # there is no trio event for it, and it is not urgent
         await trio.sleep(DISOWNED_LOOK_S)
     await others_lead(others, log)
     is_replaceable.set()
@@ -416,17 +416,17 @@ async def _stop_when_replaceable(
 
 
 def _first_membership(identity: Identity, options: NodeOptions, log: FilteringBoundLogger) -> Membership:
-    """Return the membership that the folder was made with.
+    """Return the initial membership, as recorded when the data directory was created.
 
-    What was told now does not change it: it rules the first slots, so it is history. Only for a node
-    that joined is it no more than whom to ask, and newer addresses are welcome.
+    Current options do not change it, because it governs the first slots. For a node that joined later it is
+    only a contact list, so newer addresses are used.
     """
-    told, first = options.membership(), identity.first
+    configured, first = options.membership(), identity.first
     if identity.joined and (identity.stands_for or options.node not in options.members):
         return membership_of(options.contacts()) or _known(first, options)
-    if first is None:  # a folder from before it was kept
-        return _known(told, options)
-    if told is not None and told != first:
+    if first is None:  # an older directory, which does not record it
+        return _known(configured, options)
+    if configured is not None and configured != first:
         log.warning(
             "node.members_ignored",
             reason="the data directory keeps the first members, and the journal every change since",
@@ -444,8 +444,8 @@ def _known(first: Membership | None, options: NodeOptions) -> Membership:
 async def _watched(
     node: Node, listen: str, access: Access | None, log: FilteringBoundLogger
 ) -> Callable[[], Awaitable[None]]:
-    """Listen for those who watch the node; return what serves them. Raises ``ListenFailed``."""
-    # Here and not above: who has no HTTP port need not wait for it.
+    """Open the HTTP monitoring listener; return the task that serves it. Raises ``ListenFailed``."""
+    # Imported here so that a node without an HTTP port starts faster.
     from journal.program.node_metrics import pages
 
     try:
@@ -463,7 +463,7 @@ async def run_served(
     beside: Iterable[Callable[[], Awaitable[None]]],
     is_told_to_stop: trio.Event,
 ) -> None:
-    """Run a node behind its server until it stops, and beside it what else is to go on so long.
+    """Run a node and its server until the node stops, along with the background tasks in ``beside``.
 
     Raises ``ListenFailed`` or ``StorageError``.
     """
@@ -479,8 +479,8 @@ async def run_served(
                     node.stop()
 
             nursery.start_soon(stop_on_signal)
-            for each in beside:
-                nursery.start_soon(each)
+            for task in beside:
+                nursery.start_soon(task)
             try:
                 await side.run(server.start)
                 if server.tls is Tls.OFF:

@@ -1,8 +1,8 @@
-"""A node's Prometheus metrics, made of its counters and its status at the time of a scrape.
+"""A node's Prometheus metrics, built from its counters and status at each scrape.
 
-Nothing here runs between two scrapes. A metric's name is ``synod_``, what it counts, and its
-unit last (``_total`` behind that for what only grows). ``make reference`` writes the table of all
-of them in ``docs/reference/options.md``, and a test compares it with what is served.
+Nothing here runs between scrapes. A metric's name is ``synod_``, then the quantity, then its unit;
+counters add ``_total``. ``make reference`` lists all of them in ``docs/reference/options.md``, and a test
+compares that table with what is served.
 """
 
 from __future__ import annotations
@@ -203,7 +203,7 @@ def _state(node: Node, status: NodeStatus) -> Iterator[Metric]:
 
 
 def pages(node: Node) -> dict[str, Page]:
-    """Return what a node serves over HTTP, by path."""
+    """Return a node's HTTP handlers, by path."""
 
     def livez(_request: Request) -> Reply:
         stuck_s = node.write_under_way_s

@@ -1,4 +1,4 @@
-"""What a node is told when it starts, and what follows from it."""
+"""A node's startup options, and the configuration derived from them."""
 
 from __future__ import annotations
 
@@ -28,59 +28,59 @@ ROLES_MODES = ("enforce", "warn")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeOptions:
-    """What ``synod node`` is told."""
+    """The options of ``synod node``."""
 
     node: int
     dir: Path
     listen: str
-    """Where to listen, ``host:port``."""
+    """Listen address, ``host:port``."""
     cluster: str
     members: Mapping[int, str] = field(default_factory=dict)
-    """The endpoint of every node of the cluster's first membership, this one's included; for a node
-    that joins: of those that are members now, without it. Needed only where a folder is made, which
-    keeps it: what a later start is told does not change history."""
+    """Endpoints of the cluster's initial members, including this node; for a joining node, those of the
+    current members, excluding it. Needed only to create the data directory, which records them; later
+    values do not change the initial membership."""
     create: bool = False
-    """The folder is to be made, of a new cluster's node: without this an empty one is refused."""
+    """Create the data directory for a node of a new cluster. Otherwise an empty directory is refused."""
     join: bool = False
-    """The folder is to be made, of a node that joins a cluster which runs already."""
+    """Create the data directory for a node that joins a running cluster."""
     rejoin: str = ""
-    """As what it comes back by itself where its data is lost: one of ``rejoin_plan.WAYS``. Empty: not at all,
-    it says what an operator has to do."""
+    """Role in which to rejoin automatically after data loss: one of ``rejoin_plan.WAYS``. Empty: do not
+    rejoin, but log instructions for the operator."""
     limits: Limits = field(default_factory=Limits)
     edge_limits: EdgeLimits = field(default_factory=EdgeLimits)
     election_timeout_s: float = 1.0
     heartbeat_interval_s: float = 0.1
     direct_listen: str = ""
-    """Where the direct port is (``rpc.direct``), ``host:port``. Empty: there is none."""
+    """Listen address of the direct port (``rpc.direct``), ``host:port``. Empty: none."""
     identity: Path | None = None
-    """The folder of its identity. None: ``dir/identity``, if that is there; else it has none."""
+    """Certificate directory. None: ``dir/identity`` if that exists, otherwise no identity."""
     tls: str = ""
-    """Who is heard at its ports: off, allow, local or require (``credentials.Tls``). Empty: require with an
-    identity, else off."""
+    """TLS mode of its listeners: off, allow, local or require (``credentials.Tls``). Empty: require if it has
+    an identity, otherwise off."""
     certificate_life: timedelta = LIFE
-    """Of the certificates that it signs."""
+    """Validity period of the certificates that it signs."""
     policy: Policy | None = None
-    """What each role may do. None: whoever has an identity may do everything."""
+    """Permissions of each role. None: every authenticated caller may do everything."""
     roles: str = "enforce"
-    """What becomes of what the policy is against: it is refused, or (``warn``) logged and served."""
+    """Handling of policy violations: ``enforce`` refuses the request, ``warn`` logs and serves it."""
     audit_log: Path | None = None
-    """Where refusals are noted. None: ``audit/audit.log`` in ``dir``."""
+    """File in which refusals are logged. None: ``audit/audit.log`` in ``dir``."""
     http_listen: str = ""
-    """Where ``/metrics``, ``/livez`` and ``/readyz`` are served, ``host:port``. Empty: nowhere."""
+    """Listen address for ``/metrics``, ``/livez`` and ``/readyz``, ``host:port``. Empty: none."""
     disk_free_bytes_min: int = DISK_FREE_BYTES_MIN
-    """With less than this left on the data folder's file system, ``health`` raises an alarm."""
+    """``health`` raises an alarm if the data directory's file system has less free space than this."""
     retain_revisions: int = 0
-    """While it leads, it compacts what is older than the last so many revisions. 0: not by number."""
+    """As leader, compact all but this many recent revisions. 0: no limit by count."""
     retain_s: float = 0.0
-    """While it leads, it compacts what is older than so many seconds. 0: not by time."""
+    """As leader, compact revisions older than this. 0: no limit by age."""
     bounds_history: bool | None = None
-    """Whether a new journal starts with the default retention. None: if the node has an identity."""
+    """If true, a new journal starts with the default retention. None: true if the node has an identity."""
     workload: Workload = field(default_factory=Workload)
     log_level: str = "info"
     log_format: str = "kv"
 
     def membership(self) -> Membership | None:
-        """Return what ``members`` says, None where it says nothing. Raises ``ValueError``."""
+        """Validate the options and return ``members`` as a membership, or None. Raises ``ValueError``."""
         if self.create and self.join:
             raise ValueError("a node either creates a new cluster or joins one, not both")
         if self.rejoin and (self.create or self.join):
@@ -106,7 +106,7 @@ class NodeOptions:
         return {node: endpoint for node, endpoint in self.members.items() if node != self.node}
 
     def access(self, node: NodeId) -> Access | None:
-        """Return how it speaks as ``node``; None: plain. Raises ``ValueError``, ``CredentialsUnusable``."""
+        """Return ``node``'s TLS settings; None: plaintext. Raises ``ValueError``, ``CredentialsUnusable``."""
         folder = find_identity(self.identity, self.dir)
         return node_access(folder, self.tls, cluster=self.cluster, node=node, life=self.certificate_life)
 
@@ -142,7 +142,7 @@ class NodeOptions:
 
 
 def membership_of(members: Mapping[int, str]) -> Membership | None:
-    """Return the membership with these voters, None where there are none."""
+    """Return the membership with these voters; None if there are none."""
     if not members:
         return None
     return Membership(tuple(Member(NodeId(node), endpoint) for node, endpoint in sorted(members.items())))

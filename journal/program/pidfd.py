@@ -17,7 +17,7 @@ _GET_INFO, _INFO_BYTES, _INFO_EXIT = 0xC040FF0B, 64, 8
 
 
 def open_pidfd(pid: int) -> int:
-    """Return a descriptor that names the process for good, and is readable once it has exited.
+    """Return a descriptor that is immune to pid reuse, and becomes readable when the process exits.
 
     Raises ``ProcessLookupError``, or another ``OSError`` if the kernel or a seccomp filter refuses the call.
     """

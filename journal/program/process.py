@@ -1,4 +1,4 @@
-"""What every long-running process needs: its signals, its garbage, and the errors that end it."""
+"""Helpers for long-running processes: signals, garbage collection and exception groups."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ CYCLES_INTERVAL_S = 60.0
 
 
 def leaves(group: BaseExceptionGroup[Any]) -> list[BaseException]:
-    """Return the exceptions in ``group`` that are no groups."""
-    found: list[BaseException] = []
+    """Return the leaf exceptions of ``group``."""
+    errors: list[BaseException] = []
     for error in group.exceptions:
-        found += leaves(error) if isinstance(error, BaseExceptionGroup) else [error]
-    return found
+        errors += leaves(error) if isinstance(error, BaseExceptionGroup) else [error]
+    return errors
 
 
 async def on_signal(
@@ -41,9 +41,9 @@ async def on_signal(
 async def unless_signalled(
     event: str, work: Callable[[], Awaitable[T]], log: FilteringBoundLogger
 ) -> T | None:
-    """Return what ``work`` does; None after SIGTERM or SIGINT, which cancel it.
+    """Return the result of ``work``, or None after SIGTERM or SIGINT, which cancel it.
 
-    None also if it has finished all the same: a signal comes once, and the caller must not go on.
+    The result is None even if the work finished anyway: a signal arrives only once, and the caller must stop.
     """
     result: T | None = None
     was_signalled = False
@@ -71,10 +71,10 @@ async def unless_signalled(
 
 
 async def free_cycles() -> None:
-    """Free reference cycles until cancelled, in a program that has calmed the collector.
+    """Free reference cycles periodically until cancelled, in a process that has raised the GC thresholds.
 
-    A call that has ended leaves a cycle, with its buffers. The collector counts objects, not bytes or time:
-    under light load it would leave them for half an hour.
+    A finished call leaves a cycle that holds its buffers. The collector counts objects, not bytes or time,
+    so under light load it would keep them for half an hour.
     """
     while True:
         await trio.sleep(CYCLES_INTERVAL_S)

@@ -1,4 +1,4 @@
-"""Does what ``rejoin_plan`` decides: a note beside the data, old files put aside, the cluster asked."""
+"""Executes ``rejoin_plan``: saves the plan, moves the old files aside, and requests membership changes."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from journal.witness import mark_of
 
 NOTE = "rejoin.json"
 LOST = "lost"
-"""Where in the data folder the old files are put: kept to look at, never read again."""
+"""Subdirectory to which the old files are moved. They are kept for inspection and never read again."""
 RETRY_S = 1.0
 SETTLE_S = 4.0
 LOOK_S = 0.2
@@ -39,7 +39,7 @@ MARK_S = 2.0
 
 
 class Others(NamedTuple):
-    """The other nodes, and how they are spoken to."""
+    """The other nodes' endpoints, and the credentials to connect to them."""
 
     endpoints: Sequence[str]
     cluster: str
@@ -50,10 +50,10 @@ class Others(NamedTuple):
         return connect(self.endpoints, cluster=self.cluster, config=config, **terms(self.access))
 
     async def mark(self) -> str:
-        """Return the latest mark among those who answer: nodes from before a restore may be among them."""
+        """Return the latest history mark among responding nodes; some may predate a restore."""
         marks = [""]
 
-        async def ask(endpoint: str) -> None:  # a client for each, since one follows a single history
+        async def ask(endpoint: str) -> None:  # one client each, since a client is pinned to one history
             with suppress(JournalError):
                 async with self._replace(endpoints=[endpoint]).connect() as journal:
                     marks.append(mark_of((await journal.status(endpoint, timeout_s=MARK_S)).history))
@@ -65,42 +65,42 @@ class Others(NamedTuple):
 
 
 def is_under_way(folder: Path) -> bool:
-    """Whether a rejoin of this folder was begun, and is not over."""
+    """Return whether this directory has an unfinished rejoin."""
     return (folder / NOTE).exists()
 
 
 async def rejoin(plan: Plan, folder: Path, others: Others, log: FilteringBoundLogger) -> Plan | None:
-    """Have the cluster take the node in under a new number; return the plan as it was carried out. None:
-    told to stop. Waits, and says what for, as long as the cluster cannot.
+    """Join the cluster under a new id; return the completed plan, or None if a signal interrupted it.
+    Retries, logging the reason, while the cluster is unavailable.
 
-    Raises ``DataFolderError`` where the cluster does not know the node any more, ``StorageFailed``.
+    Raises ``DataFolderError`` if the node is no longer a member, or ``StorageFailed``.
     """
     return await unless_signalled("node.signal", partial(_rejoin, plan, folder, others, log), log)
 
 
 async def others_lead(others: Others, log: FilteringBoundLogger) -> None:
-    """Return when the cluster answers a linearizable read, though this node keeps still.
+    """Wait until the cluster serves a linearizable read without this node.
 
-    Then a majority goes on without it, and its old files are of no use to anybody. Until then they may be all
-    that is left: of a cluster that was put back from copies as a whole.
+    Then a majority works without it, and its old files are not needed. Until then they may be the only data
+    left, if the whole cluster was restored from old copies.
     """
-    said = ""
+    logged = ""
     async with others.connect() as journal:
         while True:
             try:
                 await journal.revision()
                 return
-            except JournalError as trouble:
-                if str(trouble) != said:
-                    said = str(trouble)
-                    log.warning("node.rejoin_waits", reason=f"until the others have a leader: {said}")
+            except JournalError as error:
+                if str(error) != logged:
+                    logged = str(error)
+                    log.warning("node.rejoin_waits", reason=f"until the others have a leader: {logged}")
                 await trio.sleep(RETRY_S)
 
 
 async def _rejoin(plan: Plan, folder: Path, others: Others, log: FilteringBoundLogger) -> Plan:
     plan = await trio.to_thread.run_sync(_take_up, plan, folder)
     log.error("node.rejoins", reason=plan.reason, place=plan.node, number=plan.number)
-    said = ""
+    logged = ""
     step: Plan | None = plan
     async with others.connect() as journal:
         while step is not None:
@@ -111,16 +111,16 @@ async def _rejoin(plan: Plan, folder: Path, others: Others, log: FilteringBoundL
                 raise DataFolderError(str(refused)) from None
             except StorageFailed:
                 raise
-            except JournalError as trouble:
-                if str(trouble) != said:
-                    said = str(trouble)
-                    log.warning("node.rejoin_waits", reason=said)
+            except JournalError as error:
+                if str(error) != logged:
+                    logged = str(error)
+                    log.warning("node.rejoin_waits", reason=logged)
                 await trio.sleep(RETRY_S)
     return plan
 
 
 async def _step(journal: Journal, plan: Plan, folder: Path, log: FilteringBoundLogger) -> Plan | None:
-    """Take one step; return the plan after it, None where there is none left."""
+    """Take one step; return the updated plan, or None if it is complete."""
     members = await journal.members()
     if plan.number is None:
         plan = begin(plan, members)
@@ -133,7 +133,7 @@ async def _step(journal: Journal, plan: Plan, folder: Path, log: FilteringBoundL
     try:
         await journal.change_members(step)
     except InvalidRequest:
-        if not await _rules(journal, step):  # neither made before, with the answer lost: it cannot be made
+        if not await _rules(journal, step):  # nor applied by an earlier attempt whose response was lost
             if not isinstance(step, AddLearner):
                 raise
             plan = taken(plan)
@@ -145,7 +145,7 @@ async def _step(journal: Journal, plan: Plan, folder: Path, log: FilteringBoundL
 
 
 async def _rules(journal: Journal, change: MemberChange) -> bool:
-    """Whether the members are soon as ``change`` would have them: one that was made rules a little later."""
+    """Return whether ``change`` is in effect within ``SETTLE_S``; a committed one takes a moment to apply."""
     with trio.move_on_after(SETTLE_S):
         while True:
             if is_made(change, await journal.members()):
@@ -155,7 +155,7 @@ async def _rules(journal: Journal, change: MemberChange) -> bool:
 
 
 async def _require_nobody(journal: Journal, plan: Plan) -> None:
-    """Raise ``NotExpected`` where a node answers at the address of this one: it is alive, and to be left."""
+    """Raise ``NotExpected`` if a live node responds at this node's address: it must not be replaced."""
     try:
         status = await journal.status(plan.endpoint, timeout_s=RETRY_S)
     except JournalError:
@@ -164,7 +164,7 @@ async def _require_nobody(journal: Journal, plan: Plan) -> None:
 
 
 def finish(folder: Path) -> None:
-    """The node has its new folder: forget the note. Raises ``StorageFailed``."""
+    """Delete the saved plan, now that the new data directory exists. Raises ``StorageFailed``."""
     try:
         (folder / NOTE).unlink(missing_ok=True)
         sync_path(folder)
@@ -173,19 +173,19 @@ def finish(folder: Path) -> None:
 
 
 def _take_up(plan: Plan, folder: Path) -> Plan:
-    """Note what is begun, or take up what was; put the old files aside. Raises ``StorageFailed``."""
+    """Save a new plan or load an unfinished one, and move the old files aside. Raises ``StorageFailed``."""
     try:
         folder.mkdir(parents=True, exist_ok=True)
         if is_under_way(folder):
-            noted = Plan.read(json.loads((folder / NOTE).read_text()))
-            if (noted.node, noted.endpoint) != (plan.node, plan.endpoint):
+            saved = Plan.read(json.loads((folder / NOTE).read_text()))
+            if (saved.node, saved.endpoint) != (plan.node, plan.endpoint):
                 raise DataFolderError(
-                    f"{folder / NOTE} is for node {noted.node} at {noted.endpoint}, not for node {plan.node}"
+                    f"{folder / NOTE} is for node {saved.node} at {saved.endpoint}, not for node {plan.node}"
                     f" at {plan.endpoint}"
                 )
-            plan = noted
+            plan = saved
         else:
-            # Of an earlier time: what was in it is lost twice.
+            # Discard the files that an earlier rejoin moved aside.
             shutil.rmtree(folder / LOST, ignore_errors=True)
             _write_note(plan, folder)
         lost = folder / LOST
@@ -210,16 +210,16 @@ def _write_note(plan: Plan, folder: Path) -> None:
 
 
 async def ask_for_vote(node: Node, others: Others, log: FilteringBoundLogger) -> None:
-    """Have the node promoted as soon as it has caught up; ends when it votes, or is no member any more."""
+    """Request promotion once the node has caught up. Returns when it is a voter."""
     number = node.config.node
     async with others.connect() as journal:
         while True:
             await trio.sleep(LOOK_S)
             status = node.status()
-            found = next((member for member in status.members if member.node == number), None)
-            if found is not None and found.voter:
+            own = next((member for member in status.members if member.node == number), None)
+            if own is not None and own.voter:
                 return
-            if found is None or status.leader is None or status.lag:
+            if own is None or status.leader is None or status.lag:
                 continue
             try:
                 await journal.change_members(Promote(NodeId(number)))

@@ -1,15 +1,15 @@
-"""How a node that has lost its data comes back by itself, if it was told to. PURE.
+"""Decisions for the automatic rejoin of a node that has lost its data. PURE.
 
-With its folder a node has lost its promises, so what it was is given up for good: it never makes a folder
-under its old number again. It asks the cluster to remove that number, and to add a new one, which was never
-used, at the same address, as a learner; then it makes its folder under the new number. A removed number is
-refused by every node for ever (``paxos.membership``), so an old folder that turns up again does no harm.
+A node that has lost its data directory has lost its promises, so it never uses its old id again. It asks the
+cluster to remove that id and to add a fresh one as a learner at the same address; then it creates a directory
+under the new id. Every node refuses a removed id forever (``paxos.membership``), so an old directory that
+reappears does no harm.
 
-What it is about is in a note beside the data, written before anything is asked for; so after a crash it goes
-on with the same number. The number was asked for by this note alone and has no folder yet, so it has promised
-nothing. Where the note is lost too, a new one takes a new number, and removes whoever is at its address.
+The plan is saved in the data directory before any request, so after a crash the node continues with the same
+id. Only this plan has requested that id, and it has no directory yet, so it has promised nothing. If the plan
+is lost too, a new one picks a new id, and removes the member at the node's address.
 
-Removing first costs nothing: three voters of which one is lost need both others, as two voters do.
+Removing first costs no availability: three voters with one lost need both others, just as two voters do.
 """
 
 from __future__ import annotations
@@ -26,31 +26,31 @@ from journal.types import NodeId
 LEARNER = "learner"
 VOTER = "voter"
 WAYS = (LEARNER, VOTER)
-"""As what a node comes back: a learner that the operator promotes, or one that asks to be promoted when it
-has caught up, if it voted before."""
+"""Rejoin modes: as a learner that the operator promotes, or as one that requests promotion once it has
+caught up, if it was a voter before."""
 
 
 class NotExpected(Exception):
-    """The cluster does not know the node: nobody waits for it to come back."""
+    """The node must not rejoin: it is no longer a member, or it would replace another node."""
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What a node that rejoins is about."""
+    """The saved state of a rejoin."""
 
     node: NodeId
-    """The number that it was started with: it names the place in the operator's files, no identity."""
+    """The configured node id. It names the node's position in the operator's files, not its Paxos id."""
     endpoint: str
     number: NodeId | None = None
-    """The number that it asks for."""
+    """The new id that it requests."""
     voted: bool = False
-    """Whoever it was had a vote."""
+    """True if the member that it replaces was a voter."""
     reason: str = ""
-    """What happened to the data."""
+    """Cause of the data loss."""
 
     @classmethod
     def read(cls, facts: Mapping[str, Any]) -> Plan:
-        """Return what a note says. Raises ``KeyError``, ``TypeError`` or ``ValueError``."""
+        """Parse a saved plan. Raises ``KeyError``, ``TypeError`` or ``ValueError``."""
         return cls(
             NodeId(int(facts["node"])),
             str(facts["endpoint"]),
@@ -61,30 +61,32 @@ class Plan:
 
 
 def begin(plan: Plan, members: Iterable[NodeMember]) -> Plan:
-    """Return the plan with a number to ask for, once the members are known.
+    """Return the plan with a new id, above those of all current members.
 
-    Raises ``NotExpected`` where no member has the node's address: then it was removed, and to come back is
-    the operator's decision; or where its number is that of a member elsewhere, which is not to be harmed.
+    Raises ``NotExpected`` if no member has the node's address (it was removed, so the operator must decide),
+    or if its id belongs to a member at another address, which must not be replaced.
     """
-    known = list(members)
-    elsewhere = [member for member in known if member.node == plan.node and member.endpoint != plan.endpoint]
+    current = list(members)
+    elsewhere = [
+        member for member in current if member.node == plan.node and member.endpoint != plan.endpoint
+    ]
     if elsewhere:
         raise NotExpected(
             f"node {plan.node} of the cluster is at {elsewhere[0].endpoint}, but this one is at"
             f" {plan.endpoint}: it will not replace that node"
         )
-    ours = [member for member in known if member.endpoint == plan.endpoint]
+    ours = [member for member in current if member.endpoint == plan.endpoint]
     if not ours:
         raise NotExpected(
             f"node {plan.node} at {plan.endpoint} is no longer a member of the cluster, so it does not"
             " rejoin: to add it again, `synod member add NEW=HOST:PORT`"
         )
-    number = NodeId(max(plan.node, *(member.node for member in known)) + 1)
+    number = NodeId(max(plan.node, *(member.node for member in current)) + 1)
     return replace(plan, number=number, voted=any(member.voter for member in ours))
 
 
 def next_step(plan: Plan, members: Iterable[NodeMember]) -> Remove | AddLearner | None:
-    """Return what is to be asked of the cluster; None: the new number is a member."""
+    """Return the next membership change to request; None once the new id is a member."""
     assert plan.number is not None
     ours = sorted(member.node for member in members if member.endpoint == plan.endpoint)
     for node in ours:
@@ -94,6 +96,6 @@ def next_step(plan: Plan, members: Iterable[NodeMember]) -> Remove | AddLearner 
 
 
 def taken(plan: Plan) -> Plan:
-    """Return the plan with another number: the one that was asked for is, or was, somebody else's."""
+    """Return the plan with the next id, because the requested one is or was in use."""
     assert plan.number is not None
     return replace(plan, number=NodeId(plan.number + 1))

@@ -1,8 +1,8 @@
-"""Deletes the records of identities that were revoked for good, once their certificates have expired.
+"""Deletes the records of permanently revoked identities, once their certificates have expired.
 
-Machines that come and go would otherwise leave records without end. Nodes do it, because whoever may delete
-a revocation could undo one. A single clock that is far ahead must not undo one either, so the time is one
-that a majority of the voters has reached.
+Short-lived machines would otherwise accumulate records without bound. Nodes do it, because permission to
+delete a revocation is permission to undo one. A single clock that is far ahead must not undo one either, so
+the time used is one that a majority of the voters has reached.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ if TYPE_CHECKING:
 
 SWEEP_S = 3_600.0
 MARGIN_S = 86_400
-"""For the clocks of those who check certificates, which may be behind."""
+"""Allowance for certificate verifiers whose clocks are behind."""
 
 
 async def sweep_retired(node: Node, access: Access, log: FilteringBoundLogger) -> None:
-    """Run beside a node until cancelled. Only the leader sweeps."""
+    """Sweep periodically while this node is leader. Runs alongside it until cancelled."""
     while True:
         settled = node.space.revision
         await trio.sleep(SWEEP_S)
@@ -44,7 +44,7 @@ async def sweep_retired(node: Node, access: Access, log: FilteringBoundLogger) -
 
 
 async def sweep(journal: Journal, settled: int) -> None:
-    """``settled``: later revocations stay, so that no token for one of them can still be on its way."""
+    """Delete due records. Revocations after revision ``settled`` stay: a token may still be in flight."""
     revoked = dict((await journal.scan(*prefix_range(REVOKED))).items)
     if not revoked:
         return
@@ -60,17 +60,17 @@ async def sweep(journal: Journal, settled: int) -> None:
 def deletions(
     revoked: Mapping[bytes, Record], issued: Mapping[bytes, Record], settled: int, clocks_s: Sequence[float]
 ) -> list[Offer]:
-    """Return an offer for each identity that is due. ``clocks_s``: of all voters; 0 where unknown."""
+    """Return a deletion offer for each identity that is due. ``clocks_s``: all voters' times; 0: unknown."""
     now_s = sorted(clocks_s, reverse=True)[len(clocks_s) // 2]
     offers = []
     for key, revocation in revoked.items():
-        who = key.removeprefix(REVOKED)
-        last = issued.get(ISSUED + who)
+        identity = key.removeprefix(REVOKED)
+        last = issued.get(ISSUED + identity)
         with suppress(InvalidRequest):
             is_retired = revoked_below(revocation.value) == FOR_GOOD and revocation.mod <= settled
             if is_retired and (last is None or _is_void(last.value, now_s)):
-                deletes = tuple(Delete(prefix + who) for prefix in (REVOKED, ISSUED, BINDINGS))
-                unchanged = (key, revocation.mod), (ISSUED + who, last.mod if last else 0)
+                deletes = tuple(Delete(prefix + identity) for prefix in (REVOKED, ISSUED, BINDINGS))
+                unchanged = (key, revocation.mod), (ISSUED + identity, last.mod if last else 0)
                 offers.append(Offer(deletes, expect=unchanged, label="forget a retired identity"))
     return offers
 

@@ -1,4 +1,4 @@
-"""By which identity a node speaks, and with whom."""
+"""A node's TLS identity: locating, checking and renewing its certificate."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ if TYPE_CHECKING:
     from journal.node import Node
 
 IDENTITY = "identity"
-"""The folder within a process's own one that is looked for where none is named."""
+"""Default certificate directory, inside a process's data directory."""
 OPEN_TO_ALL = "it serves plaintext: anyone who reaches its ports may read, change and delete everything"
 GIVE_IDENTITY = "give it an identity: docs/guides/security.md"
 
 
 def find_identity(named: Path | None, folder: Path) -> Path | None:
-    """Return the folder of a process's identity; None: it has none."""
+    """Return a process's certificate directory; None if it has none."""
     if named is not None:
         return named
     return folder / IDENTITY if (folder / IDENTITY).exists() else None
@@ -39,8 +39,8 @@ def find_identity(named: Path | None, folder: Path) -> Path | None:
 def node_access(
     identity: Path | None, tls: str, *, cluster: str, node: NodeId, life: timedelta = LIFE
 ) -> Access | None:
-    """Return how a node speaks; None: plain. ``tls``: of ``Tls``; empty: require with an identity, else off.
-    ``life``: of the certificate that it signs for itself, where it has to.
+    """Return a node's TLS settings; None: plaintext. ``tls``: a ``Tls`` mode; empty: require if there is an
+    identity, otherwise off. ``life``: validity period, if it has to issue its own certificate.
 
     Raises ``ValueError`` or ``CredentialsUnusable``.
     """
@@ -61,18 +61,18 @@ def node_access(
 
 
 def life_of(access: Access | None) -> Life | None:
-    """Return how long a node's certificate lasts; None: it has none, or its files cannot be read now."""
+    """Return a node's certificate validity; None if it has no certificate, or cannot read it now."""
     try:
         return access.credentials.life if access is not None else None
-    except CredentialsUnusable:  # its ports say so, and go on with the one that they have
+    except CredentialsUnusable:  # the listeners report this, and keep the certificate that they loaded
         return None
 
 
 def keeper_of(node: Node, access: Access, log: FilteringBoundLogger) -> Keeper:
-    """Return what renews a node's certificate, and has it follow a rotation of the authority at once."""
+    """Return a ``Keeper`` that renews a node's certificate, and does so at once after a CA rotation."""
 
     def endpoints() -> list[str]:
-        """Only another node has the keys that this one lacks. Without another voter nobody would answer."""
+        """Return the other voters, which may have keys that this node lacks; if none, all members."""
         members = node.newest_members
         others = [member for member in members if member.voter and member.node != node.config.node]
         return [member.endpoint for member in others or members]
@@ -81,8 +81,8 @@ def keeper_of(node: Node, access: Access, log: FilteringBoundLogger) -> Keeper:
 
 
 def _sign_anew(credentials: Credentials, who: Identity, life: timedelta) -> None:
-    """Give a node the certificate that it needs to meet the others at all: it rejoined under another number,
-    or was off for long. A cluster whose certificates have all expired would not come up without this."""
+    """Issue the node's own certificate, so that it can connect after rejoining under a new id or after a long
+    downtime. Without this, a cluster whose certificates have all expired could not start."""
     registrar = Registrar(credentials.folder, life)
     private, public = new_key()
     hosts = hosts_in((credentials.folder / OWN).read_bytes())

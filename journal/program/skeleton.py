@@ -1,5 +1,5 @@
-"""What the scheduler, the agent, the API and the balancer share as programs: options, logs, signals, probes
-and the connection to the journal.
+"""Common scaffolding of the scheduler, agent, API and balancer: options, logs, signals, probes and the
+connection to the journal.
 
     def run(options):
         return run_with("example", options, _run, expected=(JournalError,))
@@ -44,12 +44,12 @@ class ProgramOptions:
     tls: str | None = None
     """The client certificate's directory, and when to allow plaintext: see ``journal.client.connect``."""
     http_listen: str = ""
-    """Where ``/metrics``, ``/livez`` and ``/readyz`` are served, ``host:port``. Empty: nowhere."""
+    """Listen address for ``/metrics``, ``/livez`` and ``/readyz``, ``host:port``. Empty: none."""
     log_level: str = "info"
     log_format: str = "kv"
 
     def validate(self) -> None:
-        """Raise ``ValueError`` that names the option that is wrong."""
+        """Raise ``ValueError``, naming the invalid option."""
         if not self.endpoints:
             raise ValueError("endpoints must name at least one node")
 
@@ -78,7 +78,7 @@ def run_with(
 ) -> int:
     """Set up logging, check the options and run ``main``; return the exit code.
 
-    ``Refused``, an error of the journal and an ``expected`` error are one log line and no traceback.
+    ``Refused``, a ``JournalError`` or an ``expected`` error produces one log line and no traceback.
     """
     configure(level=options.log_level, form=options.log_format)
     log = get_logger()
@@ -138,7 +138,7 @@ class Program:
 async def open_program(name: str, options: ProgramOptions, *, instance: str = "") -> AsyncIterator[Program]:
     """Handle signals and serve the probes, which answer while the program still waits for the journal.
 
-    ``instance``: what this process is called in its logs and heartbeats.
+    ``instance``: this process's name in its logs and heartbeats.
     """
     log = get_logger(instance=instance) if instance else get_logger()
     access = options.access()

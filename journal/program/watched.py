@@ -1,10 +1,10 @@
-"""What agents, schedulers and the API tell those who watch them: ``/metrics``, ``/livez``, ``/readyz``.
+"""Monitoring endpoints of agents, schedulers and the API: ``/metrics``, ``/livez``, ``/readyz``.
 
-One piece for all of them. A process makes a ``Watched`` before anything else, so that it answers while
-it still waits for the journal, and adds to it what it has to tell.
+A process creates its ``Watched`` first, so that probes are served while it waits for the journal, and then
+registers its own metrics and readiness checks.
 
-``/livez`` is 200 as long as the process's loop turns: no process gets the journal back by being killed.
-``/readyz`` says what it waits for.
+``/livez`` returns 200 as long as the event loop runs, because a restart does not help with an unreachable
+journal. ``/readyz`` reports what the process is waiting for.
 """
 
 from __future__ import annotations
@@ -33,18 +33,18 @@ if TYPE_CHECKING:
     from journal.security.credentials import Credentials
 
 LISTEN_AGAIN_S = 5.0
-"""Between two attempts to get a port that another process has."""
+"""Retry interval for a port that is in use."""
 ALWAYS_LISTED = ("scheduler", "api")
 """Programs whose absence ``synod status`` reports."""
 
 
 class Watched:
-    """One process, as it is seen from outside."""
+    """A process's metrics, health checks and heartbeat."""
 
     def __init__(self, program: str, log: FilteringBoundLogger, *, name: str = "") -> None:
         self.reach = Reach(log)
         self.clock = Clock(log)
-        """Where the process takes the time from."""
+        """The process's source of wall-clock time."""
         self._heartbeat = Heartbeat(
             program,
             name or f"{socket.gethostname()}:{os.getpid()}",
@@ -52,27 +52,27 @@ class Watched:
             level=LATEST_LEVEL,
         )
         self.metrics: list[Callable[[], Iterable[Metric]]] = []
-        """What makes further metrics, at the time of a scrape."""
+        """Collectors of further metrics, called at each scrape."""
         self.health: Callable[[], str] = lambda: "ok"
         """Returns what ``/readyz`` says while the process is ready."""
         self.reasons: list[Callable[[], str]] = []
-        """What may say why the process is not ready; "" where it is."""
+        """Readiness checks. Each returns why the process is not ready, or an empty string."""
         self.errors: Callable[[], Sequence[str]] = tuple
         """Returns the failing keys of its controllers, for ``synod status``."""
         self.replica: Callable[[], int] = lambda: 0
         """Returns the revision up to which the process knows the journal."""
         self.credentials: Credentials | None = None
-        """Those of the process, if it has any."""
+        """The process's TLS credentials, if any."""
         self._rounds: dict[str, float] = {}
-        """By loop, when it last came round."""
+        """Time at which each control loop last completed a pass."""
         self._info = {"program": program, "name": name, "version": version()}
         self._log = log
         self._journal: Journal | None = None
         self._started = trio.current_time()
 
     async def run(self, journal: Journal) -> None:
-        """Watch the journal, and say once when it is away and once when it is back; check the clock against
-        it; and keep the identity valid by which it is spoken to. Until cancelled."""
+        """Until cancelled: log when the journal becomes unreachable or returns, check the clock against it,
+        and renew the client certificate."""
         self._journal = journal
         own = self.credentials = journal.credentials
         async with trio.open_nursery() as nursery:
@@ -80,35 +80,33 @@ class Watched:
             nursery.start_soon(self.clock.run, journal, self._heartbeat, lambda: abridged(self.errors()))
             nursery.start_soon(free_cycles)
             if own is not None:
-                from journal.client.keeper import Keeper  # who has no identity need not wait for it
+                from journal.client.keeper import Keeper  # slow to import; needed only with an identity
 
                 nursery.start_soon(Keeper(own, lambda: journal.endpoints, self._log, fleet=journal.fleet).run)
 
     async def serve(self, listen: str, door: Door | None = None) -> None:
-        """Serve at ``host:port`` until cancelled. Where that cannot be had yet, the process does without.
+        """Serve at ``host:port`` until cancelled. If it cannot be bound, retry while the process runs on.
 
-        ``door`` says how to speak there; whoever reaches it is served, with or without an identity.
+        ``door`` holds the listener's TLS settings. Clients need no certificate.
         """
-        from journal.program.families import (
-            page,  # here and not above: who serves nothing need not wait for it
-        )
+        from journal.program.families import page  # slow to import; needed only with an HTTP port
 
         pages = {"/metrics": page(self.collect), "/livez": self._livez, "/readyz": self._readyz}
-        is_told = False
+        is_logged = False
         while True:
             try:
                 sockets = await listeners(listen)
                 break
             except (ValueError, OSError) as error:
-                if not is_told:
+                if not is_logged:
                     self._log.error("http.unavailable", listen=listen, reason=str(error))
-                is_told = True
+                is_logged = True
                 await trio.sleep(LISTEN_AGAIN_S)
         self._log.info("http.listening", listen=listen)
         await HttpServer(by_path(pages), self._log, door=door).serve(sockets)
 
     def rounds_of(self, loop: str) -> Callable[[], None]:
-        """Return what a loop calls whenever it came round without a fault."""
+        """Return the callback that a control loop calls after each successful pass."""
 
         def note() -> None:
             self._rounds[loop] = trio.current_time()
@@ -146,19 +144,19 @@ class Watched:
         yield gauge("synod_uptime_seconds", "Time since the process started.", now - self._started)
         yield gauge("synod_journal_reachable", "1 while the journal is reachable.", self.reach.is_there)
         yield counter("synod_journal_losses", "How often the journal became unreachable.", self.reach.losses)
-        known = self.replica()
-        seen = max(known, self._journal.seen if self._journal else 0)
-        yield gauge("synod_replica_revision", "The last revision that the process received.", known)
+        received = self.replica()
+        seen = max(received, self._journal.seen if self._journal else 0)
+        yield gauge("synod_replica_revision", "The last revision that the process received.", received)
         yield gauge(
             "synod_replica_lag_revisions",
             "Revisions by which the process lags. An agent hears of other machines' every two minutes.",
-            seen - known,
+            seen - received,
         )
         yield gauge_by(
             "synod_loop_silence_seconds",
             "Time since a control loop last completed a pass.",
             "loop",
-            {name: now - at for name, at in self._rounds.items()},
+            {name: now - passed_at for name, passed_at in self._rounds.items()},
         )
         own = self.credentials
         yield gauge_by(
@@ -167,8 +165,8 @@ class Watched:
             "identity",
             {own.identity.short: own.expires_at - time.time()} if own is not None else {},
         )
-        for more in self.metrics:
-            yield from more()
+        for collector in self.metrics:
+            yield from collector()
 
 
 def version() -> str:
