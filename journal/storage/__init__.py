@@ -1,16 +1,15 @@
-"""Durable records: an ordered key-value store below, the journal's records above.
+"""Durable storage: an ordered key-value store, and the journal's records in it.
 
-``Storage`` is the port. LevelDB (``leveldb``) and memory (``memory``) implement it
-and pass the same contract tests; the simulator wraps the memory one in faults.
-Reads are synchronous (a LevelDB read is microseconds); a write may block on the
-disk, so it is asynchronous, and so is ``aside``, for reads of unknown length: these two
-are the only places where the node meets a thread.
+``Storage`` is the interface. LevelDB (``leveldb``) and memory (``memory``) implement it and pass the same
+contract tests; the simulator injects faults into the memory one. Reads are synchronous (a LevelDB read takes
+microseconds). ``write`` may block on the disk and ``aside`` runs long reads, so both are asynchronous. They
+are the only places where the node uses threads.
 
-* ``records``, ``checksum``: families of keys, and the seal on every value;
-  ``docs/reference/storage-format.md`` has the table.
-* ``log``: what the acceptor promised and accepted. ``state``: where the space stands.
-* ``identity``, ``peers``, ``course``, ``relocation``: whose folder it is, and what it knows of the others'.
-* ``mark``, ``holes``: how a log that lost its end, or a part, is noticed.
+* ``records``, ``checksum``: key families and value checksums (see ``docs/reference/storage-format.md``).
+* ``log``: the acceptor's promise and accepted values. ``state``: the key space's applied slot and revision.
+* ``identity``, ``peers``, ``course``, ``relocation``: the data directory's owner, and its records of peers.
+* ``mark``, ``holes``: detection of a truncated or partly zeroed LevelDB log.
+* ``ballast``, ``sizing``, ``usage``: disk space management.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ Write = tuple[bytes, bytes | None]
 
 
 class Reader(Protocol):
-    """What there is to read, in a storage or in a view of one."""
+    """The read operations shared by a storage and its views."""
 
     def get(self, key: bytes) -> bytes | None: ...
 
@@ -35,13 +34,13 @@ class Reader(Protocol):
 
 
 class View(Reader, Protocol):
-    """All of a storage as it was when the view was taken, whatever is written meanwhile.
+    """A consistent point-in-time view of a storage, unaffected by later writes.
 
-    It costs no copy, but keeps what is overwritten from being freed: ``close`` it, or drop it.
+    It copies nothing, but keeps overwritten data from being freed until it is closed or dropped.
     """
 
     def close(self) -> None:
-        """Let go of it. Idempotent; reading from it afterwards raises ``StorageFailed``."""
+        """Release the view. Idempotent; later reads raise ``StorageFailed``."""
         ...
 
 
@@ -56,8 +55,8 @@ class Storage(Protocol):
 
     @property
     def synced(self) -> int:
-        """How many batches were made durable by ``write(sync=True)`` since the storage was made: one that is
-        put back from a copy has fewer."""
+        """The number of ``write(sync=True)`` batches since the storage was created. A storage restored from
+        an old copy has a lower count."""
         ...
 
     def get(self, key: bytes) -> bytes | None:
@@ -72,39 +71,38 @@ class Storage(Protocol):
         ...
 
     def view(self) -> View:
-        """Return a view of this moment: of every write that has returned, and of none that has not begun."""
+        """Return a view that includes every completed write and no write that has not yet started."""
         ...
 
     async def write(self, writes: Iterable[Write], *, sync: bool) -> None:
-        """Apply one atomic batch, later entries over earlier ones."""
+        """Apply one atomic batch. Later entries override earlier ones."""
         ...
 
     def write_now(self, writes: Iterable[Write], *, sync: bool) -> None:
-        """Like ``write``, for a caller that may wait: in a thread of its own, or outside of trio."""
+        """Like ``write``, but blocking: for use in a worker thread, or outside trio."""
         ...
 
     async def aside(self, job: Callable[[], T]) -> T:
-        """Run ``job`` where it holds nobody up, and return what it returns.
+        """Run a slow, read-only ``job`` in the background and return its result.
 
-        For what may take long and only reads: many records, a range from which most was deleted (LevelDB
-        passes over each deletion), the file system. It may run in another thread, beside writes: it must read
-        from a view of its own. Jobs run one at a time, in their order.
+        Use it to read many records, to scan a mostly deleted range (LevelDB steps over every tombstone), or
+        to query the file system. The job may run in another thread, concurrently with writes, so it must read
+        from its own view. Jobs run one at a time, in order.
         """
         ...
 
     def size_bytes(self) -> int:
-        """Return the approximate space in use on disk. May block: call it ``aside``."""
+        """Return the approximate disk usage. May block: call it through ``aside``."""
         ...
 
     def free_bytes(self) -> int | None:
-        """Return how much more the file system takes before a write fails. None: nobody can say.
-        May block: call it ``aside``.
+        """Return the free bytes in the file system, or None if unknown. May block: call it through ``aside``.
 
-        Callers ask before they write, because a write that finds the disk full cannot be undone or
-        tried again: it fails like any other (``StorageFailed``), and ends the node.
+        Callers check this before writing, because a write to a full disk cannot be undone or retried: like
+        any failed write, it raises ``StorageFailed`` and stops the node.
         """
         ...
 
     def close(self) -> None:
-        """Release the folder. Idempotent. No write may be under way."""
+        """Release the data directory. Idempotent. No write may be in progress."""
         ...

@@ -1,7 +1,7 @@
-"""A file that only takes up space, so that a node has some to give itself when the disk is full.
+"""The ballast: a placeholder file that a node shrinks to get free space when the disk is full.
 
-LevelDB cannot open a folder, nor free any space, without writing. A reserve that is merely left free can be
-taken by any other program on the same file system; this one cannot. It holds no data and may be deleted.
+LevelDB must write in order to open a database or to free space. Another program on the same file system could
+use up a reserve that is merely left free, but not this file. It holds no data and is safe to delete.
 """
 
 from __future__ import annotations
@@ -15,25 +15,25 @@ from pathlib import Path
 from typing import Final
 
 NAME: Final = "BALLAST"
-"""No name of LevelDB's own: it leaves the file alone."""
+"""LevelDB does not use this file name, and ignores the file."""
 PIECE_BYTES: Final = 1024 * 1024
-"""Allocated in one call. On a file system without fallocate, libc visits every block, which takes seconds."""
+"""Bytes allocated per call. Without fallocate support, libc touches every block, which can take seconds."""
 PROBE_BYTES: Final = 128 * 1024
 PROBE_S: Final = 0.5
 
 
 class Ballast:
-    """The ballast of one folder. Nothing here raises: a node works without one. Any thread may call it."""
+    """The ballast file of one data directory. Thread-safe. Never raises, since a node works without it."""
 
     def __init__(self, folder: Path) -> None:
         self._path = folder / NAME
         self._lock = threading.Lock()
         self.target_bytes = 0
-        """The size that ``grow`` works towards; 0 if there is nothing to do."""
+        """The size that ``grow`` is working towards; 0 if it is not growing."""
 
     @property
     def size(self) -> int:
-        """What it takes on the disk: a copy of the folder may have made it sparse."""
+        """The allocated size. Copying the directory may have made the file sparse."""
         try:
             stat = self._path.stat()
         except OSError:
@@ -41,61 +41,61 @@ class Ballast:
         return min(stat.st_size, stat.st_blocks * 512)
 
     def resize(self, size: int) -> None:
-        """Take or give back space, as far as the disk allows."""
+        """Grow or shrink to ``size``, as far as the disk allows."""
         with self._lock:
             self.target_bytes = 0
             self._resize(size)
 
     def shrink(self, size: int) -> None:
-        """Give back what exceeds ``size``. Takes nothing, even if another thread has just given back more."""
+        """Shrink to at most ``size``. Never grows, even if another thread has just shrunk it further."""
         with self._lock:
             self.target_bytes = 0
             self._resize(min(size, self.size))
 
     def grow(self) -> None:
-        """Take one more piece of ``target_bytes``. Gives up the target if the disk allows no more."""
+        """Grow by one piece towards ``target_bytes``. Abandon the target if the disk is full."""
         with self._lock:
-            had, target = self.size, self.target_bytes
-            if had < target:
-                self._resize(min(target, had + PIECE_BYTES))
-            if not had < self.size < target:
+            old_size, target = self.size, self.target_bytes
+            if old_size < target:
+                self._resize(min(target, old_size + PIECE_BYTES))
+            if not old_size < self.size < target:
                 self.target_bytes = 0
 
     def _resize(self, size: int) -> None:
-        had = self.size
-        if size == had:
+        old_size = self.size
+        if size == old_size:
             return
         with suppress(OSError):
             file = os.open(self._path, os.O_RDWR | os.O_CREAT, 0o644)
             try:
-                has_holes = os.fstat(file).st_size > had
-                os.ftruncate(file, min(size, had))
-                if size > had:
-                    for offset in range(0 if has_holes else had, size, PIECE_BYTES):
+                has_holes = os.fstat(file).st_size > old_size
+                os.ftruncate(file, min(size, old_size))
+                if size > old_size:
+                    for offset in range(0 if has_holes else old_size, size, PIECE_BYTES):
                         os.posix_fallocate(file, offset, min(PIECE_BYTES, size - offset))
             finally:
                 os.close(file)
 
     def give_half(self) -> bool:
-        """Release half of what is left, or the last of it. Returns as ``release`` does."""
-        had = self.size
-        return self.release(had // 2 if had > PIECE_BYTES else had)
+        """Release half of the ballast, or all of it if it is small. Return the result of ``release``."""
+        old_size = self.size
+        return self.release(old_size // 2 if old_size > PIECE_BYTES else old_size)
 
     def release(self, count: int) -> bool:
         """Release ``count`` bytes for the node's own use. Blocks for ``PROBE_S``.
 
-        False: nothing is left, or another program is still filling the disk and would take them.
+        Return False if the ballast is empty, or another program is filling the disk and would take the space.
         """
-        had = self.size
-        if not had or self._is_disk_filling():
+        old_size = self.size
+        if not old_size or self._is_disk_filling():
             return False
-        self.shrink(max(0, had - count))
-        return self.size < had
+        self.shrink(max(0, old_size - count))
+        return self.size < old_size
 
     def _is_disk_filling(self) -> bool:
-        """Whether other programs take most of the free space within ``PROBE_S``.
+        """Return whether other programs consume most of the free space within ``PROBE_S``.
 
-        On a full disk a writer shows only when it is given something, so a little is released first.
+        On a full disk another writer is detectable only if it gets some space, so a little is released first.
         """
         try:
             before, free = self._own_and_free_bytes(), shutil.disk_usage(self._path).free
@@ -114,7 +114,7 @@ class Ballast:
         return usage.total - usage.used + blocks * 512
 
     def is_probe_free(self) -> bool:
-        """Whether so much is free that ``release`` need not spend ballast to see if the disk is filling."""
+        """Return whether ``release`` can probe for a filling disk without spending ballast on the probe."""
         with suppress(OSError):
             return not self.size or shutil.disk_usage(self._path).free >= PROBE_BYTES
         return True

@@ -1,7 +1,7 @@
-"""The checksum of everything durable: CRC-32, as in zlib (polynomial 0x04C11DB7, reflected). PURE.
+"""The checksum for all durable data: CRC-32, as in zlib (polynomial 0x04C11DB7, reflected). PURE.
 
-ISA-L has the same with the processor's own multiplication: of a record of 320 bytes in 70 ns in place of 200,
-of 40 KB in 0.8 µs in place of 9.9. Where there is no build of it, zlib's does: what is written is the same.
+ISA-L computes it with the CPU's carry-less multiplication: 70 ns instead of 200 for a 320-byte record, and
+0.8 µs instead of 9.9 for 40 KB. If ISA-L is unavailable, zlib is used, with identical results.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""The records of how far storages had come: of this node's own starts, and what it knows of the members.
-PURE.
+"""Storage position records, for detecting a data directory that was restored from an old copy. PURE.
 
-These records are this node's own, as those of ``peers`` are: a snapshot of the space does not carry them.
+They hold this node's recent starts and the known position of each member (``journal.repair.old_copies``).
+Like the records of ``peers``, they are local to this node and not part of a snapshot.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from journal.types import NodeId
 
 _ENTRY = Struct(">QQ")
 _MAINTENANCE = 0
-"""In place of the random number of a start."""
+"""The start id for batches that offline tools write while the node is stopped."""
 
 Entries = tuple[tuple[int, int], ...]
-"""(the random number of a start, synced batches), oldest first."""
+"""(random id of a process start, number of synced batches), oldest first."""
 
 
 def load_starts(storage: Storage) -> Entries:
-    """Return the last starts of this node, each with the batches that were there at it."""
+    """Return this node's recent starts, each with the number of synced batches at that time."""
     sealed = storage.get(STARTS)
     return () if sealed is None else entries(STARTS, sealed)
 
@@ -32,10 +32,10 @@ def starts_write(starts: Entries) -> Write:
 
 
 def maintenance_writes(storage: Storage) -> list[Write]:
-    """Return what must go with the first batch that is written while the node does not run.
+    """Return the writes to include in the first batch written while the node is stopped.
 
-    Otherwise such batches would count as part of its last run, and an old copy could catch up with what the
-    peers know of that run."""
+    Without them, offline batches would count as part of the node's last run, and an old copy could reach the
+    position that peers recorded for that run."""
     try:
         starts = load_starts(storage)
     except RecordDamaged:
@@ -45,7 +45,7 @@ def maintenance_writes(storage: Storage) -> list[Write]:
 
 
 def load_known(storage: Storage) -> dict[NodeId, Entries]:
-    """Return how far each member had come, after which start. Raises ``RecordDamaged``."""
+    """Return the known storage positions of each member. Raises ``RecordDamaged``."""
     records = storage.iterate(KNOWN, family_end(KNOWN))
     return {NodeId(number_of(key)): entries(key, sealed) for key, sealed in records}
 
@@ -58,12 +58,12 @@ def forgotten_write(node: NodeId) -> Write:
     return number_key(KNOWN, node), None
 
 
-def _write(key: bytes, said: Entries) -> Write:
-    return key, seal(key, b"".join(_ENTRY.pack(*entry) for entry in said))
+def _write(key: bytes, positions: Entries) -> Write:
+    return key, seal(key, b"".join(_ENTRY.pack(*entry) for entry in positions))
 
 
 def entries(key: bytes, sealed: bytes) -> Entries:
-    """Return what such a record says. Raises ``RecordDamaged``."""
+    """Decode a storage position record. Raises ``RecordDamaged``."""
     packed = unseal(key, sealed)
     if len(packed) % _ENTRY.size:
         raise RecordDamaged(key, "it is not a valid storage position")

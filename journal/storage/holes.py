@@ -1,10 +1,10 @@
-"""Holes in LevelDB's log: zeros in the place of records, with more of the log behind them.
+"""Detection of holes in LevelDB's write-ahead log: zeros in place of records, followed by more records.
 
-LevelDB passes over a record of kind 0 and length 0, and over the rest of its block, and says nothing: such
-come from logs that were written through a memory map, which it has not done for long. A block that a disk
-has lost reads as zeros, too. Where the lost part begins and ends between records, what was in it would be
-gone without a trace, and what follows believed. So the log is looked through before it is opened. Zeros up
-to the end are what a crash may leave; whether something synced was there is for ``mark`` to say.
+LevelDB silently skips a record of type 0 and length 0, and the rest of its block, because old versions that
+wrote the log through mmap left such records. But a block lost by the disk also reads as zeros. If the lost
+range falls on record boundaries, its records would vanish unnoticed while later ones are replayed. So the log
+is scanned before it is opened. Trailing zeros are normal after a crash; ``mark`` detects whether they replace
+synced data.
 """
 
 from __future__ import annotations
@@ -17,29 +17,29 @@ from journal.errors import FolderDamaged
 
 BLOCK_BYTES: Final = 32 * 1024
 HEADER: Final = Struct("<IHB")
-"""Checksum, length, kind of a record. Those of a block fill it, but for less than a header."""
+"""A log record's checksum, length and type. Records fill a block, up to padding shorter than a header."""
 
 
 def refuse_holes(folder: Path) -> None:
-    """Raise ``FolderDamaged`` where a log of the folder has a hole, ``OSError`` where it cannot be read."""
+    """Raise ``FolderDamaged`` if a log in ``folder`` has a hole, or ``OSError`` if one cannot be read."""
     for log in sorted(folder.glob("*.log")):
-        place = hole_in(log.read_bytes())
-        if place is not None:
-            raise FolderDamaged(f"{log}: a part of the log is lost: there are zeros at byte {place}")
+        offset = hole_in(log.read_bytes())
+        if offset is not None:
+            raise FolderDamaged(f"{log}: a part of the log is lost: there are zeros at byte {offset}")
 
 
 def hole_in(log: bytes) -> int | None:
-    """Return where a hole begins; None where there is none, or LevelDB will find what is wrong."""
-    place = 0
-    while place + HEADER.size <= len(log):
-        left = BLOCK_BYTES - place % BLOCK_BYTES
+    """Return the offset of the first hole. None if there is none, or LevelDB will detect the corruption."""
+    offset = 0
+    while offset + HEADER.size <= len(log):
+        left = BLOCK_BYTES - offset % BLOCK_BYTES
         if left < HEADER.size:
-            place += left
+            offset += left
             continue
-        _checksum, length, kind = HEADER.unpack_from(log, place)
+        _checksum, length, kind = HEADER.unpack_from(log, offset)
         if kind == 0 and length == 0:
-            return place if log.count(0, place) < len(log) - place else None
+            return offset if log.count(0, offset) < len(log) - offset else None
         if HEADER.size + length > left:
             return None
-        place += HEADER.size + length
+        offset += HEADER.size + length
     return None

@@ -1,13 +1,12 @@
-"""Whose folder this is: written once, when the folder is made.
+"""The identity record of a data directory, written once when the directory is created.
 
-* **Cluster, node, format.** A folder of another one is refused always.
-* **The incarnation**, a random number: this folder and no other. An acceptor's promises are in
-  its folder. A node that comes up on an empty one has lost them, and would vote as if it had
-  promised nothing; so an empty folder is refused unless the caller says that the node is new,
-  and the peers notice by the incarnation where that was said wrongly (``journal.node.identities``).
-* **The mark** of its history, if that began with a restore under the old id (``journal.witness``).
-* **The first membership**: which nodes agree on the slots before any membership entry. It is
-  history, so what a later start is told about the members does not change it.
+* **Cluster, node and format.** A directory that does not match is always rejected.
+* **Incarnation**: a random id unique to this directory. A node that starts on an empty directory has lost
+  its promises, and would vote as if it had made none. So an empty directory is rejected unless the caller
+  declares the node new. If that is wrong, peers detect the new incarnation (``journal.node.identities``).
+* **History mark**, if the history began with a restore that kept the cluster id (``journal.witness``).
+* **First membership**: the voters of the slots before any membership entry. It is part of the history, so
+  a member list given at a later start does not change it.
 """
 
 from __future__ import annotations
@@ -32,29 +31,29 @@ from journal.storage.records import IDENTITY, STARTS, SWEPT, seal, unseal
 from journal.types import NodeId
 
 FORMAT = 1
-"""The format of everything in a folder. A folder of another format is not touched."""
+"""The data directory's format version. A directory with an unknown format is left untouched."""
 FORMAT_MARKED = 2
-"""The same, with a mark: a version that would overlook it must not open the folder."""
+"""``FORMAT`` plus a history mark. Older versions would ignore the mark, so they must reject the directory."""
 
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """What a folder says of itself."""
+    """The contents of the identity record."""
 
     cluster: str
     node: NodeId
     incarnation: bytes
-    """Empty: the folder is from before there were incarnations."""
+    """Empty if the directory was created by a version without incarnations."""
     first: Membership | None
-    """The membership that the node was created with. None: as with the incarnation."""
+    """The membership that the node was created with. None if the directory predates this field."""
     joined: bool
-    """It was created to join a cluster that ran already: ``first`` are those it asked to learn from,
-    itself not among them, and it votes only when a membership entry says so."""
+    """True if the node was created to join a running cluster. ``first`` then lists the nodes to learn from,
+    excluding this one, and it votes only after a membership entry makes it a voter."""
     stands_for: NodeId | None = None
-    """It rejoined in the place of this node, whose data was lost: the number that its operator's files
-    still have."""
+    """The id of the node that this one replaced by rejoining after data loss. The operator's configuration
+    still uses that id."""
     to_vote: bool = False
-    """Whom it stands for had a vote."""
+    """True if the replaced node was a voter."""
     mark: str = ""
 
 
@@ -70,11 +69,11 @@ async def open_folder(
     to_vote: bool = False,
     mark: str = "",
 ) -> LevelDBStorage:
-    """Open the data folder of ``node`` of ``cluster`` and lock it.
+    """Open and lock the data directory of ``node`` in ``cluster``.
 
-    With ``create``, a folder that is missing or empty is made this node's, with ``first``, ``joins``,
-    ``stands_for``, ``to_vote`` and ``mark`` as ``Identity`` has them; one that already is this node's is
-    opened as it is, so that a first start that was interrupted can be repeated.
+    With ``create``, a missing or empty directory is initialized with ``first``, ``joins``, ``stands_for``,
+    ``to_vote`` and ``mark`` (see ``Identity``). A directory that already belongs to this node is opened
+    unchanged, so that an interrupted first start can be retried.
     Raises ``DataFolderError``, ``RecordDamaged`` or ``StorageFailed``.
     """
     path = Path(path)
@@ -120,59 +119,60 @@ async def claim(
     to_vote: bool = False,
     mark: str = "",
 ) -> Identity:
-    """Check that ``storage`` is that of ``node`` of ``cluster``; make it so if it is empty and
-    ``create`` is true. ``name`` is what errors call it. Without ``create``, ``stands_for`` says that
-    the folder of a node that rejoined in the place of that one will do as well."""
+    """Verify that ``storage`` belongs to ``node`` of ``cluster``, or with ``create`` initialize an empty one.
+
+    ``name`` identifies the storage in errors. Without ``create``, ``stands_for`` also admits the directory of
+    a node that rejoined to replace that node."""
     identity = read_identity(storage, name)
     if identity is None:
         if next(iter(storage.iterate(b"", None)), None) is not None:
             raise DataFolderError(f"{name} holds records but no identity: it is not a node's data directory")
         if not create:
             raise DataLost(f"{name} is empty: node {node} has lost its data, or was never created")
-        fresh = secrets.token_bytes(INCARNATION_BYTES)
-        identity = Identity(cluster, node, fresh, first, joins, stands_for, to_vote, mark)
+        incarnation = secrets.token_bytes(INCARNATION_BYTES)
+        identity = Identity(cluster, node, incarnation, first, joins, stands_for, to_vote, mark)
         await _write(storage, identity)
         return identity
     if identity.cluster != cluster:
         raise DataFolderError(f"{name} belongs to cluster {identity.cluster!r}, not to {cluster!r}")
     if identity.node != node and not (stands_for and identity.stands_for == stands_for):
-        place = f" (replacing node {identity.stands_for})" if identity.stands_for else ""
-        raise DataFolderError(f"{name} belongs to node {identity.node}{place}, not to node {node}")
-    if not identity.incarnation:  # made before there were any: it is the one that its peers will meet first
-        fresh = secrets.token_bytes(INCARNATION_BYTES)
-        identity = replace(identity, incarnation=fresh, first=identity.first or first)
+        replacing = f" (replacing node {identity.stands_for})" if identity.stands_for else ""
+        raise DataFolderError(f"{name} belongs to node {identity.node}{replacing}, not to node {node}")
+    if not identity.incarnation:  # created by an older version: peers have not recorded one yet
+        incarnation = secrets.token_bytes(INCARNATION_BYTES)
+        identity = replace(identity, incarnation=incarnation, first=identity.first or first)
         await _write(storage, identity)
     return identity
 
 
 def read_identity(storage: Storage, name: str) -> Identity | None:
-    """Return whose folder it is; None where it does not say. Raises ``DataFolderError`` for an unknown
-    format, and ``RecordDamaged``."""
+    """Return the identity, or None if there is none. Raises ``DataFolderError`` for an unknown format, and
+    ``RecordDamaged``."""
     sealed = storage.get(IDENTITY)
     if sealed is None:
         return None
     try:
-        said: dict[str, Any] = msgpack.unpackb(unseal(IDENTITY, sealed))
-        form = said["format"]
-        if form not in (FORMAT, FORMAT_MARKED):
-            raise DataFolderError(f"{name} has format {form}; this version reads up to {FORMAT_MARKED}")
-        first = said.get("first")
+        fields: dict[str, Any] = msgpack.unpackb(unseal(IDENTITY, sealed))
+        version = fields["format"]
+        if version not in (FORMAT, FORMAT_MARKED):
+            raise DataFolderError(f"{name} has format {version}; this version reads up to {FORMAT_MARKED}")
+        first = fields.get("first")
         return Identity(
-            said["cluster"],
-            NodeId(said["node"]),
-            said.get("incarnation", b""),
+            fields["cluster"],
+            NodeId(fields["node"]),
+            fields.get("incarnation", b""),
             None if first is None else Membership.unpack(first),
-            said.get("joined", False),
-            said.get("stands_for"),
-            said.get("to_vote", False),
-            said.get("mark", ""),
+            fields.get("joined", False),
+            fields.get("stands_for"),
+            fields.get("to_vote", False),
+            fields.get("mark", ""),
         )
     except (ValueError, TypeError, KeyError, ProtocolViolation) as error:
         raise RecordDamaged(IDENTITY, f"{name}: the identity does not decode: {error}") from error
 
 
 def is_blank(storage: Storage) -> bool:
-    """Whether its node has had nothing from any peer: then it is of no history yet."""
+    """Return whether the node has stored nothing from any peer, and so belongs to no history yet."""
     own = (IDENTITY, STARTS, SWEPT)  # an idle node compacts even an empty history
     return all(key[:1] in own for key, _value in storage.iterate(b"", None))
 
@@ -183,7 +183,7 @@ async def _write(storage: Storage, identity: Identity) -> None:
 
 def identity_write(identity: Identity) -> Write:
     """Return the record of ``identity``."""
-    said: dict[str, Any] = {
+    fields: dict[str, Any] = {
         "format": FORMAT,
         "cluster": identity.cluster,
         "node": identity.node,
@@ -191,17 +191,17 @@ def identity_write(identity: Identity) -> Write:
         "joined": identity.joined,
     }
     if identity.stands_for:
-        said |= {"stands_for": identity.stands_for, "to_vote": identity.to_vote}
+        fields |= {"stands_for": identity.stands_for, "to_vote": identity.to_vote}
     if identity.mark:
-        said |= {"format": FORMAT_MARKED, "mark": identity.mark}
+        fields |= {"format": FORMAT_MARKED, "mark": identity.mark}
     if identity.first is not None:
-        said["first"] = identity.first.pack()
-    return IDENTITY, seal(IDENTITY, msgpack.packb(said))
+        fields["first"] = identity.first.pack()
+    return IDENTITY, seal(IDENTITY, msgpack.packb(fields))
 
 
 def _make_folder(path: Path) -> None:
-    """Make the folder, closed to other users, and make its name durable in the folder above it."""
+    """Create the directory, inaccessible to other users, and fsync its parent."""
     path.mkdir(parents=True, exist_ok=True)
-    with suppress(PermissionError):  # somebody else's, who has decided on its mode
-        path.chmod(path.stat().st_mode & 0o7770)  # other users of the machine may be tasks
+    with suppress(PermissionError):  # owned by another user: keep the mode that they chose
+        path.chmod(path.stat().st_mode & 0o7770)  # tasks may run as other users on this machine
     sync_path(path.parent)

@@ -1,30 +1,28 @@
-"""Storage in LevelDB, through plyvel: the only module that knows plyvel.
+"""The LevelDB implementation of ``Storage``, and the only module that imports plyvel.
 
-Reads run in the caller's thread: a read from LevelDB's memory or cache takes a few
-microseconds. Writes run in a worker thread, one at a time, because a synced write takes the
-disk's time and any write may have to wait for LevelDB's own compaction.
+Reads run in the caller's thread: from LevelDB's memory or cache they take a few microseconds. Writes run in a
+worker thread, one at a time, because they may wait for an fsync or for LevelDB's compaction. (Here that is
+called a *merge*, to distinguish it from the compaction of the journal's history.)
 
-An error of LevelDB's is never retried: after a failed write or sync nobody knows what is on the
-disk (the kernel may have dropped the dirty pages), so the storage refuses all further writes and
-the node stops. Reads verify LevelDB's own block checksums: a block that was read in spite of a flipped
-bit could lose records without a trace, and the journal's seals cannot tell a lost record from one
-that never was. Found in: "Can Applications Recover from fsync Failures?" (Rebello et al., 2020).
+A LevelDB error is never retried. After a failed write or fsync the disk's contents are unknown (the kernel
+may have dropped the dirty pages), so the storage refuses all further writes and the node stops. See "Can
+Applications Recover from fsync Failures?" (Rebello et al., 2020). Reads verify LevelDB's block checksums: a
+corrupt block could silently lose records, and the journal's own checksums cannot detect a missing record.
 
-LevelDB syncs its folder only along with its manifest. So a log file that it has just begun, and the
-name CURRENT of a new database, would be gone after a loss of power on a file system that promises no
-more than POSIX does, whatever was synced into them; ext4 and its like happen to keep them. After each
-synced write the folder is synced here where a name in it has changed. Found by ``tests/synod/fuse``; see also
-"All File Systems Are Not Created Equal" (Pillai et al., 2014).
+This module closes four gaps in LevelDB's durability:
 
-LevelDB begins another log file when its write buffer is full, and does not sync the one before: after a loss
-of power unsynced batches at that one's end could be gone, and later ones, synced into the next, be there. So
-a log file's last batch is always synced here (``_ends_its_log``).
+* LevelDB fsyncs its directory only along with its manifest. With only POSIX guarantees, a power loss could
+  remove a new log file or a new database's CURRENT file, even if their contents were synced (ext4 happens to
+  keep them). So after each synced write, the directory is fsynced if its entries changed. See
+  ``tests/synod/fuse`` and "All File Systems Are Not Created Equal" (Pillai et al., 2014).
+* When its write buffer is full, LevelDB starts a new log file without syncing the old one. A power loss could
+  then drop the old file's last batches but keep later ones. So the last batch of a log file is always synced
+  (``_ends_its_log``).
+* LevelDB treats a truncated log as the normal result of a crash. ``mark`` detects the loss of synced batches.
+* LevelDB skips zeros in its log. ``holes`` detects them.
 
-LevelDB takes a log that is cut short for one that a crash left so: ``mark`` tells the two apart. It passes
-over zeros in its log: ``holes`` does not.
-
-A write that finds the disk full fails like any other, but as ``DiskFull``: opening the folder again is safe,
-as after a crash, and ``ballast`` makes the room for it.
+A write to a full disk fails like any other, but raises ``DiskFull``. Reopening the directory is then safe, as
+after a crash, and ``ballast`` provides the space for it.
 """
 
 from __future__ import annotations
@@ -52,27 +50,27 @@ from journal.storage.mark import NAME, SyncMark
 from journal.storage.usage import split
 
 WRITE_BUFFER_BYTES_MIN, WRITE_BUFFER_BYTES_MAX = 20 * 1024 * 1024, sizing.WRITE_BUFFER_BYTES_MAX
-"""Of each node another, drawn when it opens. Nodes write the same: with buffers of one size they would all
-write them out at the same moment, and a quorum of them would sync slowly just then (by 60 ms here)."""
+"""Each node picks a random size in this range when it opens. Nodes write the same data, so equal buffers
+would all flush at once and slow the fsyncs of a whole quorum (by 60 ms when measured)."""
 BLOCK_CACHE_BYTES = 64 * 1024 * 1024
-"""Of compressed blocks, which an earlier version wrote: LevelDB maps its tables into memory, and keeps no
-copy of a block that is not compressed. 1 MB and 256 took the same time."""
+"""Used only for compressed blocks from earlier versions: LevelDB memory-maps its tables and does not cache
+uncompressed blocks. 1 MB and 256 MB performed the same."""
 OPEN_FILES_MAX = 512
 BLOOM_FILTER_BITS = 10
-"""Most gets of a new key find nothing: ten bits a key keep 99 % of them away from the disk."""
+"""Most lookups of a new key find nothing. Ten bits per key keep 99% of them from reading the disk."""
 COMPRESSION = None
-"""Of new blocks; those that are compressed stay readable. Snappy, as plyvel's wheels carry it, took a fifth
-of a node's CPU under load (docs/concepts/decisions.md), and what a journal holds is bounded anyhow."""
+"""Applies to new blocks; compressed ones remain readable. The Snappy build in plyvel's wheels took a fifth of
+a node's CPU under load (docs/concepts/decisions.md), and a journal's size is bounded anyway."""
 _FILE_CLOCK = getattr(time, "CLOCK_REALTIME_COARSE", time.CLOCK_REALTIME)
-"""The clock that file systems stamp changes with."""
+"""The clock that file systems use for modification times."""
 _AFTER_ALL_KEYS = b"\xff\xff\xff"
 _USED = b"leveldb.approximate-memory-usage"
 _NO_SPACE = tuple(map(os.strerror, (errno.ENOSPC, errno.EDQUOT)))
 _TOP_LEVELS = re.compile(rb"^ +[01] +\d+ +(\d+) ", re.MULTILINE)
-"""In ``leveldb.stats``: the MiB of levels 0 and 1."""
+"""Extracts the sizes of levels 0 and 1, in MiB, from ``leveldb.stats``."""
 MERGE_POLL_S = 0.002
 _SYNCED = b"\xff\xffsynced"
-"""A record of this module's own, behind all others and not shown: how many batches were synced."""
+"""The key of the synced batch count. It sorts after all other keys and is hidden from iteration."""
 
 
 class _Reads:
@@ -89,21 +87,21 @@ class _Reads:
     def iterate(
         self, start: bytes, stop: bytes | None, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
-        # The iterator is made here, not on the first next(): its view is that of this moment.
+        # Create the iterator now, not on the first next(), so that it sees the data as of this call.
         try:
-            found = self._db.iterator(
+            iterator = self._db.iterator(
                 start=start, stop=stop or _SYNCED, reverse=reverse, verify_checksums=True
             )
         except (plyvel.Error, RuntimeError) as error:
             raise _failed(self._path, error) from error
-        return _iterated(self._path, found)
+        return _iterated(self._path, iterator)
 
 
 class LevelDBStorage(_Reads):
-    """An ordered map in a folder, locked by this process while it is open. See ``Storage``."""
+    """A LevelDB database in a directory, which this process locks while it is open. See ``Storage``."""
 
     def __init__(self, path: Path | str, *, create: bool = True) -> None:
-        """Open ``path``. Raises ``DataFolderError`` if it is locked or (without ``create``) not there,
+        """Open ``path``. Raises ``DataFolderError`` if it is locked or (without ``create``) missing, and
         ``StorageFailed`` if it cannot be read."""
         self._path = Path(path)
         self._failed: str | None = None
@@ -111,8 +109,8 @@ class LevelDBStorage(_Reads):
         self._is_full = self._is_merging = self._is_writer_waiting = False
         self._live_bytes_when_tidy = -1
         self._ballast = Ballast(self._path)
-        most = sizing.write_buffer_bytes_max(capacity_bytes(self._path))
-        self._buffer_bytes = _drawn_write_buffer_bytes() * most // sizing.WRITE_BUFFER_BYTES_MAX
+        buffer_bytes_max = sizing.write_buffer_bytes_max(capacity_bytes(self._path))
+        self._buffer_bytes = _drawn_write_buffer_bytes() * buffer_bytes_max // sizing.WRITE_BUFFER_BYTES_MAX
         self._table_bytes = sizing.table_bytes(capacity_bytes(self._path))
         self._top_bytes_max = sizing.top_bytes_max(capacity_bytes(self._path))
         self._limiter = trio.CapacityLimiter(1)
@@ -141,7 +139,7 @@ class LevelDBStorage(_Reads):
             raise _failed(self._path, error) from error
         self._folder = os.open(self._path, os.O_RDONLY | os.O_DIRECTORY)
         self._names_at_ns = 0
-        """The folder's change time up to which its names are on the disk."""
+        """The directory's modification time as of its last fsync."""
 
     def _open(self, *, create: bool) -> plyvel.DB:
         while True:
@@ -196,19 +194,19 @@ class LevelDBStorage(_Reads):
                 self._sync_names()
                 assert self._mark is not None
                 self._mark.note(synced)
-                self.synced = synced  # read by other threads: only now is it true
+                self.synced = synced  # updated last, because other threads read it
             elif self._is_merging or self._ends_its_log():
                 self._sync_logs()
 
     @contextmanager
     def _writing(self) -> Iterator[None]:
-        """Let one thread at a time write or sync the log, so that none repeats another's failed sync."""
+        """Serialize log writes and fsyncs, so that no thread retries an fsync that failed in another."""
         with self._write_lock, self._failing():
             yield
 
     @contextmanager
     def _failing(self) -> Iterator[None]:
-        """Close the storage to writes if the block fails; refuse the block if it is closed already."""
+        """Disable writes if the ``with`` block fails. Raise on entry if they are already disabled."""
         if self._failed is not None:
             raise self._failure(f"{self._path} is closed to writes: {self._failed}")
         try:
@@ -217,16 +215,16 @@ class LevelDBStorage(_Reads):
             raise self._fail(error) from error
 
     def _let_merge_catch_up(self) -> None:
-        """Wait while a merge that was asked for has let levels 0 and 1 outgrow their size at rest.
+        """Block while a manual merge is running and levels 0 and 1 exceed their steady-state size.
 
-        Such a merge stays at level 0 for as long as new tables come, and goes before LevelDB's own, which
-        empty level 1. Each of its steps rewrites all of level 1, which would grow until the disk is full.
+        A manual merge stays at level 0 as long as new tables arrive, and takes priority over the automatic
+        merges that drain level 1. Each step rewrites all of level 1, which would grow until the disk is full.
         """
         while self._is_merging and self._top_bytes() > self._top_bytes_max:
             time.sleep(MERGE_POLL_S)
 
     def _top_bytes(self) -> int:
-        """Return what levels 0 and 1 take, rounded up."""
+        """Return the size of levels 0 and 1, rounded up."""
         levels = _TOP_LEVELS.findall(self._db.get_property(b"leveldb.stats"))
         return sum(int(mib) + 1 for mib in levels) * sizing.MIB
 
@@ -239,19 +237,19 @@ class LevelDBStorage(_Reads):
         return DiskFull(text) if self._is_full else StorageFailed(text)
 
     def _ends_its_log(self) -> bool:
-        """Whether the next batch may go into another log file: LevelDB begins one when it finds more in its
-        write buffer than that is to hold. The number it tells has other memory in it, too: so this is true
-        a few times too often, and never too seldom."""
+        """Return whether the next batch may go into a new log file, which LevelDB starts when its write
+        buffer is over capacity. The reported usage includes other memory, so there are occasional false
+        positives but no false negatives."""
         used = self._db.get_property(_USED)
         return used is None or int(used) > self._buffer_bytes
 
     def _sync_logs(self) -> None:
-        """Make durable what was written, and the names of the files that have it. Raises ``OSError``."""
+        """Fsync all log files and their directory entries. Raises ``OSError``."""
         for path in self._path.glob("*.log"):
             try:
                 log = os.open(path, os.O_RDONLY)
             except FileNotFoundError:
-                continue  # what it had is in a table, synced
+                continue  # its contents are already in a synced table
             try:
                 os.fdatasync(log)
             finally:
@@ -259,13 +257,13 @@ class LevelDBStorage(_Reads):
         self._sync_names()
 
     def _sync_names(self) -> None:
-        """Make durable which files there are, if that has changed. Raises ``OSError``."""
+        """Fsync the directory if its entries have changed. Raises ``OSError``."""
         now_ns = time.clock_gettime_ns(_FILE_CLOCK)
         changed_ns = os.fstat(self._folder).st_mtime_ns
         if changed_ns == self._names_at_ns:
             return
         os.fsync(self._folder)
-        if changed_ns < now_ns:  # else a change in the same tick of that clock would go unnoticed
+        if changed_ns < now_ns:  # otherwise a second change in the same clock tick would be missed
             self._names_at_ns = changed_ns
 
     async def aside(self, job: Callable[[], T]) -> T:
@@ -275,8 +273,8 @@ class LevelDBStorage(_Reads):
         return self._bytes_of("*")
 
     def manifest_bytes(self) -> int:
-        """Return the size of the manifest and of LevelDB's own log, which only grow until the folder is
-        opened again. May block."""
+        """Return the size of LevelDB's manifest and info log, which grow until the database is reopened.
+        May block."""
         return self._bytes_of("MANIFEST-*") + self._bytes_of("LOG")
 
     def _bytes_of(self, pattern: str) -> int:
@@ -290,10 +288,10 @@ class LevelDBStorage(_Reads):
 
     def free_bytes(self) -> int | None:
         try:
-            found = os.statvfs(self._path)
+            stats = os.statvfs(self._path)
         except OSError:
-            return None  # reads and writes will say what is wrong
-        return found.f_bavail * found.f_frsize
+            return None  # reads and writes will report the error
+        return stats.f_bavail * stats.f_frsize
 
     # -- ``usage.Disk`` ---------------------------------------------------------------
 
@@ -306,23 +304,23 @@ class LevelDBStorage(_Reads):
 
     def tend_ballast(self, reserve_bytes: int) -> int | None:
         self._ballast.target_bytes = 0
-        had, free = self._ballast.size, self.free_bytes()  # in this order, a last piece never counts twice
+        old_size, free = self._ballast.size, self.free_bytes()  # this order never counts a new piece twice
         if free is None:
             return None
-        wanted = sizing.ballast_bytes(self.capacity_bytes(), self.size_bytes())
+        target = sizing.ballast_bytes(self.capacity_bytes(), self.size_bytes())
         if not self._is_merging:
-            size = sizing.next_ballast_bytes(had, wanted=wanted, free=free, reserve=reserve_bytes)
-            if size > had:
+            size = sizing.next_ballast_bytes(old_size, wanted=target, free=free, reserve=reserve_bytes)
+            if size > old_size:
                 self._grow_ballast(size)
             else:
                 self._ballast.shrink(size)
-        return max(0, free + had - wanted)
+        return max(0, free + old_size - target)
 
     def _grow_ballast(self, size: int) -> None:
-        """Grow under the write lock, so that nothing is written to a disk whose sync has just failed.
+        """Grow the ballast under the write lock, so that nothing is written after a failed fsync.
 
-        A slow sync must not delay the watch on free space, nor a slow growth the writer. So this goes on only
-        while the storage is idle, and each write adds one piece of the rest.
+        A slow fsync must not delay free-space monitoring, and slow growth must not delay the writer. So this
+        grows only while the storage is idle; after that, each write adds one more piece.
         """
         self._ballast.target_bytes = size
         if not self._write_lock.acquire(blocking=False):
@@ -337,7 +335,7 @@ class LevelDBStorage(_Reads):
 
     @contextmanager
     def _merging(self) -> Iterator[None]:
-        self._is_merging = True  # a merge begins another log file at once: see ``_ends_its_log``
+        self._is_merging = True  # a merge immediately starts a new log file: see ``_ends_its_log``
         try:
             with self._writing():
                 self._sync_logs()
@@ -347,8 +345,8 @@ class LevelDBStorage(_Reads):
             self._is_merging = False
 
     def delete_obsolete_tables(self) -> None:
-        """LevelDB keeps the inputs of a merge that ends while an iterator is open, and looks at them again
-        only when it next empties its write buffer. A merge of no keys makes it do that."""
+        """If a merge ends while an iterator is open, LevelDB keeps its input tables until the next flush of
+        the write buffer. Merging an empty range forces that flush."""
         live_bytes = self.bytes_in(b"", _AFTER_ALL_KEYS)
         if live_bytes == self._live_bytes_when_tidy:
             return
@@ -363,8 +361,8 @@ class LevelDBStorage(_Reads):
             if not self._merge(start, stop):
                 return False
             if is_empty and self.bytes_in(start, stop) > self._table_bytes // 2:
-                # A view kept records and their deletions together into the last level, where a table is
-                # merged only if something newer falls into it.
+                # An open view caused both records and their tombstones to reach the last level, where a
+                # table is merged only if a newer key overlaps it. So write new tombstones across the range.
                 pieces = list(split(self, start, stop, self._table_bytes // 8))
                 with self._writing():
                     for key, _stop in pieces:
@@ -374,27 +372,27 @@ class LevelDBStorage(_Reads):
             return True
 
     def _merge(self, start: bytes, stop: bytes, obsolete_bytes: int = 0) -> bool:
-        """Merge the tables of a range, if there is room for the largest step of that: the write buffer goes
-        into level 0, obsolete tables are deleted, and all of level 0 goes into level 1."""
+        """Merge the tables of a range, if there is space for the largest step: flushing the write buffer to
+        level 0, deleting obsolete tables, and merging all of level 0 into level 1."""
         buffered, top = self._bytes_of("*.log"), max(self._top_bytes() - obsolete_bytes, 0)
         needed = min(buffered + top + 2 * self._table_bytes, self.size_bytes() + sizing.MIB)
-        free, had = self.free_bytes(), self._ballast.size
+        free, ballast_size = self.free_bytes(), self._ballast.size
         if free is not None:
-            if free + had < needed:
+            if free + ballast_size < needed:
                 return False
-            # Further down a step rewrites live records, also of the neighbours of an empty range.
-            wanted = min(needed + sizing.step_bytes(self.capacity_bytes()), self.size_bytes() + sizing.MIB)
-            if free < wanted and had:
-                if not self._ballast.release(wanted - free):
+            # At deeper levels a step rewrites live records, including those next to an empty range.
+            desired = min(needed + sizing.step_bytes(self.capacity_bytes()), self.size_bytes() + sizing.MIB)
+            if free < desired and ballast_size:
+                if not self._ballast.release(desired - free):
                     return False
                 if (self.free_bytes() or 0) < needed - sizing.MIB:
-                    return False  # it was used while the ballast waited
+                    return False  # the space was used up while ``release`` was probing
         self._db.compact_range(start=start, stop=stop)
         return True
 
     def close(self) -> None:
         if self._is_full and not self._db.closed:
-            self._ballast.give_half()  # else the folder may open again, only for the same write to fail
+            self._ballast.give_half()  # otherwise the same write could fail again after reopening
         self._db.close()
         if self._mark is not None:
             self._mark.close()
@@ -415,13 +413,13 @@ class LevelDBView(_Reads):
 
 
 def capacity_bytes(path: Path) -> int:
-    """Return the size of the file system that holds ``path``, or will; a large one if it does not tell."""
-    for place in (path, *path.absolute().parents):
+    """Return the size of the file system that holds, or will hold, ``path``; 1 TiB if it is unknown."""
+    for directory in (path, *path.absolute().parents):
         try:
-            found = os.statvfs(place)
+            stats = os.statvfs(directory)
         except OSError:
             continue
-        return found.f_blocks * found.f_frsize or 2**40
+        return stats.f_blocks * stats.f_frsize or 2**40
     return 2**40
 
 
@@ -429,10 +427,10 @@ def _lacks_space(error: Exception) -> bool:
     return any(text in str(error) for text in _NO_SPACE)
 
 
-def _iterated(path: Path, found: plyvel.Iterator) -> Iterator[tuple[bytes, bytes]]:
+def _iterated(path: Path, iterator: plyvel.Iterator) -> Iterator[tuple[bytes, bytes]]:
     try:
-        with found:
-            yield from found
+        with iterator:
+            yield from iterator
     except (plyvel.Error, RuntimeError) as error:
         raise _failed(path, error) from error
 

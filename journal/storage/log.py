@@ -1,25 +1,25 @@
 """The acceptor's durable state: its promise, and the value accepted for each slot. PURE.
 
-Paxos Made Simple, section 2.4: an acceptor's promise and acceptances must be on stable storage
-before it answers. Here they only become writes; ``paxos.effects`` says what waits for them.
-Values of chosen slots stay as the log, which serves lagging peers and tails.
+An acceptor's promise and accepted values must be on stable storage before it responds (Paxos Made Simple,
+section 2.5). This module only encodes them as writes (``LogStore.writes_for``); ``paxos.effects`` defines
+what waits for the fsync. The values of chosen slots remain as the log, which serves lagging peers and tails.
 
-**Damage.** Disks lose records and flip bits. An acceptor that forgets what it has promised or
-accepted can undo what was chosen, so damage must be told from absence, for each record:
+**Corruption.** Disks lose records and flip bits. An acceptor that forgets a promise or an accepted value can
+undo a decision, so a corrupt record must be distinguishable from an absent one:
 
-* the *promise* is in two records, written in one batch: one is enough. Where both are damaged,
-  or gone though something was accepted, the node may not vote again (``VoteLost``);
-* a *value* has an identifier in a record of its own: its ballot and checksum. One of the two tells
-  that the slot was voted in. With the identifier the ballot is known; without it, it is at or
-  below the promise. ``paxos.election`` says what follows from that (``LostValue``);
-* a *membership* is in two records as well, and in the log.
+* The *promise* is stored in two records, written in one batch; either is enough. If both are corrupt, or both
+  are missing although values were accepted, the node must not vote again (``VoteLost``).
+* Each *value* has an *identifier*, a separate record with its ballot and checksum. Either record shows that
+  the node voted in the slot. The identifier gives the exact ballot; without it, the promise is an upper
+  bound. ``paxos.election`` explains how phase 1 uses this (``LostValue``).
+* Each *membership* is also stored in two records, as well as in the log.
 
-What this cannot notice is the loss of both records of a slot without a trace. They are in
-different families, which LevelDB keeps in different places, and it refuses to read a block that
-fails its own checksum (``leveldb``). Of a slot that is folded its outcome tells (``scrub``).
+Losing both records of a slot would go undetected. But they are in different key families, which LevelDB
+stores apart, and it refuses to read a block that fails its checksum (``leveldb``). For a folded slot, the
+outcome record reveals the loss (``scrub``).
 
-A damaged value of a slot that is chosen and folded concerns the log only: nobody is served from it,
-and ``repair`` gets it from a peer.
+A corrupt value in a chosen and folded slot affects only the log. It is never served, and ``repair`` fetches
+it from a peer.
 """
 
 from __future__ import annotations
@@ -54,52 +54,52 @@ from journal.storage.records import (
 from journal.types import Ballot, NodeId, Slot
 
 _BALLOT = Struct(">QI")  # round, node
-_IDENTIFIER = Struct(">QIBI")  # ballot; whether it is a bound only; checksum of the value
+_IDENTIFIER = Struct(">QIBI")  # ballot; whether it is only an upper bound; checksum of the value
 GONE = "it is missing, though the slot is folded and not trimmed"
 _BOUND = 1
-"""In an identifier that was written for one that was damaged: the ballot is not above this."""
+"""Flags an identifier that replaces a corrupt one: its ballot is only an upper bound."""
 
 
 class Identifier(NamedTuple):
-    """What is known of an accepted value apart from the value."""
+    """The ballot and checksum of an accepted value, stored separately from the value."""
 
     ballot: Ballot
     checksum: int | None
-    """Of the value. None: the ballot is a bound only."""
+    """The value's checksum. None if ``ballot`` is only an upper bound."""
 
 
 class Recovery(NamedTuple):
-    """What a restarted node finds of its log."""
+    """The acceptor state read from the log at restart."""
 
     promised: Ballot
     accepted: tuple[AcceptedValue, ...]
     """Every accepted value above the applied slot, in slot order; there may be gaps."""
     memberships: tuple[tuple[Slot, Membership], ...]
-    """(first slot that it rules, membership), oldest first; never empty."""
+    """(first slot it governs, membership), oldest first; never empty."""
     lost: tuple[LostValue, ...] = ()
-    """The slots above the applied one whose value is damaged."""
+    """The slots above the applied slot whose value is corrupt."""
     mended: tuple[Write, ...] = ()
-    """Second copies that were damaged and can be made again from the first: to be written."""
+    """Writes that restore corrupt or missing redundant records. The caller must apply them."""
 
 
 class LogStore:
-    """Reads and makes the log's records. It writes nothing itself: the node owns the one writer."""
+    """Reads log records and encodes new ones. It never writes: the node has a single writer."""
 
     def __init__(self, storage: Storage | View, limits: Limits) -> None:
         self._storage = storage
         self._limits = limits
         self.on_damage: Callable[[RecordDamaged], None] = lambda error: None
-        """Called with what ``read`` finds damaged."""
+        """Called for each corrupt record that ``read`` finds."""
 
     def recover(self, applied: Slot, membership: Membership, window_slots_max: int) -> Recovery:
-        """Read everything that the core needs to go on after a restart.
+        """Read the state that the Paxos core needs after a restart.
 
-        ``membership`` is the cluster's first one; a membership chosen in slot s rules from
-        s + ``window_slots_max`` on. Raises ``VoteLost`` where this node must not vote any more, and
-        ``RecordDamaged`` where a membership is lost.
+        ``membership`` is the cluster's first one; a membership chosen in slot s governs the slots from
+        s + ``window_slots_max`` on. Raises ``VoteLost`` if this node must not vote again, and
+        ``RecordDamaged`` if a membership is lost.
         """
-        mended: list[Write] = []
-        promised = self._promised(mended)
+        repairs: list[Write] = []
+        promised = self._promised(repairs)
         accepted: list[AcceptedValue] = []
         lost: list[LostValue] = []
         start = applied + 1
@@ -111,73 +111,73 @@ class LogStore:
             if value is not None and not _is_denied(value, identifier):
                 accepted.append(value)
                 if identifier is None or identifier.ballot != value.ballot:
-                    mended.append(_identifier_write(slot, value.ballot, value.value))
+                    repairs.append(_identifier_write(slot, value.ballot, value.value))
                 continue
-            # It voted here, and cannot say for what.
+            # The node voted in this slot, but the value is lost.
             if identifier is None or value is not None:
                 identifier = Identifier(promised, None)
-                mended.append(_bound_write(slot, promised))
+                repairs.append(_bound_write(slot, promised))
             lost.append(LostValue(slot, identifier.ballot))
         if (accepted or lost) and promised == Ballot.ZERO:
             raise VoteLost(PROMISED, "both copies are missing, though this node has voted")
         memberships = [(Slot(1), membership)]
-        for chosen, found in self._memberships(mended):
-            memberships.append((Slot(chosen + window_slots_max), found))
-        return Recovery(promised, tuple(accepted), tuple(memberships), tuple(lost), tuple(mended))
+        for chosen, later_membership in self._memberships(repairs):
+            memberships.append((Slot(chosen + window_slots_max), later_membership))
+        return Recovery(promised, tuple(accepted), tuple(memberships), tuple(lost), tuple(repairs))
 
     def newest_membership(self, first: Membership) -> Membership:
         """Return the membership that was chosen last; ``first`` if none was. Raises ``RecordDamaged``."""
-        found = self._memberships([])
-        return found[-1][1] if found else first
+        memberships = self._memberships([])
+        return memberships[-1][1] if memberships else first
 
     def mended_memberships(self) -> list[Write]:
-        """Return the copies of memberships that are to be written again. Raises ``RecordDamaged``."""
-        mended: list[Write] = []
-        self._memberships(mended)
-        return mended
+        """Return the writes that restore corrupt copies of memberships. Raises ``RecordDamaged``."""
+        repairs: list[Write] = []
+        self._memberships(repairs)
+        return repairs
 
-    def _promised(self, mended: list[Write]) -> Ballot:
+    def _promised(self, repairs: list[Write]) -> Ballot:
         """Return the promise, from either copy. Raises ``VoteLost``."""
-        found: list[Ballot] = []
+        ballots: list[Ballot] = []
         damage: RecordDamaged | None = None
         for key in (PROMISED, PROMISED_AGAIN):
             sealed = self._storage.get(key)
             try:
                 if sealed is not None:
-                    found.append(_ballot(key, unseal(key, sealed)))
+                    ballots.append(_ballot(key, unseal(key, sealed)))
             except RecordDamaged as error:
                 damage = error
-        if not found:
+        if not ballots:
             if damage is not None:
                 raise VoteLost(damage.key, "and so is the other copy of the promise")
             return Ballot.ZERO
-        promised = max(found)
-        if min(found) != promised or len(found) == 1:
-            mended.extend(_promise_writes(promised))
+        promised = max(ballots)
+        if min(ballots) != promised or len(ballots) == 1:
+            repairs.extend(_promise_writes(promised))
         return promised
 
-    def _memberships(self, mended: list[Write]) -> list[tuple[Slot, Membership]]:
+    def _memberships(self, repairs: list[Write]) -> list[tuple[Slot, Membership]]:
         """Return the memberships with the slots in which they were chosen, oldest first."""
-        found: list[tuple[Slot, Membership]] = []
+        memberships: list[tuple[Slot, Membership]] = []
         copies = self._storage.iterate(MEMBERSHIP_AGAIN, family_end(MEMBERSHIP_AGAIN))
         first = self._storage.iterate(MEMBERSHIP, family_end(MEMBERSHIP))
         for chosen, *sealed in _joined(first, copies):
             packed = None
-            whole = 0
+            intact_copies = 0
             for family, copy in zip((MEMBERSHIP, MEMBERSHIP_AGAIN), sealed, strict=True):
                 key = number_key(family, chosen)
                 try:
                     if copy is not None:
                         packed = unseal(key, copy)
-                        whole += 1
+                        intact_copies += 1
                 except RecordDamaged:
                     continue
             if packed is None:
                 packed = self._logged_membership(chosen)
-            if whole < 2:
-                mended.extend(membership_writes(chosen, packed))
-            found.append((chosen, Membership.unpack(packed)))
-        return found
+            if intact_copies < 2:
+                repairs.extend(membership_writes(chosen, packed))
+            memberships.append((chosen, Membership.unpack(packed)))
+        return memberships
 
     def _logged_membership(self, chosen: Slot) -> bytes:
         key = number_key(ACCEPTED, chosen)
@@ -189,62 +189,62 @@ class LogStore:
         raise RecordDamaged(number_key(MEMBERSHIP, chosen), "in both copies, and it is not in the log")
 
     def writes_for(self, effects: Effects) -> list[Write]:
-        """Return what must be durable before ``effects.send_durable`` may be sent."""
+        """Encode the promise and accepted values. They must be fsynced before ``send_durable`` is sent."""
         writes: list[Write] = []
         if effects.promised is not None:
             writes.extend(_promise_writes(effects.promised))
         for slot, ballot, value in effects.accepted:
             key = number_key(ACCEPTED, slot)
             head = _BALLOT.pack(*ballot)
-            # Sealed by hand: a value may be megabytes, and seal() would copy it once more.
+            # Checksummed inline: a value may be megabytes, and ``seal`` would make an extra copy.
             checksum = CHECKSUM.pack(crc32(value, crc32(head, crc32(key))))
             writes.append((key, b"".join((checksum, head, value))))
             writes.append(_identifier_write(slot, ballot, value))
         return writes
 
     def read(self, first: Slot, last: Slot, bytes_max: int) -> list[AcceptedValue]:
-        """Return the values of slots ``first`` to ``last``, contiguous, as many as fit ``bytes_max``.
+        """Return consecutive values from slot ``first`` up to ``last``, as many as fit in ``bytes_max``.
 
-        The first is returned whatever its size; nothing where slot ``first`` is not there. Meant
-        for chosen slots: others have a value too, but it may still change. What is returned ends
-        before a damaged value; raises ``RecordDamaged`` where the first one is.
+        The first is returned whatever its size, and the result is empty if it is absent. Intended for chosen
+        slots, since the values of others may still change. The result ends before a corrupt value; if the
+        first value is corrupt, raises ``RecordDamaged``.
         """
-        found: list[AcceptedValue] = []
+        records: list[AcceptedValue] = []
         size = 0
         expected = first
         for key, sealed in self._storage.iterate(number_key(ACCEPTED, first), number_key(ACCEPTED, last + 1)):
             size += len(sealed)
-            if number_of(key) != expected or (found and size > bytes_max):
+            if number_of(key) != expected or (records and size > bytes_max):
                 break
             try:
-                found.append(_accepted(key, sealed))
+                records.append(_accepted(key, sealed))
             except RecordDamaged as error:
                 self.on_damage(error)
-                if not found:
+                if not records:
                     raise
                 break
             expected = Slot(expected + 1)
-        return found
+        return records
 
     def missing(self, slot: Slot) -> RecordDamaged:
-        """Return the error that the value of ``slot``, which must be there, is not; it is noticed."""
+        """Report to ``on_damage`` that the value of ``slot`` is missing, and return the error."""
         error = RecordDamaged(number_key(ACCEPTED, slot), GONE)
         self.on_damage(error)
         return error
 
     def held(self, first: Slot, last: Slot, bytes_max: int) -> list[AcceptedValue]:
-        """Return what is intact of slots ``first`` to ``last``, chosen or not (``repair``)."""
-        found: list[AcceptedValue] = []
+        """Return the intact values of slots ``first`` to ``last``, chosen or not (for ``repair``)."""
+        records: list[AcceptedValue] = []
         size = 0
         for key, sealed in self._storage.iterate(number_key(ACCEPTED, first), number_key(ACCEPTED, last + 1)):
             record = _readable_value(number_of(key), sealed)
             if record is not None and size < bytes_max:
-                found.append(record)
+                records.append(record)
                 size += len(sealed)
-        return found
+        return records
 
     def identifier(self, slot: Slot) -> Identifier | None:
-        """Return what is known of the value of ``slot`` apart from it; None: nothing, or it is damaged."""
+        """Return the identifier of ``slot``, or None if it is absent or corrupt."""
         return _readable_identifier(slot, self._storage.get(number_key(IDENTIFIER, slot)))
 
 
@@ -258,17 +258,17 @@ def read_value(storage: Reader, slot: Slot) -> bytes:
 
 
 def trimmed_write(slot: Slot) -> Write:
-    """Return the record that the log has nothing of ``slot`` and before any more: all of it is chosen.
+    """Return the record stating that the log is trimmed up to ``slot``, and that those slots are chosen.
 
-    It goes with the removal. Without it a node that lost its space too (``rebuild``) would not know that
-    these slots are chosen, and had forgotten what it accepted there: with its promise, another value
-    could be proposed.
+    Write it in the same batch as the deletions. Otherwise a node that also lost its key space (``rebuild``)
+    would have forgotten its accepted values without knowing that the slots are chosen, and its Promise could
+    let a leader propose a different value.
     """
     return TRIMMED, seal(TRIMMED, NUMBER.pack(slot))
 
 
 def trimmed_slot(storage: Reader) -> Slot:
-    """Return the last slot that was trimmed; 0 where none was. Raises ``RecordDamaged``."""
+    """Return the last trimmed slot, or 0 if none was trimmed. Raises ``RecordDamaged``."""
     sealed = storage.get(TRIMMED)
     return Slot(0) if sealed is None else Slot(NUMBER.unpack(unseal(TRIMMED, sealed))[0])
 
@@ -328,7 +328,7 @@ def _readable_identifier(slot: Slot, sealed: bytes | None) -> Identifier | None:
 
 
 def _is_denied(value: AcceptedValue, identifier: Identifier | None) -> bool:
-    """Whether an intact value is not the last one that was accepted: its identifier says otherwise."""
+    """Return whether the identifier shows that an intact ``value`` is not the last one accepted."""
     if identifier is None or identifier.ballot < value.ballot:
         return False
     return identifier.ballot > value.ballot or identifier.checksum not in (None, crc32(value.value))
@@ -338,16 +338,16 @@ def _joined(
     left: Iterator[tuple[bytes, bytes]], right: Iterator[tuple[bytes, bytes]]
 ) -> Iterator[tuple[Slot, bytes | None, bytes | None]]:
     """Yield (slot, record of ``left``, record of ``right``) of every slot in either, in slot order."""
-    one, other = next(left, None), next(right, None)
-    while one is not None or other is not None:
-        slots = [_slot_of(record[0]) for record in (one, other) if record is not None]
+    next_left, next_right = next(left, None), next(right, None)
+    while next_left is not None or next_right is not None:
+        slots = [_slot_of(record[0]) for record in (next_left, next_right) if record is not None]
         slot = min(slots)
-        mine = yours = None
-        if one is not None and number_of(one[0]) == slot:
-            mine, one = one[1], next(left, None)
-        if other is not None and number_of(other[0]) == slot:
-            yours, other = other[1], next(right, None)
-        yield slot, mine, yours
+        left_value = right_value = None
+        if next_left is not None and number_of(next_left[0]) == slot:
+            left_value, next_left = next_left[1], next(left, None)
+        if next_right is not None and number_of(next_right[0]) == slot:
+            right_value, next_right = next_right[1], next(right, None)
+        yield slot, left_value, right_value
 
 
 def _slot_of(key: bytes) -> Slot:

@@ -1,16 +1,16 @@
-"""How far the data was synced, told beside it: what a log that ends too early is noticed by.
+"""The sync mark: a count of synced batches, kept outside LevelDB to detect a truncated log.
 
-LevelDB finds damage in the middle of its log, and tables that are gone. A log that is gone, cut short, or
-damaged in the length of one of its last records it takes for the end that a crash left. But what was synced
-has been told to others, and a voter that forgets what it told does harm. So each synced batch carries its
-number, and when it is synced the number is written to a small file, too. A folder whose data ends below
-that number has lost synced batches: it is refused.
+LevelDB detects corruption in the middle of its log, and missing tables. But it treats a missing or truncated
+log, or a corrupt length in one of the last records, as the normal result of a crash. Synced batches have been
+acknowledged to peers, and a voter that forgets them is unsafe. So each synced batch includes its sequence
+number, which is also written to a small file after the fsync. A directory whose data ends below that number
+has lost synced batches, and is rejected.
 
-The file itself is not synced with each batch, which would double the cost of a commit; it is at each start.
-The death of a process takes nothing from it. A loss of power may leave an older number, never one above
-what is durable, as it is written behind the sync: so it raises no false alarm, and what it cannot tell is
-whether the last batches before a loss of power (as many as the kernel had not written yet, some 30 s at
-most) went with the log. A mark that is gone or damaged itself tells nothing; the data is all there then.
+The file is fsynced at startup but not with each batch, which would double the cost of a commit. It survives a
+process crash. A power loss may leave an older number, but never one above what is durable, because it is
+written after the fsync. So there are no false alarms, but the mark cannot detect the loss of the last batches
+before a power loss (the kernel's writeback delay, at most about 30 s). If the mark itself is missing or
+corrupt, the data is assumed to be complete.
 """
 
 from __future__ import annotations
@@ -24,23 +24,23 @@ from journal.errors import FolderDamaged
 from journal.storage.checksum import crc32
 
 NAME: Final = "SYNCED"
-"""No name of LevelDB's own: it leaves the file alone."""
+"""LevelDB does not use this file name, and ignores the file."""
 
 _MARK = Struct(">QI")  # number of synced batches, checksum
 _NUMBER = Struct(">Q")
 
 
 class SyncMark:
-    """The mark of one folder. Its calls raise ``OSError``, but where they say something else."""
+    """The sync mark of one data directory. Methods raise ``OSError`` on I/O errors."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._file = os.open(folder / NAME, os.O_RDWR | os.O_CREAT, 0o644)
 
     def check(self, synced: int) -> None:
-        """Compare with the number of the last batch that is in the data, and go on from there.
+        """Check the mark against ``synced``, the last batch number found in the data, and then update it.
 
-        Raises ``FolderDamaged`` where batches are missing that were synced.
+        Raises ``FolderDamaged`` if synced batches are missing.
         """
         marked = self._read()
         if marked is not None and marked > synced:
@@ -51,7 +51,7 @@ class SyncMark:
         os.fsync(self._file)
 
     def note(self, synced: int) -> None:
-        """So many batches are synced."""
+        """Record that ``synced`` batches are durable."""
         os.pwrite(self._file, _MARK.pack(synced, crc32(_NUMBER.pack(synced))), 0)
 
     def close(self) -> None:

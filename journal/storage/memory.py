@@ -1,9 +1,9 @@
 """Storage in memory, for tests and simulation.
 
-It keeps two maps: what readers see, and what a power failure would leave. ``crashed`` returns
-the storage that a restarted process finds: everything synced, and of the batches written since
-the last sync as many as the caller says, in order (an operating system may or may not have
-written them out, but ``leveldb`` never keeps a later batch without an earlier one).
+It keeps two maps: the visible data, and the data that would survive a power failure. ``crashed`` returns the
+storage that a restarted process would find: all synced batches, plus a caller-chosen prefix of the unsynced
+ones. (The OS may or may not have written those, but ``leveldb`` never keeps a later batch without the
+earlier ones.)
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from journal.storage import T, Write
 
 
 class _Iterator:
-    """An iterator over a map that will not change under it: writers copy a map that is in view."""
+    """An iterator over a stable map: a write first copies any map that a reader is using."""
 
     __slots__ = ("__weakref__", "_keys", "_map")
 
@@ -36,7 +36,7 @@ class _Iterator:
 
 
 class MemoryView:
-    """All of a map that will not change under it. See ``journal.storage.View``."""
+    """A copy-on-write view of the map. See ``journal.storage.View``."""
 
     __slots__ = ("__weakref__", "_map")
 
@@ -62,7 +62,7 @@ class MemoryView:
 
 
 class MemoryStorage:
-    """An ordered map in memory with LevelDB's durability. See ``Storage``."""
+    """An ordered map in memory that models LevelDB's durability. See ``Storage``."""
 
     def __init__(self) -> None:
         self._shown: SortedDict = SortedDict()
@@ -74,9 +74,9 @@ class MemoryStorage:
         self._closed = False
         self.synced = 0
         self.capacity_bytes: int | None = None
-        """What fits; a write past it fails, as on a full disk."""
+        """The simulated disk size. A write that would exceed it fails."""
         self.on_write: Callable[[list[Write], bool], None] | None = None
-        """A fault site: called with (batch, sync) before a batch is applied; may raise ``StorageFailed``."""
+        """Fault injection hook, called with (batch, sync) before each write. May raise ``StorageFailed``."""
 
     # -- Storage ----------------------------------------------------------------
 
@@ -89,9 +89,9 @@ class MemoryStorage:
         self, start: bytes, stop: bytes | None, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
         self._check_open()
-        found = _Iterator(self._shown, start, stop, reverse)
-        self._views.add(found)
-        return found
+        iterator = _Iterator(self._shown, start, stop, reverse)
+        self._views.add(iterator)
+        return iterator
 
     def view(self) -> MemoryView:
         self._check_open()
@@ -145,20 +145,20 @@ class MemoryStorage:
 
     @property
     def unsynced_batches(self) -> int:
-        """Batches that a power failure may take."""
+        """The number of batches that a power failure could lose."""
         return len(self._unsynced)
 
     def crashed(self, unsynced_kept: int = 0) -> MemoryStorage:
-        """Return what a restart finds: the durable batches and the first ``unsynced_kept`` others."""
-        found = MemoryStorage()
-        found._durable = self._durable.copy()
+        """Return the storage after a crash: the synced batches and the first ``unsynced_kept`` others."""
+        restarted = MemoryStorage()
+        restarted._durable = self._durable.copy()
         for batch in self._unsynced[:unsynced_kept]:
-            self._apply(found._durable, batch)
-        found._shown = found._durable.copy()
-        found.synced = self.synced
-        found.capacity_bytes = self.capacity_bytes
-        found._bytes = sum(len(key) + len(value) for key, value in found._shown.items())
-        return found
+            self._apply(restarted._durable, batch)
+        restarted._shown = restarted._durable.copy()
+        restarted.synced = self.synced
+        restarted.capacity_bytes = self.capacity_bytes
+        restarted._bytes = sum(len(key) + len(value) for key, value in restarted._shown.items())
+        return restarted
 
     def _apply(self, target: SortedDict, batch: list[Write], count: bool = False) -> None:
         for key, value in batch:

@@ -1,8 +1,8 @@
-"""Which incarnation of each peer this node has met, and whether its peers have disowned it. PURE.
+"""Records of each peer's incarnation, and of this node having been rejected (disowned) by its peers. PURE.
 
-An incarnation is the random number that a data folder was made with (``identity``). A peer
-that comes under its number with another one has another folder, so it has forgotten what it
-promised. These records are this node's own: a snapshot of the space does not carry them.
+An incarnation is the random id that a data directory gets at creation (``identity``). A peer that presents a
+different one under the same node id has a new directory, so it has lost its promises. These records are local
+to this node and not part of a snapshot.
 """
 
 from __future__ import annotations
@@ -16,28 +16,28 @@ INCARNATION_BYTES = 8
 
 
 def load_peers(storage: Storage) -> dict[NodeId, bytes]:
-    """Return the incarnation of every peer that was ever met. Raises ``RecordDamaged``."""
-    found: dict[NodeId, bytes] = {}
+    """Return the recorded incarnation of every peer. Raises ``RecordDamaged``."""
+    incarnations: dict[NodeId, bytes] = {}
     for key, sealed in storage.iterate(PEER, family_end(PEER)):
         incarnation = unseal(key, sealed)
         if len(key) != 1 + NUMBER.size or len(incarnation) != INCARNATION_BYTES:
             raise RecordDamaged(key, "it is not the incarnation of a peer")
-        found[NodeId(number_of(key))] = incarnation
-    return found
+        incarnations[NodeId(number_of(key))] = incarnation
+    return incarnations
 
 
 def peer_write(peer: NodeId, incarnation: bytes) -> Write:
-    """Return the record of a peer that was met for the first time."""
+    """Return the write that records a peer's incarnation at first contact."""
     key = number_key(PEER, peer)
     return key, seal(key, incarnation)
 
 
 def load_disowned(storage: Storage) -> str:
-    """Return why this node's peers do not take it for itself any more; empty where they do."""
+    """Return the reason why peers rejected this node's data directory; empty if they have not."""
     sealed = storage.get(DISOWNED)
     return "" if sealed is None else unseal(DISOWNED, sealed).decode()
 
 
 def disowned_write(reason: str) -> Write:
-    """Return the record that keeps this node from voting, whoever its peers are after a restart."""
+    """Return the write that permanently stops this node from voting, even with other peers after restart."""
     return DISOWNED, seal(DISOWNED, reason.encode())

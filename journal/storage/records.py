@@ -1,49 +1,48 @@
-"""The journal's records: families of keys, and the seal on every value. PURE.
+"""The record format: key families, and the checksum on every value. PURE.
 
-Everything durable is a record in one ordered key-value store. The first byte of its key says
-which family it is of:
+All durable data is stored as records in one ordered key-value store. The first byte of a key identifies its
+family:
 
 =========  ==========================  ===================================================
-family     rest of the key             what
+family     rest of the key             contents
 =========  ==========================  ===================================================
-``i``                                  identity of the folder (``identity``)
-``n``      node                        the incarnation of a peer, as first met (``peers``)
-``d``                                  why this node's peers have disowned it (``peers``)
-``j``                                  the last starts of this node, and how far it had come (``course``)
-``u``      node                        how far the storage of a member was known to have come
-``p``                                  the ballot that the acceptor has promised (``log``)
-``q``                                  the same once more: with both lost, the node may not vote
+``i``                                  identity of the data directory (``identity``)
+``n``      node                        a peer's incarnation at first contact (``peers``)
+``d``                                  the reason why peers rejected this node (``peers``)
+``j``                                  this node's recent starts and storage positions (``course``)
+``u``      node                        the known storage positions of a member
+``p``                                  the acceptor's promised ballot (``log``)
+``q``                                  copy of ``p``: if both are lost, the node must not vote
 ``a``      slot                        the value accepted for a slot, with its ballot (``log``)
-``g``      slot                        identifier of that record: its ballot, checksum of its value
-``c``      slot                        a membership, at the slot in which it was chosen
-``e``      slot                        the same once more: without it, quorums would be counted wrongly
-``f``                                  the space is damaged and is to be rebuilt (``rebuild``)
-``z``                                  state of the space: applied slot, revision, chain, ...
+``g``      slot                        identifier of that record: its ballot and the value's checksum
+``c``      slot                        a membership, keyed by the slot in which it was chosen
+``e``      slot                        copy of ``c``: losing a membership would miscount quorums
+``f``                                  flag: the key space is corrupt and must be rebuilt (``rebuild``)
+``z``                                  state of the key space: applied slot, revision, hash chain, ...
 ``k``      key                         the current version of a key, or its tombstone (or ``unstored``)
 ``v``      end revision, key           an older version, valid below its end revision
-``t``                                  up to which slot the log was trimmed: all of them are chosen
-``o``      slot                        outcome: what the fold decided about an entry
-``h``      last revision of a slot     the older versions that it ended and the log has (``older``)
+``t``                                  the last slot trimmed from the log; all up to it are chosen
+``o``      slot                        outcome: the fold's verdicts for an entry
+``h``      last revision of a slot     versions superseded in that slot, with values in the log (``older``)
 ``m``      slot                        the keys that a recent slot changed
-``s``      client, slot, batch         verdicts remembered for exactly-once
+``s``      client, slot, batch         verdicts kept for exactly-once deduplication
 ``l``      lease                       a lease
 ``b``      lease, key                  a key bound to a lease
-``w``                                  how far compaction has physically come
-``x``      a record's key              a record of a snapshot that is being fetched (``snapshots``)
-``y``                                  how far that is
+``w``                                  progress of the physical deletion of compacted history
+``x``      a record's key              a staged record of a snapshot being fetched (``snapshots``)
+``y``                                  progress of that snapshot transfer
 =========  ==========================  ===================================================
 
-Numbers in keys are 8 bytes, big-endian, so that byte order is number order.
+Numbers in keys are 8 bytes, big-endian, so that they sort numerically.
 
-**The seal**: a value is ``crc32(key + payload)`` in 4 bytes, then the payload. The key is under
-the seal, so that a record which turns up under another key is as damaged as one with a flipped
-bit. LevelDB has checksums of its own, but it may be told not to look, and it drops what fails
-them at the end of a log; a sealed record is checked each time it is read, and damage is raised
-as ``RecordDamaged``, never dropped.
+**Checksums.** A stored value is ``crc32(key + payload)`` in 4 bytes, followed by the payload. The checksum
+covers the key, so a record under the wrong key is detected just like a flipped bit. LevelDB's own checksums
+are optional on reads, and it silently drops records that fail them at the end of its log. This checksum is
+verified on every read, and a mismatch always raises ``RecordDamaged``.
 
-**Two places.** What a vote rests on is kept in two records of different families, written in one
-batch. So a single damaged or lost record never takes away that something was promised or accepted;
-at most it takes away a value, which other nodes have. See ``log``.
+**Redundancy.** Voting state is kept in two records of different families, written in one batch. So one
+corrupt or lost record never erases the fact that the node promised or accepted. At most it loses a value,
+which other nodes have. See ``log``.
 """
 
 from __future__ import annotations
@@ -78,14 +77,14 @@ LEASE: Final = b"l"
 BINDING: Final = b"b"
 SWEPT: Final = b"w"
 SPACE_FAMILIES: Final = (STATE, CURRENT, HISTORY, ENDED, OUTCOME, RECENT, SESSION, LEASE, BINDING, SWEPT)
-"""Everything that the fold writes, but for the memberships: it can be folded again from the log."""
+"""All families that the fold writes, except memberships. They can be rebuilt by replaying the log."""
 TRIMMED: Final = b"t"
 STAGED: Final = b"x"
 TRANSFER: Final = b"y"
 
 LOG_FAMILIES: Final = (ACCEPTED, IDENTIFIER, OUTCOME)
-"""What is recorded of each slot, and is trimmed together. ``ACCEPTED`` above the applied slot is more: it
-is what the acceptor holds."""
+"""The per-slot families, which are trimmed together. Above the applied slot, ``ACCEPTED`` records are also
+the acceptor's live state."""
 
 NUMBER: Final = Struct(">Q")
 CHECKSUM: Final = Struct(">I")
@@ -108,12 +107,12 @@ def family_end(family: bytes) -> bytes:
 
 
 def seal(key: bytes, payload: bytes) -> bytes:
-    """Return the value to store for ``payload`` under ``key``."""
+    """Return ``payload`` prefixed with the checksum of ``key`` and ``payload``."""
     return CHECKSUM.pack(crc32(payload, crc32(key))) + payload
 
 
 def unseal(key: bytes, value: bytes) -> bytes:
-    """Return the payload of a stored value. Raises ``RecordDamaged``."""
+    """Verify a stored value's checksum and return its payload. Raises ``RecordDamaged``."""
     if len(value) < CHECKSUM_BYTES:
         raise RecordDamaged(key, f"{len(value)} bytes are too few to hold a checksum")
     payload = value[CHECKSUM_BYTES:]

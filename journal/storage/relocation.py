@@ -1,7 +1,7 @@
-"""The note in a node's folder that says where the members are, after they all moved (``paxos.relocation``).
+"""The file in a data directory that overrides member addresses after they all moved (``paxos.relocation``).
 
-It is a file beside the data, for people to read as well. It stays when the journal has the addresses itself:
-that is found out from the journal.
+It is human-readable JSON. It is not deleted once the journal has the new addresses: a node detects from the
+journal that the override has ended.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from journal.storage.state import read_state
 from journal.types import NodeId, Slot
 
 NAME: Final = "moved.json"
-"""No name of LevelDB's own: it leaves the file alone."""
+"""LevelDB does not use this file name, and ignores the file."""
 
 
 class Noted(NamedTuple):
-    """What a folder said, and says from now on."""
+    """The result of recording a relocation: the node, and the old and new member addresses."""
 
     node: NodeId
     was: Mapping[NodeId, str]
@@ -35,11 +35,11 @@ class Noted(NamedTuple):
 
 
 def read_relocation(folder: Path) -> Relocation | None:
-    """Return what is noted in ``folder``, if anything is. Raises ``DataFolderError``."""
+    """Return the address override in ``folder``, if there is one. Raises ``DataFolderError``."""
     path = folder / NAME
     try:
-        said = json.loads(path.read_text())
-        return Relocation(Slot(int(said["since"])), _endpoints(said["was"]), _endpoints(said["now"]))
+        fields = json.loads(path.read_text())
+        return Relocation(Slot(int(fields["since"])), _endpoints(fields["was"]), _endpoints(fields["now"]))
     except FileNotFoundError:
         return None
     except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
@@ -50,9 +50,9 @@ def read_relocation(folder: Path) -> Relocation | None:
 
 
 async def note_relocation(folder: Path, *, cluster: str, node: NodeId, now: Mapping[NodeId, str]) -> Noted:
-    """Note in the folder of ``node``, which does not run, that the members are at ``now``.
+    """Record the new member addresses ``now`` in the data directory of the stopped ``node``.
 
-    Raises ``DataFolderError`` where the folder is not that one or in use, or ``now`` is not of its members.
+    Raises ``DataFolderError`` if the directory is in use or another node's, or ``now`` lists other members.
     """
     storage = await open_folder(folder, cluster=cluster, node=node, create=False, stands_for=node)
     try:
@@ -62,11 +62,11 @@ async def note_relocation(folder: Path, *, cluster: str, node: NodeId, now: Mapp
             raise DataFolderError(f"{folder} does not record the initial members: start its node once")
         state, limits = read_state(storage), Limits()
         applied = Slot(0) if state is None else state.applied
-        found = LogStore(storage, limits).recover(applied, identity.first, limits.window_slots_max)
+        recovery = LogStore(storage, limits).recover(applied, identity.first, limits.window_slots_max)
     finally:
         storage.close()
-    since, newest = found.memberships[-1]
-    members = ", ".join(f"{number}={at}" for number, at in sorted(newest.endpoints().items()))
+    since, newest = recovery.memberships[-1]
+    members = ", ".join(f"{number}={address}" for number, address in sorted(newest.endpoints().items()))
     for number in sorted(now.keys() - newest.endpoints().keys()):
         if number in newest.retired:
             raise DataFolderError(f"node {number} was removed from the cluster; its members are {members}")
@@ -82,14 +82,14 @@ async def note_relocation(folder: Path, *, cluster: str, node: NodeId, now: Mapp
 
 
 def _write(folder: Path, relocation: Relocation | None) -> None:
-    """Replace the note, durably; None: there is to be none."""
+    """Durably replace the file, or delete it if ``relocation`` is None."""
     if relocation is None:
         (folder / NAME).unlink(missing_ok=True)
     else:
-        said = {"since": relocation.since, "was": dict(relocation.was), "now": dict(relocation.now)}
-        write_synced(folder / NAME, json.dumps(said, indent=2).encode(), f"{NAME}.tmp")
+        fields = {"since": relocation.since, "was": dict(relocation.was), "now": dict(relocation.now)}
+        write_synced(folder / NAME, json.dumps(fields, indent=2).encode(), f"{NAME}.tmp")
     sync_path(folder)
 
 
-def _endpoints(said: Mapping[str, str]) -> dict[NodeId, str]:
-    return {NodeId(int(node)): str(endpoint) for node, endpoint in said.items()}
+def _endpoints(encoded: Mapping[str, str]) -> dict[NodeId, str]:
+    return {NodeId(int(node)): str(endpoint) for node, endpoint in encoded.items()}

@@ -1,7 +1,7 @@
-"""How a node's buffers and reserves follow from the size of its disk. PURE.
+"""Buffer and reserve sizes as functions of the disk's capacity. PURE.
 
-The defaults suit a disk of some gigabytes. On a smaller one they would fill it without any data, so they
-shrink with it.
+The defaults suit a disk of several gigabytes. They alone would fill a smaller disk, so they scale down
+with it.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ WRITE_BUFFER_BYTES_MAX: Final = 32 * MIB
 WRITE_BUFFER_BYTES_LEAST: Final = MIB // 4
 BALLAST_STEP_BYTES: Final = 4 * MIB
 TABLE_BYTES_MAX, TABLE_BYTES_LEAST = 2 * MIB, MIB
-"""LevelDB's default, and the least that it accepts."""
+"""LevelDB's default and minimum table sizes."""
 SMALL_DISK_BYTES: Final = 1024 * MIB
 STEP_TABLES_MAX: Final = 25
-"""LevelDB widens a merge below level 0 to this many tables."""
+"""LevelDB expands a merge (its compaction) below level 0 to at most this many tables."""
 
 
 def write_buffer_bytes_max(capacity: int) -> int:
@@ -38,29 +38,29 @@ def step_bytes(capacity: int) -> int:
 
 
 def top_bytes_max(capacity: int) -> int:
-    """Return what levels 0 and 1 take at rest: four write buffers, 10 MiB, and one more each for rounding."""
+    """Return the steady-state size of levels 0 and 1: four write buffers, 10 MiB, and 2 MiB for rounding."""
     return 4 * write_buffer_bytes_max(capacity) + 12 * MIB
 
 
 def merge_bytes(capacity: int) -> int:
-    """Return what LevelDB needs to merge tables: it removes its inputs only when the output is complete.
+    """Return the free space that LevelDB needs for a merge, which deletes its inputs only at the end.
 
-    Writes are slowed from eight tables of level 0 on, each a write buffer large; level 1 comes on top.
-    That is more than ``step_bytes``, on any disk from 80 MiB.
+    LevelDB throttles writes at eight level-0 tables, each the size of a write buffer; level 1 adds to that.
+    The result exceeds ``step_bytes`` on any disk of 80 MiB or more.
     """
     return min(8 * write_buffer_bytes_max(capacity) + 30 * MIB, capacity // 3)
 
 
 def manifest_bytes_max(capacity: int) -> int:
-    """Return how large LevelDB's list of all tables that it ever wrote may grow. Opening shortens it."""
+    """Return the size limit of LevelDB's manifest, which lists every table written. Reopening shrinks it."""
     return min(capacity // 32, 256 * MIB)
 
 
 def ballast_bytes(capacity: int, folder_bytes: int) -> int:
-    """Return how much to set aside for opening the folder, and merging its tables, on a disk that is full.
+    """Return the ballast size needed to open the database and merge its tables on a full disk.
 
-    At rest there are fewer than four tables of level 0, and 10 MiB of level 1. Those do not shrink with the
-    disk, so a very small one gives a larger part.
+    In the steady state there are fewer than four level-0 tables and 10 MiB of level 1. Level 1 does not scale
+    with the disk, so a very small disk reserves a larger fraction.
     """
     steps = 2 + 2 * folder_bytes // BALLAST_STEP_BYTES
     part = max(capacity // 8, min(capacity // 7, 14 * MIB))
@@ -68,10 +68,10 @@ def ballast_bytes(capacity: int, folder_bytes: int) -> int:
 
 
 def next_ballast_bytes(size: int, *, wanted: int, free: int, reserve: int) -> int:
-    """Return the size that a ballast of ``size`` should have now.
+    """Return the next size for a ballast that currently has ``size`` bytes.
 
-    Where others have used up the disk, it gives up a little at a time, and never its second half: whoever
-    filled the disk may take that too, and the folder could not be opened again.
+    If other programs have filled the disk, it shrinks gradually, but never below half of ``wanted``. They
+    could take that space too, and then the database could not be reopened.
     """
     least_free = wanted // 4
     if size > wanted:
@@ -82,20 +82,20 @@ def next_ballast_bytes(size: int, *, wanted: int, free: int, reserve: int) -> in
 
 
 def low_bytes(reserve: int) -> int:
-    """Return the free space below which a node gives up all that it can, so as not to become full."""
+    """Return the free-space threshold below which a node frees all it can, to avoid becoming full."""
     return reserve + reserve // 2
 
 
 def free_bytes_needed(capacity: int, limits: Limits | None = None) -> int:
     """Return what other programs must leave free on a node's file system of ``capacity`` bytes.
 
-    With less, the node gives up history; with less than two thirds of it, the node is full.
+    With less, the node compacts its history. With less than two thirds of it, the node is full.
     """
     return low_bytes(fitted(limits or Limits(), capacity).disk_reserve_bytes)
 
 
 def fitted(limits: Limits, capacity: int) -> Limits:
-    """Return ``limits`` for a disk of ``capacity`` bytes."""
+    """Return ``limits`` scaled to a disk of ``capacity`` bytes."""
     return replace(
         limits,
         disk_reserve_bytes=max(limits.disk_reserve_bytes, merge_bytes(capacity)),

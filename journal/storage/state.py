@@ -1,6 +1,6 @@
-"""The state record of the space: where it stands, in one record. PURE.
+"""The key space's state record: applied slot, revision and hash chain. PURE.
 
-It is written in the same batch as what it speaks of, so storage is the space as of its slot, always.
+It is written in the same batch as the changes that it describes, so storage is always consistent with it.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from journal.storage.records import STATE, seal, unseal
 from journal.types import Revision, Slot
 
 FORMATS: Final = (1, 2)
-"""Format 1 is of a space in which all is settled, and has not the fields that tell of that."""
+"""Format 1 omits ``settled`` and ``pages``, and is used when every applied slot is settled."""
 
 
 class Reader(Protocol):
@@ -22,7 +22,7 @@ class Reader(Protocol):
 
 
 class State(NamedTuple):
-    """What the record holds, in its order, behind the format."""
+    """The record's fields, in their stored order after the format number."""
 
     applied: Slot
     revision: Revision
@@ -33,9 +33,9 @@ class State(NamedTuple):
     recent_floor: int
     """See ``journal.space.recent``."""
     settled: Slot
-    """Up to this slot the records of keys are those of the versions that it left (``space.unstored``)."""
+    """The stored key records reflect all slots up to this one (see ``space.unstored``)."""
     pages: int
-    """Of how many slots after it there is a page (``journal.space.older``)."""
+    """The number of slots after ``settled`` that have a page of older versions (``journal.space.older``)."""
 
     def seal(self) -> bytes:
         """Return the value to store under ``STATE``."""
@@ -44,7 +44,7 @@ class State(NamedTuple):
 
 
 def unpack_state(sealed: bytes) -> State:
-    """Raises ``RecordDamaged``, or ``DataFolderError`` for a format that is not known here."""
+    """Decode the record. Raises ``RecordDamaged``, or ``DataFolderError`` for an unknown format."""
     try:
         form, *fields = msgpack.unpackb(unseal(STATE, sealed))
         if form not in FORMATS:
@@ -55,6 +55,6 @@ def unpack_state(sealed: bytes) -> State:
 
 
 def read_state(reader: Reader) -> State | None:
-    """Return the state of the space in ``reader``; None where nothing was folded."""
+    """Return the key space's state, or None if nothing has been folded yet."""
     sealed = reader.get(STATE)
     return None if sealed is None else unpack_state(sealed)

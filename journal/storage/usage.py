@@ -1,7 +1,7 @@
-"""What takes the space in a node's folder: history, and garbage that was removed but not given back. PURE.
+"""Disk usage estimates for history, and for deleted data that is not yet reclaimed. PURE.
 
-Log and older versions are stored in the order of their age, so the size of a range of keys is the size of a
-stretch of history. Nothing is counted while writing, and nothing is forgotten by a restart.
+The log and older versions are stored in age order, so the size of a key range is the size of a span of
+history. This needs no accounting on the write path, and no state that a restart would lose.
 """
 
 from __future__ import annotations
@@ -30,39 +30,39 @@ from journal.storage.state import State
 Range = tuple[bytes, bytes]
 
 _SPLIT_KEY_BYTES: Final = 48
-"""Ranges are split by so many of their keys' first bytes."""
+"""Split points are computed on this many leading bytes of a key."""
 
 
 class Sized(Protocol):
     def bytes_in(self, start: bytes, stop: bytes) -> int:
-        """Return roughly what the keys from ``start`` up to ``stop`` take on the disk, with those that are
-        deleted and not reclaimed yet. What is still in the write buffer may be missing. May block."""
+        """Return the approximate disk usage of the keys from ``start`` up to ``stop``, including deleted ones
+        that are not yet reclaimed. May omit data in the write buffer. May block."""
         ...
 
 
 class Disk(Sized, Protocol):
-    """A storage whose space can be measured and given back. All of it may block."""
+    """A storage whose disk space can be measured and reclaimed. Every method may block."""
 
     def capacity_bytes(self) -> int:
         """Return the size of the file system."""
         ...
 
     def tend_ballast(self, reserve_bytes: int) -> int | None:
-        """Keep the ballast at its size; return the bytes that are free beside all of it, if known."""
+        """Adjust the ballast's size. Return the free bytes that a full-size ballast leaves, if known."""
         ...
 
     def delete_obsolete_tables(self) -> None:
-        """Give back the space of files that a merge has replaced. Raises ``StorageFailed``."""
+        """Delete the table files that a merge has replaced. Raises ``StorageFailed``."""
         ...
 
     def reclaim(self, start: bytes, stop: bytes, *, is_empty: bool) -> bool:
-        """Give the space of deleted records in a range back to the file system. False: there is no room to
-        do it in. ``is_empty``: all its records are deleted. Raises ``StorageFailed``."""
+        """Free the disk space of deleted records in a range. Return False if there is too little space to do
+        so. ``is_empty`` means that every record in the range is deleted. Raises ``StorageFailed``."""
         ...
 
 
 def split(disk: Sized, start: bytes, stop: bytes, piece_bytes: int) -> Iterator[Range]:
-    """Yield ranges of about ``piece_bytes`` each that together make the given one."""
+    """Split a key range into consecutive ranges of about ``piece_bytes`` each."""
 
     def number(key: bytes) -> int:
         return int.from_bytes(key[:_SPLIT_KEY_BYTES].ljust(_SPLIT_KEY_BYTES, b"\0"), "big")
@@ -87,7 +87,7 @@ def split(disk: Sized, start: bytes, stop: bytes, piece_bytes: int) -> Iterator[
 
 
 def revision_after(view: Reader, slot: int) -> int:
-    """Return the journal's revision after a slot that the log has. Raises ``RecordDamaged``."""
+    """Return the journal's revision after ``slot``, which must be in the log. Raises ``RecordDamaged``."""
     key = number_key(OUTCOME, slot)
     sealed = view.get(key)
     if sealed is None:
@@ -96,7 +96,7 @@ def revision_after(view: Reader, slot: int) -> int:
 
 
 class Usage:
-    """One view of a folder, measured. Its methods raise ``RecordDamaged``."""
+    """Disk usage measurements on one storage view. Methods may raise ``RecordDamaged``."""
 
     def __init__(self, view: Reader, disk: Sized, state: State) -> None:
         self._view = view
@@ -105,13 +105,13 @@ class Usage:
         self._slots = range(trimmed_slot(view) + 1, state.applied + 1)
 
     def removed(self) -> list[Range]:
-        """Return the ranges in which every record was removed for good."""
+        """Return the key ranges in which every record is permanently deleted."""
         ranges = [(family, number_key(family, self._slots.start)) for family in LOG_FAMILIES]
         swept = self._view.get(SWEPT)
         return ranges if swept is None else [*ranges, (HISTORY, unseal(SWEPT, swept))]
 
     def history_bytes(self) -> int:
-        """Return what the history takes that is not compacted."""
+        """Return the size of the uncompacted history."""
         compacted = self._state.compacted
         index = bisect_left(self._slots, compacted + 1, key=self._revision_after)
         return self._log_bytes(self._slots.start + index) + self._versions_bytes(compacted)
@@ -120,7 +120,7 @@ class Usage:
         """Return the oldest revision after which the history takes no more than ``bytes_max``."""
 
         def fits(slot: int) -> bool:
-            """Whether what follows ``slot`` does."""
+            """Return whether the history after ``slot`` fits in ``bytes_max``."""
             return self._log_bytes(slot + 1) + self._versions_bytes(self._revision_after(slot)) <= bytes_max
 
         slots, state = self._slots, self._state
@@ -134,7 +134,8 @@ class Usage:
         return revisions.start + bisect_left(revisions, True, key=lambda at: self._versions_bytes(at) <= left)
 
     def slot_within(self, slots_max: int, bytes_max: int) -> int:
-        """Return the first of the last ``slots_max`` slots from which on entries take ``bytes_max``."""
+        """Return the oldest of the last ``slots_max`` slots from which the log fits in ``bytes_max``; 0 if
+        all of them fit."""
 
         def fits(slot: int) -> bool:
             return self._disk.bytes_in(number_key(ACCEPTED, slot), family_end(ACCEPTED)) <= bytes_max
