@@ -1,10 +1,10 @@
-"""The fold: what a history of entries comes to, as versioned keys. PURE.
+"""The replicated state machine: a multi-version key space, built by folding (applying) log entries. PURE.
 
-* ``fold``: ``Space``, and the one function that moves it.
-* ``attempt``, ``conditions``, ``mutations``: one offer, decided. ``plain``: the short way of most of them.
-* ``versions``, ``record``: the keys. ``older``, ``unstored``: which of their versions the log tells.
-* ``slots``, ``sessions``, ``leases``, ``recent``: what else a node must remember to decide alike.
-* ``scan``: pages of keys.
+* ``fold``: ``Space``, and the function that applies an entry to it.
+* ``attempt``, ``conditions``, ``mutations``: deciding one offer. ``plain``: the fast path for simple puts.
+* ``versions``, ``record``: versioned keys. ``older``, ``unstored``: versions that are read from the log.
+* ``slots``, ``sessions``, ``leases``, ``recent``: the other state that deterministic decisions depend on.
+* ``scan``: paginated range reads.
 """
 
 from journal.commits import Change, Commit, commits

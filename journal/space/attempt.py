@@ -1,8 +1,7 @@
-"""The mutations of one offer, tried on the side, and then made real as a whole or dropped. PURE.
+"""Staging of one offer's mutations, which are then committed atomically or discarded. PURE.
 
-Part of the fold: ``fold`` makes an ``Attempt`` for every offer but the plainest (one put without a
-lease), of which nothing remains if one of its mutations cannot be made. Each mutation sees what
-the ones before it did.
+``fold`` creates an ``Attempt`` for every offer that misses the fast path (one put without a lease).
+If any mutation fails, the offer has no effect. Each mutation sees the effects of the earlier ones.
 """
 
 from __future__ import annotations
@@ -21,11 +20,11 @@ from journal.space.work import OPERATION, SEARCHING, VALUE_BYTES, Steps
 from journal.storage import Write
 
 TOGETHER: Final = 256
-"""Keys that one step deletes."""
+"""Keys deleted or committed per step."""
 
 
 class Attempt:
-    """The mutations of one offer, tried on the side: committed as a whole, or dropped."""
+    """The staged mutations of one offer: committed atomically, or discarded."""
 
     __slots__ = (
         "_bound",
@@ -47,13 +46,13 @@ class Attempt:
         self._staged: dict[bytes, Stored] = {}
         self._leases: dict[int, int] = {}  # lease -> ttl in ms; 0: revoked
         self._bound: dict[int, int] = {}  # lease -> how many keys this offer binds to it
-        self._leased: dict[int, list[bytes]] = {}  # which ones
+        self._leased: dict[int, list[bytes]] = {}  # lease -> those keys
         self._reached: Reached | None = None
         self._computed_on: dict[bytes, tuple[Stored, Fields]] = {}
-        """(what a mutation made of a key, the same decoded)."""
+        """By key: (the record that the last computed mutation staged, its decoded value)."""
 
     def apply(self, mutations: Sequence[Sequence[Any]]) -> Steps[Rejected | None]:
-        """Try all mutations in order; return the receipt of the first that cannot be made."""
+        """Stage all mutations in order; return the rejection for the first that fails, or None."""
         for index, mutation in enumerate(mutations):
             try:
                 if mutation[0] in SEARCHING:
@@ -65,8 +64,8 @@ class Attempt:
                 key = mutation[1] if mutation[0] < LEASE_GRANT else b""
                 if refused.reason is Reason.LEASE:
                     assert type(refused.actual) is int
-                    found = self._space.lease_table.leases.get(refused.actual)
-                    revision = found.granted_revision if found else 0
+                    lease = self._space.lease_table.leases.get(refused.actual)
+                    revision = lease.granted_revision if lease else 0
                 else:
                     record = self._current(key) if key else ABSENT
                     revision = record[MODIFIED] if record[VERSION] and record[MODIFIED] < self.revision else 0
@@ -95,7 +94,7 @@ class Attempt:
             self._grant(mutation[1], mutation[2])
 
     def _search(self, index: int, mutation: Sequence[Any]) -> Steps[None]:
-        """Try a mutation that may take long (``journal.space.work``)."""
+        """Stage a mutation whose cost depends on the state and may be high (``journal.space.work``)."""
         kind = mutation[0]
         if kind == DELETE_RANGE:
             start, end = mutation[1:]
@@ -110,7 +109,7 @@ class Attempt:
             yield self._compute(index, mutation)
 
     def commit(self, superseded: list[Superseded], writes: list[Write]) -> Steps[None]:
-        """Make the attempt real."""
+        """Apply the staged changes to the key space."""
         space = self._space
         versions, leases, revision = space.versions, space.lease_table, self.revision
         for lease, ttl_ms in self._leases.items():
@@ -121,7 +120,7 @@ class Attempt:
                 yield TOGETHER
             old = versions.current(key)
             if record[MODIFIED] != revision:
-                continue  # it came and went within the offer
+                continue  # created and deleted within this offer
             if old[VERSION] or old[MODIFIED] > space.compacted:
                 superseded.append((key, revision, old))
             if old[BOUND_TO] != record[BOUND_TO]:
@@ -150,7 +149,7 @@ class Attempt:
             self._reached.staged(key, self._staged[key])
 
     def _bury(self, key: bytes) -> None:
-        """Give ``key`` a tombstone; where this very offer made it, nothing remains to bury."""
+        """Stage a tombstone for ``key``. A key that this same offer created needs none."""
         old = self._space.versions.current(key)
         if old[VERSION]:
             old = succeed(old, 0, self.revision, 0, 0, b"", self._space.compacted)
@@ -163,22 +162,22 @@ class Attempt:
         self._stage(key, value, lease)
 
     def _compute(self, index: int, mutation: Sequence[Any]) -> int:
-        """Compute on a value; return what it cost."""
+        """Stage a read-modify-write mutation; return its cost."""
         kind, key = mutation[0], mutation[1]
         record = self._current(key)
         if not record[VERSION]:
             raise Refused(Reason.ABSENT)
-        known = self._computed_on.get(key)
-        present = known[1] if known is not None and known[0] is record else Fields(value_of(record))
+        cached = self._computed_on.get(key)
+        fields = cached[1] if cached is not None and cached[0] is record else Fields(value_of(record))
         if kind == ADJUST:
-            value = adjust(present, mutation[2], mutation[3], mutation[4])
+            value = adjust(fields, mutation[2], mutation[3], mutation[4])
         elif kind == SET_ADD:
-            value = set_add(present, mutation[2], mutation[3])
+            value = set_add(fields, mutation[2], mutation[3])
         else:
-            value = set_remove(present, mutation[2], mutation[3])
+            value = set_remove(fields, mutation[2], mutation[3])
         self._stage(key, value, record[BOUND_TO])
         self.computed.append([index, [value, record[BOUND_TO]]])
-        self._computed_on[key] = self._staged[key], present
+        self._computed_on[key] = self._staged[key], fields
         return len(value) // VALUE_BYTES
 
     def _delete(self, index: int, keys: list[bytes]) -> Steps[None]:
@@ -195,18 +194,18 @@ class Attempt:
         return lease in self._space.lease_table.leases if staged is None else staged > 0
 
     def _bind(self, lease: int) -> None:
-        """Count one more key for ``lease``; counted per offer, so it may err to the safe side."""
+        """Count one more key for ``lease``. Keys that the offer unbinds still count, which is safe."""
         if not self._exists(lease):
             raise Refused(Reason.LEASE, actual=lease)
         bound = self._bound[lease] = self._bound.get(lease, 0) + 1
-        found = self._space.lease_table.leases.get(lease)
-        if bound + (len(found.keys) if found else 0) > FOLD_LEASE_KEYS_MAX:
+        existing = self._space.lease_table.leases.get(lease)
+        if bound + (len(existing.keys) if existing else 0) > FOLD_LEASE_KEYS_MAX:
             raise Refused(Reason.LIMIT, "FOLD_LEASE_KEYS_MAX")
         if self._space.lease_table.bindings + sum(self._bound.values()) > FOLD_BINDINGS_MAX:
             raise Refused(Reason.LIMIT, "FOLD_BINDINGS_MAX")
 
     def _grant(self, lease: int, ttl_ms: int) -> None:
-        # An id that this offer has revoked stays taken: one offer does not end a lease and renew it.
+        # An id that this offer has revoked stays taken: one offer cannot revoke a lease and grant it again.
         if lease in self._leases or lease in self._space.lease_table.leases:
             raise Refused(Reason.LEASE, actual=lease)
         if len(self._space.lease_table.leases) + len(self._leases) >= FOLD_LEASES_MAX:
@@ -216,8 +215,8 @@ class Attempt:
     def _revoke(self, index: int, lease: int) -> Steps[None]:
         if not self._exists(lease):
             raise Refused(Reason.LEASE, actual=lease)
-        found = self._space.lease_table.leases.get(lease)
-        keys = {key for key in (found.keys if found else ()) if self._current(key)[BOUND_TO] == lease}
+        existing = self._space.lease_table.leases.get(lease)
+        keys = {key for key in (existing.keys if existing else ()) if self._current(key)[BOUND_TO] == lease}
         keys.update(key for key in self._leased.get(lease, ()) if self._staged[key][BOUND_TO] == lease)
         yield from self._delete(index, sorted(keys))
         if self._reached is not None:

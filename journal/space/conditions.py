@@ -1,8 +1,8 @@
-"""What an offer demands of the keys, checked against a state of the space. PURE.
+"""Checks of an offer's preconditions (reads, ranges, expected revisions) against the key space. PURE.
 
-Twice: by the fold, which decides (``check``, or its short form for plain offers in ``plain``), and by the
-leader before it spends a slot (``doomed``), which answers only what stays false for ever. The state's own
-revisions are arguments.
+They run twice. The fold's check is authoritative (``check``, or the fast path in ``plain``). The leader also
+checks before it spends a slot (``doomed``), and rejects only on conditions that can never hold again. The
+state's current and compaction revisions are passed as arguments.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from journal.space.record import MODIFIED, VERSION, Stored
 from journal.space.work import ROWS_TOGETHER, Steps
 
 EARLY_WORK_MAX: Final = 1_024
-"""So much the early check of one offer looks for changes in its ranges (``journal.space.work``)."""
+"""Budget of the leader's early range check, per offer, in the units of ``journal.space.work``."""
 
 
 class Changed:
@@ -31,12 +31,12 @@ class Changed:
 
     def __init__(self) -> None:
         self.records: dict[bytes, Stored] = {}
-        self._sorted: list[bytes] = []  # of the records, as far as somebody asked
+        self._sorted: list[bytes] = []  # keys of ``records``, sorted lazily by ``within``
 
     def within(self, start: bytes, end: bytes, keys_max: int | None = None) -> list[bytes]:
         """Return the (first) keys of the range that the slot being folded has changed so far, sorted.
 
-        The dict of changed keys only grows, at its end, so what came since the last call is sorted in.
+        ``records`` is append-only, so only the keys added since the last call need to be merged in.
         """
         keys = self._sorted
         if len(keys) < len(self.records):
@@ -51,11 +51,11 @@ class Changed:
 
 
 class Present(Protocol):
-    """The versions of the keys, as they are for whoever asks."""
+    """Read access to the current version of each key."""
 
     @property
     def young(self) -> dict[bytes, Stored]:
-        """Some of them, by key. A slot that is folded puts there what it makes."""
+        """A cache of current records, by key. The fold writes a slot's new records into it."""
         ...
 
     @property
@@ -71,7 +71,7 @@ class Present(Protocol):
 
 
 class Conditions:
-    """Looks at the current versions of keys, and at which slots changed them lately."""
+    """Checks preconditions against the current versions of keys and the index of recent changes."""
 
     def __init__(self, versions: Present, recent: RecentKeys, changed: Changed | None = None) -> None:
         self._versions = versions
@@ -79,11 +79,11 @@ class Conditions:
         self._changed = changed or Changed()
 
     def begin_slot(self, changed: Changed) -> None:
-        """``changed`` is what the slot to be folded now will have changed."""
+        """Start a new slot, whose changes will be collected in ``changed``."""
         self._changed = changed
 
     def check(self, offer: Sequence[Any], compacted: int, revision: int) -> Steps[Rejected | None]:
-        """Return the receipt of the first condition of ``offer`` that does not hold, None if all do."""
+        """Return the rejection for the first condition of ``offer`` that fails, or None if all hold."""
         _sequence, _label, at, reads, ranges, expect, _mutations = offer
         if reads:
             if not compacted <= at <= revision:
@@ -95,7 +95,7 @@ class Conditions:
         return self.check_expect(expect) if rejected is None and expect else rejected
 
     def _check_reads(self, at: int, reads: Sequence[bytes]) -> Rejected | None:
-        """Return the receipt of the first key that was modified after ``at``."""
+        """Return the rejection for the first key that was modified after ``at``, or None."""
         index = plain.changed_read(at, reads, self._versions.young, self._versions.load)
         if index < 0:
             return None
@@ -107,8 +107,8 @@ class Conditions:
         if not compacted <= at <= revision:
             return bad_at(at, compacted, revision)
         is_recent = at >= self._recent.floor
-        looked = Looked()  # through: none of the keys there was modified after ``at``
-        counted: list[bytes] = []  # of them, those that count for FOLD_SCAN_RECORDS_MAX
+        looked = Looked()  # ranges already checked: no key in them was modified after ``at``
+        counted: list[bytes] = []  # their keys that count towards FOLD_SCAN_RECORDS_MAX
         for index, (start, end) in enumerate(ranges):
             count = 0
             for low, high, is_known in looked.parts(start, end):
@@ -148,11 +148,11 @@ class Conditions:
     def _scan_for_change(
         self, at: int, start: bytes, end: bytes, compacted: int, count: int, counted: list[bytes]
     ) -> Steps[bytes | None]:
-        """Return the lowest key of the range that was modified after ``at``, looking record by record.
+        """Return the lowest key of the range that was modified after ``at``, scanning record by record.
 
-        ``counted`` gets the keys before it, until there are FOLD_SCAN_RECORDS_MAX with ``count`` others.
-        Tombstones that compaction may have removed are passed over uncounted, as other nodes may not have
-        them any more.
+        Keys before it are appended to ``counted``; the scan stops when they and ``count`` together reach
+        FOLD_SCAN_RECORDS_MAX. Tombstones at or below the compaction revision are not counted, because other
+        nodes may already have removed them.
         """
         position: bytes | None = start
         while position is not None:
@@ -169,7 +169,7 @@ class Conditions:
         return None
 
     def check_expect(self, expect: Sequence[Sequence[Any]]) -> Rejected | None:
-        """Return the receipt of the first key that is not at the revision that is expected of it."""
+        """Return the rejection for the first key that is not at its expected revision, or None."""
         for index, (key, expected) in enumerate(expect):
             rejected = self._check_expected(index, key, expected)
             if rejected is not None:
@@ -185,11 +185,11 @@ class Conditions:
         return self._versions.current(key)[MODIFIED]
 
     def doomed(self, offer: Sequence[Any], compacted: int, revision: int) -> Rejected | None:
-        """Return the receipt of an offer (packed form) that no later slot can accept, else None.
+        """Return a rejection if no later slot can accept ``offer`` (packed form), else None.
 
-        Only what stays false for ever counts: a key that was modified after ``at`` stays so, and
-        a modification revision that has passed does not come back. The receipt may differ
-        from the one that the fold would give later, but it is a rejection there too.
+        Only permanent failures count: a key that was modified after ``at`` stays so, and a key never
+        returns to an earlier modification revision. The fold would also reject the offer, though
+        possibly for a different reason.
         """
         at, reads, ranges, expect = offer[2:6]
         if reads or ranges:
@@ -210,7 +210,7 @@ class Conditions:
         return None
 
     def _doomed_by_ranges(self, at: int, ranges: Sequence[Sequence[bytes]]) -> Rejected | None:
-        """Return the receipt of the first range that changed after ``at``, if that is found quickly."""
+        """Return the rejection for the first range that changed after ``at``, if found within the budget."""
         work = 0
         for index, (start, end) in enumerate(ranges):
             steps = self._recent.changed_after(at, start, end, self._modified)
@@ -218,22 +218,22 @@ class Conditions:
                 while work < EARLY_WORK_MAX:
                     work += next(steps)
                 return None
-            except StopIteration as over:
-                changed: bytes | None = over.value
+            except StopIteration as stop:
+                changed: bytes | None = stop.value
             if changed is not None:
                 return Rejected(Reason.RANGE, f"ranges[{index}]", changed, self._modified(changed))
         return None
 
     def changed_keys(self, at: int, start: bytes, end: bytes) -> Iterator[bytes | None]:
-        """Yield the keys of a range that have changed after ``at``; None if the next is slow to find."""
+        """Yield the keys of a range that changed after ``at``. A final None means the search gave up."""
         while True:
             try:
                 next(self._recent.changed_after(at, start, end, self._modified))
-            except StopIteration as over:
-                if over.value is None:
+            except StopIteration as stop:
+                if stop.value is None:
                     return
-                start = over.value + b"\0"
-                yield over.value
+                start = stop.value + b"\0"
+                yield stop.value
             else:
                 yield None
                 return

@@ -1,18 +1,18 @@
-"""The space, and the fold: what a history of entries comes to. PURE.
+"""The key space and the fold, the state machine's function that applies a log entry to it. PURE.
 
 ``Space.fold`` takes the next chosen entry and decides every offer in it, in order: an accepted
 offer gets the next revision and changes the versioned keys (``versions``); a rejected one gets a
-receipt. Every node folds the same entries and must come to the same state, bit for bit. So nothing
-here depends on a cache, on how far compaction or the disk have come, on a node's own limits, or on
-time; the ``chain``, a hash over all entries and all decisions, shows that it worked.
+``Rejected`` verdict. Every node folds the same entries and must reach the same state, bit for bit. So no
+decision depends on a cache, on the progress of compaction or disk writes, on a node's own limits, or on
+time. The ``chain``, a running hash of all entries and all decisions, reveals any divergence.
 
-The fold writes nothing. It returns the writes of each slot, among them the state record with the
-applied slot, to be stored in one batch; the caller reports with ``flushed`` what is stored, and
-until then reads are answered from memory. A crash loses a suffix of folds, which are folded again.
+The fold does no writes itself. It returns each slot's writes, including the state record with the
+applied slot, to be stored in one batch. The caller reports stored slots with ``flushed``;
+until then reads are served from memory. A crash loses a suffix of folded slots, which are folded again.
 
-An offer is decided in this order, and the first that fails is its receipt: ``reads``, ``ranges``,
-``expect``, then the mutations one by one, each seeing what the ones before it did. Nothing of a
-rejected offer remains.
+An offer is checked in this order, and the first failure is the reason for its rejection: ``reads``,
+``ranges``, ``expect``, then the mutations one by one, each seeing the effects of the earlier ones. A
+rejected offer changes no key.
 
 Sources: optimistic validation as in Kung and Robinson, "On Optimistic Methods for Concurrency
 Control" (1981), section 4, with the log order as the serial order; incremental and gang commits as
@@ -75,18 +75,18 @@ from journal.versions import Record
 T = TypeVar("T")
 
 CACHE_BYTES_MAX: Final = 384 * 1024 * 1024
-"""Of the payloads of cached records. Python takes about 350 bytes more for each."""
+"""Limit on the payload bytes of cached records. Python adds about 350 bytes of overhead per record."""
 
 
 @dataclass(frozen=True, slots=True)
 class Folded:
-    """What the fold of one slot decided."""
+    """The result of folding one slot."""
 
     slot: Slot
     kind: int
     """0 for a no-op, else the entry's kind (``entries.KIND_*``)."""
     time_ms: int
-    """The leader's wall clock when it made the entry; 0 where the entry carries none."""
+    """The leader's wall clock when it created the entry; 0 if the entry has no timestamp."""
     before: Revision
     """The journal's revision before this slot."""
     revision: Revision
@@ -96,12 +96,12 @@ class Folded:
     verdicts: list[list[Verdict]]
     """For each batch the verdicts of its offers, in order."""
     outcome: bytes
-    """The outcome record: with the entry, all that ``commits`` needs."""
+    """The outcome record. Together with the entry, it is the input of ``commits``."""
     writes: list[Write]
-    """For storage, all in one batch, in this order, after those of earlier slots."""
+    """The writes to store: in one batch, in this order, after those of earlier slots."""
     chain: bytes
     older_bytes: int = 0
-    """Of the older versions among ``writes``: a small entry may end very many."""
+    """Bytes of superseded versions in ``writes``. A small entry can supersede very many."""
 
     @property
     def first_revision(self) -> Revision:
@@ -110,7 +110,7 @@ class Folded:
 
 
 class _Missing:
-    """Nothing, where a reader is wanted."""
+    """A reader with no records."""
 
     def get(self, _key: bytes) -> bytes | None:
         return None
@@ -122,11 +122,11 @@ class _Missing:
 
 
 MISSING: Final[Reader] = _Missing()
-"""The reader of a space that is not there yet: ``Space.reload`` gives it one."""
+"""Placeholder reader for a space that has no storage yet. ``Space.reload`` replaces it."""
 
 
 class Space:
-    """The state that the history folds into, and the one function that moves it: ``fold``."""
+    """The key space: the state that results from folding the log. Only ``fold`` advances it."""
 
     def __init__(
         self,
@@ -137,17 +137,17 @@ class Space:
         log_reach_bytes: int = 0,
         late_bytes: int = 0,
     ) -> None:
-        """Make the empty space over an empty ``reader``; use ``load`` for one that has records.
+        """Create an empty space over an empty ``reader``; use ``load`` if it has records.
 
-        ``log_reach_bytes``: the reader has the log as well, and of so much of it the values are not stored
-        again when others take their place (``older``). ``late_bytes``: these others stay unstored themselves
-        until so much was folded behind them (``unstored``).
+        ``log_reach_bytes``: the reader also holds the log, and a superseded value within this many bytes of
+        the log's end is not stored a second time (``older``). ``late_bytes``: storing the version that
+        superseded it is deferred until this many more bytes have been folded (``unstored``).
         """
         self.revision = Revision(0)
         self.applied = Slot(0)
         self.chain = CHAIN_START
         self.compacted = Revision(0)
-        """The oldest revision that can be read; history before it is forgotten."""
+        """The oldest revision that can be read; earlier history has been compacted."""
         self.slots = Slots(self)
         self.reader = reader
         self._cache_records_max, self._cache_bytes_max = cache_records_max, cache_bytes_max
@@ -188,7 +188,7 @@ class Space:
         return space
 
     def reload(self, reader: Reader) -> None:
-        """Become what ``reader`` holds, as ``load`` makes it: a snapshot was put in this one's place."""
+        """Reload the state from ``reader``, like ``load``, after a snapshot has been installed."""
         Space.__init__(
             self,
             reader,
@@ -200,7 +200,7 @@ class Space:
         self._restore()
 
     def read_from(self, reader: Reader) -> None:
-        """Read from ``reader`` from now on, which holds this very state, all of it flushed."""
+        """Switch to ``reader``, which must hold the same state, fully flushed."""
         self.reader = reader
         self.versions.read_from(reader)
 
@@ -232,29 +232,29 @@ class Space:
     def fold(self, slot: Slot, entry: bytes, batches: Sequence[Any] | None = None) -> Folded:
         """Fold the entry chosen in ``slot``, which must be the next one.
 
-        ``batches``: what ``unpack_offers(entry)`` would give, where the caller has it decoded
-        already. Raises ``RecordDamaged``, ``StorageFailed`` or ``ProtocolViolation``; after that
-        the space is in no defined state and refuses to go on: load it again.
+        ``batches``: the batches from ``unpack_offers(entry)``, if the caller has already decoded them.
+        Raises ``RecordDamaged``, ``StorageFailed`` or ``ProtocolViolation``; after that the state is
+        undefined and the space must be loaded again before the next fold.
         """
         self.changed = Changed()
         self.conditions.begin_slot(self.changed)
         return at_once(self._fold(self, slot, entry, batches))
 
     def fold_in_steps(self, slot: Slot, entry: bytes, batches: Sequence[Any] | None = None) -> Steps[Folded]:
-        """Like ``fold``, but a part at a time: a single offer may take seconds.
+        """Like ``fold``, but incrementally, because a single offer can take seconds.
 
-        Between two steps the space can be read, and is as it was before the slot; ``flushed`` may be called.
-        Nothing else that folds, checks offers or compacts may be. Who does not take all steps must load the
-        space again before it folds.
+        Between steps, reads see the state before the slot, and ``flushed`` may be called. Other folds, offer
+        checks and compaction are not allowed. A caller that abandons the generator must load the space again
+        before the next fold.
         """
-        aside = Aside(self.versions, self._recent, self.lease_table, self.compacted)
-        steps = self._fold(aside, slot, entry, batches)
+        overlay = Aside(self.versions, self._recent, self.lease_table, self.compacted)
+        steps = self._fold(overlay, slot, entry, batches)
         try:
             while True:
                 yield next(steps)
-                self.versions.trim()  # or what the slot has read would be evicted all at once
-        except StopIteration as over:
-            folded: Folded = over.value
+                self.versions.trim()  # otherwise everything the slot has read is evicted in one step
+        except StopIteration as stop:
+            folded: Folded = stop.value
             return folded
 
     def _fold(
@@ -318,7 +318,7 @@ class Space:
             entry_bytes=len(entry),
             is_aside=ground is not self,
         )
-        # From here on all of it is there.
+        # No yield from here on: the slot's changes become visible together.
         if changed:
             dropped = self._recent.add(slot, revision, list(changed), len(payload))
             writes.extend((number_key(RECENT, old), None) for old in dropped)
@@ -354,8 +354,8 @@ class Space:
         computed: list[Any],
         writes: list[Write],
     ) -> Steps[tuple[Revision, list[Verdict], list[Any]]]:
-        """Decide the offers of one batch, which begins at revision ``before``; return (the revision after it,
-        the verdicts, the packed form of those not applied)."""
+        """Decide the offers of one batch, starting at revision ``before``. Return (the revision after it,
+        the verdicts, the packed verdicts of the offers that were not applied)."""
         client, acked, base, offers = batch
         session: Session | None = None
         if client:
@@ -417,7 +417,7 @@ class Space:
         return Revision(revision), verdicts, skipped
 
     def _state(self) -> Write:
-        """Return the state record, which goes with or behind all that was written for the last slot."""
+        """Return the state record, to be stored with or after all writes of the last folded slot."""
         unstored = self.versions.unstored
         state = State(
             self.applied,
@@ -434,20 +434,20 @@ class Space:
     # -- the early check ------------------------------------------------------------
 
     def seen(self, client: bytes, sequence: int, base: int | None = None) -> Verdict | None:
-        """Return the verdict of an offer id that was decided before, ``EXPIRED`` for one that is
-        forgotten (of an unknown client only if ``base`` is given), else None."""
+        """Return the verdict of an offer id that was already decided, ``EXPIRED`` if it is no longer
+        remembered (for an unknown client, only if ``base`` is given), else None."""
         return self._sessions.find(client, sequence, base)
 
     def outcome(self, client: bytes, sequence: int, base: int | None = None) -> Verdict | None:
-        """Return what became of an offer id; None: not folded so far, or (without ``base``) forgotten."""
+        """Return the verdict of an offer id; None if not yet folded or (without ``base``) forgotten."""
         verdict = self._sessions.find(client, sequence, base)
-        # Of a slot that is folded in steps the sessions know before the space does.
+        # While a slot is folded in steps, the sessions are updated before its revisions are visible.
         return None if isinstance(verdict, int) and verdict > self.revision else verdict
 
     def early_verdicts(self, client: bytes, base: int, offers: Sequence[Sequence[Any]]) -> dict[int, Verdict]:
-        """Return what can be said of a batch before it is proposed: verdicts by index in ``offers``.
+        """Return the verdicts that are known before a batch is proposed, by index in ``offers``.
 
-        That is ``seen``, else ``doomed``, of each offer; those of which nothing is known yet are not in it.
+        Each is the result of ``seen`` or, failing that, of ``doomed``. Undecided offers are omitted.
         """
         assert not self._is_broken, "a slot is being folded"
         self.versions.trim()
@@ -458,21 +458,21 @@ class Space:
                 index: self._sessions.find(client, sequence, base) or EXPIRED for index, sequence in sequences
             }
         last = -1 if session is None else session.last
-        found: dict[int, Verdict] = {}
+        verdicts: dict[int, Verdict] = {}
         for index, offer in enumerate(offers):
             if session is not None and offer[0] <= last:
                 verdict = session.find(offer[0])
                 if verdict is not None:
-                    found[index] = verdict
+                    verdicts[index] = verdict
                     continue
             rejected = self.conditions.doomed(offer, self.compacted, self.revision)
             if rejected is not None:
-                found[index] = rejected
-        return found
+                verdicts[index] = rejected
+        return verdicts
 
     def may_propose(self, batch: RawBatch, writers: dict[bytes, Slot], keys: list[bytes]) -> bool:
-        """Whether ``batch`` holds plain offers only, there is nothing to say of any yet, and none reads a key
-        that a slot in flight writes (``writers``). If so, the keys they write are appended to ``keys``."""
+        """Return whether all offers of ``batch`` are plain, none has an early verdict, and none reads a key
+        that a slot in flight writes (``writers``). If so, append the keys they write to ``keys``."""
         client, offers = batch.client, batch.offers
         if client:
             session = self._sessions.get(client)
@@ -485,8 +485,8 @@ class Space:
         return plain.may_propose(offers, self.compacted, records, load, writers, keys)
 
     def work_of(self, offer: Sequence[Any], work_max: int) -> int:
-        """Return what it costs to decide ``offer`` (in packed form), with the keys that it deletes without
-        naming them, as it looks now; or something past ``work_max``."""
+        """Estimate the cost of deciding ``offer`` (packed form) in the current state, including the keys that
+        it deletes by range or lease. Counting stops once the cost exceeds ``work_max``."""
         work = work_of(offer)
         if work < UNKNOWN:
             return work
@@ -496,8 +496,8 @@ class Space:
                 lease = self.leases.get(mutation[1])
                 work += OPERATION * (len(lease.keys) if lease is not None else 0)
             elif mutation[0] == DELETE_RANGE:
-                found, _rest = self.versions.rows(mutation[1], mutation[2], work_max // OPERATION)
-                work += OPERATION * len(found)
+                rows, _rest = self.versions.rows(mutation[1], mutation[2], work_max // OPERATION)
+                work += OPERATION * len(rows)
             elif mutation[0] in SEARCHING:
                 work += len(self.versions.current(mutation[1])[PAYLOAD]) // VALUE_BYTES
             if work > work_max:
@@ -505,24 +505,24 @@ class Space:
         return work
 
     def doomed(self, offer: Sequence[Any]) -> Rejected | None:
-        """Return the receipt of an offer (packed form) that no later slot can accept, else None.
+        """Return a rejection if no later slot can accept ``offer`` (packed form), else None.
 
-        Only what stays false for ever counts: a key that was modified after ``at`` stays so, and
-        a modification revision that has passed does not come back. The receipt may differ
-        from the one that the fold would give later, but it is a rejection there too. The caller
-        must have asked ``seen`` first: an offer that was accepted dooms its own repetition.
+        Only permanent failures count: a key that was modified after ``at`` stays so, and a key never
+        returns to an earlier modification revision. The fold would also reject the offer, though
+        possibly for a different reason. Call ``seen`` first: the retry of an accepted offer conflicts
+        with that offer's own writes.
         """
         self.versions.trim()
         return self.conditions.doomed(offer, self.compacted, self.revision)
 
     def is_unchanged(self, ranges: Sequence[tuple[bytes, bytes]], after: int) -> bool:
-        """Say whether it is quickly certain that no key in ``ranges`` has changed after a revision."""
+        """Return True if a cheap check proves that no key in ``ranges`` changed after revision ``after``."""
         return self.unchanged_until(ranges, after, 0) == self.revision
 
     def unchanged_until(
         self, ranges: Sequence[tuple[bytes, bytes]], after: int, changes_max: int
     ) -> Revision:
-        """Return up to where it is quickly certain that no key in ``ranges`` has changed after a revision.
+        """Return the revision up to which a cheap check proves ``ranges`` unchanged since ``after``.
 
         Raises ``RecordDamaged``.
         """
@@ -543,17 +543,17 @@ class Space:
 
     @property
     def leases(self) -> Mapping[int, Lease]:
-        """The leases that live, by id. Not to be changed."""
+        """The active leases, by id. Callers must not modify them."""
         return self.lease_table.leases
 
     @property
     def forgotten_floor(self) -> int:
-        """The lowest base with which a client that is not known may offer."""
+        """The lowest base revision that is accepted from a client without a session."""
         return self._sessions.forgotten_floor
 
     @property
     def sessions(self) -> int:
-        """How many clients' offer ids are remembered."""
+        """The number of client sessions."""
         return len(self._sessions)
 
     def get(self, key: bytes, at: int | None = None) -> Record | None:
@@ -594,18 +594,18 @@ class Space:
             raise RevisionCompacted(Revision(at), self.compacted)
         return at
 
-    # -- what the caller reports ------------------------------------------------------
+    # -- flushing and compaction ------------------------------------------------------
 
     def flushed(self, slot: Slot) -> None:
-        """The writes of every fold up to ``slot`` are in storage and may be forgotten here."""
+        """Record that the writes of all slots up to ``slot`` are stored, so they may leave memory."""
         self.versions.flushed(slot)
 
     def compact_step(self, max_records: int, *, settles: bool = True) -> list[Write]:
-        """Return removals of forgotten history, looking at up to ``max_records`` records, or (``settles``)
-        about as many records of present versions that were not stored yet.
+        """Return deletions of compacted history, examining up to ``max_records`` records. With ``settles``,
+        first return about that many deferred writes of current versions, if any are due.
 
-        Empty when there is nothing left to do, but also where nothing was found on the way.
-        Store them behind the writes of every slot folded so far and before those of later ones.
+        The result is empty if nothing is left to do, but may also be empty if this step found nothing.
+        Store it after the writes of every slot folded so far and before those of later slots.
         """
         assert not self._is_broken, "a slot is being folded"
         if settles and self.versions.unstored.is_behind(self.compacted):
@@ -614,13 +614,13 @@ class Space:
 
     @property
     def is_compacting(self) -> bool:
-        """Whether ``compact_step`` still has something to do."""
+        """True while ``compact_step`` has history left to delete."""
         return self.versions.is_compacting(self.compacted)
 
 
 def _without(repeated: set[int], decided: list[T]) -> list[T]:
-    """Return ``decided``, one for each offer of a batch, but for the offers that were decided before."""
-    return [each for index, each in enumerate(decided) if index not in repeated] if repeated else decided
+    """Return ``decided``, which has one item per offer of a batch, without the ``repeated`` offers."""
+    return [item for index, item in enumerate(decided) if index not in repeated] if repeated else decided
 
 
 def _family(reader: Reader, family: bytes) -> list[tuple[bytes, bytes]]:

@@ -1,8 +1,8 @@
-"""What the offers of a slot are decided on. PURE.
+"""The view of the state against which a slot's offers are decided. PURE.
 
-A slot is folded at once, on the space itself. Or it is folded in steps, between which the node does other
-things: then it is decided *aside*, on what lies over the space and shows the slot what it has changed so far,
-and nobody else. All that the slot comes to is put into the space together, at the end.
+A slot is folded either in one call, directly on the key space, or in steps, between which the node does other
+work. In the second case it is folded on an overlay (``Aside``), so its partial changes are visible only to
+the slot itself. All its changes are published to the key space together at the end.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class Ground(Protocol):
 
     @property
     def changed(self) -> Changed:
-        """What the slot has changed so far."""
+        """The keys that the slot has changed so far."""
         ...
 
     @property
@@ -40,7 +40,7 @@ class Ground(Protocol):
 
 
 class Aside:
-    """Lies over a space while a slot is folded in steps."""
+    """An overlay on the key space that holds a slot's changes while it is folded in steps."""
 
     def __init__(
         self, versions: Versions, recent: RecentKeys, lease_table: LeaseTable, compacted: Revision
@@ -53,7 +53,7 @@ class Aside:
 
 
 class _Over:
-    """Versions, and over them those that the slot has made. What is beneath may change its place meanwhile,
+    """The slot's new records, layered over ``Versions``. Between steps the underlying records may move
     from memory to storage and back."""
 
     def __init__(self, versions: Versions, young: dict[bytes, Stored]) -> None:
@@ -67,6 +67,6 @@ class _Over:
     def rows(
         self, start: bytes, end: bytes, rows_max: int, extra: Sequence[bytes] = ()
     ) -> tuple[list[tuple[bytes, Stored]], bytes | None]:
-        found, following = self._versions.rows(start, end, rows_max, extra)
+        rows, following = self._versions.rows(start, end, rows_max, extra)
         young = self.young
-        return [(key, young.get(key, record)) for key, record in found] if young else found, following
+        return [(key, young.get(key, record)) for key, record in rows] if young else rows, following

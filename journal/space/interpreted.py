@@ -1,4 +1,4 @@
-"""Stands in for ``cython`` where that is not installed: says that a module runs as it is read. PURE."""
+"""Stub for the ``cython`` module if Cython is not installed: reports that the code is not compiled. PURE."""
 
 from typing import Final
 

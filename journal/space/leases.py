@@ -1,7 +1,7 @@
 """The leases of the space and the keys bound to them. PURE.
 
-A lease ends by an offer (``LeaseRevoke``), never by a clock that the fold could read: when it is
-over is decided by the leader (``leases``), what is over is decided here.
+A lease ends only through an offer (``LeaseRevoke``); the fold never reads a clock. The leader detects that
+a TTL has expired and proposes the revocation; the fold determines which keys are deleted.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ class Lease:
         self.ttl_ms = ttl_ms
         self.granted_revision = granted_revision
         self.keys: set[bytes] = set()
-        """Bound keys. Sort them before iterating where order can be seen."""
+        """Bound keys. Sort them before iterating if the order is observable."""
 
     def __repr__(self) -> str:
         return (
@@ -33,7 +33,7 @@ class LeaseTable:
     def __init__(self) -> None:
         self.leases: dict[int, Lease] = {}
         self.bindings = 0
-        """Bound keys of all leases together."""
+        """The total number of bound keys over all leases."""
 
     def grant(self, lease: int, ttl_ms: int, revision: int, writes: list[Write]) -> None:
         self.leases[lease] = Lease(ttl_ms, revision)
@@ -41,7 +41,7 @@ class LeaseTable:
         writes.append((key, seal(key, NUMBER.pack(ttl_ms) + NUMBER.pack(revision))))
 
     def revoke(self, lease: int, writes: list[Write]) -> None:
-        """Forget a lease whose keys are unbound already."""
+        """Delete a lease. Its keys must already be unbound."""
         gone = self.leases.pop(lease)
         assert not gone.keys, (lease, gone)
         writes.append((number_key(LEASE, lease), None))
@@ -68,14 +68,14 @@ class LeaseTable:
 
 
 class LeaseDraft(LeaseTable):
-    """The leases as a slot sees them that is folded in steps: ``table`` stays as it is until ``finish``."""
+    """A copy-on-write view of ``table`` for a slot that is folded in steps. ``finish`` publishes it."""
 
     def __init__(self, table: LeaseTable) -> None:
         self.leases = table.leases
         self.bindings = table.bindings
         self._table = table
         self._copies: dict[int, tuple[Lease, Lease]] = {}
-        """(the lease in the table, its copy here), of those whose keys have changed."""
+        """By id, for leases whose keys have changed: (the lease in the table, its copy here)."""
 
     def grant(self, lease: int, ttl_ms: int, revision: int, writes: list[Write]) -> None:
         self._begin()
@@ -88,19 +88,19 @@ class LeaseDraft(LeaseTable):
     def rebind(self, key: bytes, old: int, new: int, writes: list[Write]) -> None:
         self._begin()
         for lease in (old, new):
-            there = self._table.leases.get(lease)
-            if there is not None and self.leases[lease] is there:
-                copy = self.leases[lease] = Lease(there.ttl_ms, there.granted_revision)
-                copy.keys = set(there.keys)
-                self._copies[lease] = there, copy
+            original = self._table.leases.get(lease)
+            if original is not None and self.leases[lease] is original:
+                copy = self.leases[lease] = Lease(original.ttl_ms, original.granted_revision)
+                copy.keys = set(original.keys)
+                self._copies[lease] = original, copy
         super().rebind(key, old, new, writes)
 
     def finish(self) -> None:
-        """Have the table become what this is. A lease that goes on stays the same object: its clock runs."""
-        for lease, (there, copy) in self._copies.items():
+        """Publish the changes. A surviving lease keeps its object identity, so its expiry timer continues."""
+        for lease, (original, copy) in self._copies.items():
             if self.leases.get(lease) is copy:
-                there.keys = copy.keys
-                self.leases[lease] = there
+                original.keys = copy.keys
+                self.leases[lease] = original
         self._table.leases, self._table.bindings = self.leases, self.bindings
 
     def _begin(self) -> None:

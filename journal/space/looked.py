@@ -1,6 +1,6 @@
-"""Which stretches of the key order were looked through already. PURE.
+"""The set of key ranges that have already been scanned. PURE.
 
-One offer may name hundreds of ranges, all over the same keys. Each key is looked at once for all of them.
+One offer can contain hundreds of overlapping ranges. Tracking them lets each key be examined only once.
 """
 
 from __future__ import annotations
@@ -11,35 +11,37 @@ from typing import Final
 from journal.limits import KEY_BYTES_MAX
 
 _TOP: Final = b"\xff" * (KEY_BYTES_MAX + 2)
-"""Behind every key, and every bound that a range may have."""
+"""Sorts after every key and every valid range bound."""
 
 
 class Looked:
-    """Stretches, from a first key to before another one."""
+    """A set of half-open key ranges."""
 
     __slots__ = ("_bounds",)
 
     def __init__(self) -> None:
-        self._bounds: list[bytes] = []  # start, end, start, end, ...: rising, so none touches another
+        self._bounds: list[
+            bytes
+        ] = []  # start, end, start, end, ...: strictly increasing, so ranges never touch
 
     def parts(self, start: bytes, end: bytes) -> list[tuple[bytes, bytes, bool]]:
-        """Return the range in parts, in order: (start, end, whether it was looked through)."""
+        """Split the range into ordered parts: (start, end, whether the part is in the set)."""
         end = end or _TOP
         bounds = self._bounds
         index = bisect_right(bounds, start)
-        found: list[tuple[bytes, bytes, bool]] = []
+        parts: list[tuple[bytes, bytes, bool]] = []
         while start < end:
             stop = min(end, bounds[index]) if index < len(bounds) else end
-            found.append((start, stop, index % 2 == 1))
+            parts.append((start, stop, index % 2 == 1))
             start = stop
             index += 1
-        return found
+        return parts
 
     def has(self, key: bytes) -> bool:
         return bisect_right(self._bounds, key) % 2 == 1
 
     def add(self, start: bytes, end: bytes) -> None:
-        """The range was looked through."""
+        """Add a range, merging it with those that it overlaps or touches."""
         end = end or _TOP
         bounds = self._bounds
         low, high = bisect_left(bounds, start), bisect_right(bounds, end)

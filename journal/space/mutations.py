@@ -1,11 +1,11 @@
-"""Mutations that compute on the value they find: ``adjust``, and ``add``/``remove`` on a set. PURE.
+"""Read-modify-write mutations: ``adjust`` on numbers, and ``add``/``remove`` on a set. PURE.
 
 The value is a msgpack map. It is decoded, changed and packed again with its fields in the order
 they were in, so every node gets the same bytes. Fields that a mutation does not name keep their
 type and value; only their encoding may become msgpack's shortest.
 
-An offer may compute on one large value a thousand times, and each result is part of the history. So a value
-is decoded once for all of them (``Fields``), and of each result only the changed field is packed anew.
+An offer can modify one large value a thousand times, and each result is part of the history. So the value
+is decoded only once (``Fields``), and for each result only the changed field is packed again.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from journal.limits import FOLD_VALUE_BYTES_MAX
 from journal.offers import INT64_MAX, INT64_MIN, Member, Number, Reason
 
 FIELDS_APART_MAX: Final = 64
-"""With more fields a value is packed as a whole each time."""
+"""Maximum number of fields that are packed separately. A larger map is repacked in full each time."""
 
 
 class Refused(Exception):
-    """The mutation cannot be made. Never leaves the fold, which turns it into a receipt."""
+    """A mutation failed. The fold catches this and turns it into a ``Rejected`` verdict."""
 
     def __init__(self, reason: Reason, field: str = "", actual: Number | str | None = None) -> None:
         super().__init__(reason, field, actual)
@@ -34,32 +34,32 @@ class Refused(Exception):
 
 
 class Fields:
-    """The map in a value, as the mutations of one offer change it."""
+    """A decoded map value, updated in place by the mutations of one offer."""
 
     __slots__ = ("_is_packed", "_members", "_parts", "map")
 
     def __init__(self, value: bytes) -> None:
-        """Raises ``Refused`` where it is not a map."""
+        """Decode ``value``. Raises ``Refused`` if it is not a map."""
         self.map = _unpack_map(value)
         self._members: dict[str, set[Member]] = {}
         self._parts: dict[Any, bytes] = {}
-        """What was packed of each field, if there are few."""
+        """The packed form of each field, cached only for small maps."""
         self._is_packed = False
 
     def members(self, field: str) -> tuple[list[Any], set[Member]]:
-        """Return the list in ``field``, and what counts as its members. Whoever changes one changes both."""
-        found = _members_of(self.map, field)
+        """Return the list in ``field`` and the set of its members. The caller must keep the two in sync."""
+        items = _members_of(self.map, field)
         present = self._members.get(field)
         if present is None:
-            present = self._members[field] = set(_plain(found))
-        return found, present
+            present = self._members[field] = set(_plain(items))
+        return items, present
 
     def pack(self, changed: Collection[str], added: Sequence[Member] = ()) -> bytes:
-        """Return the value, of which the fields ``changed`` are not as they were packed last; ``added``: one
-        has only got these at its end. Raises ``Refused``."""
+        """Return the packed value. ``changed``: the fields modified since the last call. ``added``: if given,
+        the only modification was to append these members. Raises ``Refused``."""
         fields, parts = self.map, self._parts
         if not self._is_packed or len(fields) > FIELDS_APART_MAX:
-            self._is_packed = True  # from here on it is known that msgpack can pack all of it
+            self._is_packed = True  # once this has succeeded, every field is known to be packable
             return _pack_map(fields)
         for name, content in fields.items():
             if name not in parts or (name in changed and not added):
@@ -99,7 +99,7 @@ def adjust(
         if name in maximum and not result <= maximum[name]:
             in_bounds = False
         if not in_bounds:
-            # A NaN that somebody put would not be equal to itself in a receipt.
+            # Reported as a string, because a stored NaN would make the verdict unequal to itself.
             raise Refused(Reason.BOUNDS, name, present if isfinite(present) else str(present))
         fields[name] = result
     return value.pack(deltas)
@@ -107,19 +107,19 @@ def adjust(
 
 def set_add(value: Fields, field: str, members: Sequence[Member]) -> bytes:
     """Return ``value`` with ``members`` appended to the list ``field``. Raises ``Refused``."""
-    found, present = value.members(field)
+    items, present = value.members(field)
     for member in members:
         if member in present:
             raise Refused(Reason.SET, field, member)
         present.add(member)
-        found.append(member)
-    value.map[field] = found
+        items.append(member)
+    value.map[field] = items
     return value.pack((field,), members)
 
 
 def set_remove(value: Fields, field: str, members: Sequence[Member]) -> bytes:
     """Return ``value`` without ``members`` in the list ``field``. Raises ``Refused``."""
-    found, present = value.members(field)
+    items, present = value.members(field)
     for member in members:
         if member not in present:
             raise Refused(Reason.SET, field, member)
@@ -127,7 +127,7 @@ def set_remove(value: Fields, field: str, members: Sequence[Member]) -> bytes:
     gone = set(members)
     value.map[field] = [
         member
-        for member in found
+        for member in items
         if (type(member) is not int and type(member) is not str) or member not in gone
     ]
     return value.pack((field,))
@@ -139,10 +139,10 @@ def _plain(members: list[Any]) -> list[Member]:
 
 
 def _members_of(fields: dict[Any, Any], field: str) -> list[Any]:
-    found = fields.get(field, [])
-    if type(found) is not list:
+    items = fields.get(field, [])
+    if type(items) is not list:
         raise Refused(Reason.TYPE, field)
-    return found
+    return items
 
 
 def _unpack_map(value: bytes) -> dict[Any, Any]:

@@ -1,19 +1,19 @@
-"""Older versions whose values the log has: what they were, without them. PURE.
+"""Superseded versions that are stored without their values, because the log already has them. PURE.
 
-The log is kept as far back as history is, so a value that an offer put is on the disk already when
-a later offer puts another in its place. To write it once more, for history, took a third of a node's
-processor time under load. So of the versions that a slot ended one record is kept, a *page*, under the
-last revision of the slot: for each its key, the revision that ended it and its head (``versions``:
-numbers and trail). Its value is that of the commit that made it, and is read back from the log
-like those that tails deliver (``commits``).
+The log is retained as far back as history, so a value is already on disk when a later offer overwrites it.
+Writing it again as history took a third of a node's CPU time under load. So the versions that a slot
+superseded are stored in a single record, a *page*, under the slot's last revision. For each version the page
+has the key, the revision that superseded it and its head (the numbers and the trail; see ``versions``). The
+value is read back from the commit that wrote it, as for tails (``commits``).
 
-**How far the log reaches.** A version is in a page only if it was modified after the *floor* of that
-moment (``Slots.floor``): after where the log begins, or will soon, and within its last ``log_reach_bytes``.
-Others are stored whole, as is one that was deleted, with which its tombstone goes (``versions``), or in whose
-place the key was created anew.
-Nothing that is read at or after the compaction revision ended at or before it. So the log is needed from
-the floor of the first page after the compaction revision on: floors only rise, hence no page behind
-it speaks of an earlier version (``Slots.trim_step``). That is ``log_reach_bytes`` before history at most.
+**Log retention.** A version goes into a page only if it was modified after the current *floor*
+(``Slots.floor``): after the point where the log begins or is about to, and within its last
+``log_reach_bytes``. Other versions are stored in full. So is a version whose key was deleted (compaction
+removes the tombstone together with it; see ``versions``), or deleted and created again.
+A read at or after the compaction revision never sees a version superseded at or before that revision. So the
+log is needed only from the floor of the first page after the compaction revision: floors only increase, hence
+no later page refers to an earlier version (``Slots.trim_step``). That is at most ``log_reach_bytes`` before
+the start of history.
 """
 
 from __future__ import annotations
@@ -45,17 +45,17 @@ from journal.storage.records import (
 from journal.types import Revision, Slot
 
 PlaceOf = Callable[[Revision], tuple[Slot, Revision]]
-"""The slot of a revision that the log reaches back to, and the slot's last revision."""
+"""Maps a revision within the retained log to (its slot, that slot's last revision)."""
 
 KEPT_BYTES_MAX: Final = 16 * 1024 * 1024
-"""Of entries and pages that are kept decoded, and the last one whatever its size."""
+"""Size limit of the cache of decoded entries and pages. The newest item is kept regardless of its size."""
 TOGETHER_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Of versions that ``history`` completes together, so that each entry is decoded for many of them."""
+"""Bytes of versions that ``history`` rebuilds per batch, so that one decoded entry serves many of them."""
 
 
 @dataclass(slots=True)
 class Page:
-    """The versions that one slot ended and that the log has, in the order in which they ended: in columns."""
+    """The versions superseded by one slot whose values are in the log. Columnar, in order of supersession."""
 
     floor: int
     """All of them were modified after this revision."""
@@ -63,21 +63,21 @@ class Page:
     """Bytes of their heads and values."""
     keys: list[bytes]
     ends: list[int]
-    """For each the revision that ended it."""
+    """For each version, the revision that superseded it."""
     heads: list[bytes]
 
     def record(self, last: int) -> tuple[bytes, bytes]:
-        """Return the record of it; ``last`` is the slot's last revision."""
+        """Return the page's storage record; ``last`` is the slot's last revision."""
         key = number_key(ENDED, last)
         return key, seal(key, msgpack.packb([self.floor, self.size, self.keys, self.ends, self.heads]))
 
     def by_end(self) -> dict[tuple[bytes, int], bytes]:
-        """Return the heads by key and the revision that ended them."""
+        """Return the heads, indexed by (key, superseding revision)."""
         return dict(zip(zip(self.keys, self.ends, strict=True), self.heads, strict=True))
 
 
 def unpack_page(key: bytes, sealed: bytes) -> Page:
-    """Raises ``RecordDamaged``."""
+    """Decode a stored page. Raises ``RecordDamaged``."""
     try:
         page = Page(*msgpack.unpackb(unseal(key, sealed)))
         if not len(page.keys) == len(page.ends) == len(page.heads):
@@ -95,7 +95,7 @@ def first_page(reader: Reader, after: int) -> Page | None:
 
 
 class OlderVersions:
-    """Finds versions in pages, and their values in the log. What was read last is kept decoded."""
+    """Looks up versions in pages and their values in the log, with an LRU cache of decoded records."""
 
     def __init__(self, reader: Reader, place_of: PlaceOf) -> None:
         self._reader = reader
@@ -104,7 +104,7 @@ class OlderVersions:
         self._kept_bytes = 0
 
     def head(self, key: bytes, end: int) -> bytes | None:
-        """Return the head of the version of ``key`` that revision ``end`` ended, None if no page has it.
+        """Return the head of the version of ``key`` superseded at revision ``end``; None if no page has it.
 
         Raises ``RecordDamaged``.
         """
@@ -139,17 +139,17 @@ class OlderVersions:
                 if change.value is not None
             }
             self._keep(outcome_key, len(entry), values)
-        found = values.get((key, revision))
-        if found is None:
+        value = values.get((key, revision))
+        if value is None:
             raise RecordDamaged(outcome_key, f"according to it, revision {revision} did not write {key!r}")
-        return found
+        return value
 
     def _find(self, stored_key: bytes) -> dict[tuple[bytes, int], bytes] | None:
-        found = self._kept.get(stored_key)
-        if found is None:
+        cached = self._kept.get(stored_key)
+        if cached is None:
             return None
         self._kept.move_to_end(stored_key)
-        return found[1]
+        return cached[1]
 
     def _keep(self, stored_key: bytes, size: int, decoded: dict[tuple[bytes, int], bytes]) -> None:
         self._kept[stored_key] = size, decoded
@@ -160,8 +160,8 @@ class OlderVersions:
 
 
 def history(view: Reader, start: bytes, compacted: int) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the record of every older version from ``start`` (a key of ``HISTORY``) on, in key order, as if
-    all were stored whole. ``compacted``: what ended at or before it, and is in a page, is left out.
+    """Yield the record of every superseded version from ``start`` (a ``HISTORY`` key) on, in key order, as if
+    all were stored in full. Versions in pages that were superseded at or before ``compacted`` are omitted.
 
     Raises ``RecordDamaged``.
     """
@@ -192,13 +192,13 @@ def _completed(
         for key, end, head in zip(page.keys, page.ends, page.heads, strict=True)
         if end > compacted
     ]
-    versions.sort()  # by the revision that made them: the order of the log
+    versions.sort()  # by modification revision, which is log order
     records: list[tuple[bytes, bytes]] = []
     for modified, stored_key, head in versions:
         if stored_key < start:
             continue
-        is_there = NUMBER.unpack_from(head, 16)[0]
-        payload = head + older.value(stored_key[9:], modified) if is_there else head
+        is_live = NUMBER.unpack_from(head, 16)[0]
+        payload = head + older.value(stored_key[9:], modified) if is_live else head
         records.append((stored_key, seal(stored_key, payload)))
     records.sort()
     yield from records

@@ -1,12 +1,12 @@
-"""Plain offers, and the loops that each of them goes through. PURE.
+"""The fast path: hot loops that validate, propose and apply plain offers. PURE.
 
-An offer is *plain* if it puts one value under one key, without a lease, and demands at most that keys were
-not modified since it read them. Nearly all offers are, and a node decides tens of thousands a second. So each
-of these loops goes as far as the offers are plain and nothing speaks against them. The first of which that is
-not true is for the caller, who knows all of the rules and says why.
+An offer is *plain* if it is a single put without a lease, and its only precondition, if any, is that the keys
+it read are unmodified. Nearly all offers are plain, and a node decides tens of thousands per second. Each
+loop runs while the offers are plain and pass its checks. It leaves the first other offer to the caller, which
+implements the full rules and reports the reason for a rejection.
 
-``make setup`` compiles this module where there is a C compiler: from this very source, with the types in
-``plain.pxd``, so there is one form of the rules. Only what is imported of ``record`` has another in C.
+If a C compiler is available, ``make setup`` compiles this same source with the types in ``plain.pxd``, so the
+rules have one implementation. Only the names imported from ``record`` have a second one, in C.
 """
 
 from __future__ import annotations
@@ -31,14 +31,14 @@ if TYPE_CHECKING:
 IS_COMPILED: Final = bool(cython.compiled)
 _KEY_BYTES_MAX: Final = KEY_BYTES_MAX
 _LABEL_CHARS_MAX: Final = LABEL_BYTES_MAX // 4
-"""So many are within the limit in any script."""
+"""A label of this many characters fits the byte limit even at 4 bytes per character."""
 _INT64_MAX: Final = 2**63 - 1
 
 
 def check(offers: tuple[Any, ...], index: int, low: int, end: int, value_max: int, is_rising: bool) -> int:
-    """The gate's: return the index of the first offer from ``index`` on that is not plain, or breaks a limit.
+    """Validate offers from ``index`` on; return the index of the first that is not plain or exceeds a limit.
 
-    Sequences lie from ``low`` to below ``end``, and rise if ``is_rising``.
+    Sequence numbers must be in ``range(low, end)``, and strictly increasing if ``is_rising``.
     """
     count = len(offers)
     while index < count:
@@ -81,7 +81,7 @@ def changed_read(
 ) -> int:
     """Return the index of the first of ``reads`` that was modified after ``at``; -1 if none was.
 
-    That is what an offer demands of the keys that it has read, for the fold and for whoever looks before it.
+    This is the read-set check, shared by the fold and the leader's early check.
     """
     for index, key in enumerate(reads):
         if (records.get(key) or load(key))[MODIFIED] > at:
@@ -97,8 +97,8 @@ def may_propose(
     writers: dict[bytes, Any],
     keys: list[bytes],
 ) -> bool:
-    """The leader's: whether all ``offers`` are plain (a lease does no harm), and neither what is present nor
-    what is in flight (``writers``, by key) speaks against one. Then their keys are appended to ``keys``."""
+    """Return whether all ``offers`` are plain (here a lease is allowed) and conflict neither with the current
+    state nor with writes in flight (``writers``, by key). If so, append the keys they write to ``keys``."""
     written: list[bytes] = []
     for offer in offers:
         _sequence, _label, at, reads, ranges, expect, mutations = offer
@@ -125,7 +125,7 @@ def accept(
     superseded: list[tuple[bytes, int, Stored]],
     verdicts: list[Any],
 ) -> int:
-    """The fold's: accept the offers from ``index`` on, the first of them at the revision after ``revision``.
+    """Apply the offers from ``index`` on, for the fold. The first gets revision ``revision + 1``.
 
     Returns the index of the first that is not plain, or whose conditions do not hold.
     """
@@ -164,11 +164,10 @@ def end(
     page: Page,
     unstored: dict[bytes, Stored],
 ) -> tuple[int, int]:
-    """The slot's: put versions that it ended into its ``page``, from ``index`` on, and what took their places
-    into ``unstored``.
+    """Add a slot's superseded versions, from ``index`` on, to ``page``, and their successors to ``unstored``.
 
-    That is all for one that an earlier slot made (up to revision ``before``, but after the page's floor) and
-    that a single put ended. Returns the index of the first other one, and how many bytes those before it had.
+    Handles only versions that an earlier slot wrote (after the page's floor, up to revision ``before``) and
+    that a single put superseded. Returns the index of the first other version, and the payload bytes handled.
     """
     floor, keys, ends, heads = page.floor, page.keys, page.ends, page.heads
     size = 0

@@ -1,7 +1,7 @@
-"""The keys that the ranges of one offer reach, as its mutations leave them. PURE.
+"""An index of the keys in one offer's range deletions, kept current as its mutations are staged. PURE.
 
-Part of the fold (``attempt``). Hundreds of ranges of an offer may lie over the same keys: each key is looked
-up once for all of them, and what the offer does to it is noted.
+Used by ``attempt``. An offer can contain hundreds of overlapping ranges. Each key is read only once, and
+the offer's own changes to it are tracked here.
 """
 
 from __future__ import annotations
@@ -19,25 +19,25 @@ from journal.space.work import ROWS_TOGETHER, Steps
 
 
 class Reached:
-    """What was found in the stretches that were looked through."""
+    """The live keys and tombstones in the ranges scanned so far."""
 
     __slots__ = ("_dead", "_gathered", "_live", "_looked", "_others", "_space", "_staged")
 
     def __init__(self, space: Ground, staged: dict[bytes, Stored]) -> None:
-        """``staged``: what the offer has changed so far. It only grows."""
+        """``staged`` holds the offer's changes so far. Keys are only ever added to it."""
         self._space = space
         self._staged = staged
         self._looked = Looked()
         self._live: list[bytes] = []
-        """Keys there that live, sorted..."""
+        """Live keys in the scanned ranges, sorted."""
         self._dead: list[bytes] = []
-        """...and tombstones that count for FOLD_SCAN_RECORDS_MAX."""
+        """Tombstones in the scanned ranges that count towards FOLD_SCAN_RECORDS_MAX, sorted."""
         self._others: list[bytes] = []
-        """Keys that the offer has changed, but for those that it deleted by range; sorted."""
+        """Keys that the offer has changed other than by a range deletion, sorted."""
         self._gathered = 0
 
     def keys_in(self, start: bytes, end: bytes) -> Steps[list[bytes]]:
-        """Return the live keys of the range, sorted. Raises ``Refused`` where it has too many."""
+        """Return the live keys of the range, sorted. Raises ``Refused`` if the range exceeds a limit."""
         live = dead = 0
         self._gather()
         for low, high, is_known in self._looked.parts(start, end):
@@ -51,7 +51,7 @@ class Reached:
         return between(self._live, start, end)
 
     def deleted(self, start: bytes, end: bytes, keys: list[bytes]) -> None:
-        """The offer has deleted ``keys``, which were all that lived in the range."""
+        """Record that the offer deleted ``keys``, which were all the live keys of the range."""
         self._gathered = len(self._staged)
         if keys:
             low = bisect_left(self._live, start)
@@ -64,22 +64,22 @@ class Reached:
             self._dead[low : low + count] = dead
 
     def staged(self, key: bytes, record: Stored) -> None:
-        """The offer has given ``key`` another record."""
+        """Record that the offer staged a new ``record`` for ``key``."""
         if not self._looked.has(key):
             return
-        for keys, is_there in (
+        for keys, belongs in (
             (self._live, record[VERSION] > 0),
             (self._dead, not record[VERSION] and record[MODIFIED] > self._space.compacted),
         ):
-            at = bisect_left(keys, key)
-            was_there = at < len(keys) and keys[at] == key
-            if was_there and not is_there:
-                del keys[at]
-            elif is_there and not was_there:
+            index = bisect_left(keys, key)
+            is_listed = index < len(keys) and keys[index] == key
+            if is_listed and not belongs:
+                del keys[index]
+            elif belongs and not is_listed:
                 insort(keys, key)
 
     def _gather(self) -> None:
-        """Sort in what the offer has changed since the last time."""
+        """Merge the keys staged since the last call into ``_others``."""
         new = len(self._staged) - self._gathered
         if new:
             self._others += islice(reversed(self._staged), new)
@@ -87,9 +87,9 @@ class Reached:
             self._gathered = len(self._staged)
 
     def _look(self, start: bytes, end: bytes, live: int, dead: int) -> Steps[None]:
-        """Look through a part of a range; ``live`` and ``dead`` are in the parts before it.
+        """Scan one part of a range; ``live`` and ``dead`` are the counts in the preceding parts.
 
-        Where there are too many, the rest does not matter."""
+        The scan stops early once a limit is exceeded."""
         space = self._space
         more_live: list[bytes] = []
         more_dead: list[bytes] = []
@@ -112,11 +112,11 @@ class Reached:
                     more_dead.append(key)
             yield len(rows)
         for keys, more in ((self._live, more_live), (self._dead, more_dead)):
-            at = bisect_left(keys, start)
-            keys[at:at] = more
+            index = bisect_left(keys, start)
+            keys[index:index] = more
 
     def _too_many(self, start: bytes) -> Refused:
-        """Return why a range from ``start`` on cannot be deleted: of what it has too many first."""
+        """Return the error for a range from ``start``, naming the first limit it exceeds in key order."""
         live = self._live[bisect_left(self._live, start) + FOLD_DELETE_RANGE_KEYS_MAX :][:1]
         dead = self._dead[bisect_left(self._dead, start) + FOLD_SCAN_RECORDS_MAX :][:1]
         is_live = not dead or (bool(live) and live < dead)

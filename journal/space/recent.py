@@ -6,10 +6,10 @@ changed since. This keeps them in sorted runs, one for each slot, merged as they
 of an LSM tree), so a check is a few bisections however many slots there are.
 
 Two properties matter more than speed. The check is exact: a run may hold keys older than ``at``,
-so each candidate's true modification revision is asked for. And how far back it reaches (``floor``)
-is the same on every node, before and after a restart, because the choice between this and a scan of
-the space decides at which size a range is refused. So compaction does not move ``floor``. It only frees
-the keys, because an ``at`` before it is rejected without asking here.
+so each candidate's actual modification revision is looked up. And the oldest revision covered (``floor``)
+is the same on every node, before and after a restart, because the choice between this index and a scan
+determines the size at which a range is rejected. So compaction does not move ``floor``. It only frees
+the keys, because an ``at`` below the compaction revision is rejected without consulting this index.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ from journal.space.work import OPERATION, Steps
 from journal.types import Slot
 
 SLOT_BYTES = 64
-"""What a slot costs beside its keys."""
+"""Bytes charged per slot in addition to its keys."""
 
 RUNS_UNMERGED = 24
-"""So many runs are looked through before it is worth merging some."""
+"""Runs are merged once a check would have to search this many."""
 
 KEYS_TOGETHER = 1_024
-"""Keys that are asked for their revision in one step."""
+"""Keys whose revision is looked up per step."""
 
 
 class _Run:
@@ -50,20 +50,20 @@ class _Run:
 
 
 class RecentKeys:
-    """Which keys changed after any revision >= ``floor``."""
+    """An index of the keys that changed after any given revision >= ``floor``."""
 
     def __init__(self, floor: int = 0) -> None:
         self.floor = floor
         """The oldest ``at`` that can be answered from here."""
         self._slots = array("Q")  # three numbers for each: the slot, the revision after it, packed bytes
-        self._first = 0  # the numbers before this index are of slots that are forgotten
+        self._first = 0  # the numbers before this index belong to evicted slots
         self._bytes = 0
         self._runs: deque[_Run] = deque()  # oldest first
 
     def add(self, slot: Slot, last: int, keys: list[bytes], size: int) -> list[Slot]:
         """Note that ``slot`` changed ``keys`` (``size`` bytes packed) and ended at revision ``last``.
 
-        Returns the slots that are forgotten for it, maybe ``slot`` itself.
+        Returns the slots evicted to stay within the size limit, possibly including ``slot`` itself.
         """
         size += SLOT_BYTES
         slots = self._slots
@@ -84,7 +84,7 @@ class RecentKeys:
         return dropped
 
     def free_up_to(self, revision: int) -> None:
-        """Free the keys of changes up to ``revision``: no ``at`` before it will be asked about."""
+        """Free the keys of changes up to ``revision``. No later query has an ``at`` below it."""
         runs = self._runs
         while runs and runs[0].last <= revision:
             runs.popleft()
@@ -101,8 +101,8 @@ class RecentKeys:
         if len(runs) > RUNS_UNMERGED and runs[-RUNS_UNMERGED].last > at:
             self._merge()
             runs = self._runs
-        found: bytes | None = None
-        looked = 0
+        lowest: bytes | None = None
+        examined = 0
         for run in reversed(runs):
             if run.last <= at:
                 break
@@ -111,15 +111,15 @@ class RecentKeys:
             stop = bisect_left(keys, end) if end else len(keys)
             for index in range(bisect_left(keys, start), stop):
                 key = keys[index]
-                if found is not None and key >= found:
+                if lowest is not None and key >= lowest:
                     break
                 if modified(key) > at:
-                    found = key
+                    lowest = key
                     break
-                looked += 1
-                if looked % KEYS_TOGETHER == 0:
+                examined += 1
+                if examined % KEYS_TOGETHER == 0:
                     yield KEYS_TOGETHER // OPERATION
-        return found
+        return lowest
 
     def _merge(self) -> None:
         """Merge runs until each is at least twice as long as the next newer one."""

@@ -1,6 +1,6 @@
 """One version of a key as it is stored: its numbers, its trail and its value. PURE.
 
-What the numbers and the trail mean is said in ``versions``.
+See ``versions`` for the meaning of the numbers and the trail.
 """
 
 from __future__ import annotations
@@ -12,19 +12,19 @@ from journal.errors import RecordDamaged
 from journal.storage.records import NUMBER, unseal
 
 Stored = tuple[int, int, int, int, bytes, int]
-"""A record in memory. A plain tuple, as the fold makes one for every mutation; its fields have names:"""
+"""A record in memory. A plain tuple, because the fold creates one per mutation. Its indexes follow."""
 CREATED: Final = 0
 """The revision that created the key."""
 MODIFIED: Final = 1
-"""The revision that made this version; of a key that is not there the tombstone's, or 0."""
+"""The revision that wrote this version. For an absent key: the tombstone's revision, or 0."""
 VERSION: Final = 2
-"""How often the key was modified since it was created, counted from 1; 0: it is not there."""
+"""The key's version number: 1 at creation, incremented by each modification; 0 if the key is absent."""
 BOUND_TO: Final = 3
 """The lease, or 0."""
 PAYLOAD: Final = 4
-"""What is stored: ``HEAD``, trail and value."""
+"""The stored bytes: ``HEAD``, trail and value."""
 ORDINAL: Final = 5
-"""Which record of its key it is (``versions``)."""
+"""The record's position among all records of its key, counted from 1 (``versions``)."""
 
 HEAD: Final = Struct(">QQQQQ")  # create, modified, version, lease, ordinal
 HEAD_BYTES: Final = HEAD.size
@@ -32,12 +32,12 @@ ABSENT: Final[Stored] = (0, 0, 0, 0, b"", 0)
 
 
 def decode(stored_key: bytes, sealed: bytes) -> Stored:
-    """Return the record in a sealed value. Raises ``RecordDamaged``."""
+    """Verify the checksum of a stored value and return its record. Raises ``RecordDamaged``."""
     payload = unseal(stored_key, sealed)
     if len(payload) >= HEAD_BYTES:
         record = parse(payload)
         if record[ORDINAL] and len(payload) >= HEAD_BYTES - 8 + 8 * record[ORDINAL].bit_count():
-            return record  # its trail is there: ``plain`` copies it unseen
+            return record  # the trail is complete; ``plain`` copies it without a bounds check
     raise RecordDamaged(stored_key, "it is too short to hold a version")
 
 
@@ -46,11 +46,11 @@ def succeed(
 ) -> Stored:
     """Return the record that follows ``old``, the key's record before this revision.
 
-    The fold's hot loop does the same inline for a plain put.
+    ``plain.pxd`` has a C version for the fold's hot loop.
     """
     ordinal, trail = old[ORDINAL], b""
     if not old[VERSION] and old[MODIFIED] <= compacted:
-        ordinal = 0  # a tombstone that may be gone elsewhere: nothing to go on from
+        ordinal = 0  # other nodes may have compacted this tombstone, so the count restarts
     elif ordinal & 1:
         trail = old[PAYLOAD][HEAD_BYTES : HEAD_BYTES + 8 * (ordinal & (ordinal + 1)).bit_count()]
     else:

@@ -1,4 +1,4 @@
-"""Reads the key space page by page, in columns (``journal.pages``): storage, and what is younger. PURE."""
+"""Paginated range reads in columnar form (``journal.pages``), merging storage with newer records. PURE."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ from journal.storage.records import CHECKSUM_BYTES, CURRENT
 
 HEAD_NUMBERS: Final = HEAD_BYTES // 8
 SEALED_WORDS: Final = (CHECKSUM_BYTES + HEAD_BYTES) // 4
-"""What a record in storage begins with, checksum and ``HEAD``, in words of 4 bytes."""
+"""Size of a stored record's prefix (checksum and ``HEAD``), in 4-byte words."""
 NOTHING: Final = bytes(HEAD_BYTES)
-"""In the place of a payload: there is no record."""
+"""Placeholder payload for a key without a record."""
 SEALED_BYTES: Final = len(CURRENT) + CHECKSUM_BYTES + HEAD_BYTES
-"""What a record takes in storage beside its key, trail and value."""
+"""Storage overhead of a record, in addition to its key, trail and value."""
 VALUE_START: Final = [0, *(HEAD_BYTES + 8 * count for count in range(64))]
-"""Where in a payload the value starts, by the number of one bits in the ordinal."""
+"""Offset of the value in a payload, indexed by the number of one bits in the ordinal."""
 
 ROWS_TOGETHER_MAX: Final = 64
-"""Records taken from storage at once: what may be read too much, where large ones follow small ones."""
+"""Maximum records per read from storage. It bounds the over-read when large records follow small ones."""
 
 _without_checksum = itemgetter(slice(CHECKSUM_BYTES, None))
 _without_family = itemgetter(slice(len(CURRENT), None))
@@ -35,16 +35,16 @@ _without_family = itemgetter(slice(len(CURRENT), None))
 def read_page(
     versions: Versions, start: bytes, end: bytes, at: int, limit_keys: int, limit_bytes: int
 ) -> tuple[Page, bytes | None]:
-    """Return what ``Space.page`` promises, as of ``at``, which can be read."""
+    """Implement ``Space.page``. The caller has checked that revision ``at`` is readable."""
     page = Page()
     following: bytes | None = start
-    looks = 4 * limit_keys + 1000
+    rows_left = 4 * limit_keys + 1000
     rows_max, rows_min = limit_keys, 16
-    while following is not None and len(page) < limit_keys and looks > 0:
-        rows = _current_rows(versions, following, end, min(rows_max, looks), limit_bytes)
+    while following is not None and len(page) < limit_keys and rows_left > 0:
+        rows = _current_rows(versions, following, end, min(rows_max, rows_left), limit_bytes)
         _step_back(versions, rows, at, limit_bytes)
         following = rows.following
-        looks -= len(rows.keys)
+        rows_left -= len(rows.keys)
         more = rows.page()
         limit_bytes -= more.size()
         if limit_bytes < 0:
@@ -53,12 +53,12 @@ def read_page(
         page.extend(more)
         if limit_bytes < 0 or (rows.are_heavy and page):
             break
-        rows_max, rows_min = max(limit_keys - len(page), rows_min), 2 * rows_min  # so many are deleted
+        rows_max, rows_min = max(limit_keys - len(page), rows_min), 2 * rows_min  # grows to skip tombstones
     return page, page.cut(limit_keys) or following
 
 
 class _Rows:
-    """Rows of the key space, in key order: records that are live at some revision, or not."""
+    """Rows of the key space in key order, including tombstones."""
 
     __slots__ = ("are_heavy", "following", "heads", "keys", "payloads")
 
@@ -69,23 +69,23 @@ class _Rows:
         self.following: bytes | None = None
         """The next key of the range, if there are more."""
         self.are_heavy = False
-        """Whether there are no more because of their bytes."""
+        """True if the rows were cut off by the byte limit."""
 
     def cut(self, count: int, *, are_heavy: bool) -> None:
-        """Keep the first ``count`` rows of more."""
+        """Truncate to the first ``count`` rows. There must be more than that."""
         self.are_heavy = are_heavy
         self.following = self.keys[count]
         del self.keys[count:], self.payloads[count:], self.heads[HEAD_NUMBERS * count :]
 
     def replace(self, index: int, record: Stored) -> None:
-        """Put ``record`` in the place of a row's."""
+        """Replace the record of row ``index``."""
         self.payloads[index] = record[PAYLOAD] or NOTHING
         self.heads[HEAD_NUMBERS * index : HEAD_NUMBERS * (index + 1)] = array(
             "Q", HEAD.unpack_from(self.payloads[index])
         )
 
     def page(self) -> Page:
-        """Return the live ones."""
+        """Return the live rows as a page."""
         keys, payloads, heads = self.keys, self.payloads, self.heads
         versions = heads[2::HEAD_NUMBERS]
         if 0 in versions:
@@ -100,55 +100,55 @@ class _Rows:
 
 
 def _heads(payloads: list[bytes]) -> bytes:
-    """Return what payloads begin with, one after the other: it is shorter where one of them is too short."""
+    """Return the concatenated ``HEAD`` prefixes of ``payloads``. A truncated payload shortens the result."""
     return b"".join([payload[:HEAD_BYTES] for payload in payloads])
 
 
 def _current_rows(versions: Versions, start: bytes, end: bytes, rows_max: int, bytes_max: int) -> _Rows:
-    """Return the present rows of the range: ``rows_max`` at most, and one or what ``bytes_max`` holds."""
+    """Return current rows of the range: at most ``rows_max`` and ``bytes_max``, but at least one row."""
     stored_keys, values, is_heavy = _stored_rows(versions.stored(start, end), rows_max, bytes_max)
     rows = _decoded(stored_keys, values)
     if is_heavy or len(values) > rows_max:
-        # The one too many was decoded as well: a scan goes on from its key.
+        # The extra row was verified too, because the scan continues from its key.
         rows.cut(len(values) - 1, are_heavy=is_heavy)
     changed = versions.news(start, end if rows.following is None else rows.following, rows.keys)
     return _overlaid(versions, rows, changed, rows_max) if changed else rows
 
 
 def _stored_rows(
-    found: Iterator[tuple[bytes, bytes]], rows_max: int, bytes_max: int
+    records: Iterator[tuple[bytes, bytes]], rows_max: int, bytes_max: int
 ) -> tuple[list[bytes], list[bytes], bool]:
-    """Return keys and values of storage: one more than ``rows_max``, or one more than ``bytes_max`` holds
-    (two at least), or as many as there are; and whether it was the bytes that ended it.
+    """Return stored keys and values, and whether the byte limit ended the read. If the range has enough rows,
+    the result has one more than ``rows_max``, or one more than fits in ``bytes_max`` (at least two).
 
-    They are taken many together, as there is room for if they are as large as those before them.
+    Rows are read in batches, sized on the assumption that they are as large as the preceding rows.
     """
     stored_keys: list[bytes] = []
     values: list[bytes] = []
-    room, together = bytes_max, 1
-    while some := tuple(zip(*islice(found, min(together, rows_max + 1 - len(values))), strict=True)):
-        keys, more = some
+    bytes_left, batch_size = bytes_max, 1
+    while batch := tuple(zip(*islice(records, min(batch_size, rows_max + 1 - len(values))), strict=True)):
+        keys, more = batch
         size = max(0, sum(map(len, keys)) + sum(map(len, more)) - SEALED_BYTES * len(keys))
-        if size <= room:
+        if size <= bytes_left:
             stored_keys += keys
             values += more
-            room -= size
-            together = min(ROWS_TOGETHER_MAX, 1 + room * len(values) // (bytes_max - room + 1))
+            bytes_left -= size
+            batch_size = min(ROWS_TOGETHER_MAX, 1 + bytes_left * len(values) // (bytes_max - bytes_left + 1))
             continue
         for stored_key, value in zip(keys, more, strict=True):
             stored_keys.append(stored_key)
             values.append(value)
-            room -= len(stored_key) + len(value) - SEALED_BYTES
-            if room < 0 and len(values) > 1:
+            bytes_left -= len(stored_key) + len(value) - SEALED_BYTES
+            if bytes_left < 0 and len(values) > 1:
                 return stored_keys, values, True
-        together = 1
+        batch_size = 1
     return stored_keys, values, False
 
 
 def _decoded(stored_keys: list[bytes], values: list[bytes]) -> _Rows:
     """Return storage's records as rows. Raises ``RecordDamaged``.
 
-    It is ``versions.decode`` of each, and each checksum is compared, but in loops that run in C.
+    Equivalent to ``record.decode`` on each record, including the checksum, but the loops run in C.
     """
     payloads = list(map(_without_checksum, values))
     heads = b"".join([value[: CHECKSUM_BYTES + HEAD_BYTES] for value in values])
@@ -164,23 +164,23 @@ def _decoded(stored_keys: list[bytes], values: list[bytes]) -> _Rows:
 
 
 def _overlaid(versions: Versions, stored: _Rows, changed: set[bytes], rows_max: int) -> _Rows:
-    """Return ``stored`` with the news of ``changed``, keys of the same stretch."""
-    found = dict(zip(stored.keys, stored.payloads, strict=True))
+    """Return ``stored`` merged with the current records of ``changed``, which are keys of the same range."""
+    by_key = dict(zip(stored.keys, stored.payloads, strict=True))
     keys = sorted(changed.union(stored.keys))
     following = stored.following
     if len(keys) > rows_max:
         following = keys[rows_max]
         del keys[rows_max:]
     for key in changed.intersection(keys):
-        found[key] = versions.current(key)[PAYLOAD] or NOTHING
-    payloads = [found[key] for key in keys]
+        by_key[key] = versions.current(key)[PAYLOAD] or NOTHING
+    payloads = [by_key[key] for key in keys]
     rows = _Rows(keys, payloads, _heads(payloads))
     rows.following, rows.are_heavy = following, stored.are_heavy
     return rows
 
 
 def _step_back(versions: Versions, rows: _Rows, at: int, bytes_max: int) -> None:
-    """Put in place of each record that is newer than ``at`` the one that the key had then."""
+    """Replace each record that is newer than ``at`` with the key's record as of ``at``."""
     mods = rows.heads[1::HEAD_NUMBERS]
     if max(mods, default=0) <= at:
         return
@@ -189,5 +189,5 @@ def _step_back(versions: Versions, rows: _Rows, at: int, bytes_max: int) -> None
             rows.replace(index, versions.at(rows.keys[index], parse(rows.payloads[index]), at))
             bytes_max -= len(rows.payloads[index])
             if bytes_max < 0 and index + 1 < len(rows.keys):
-                rows.cut(index + 1, are_heavy=True)  # what is small now may have been large
+                rows.cut(index + 1, are_heavy=True)  # older versions can be larger than current ones
                 return

@@ -1,34 +1,33 @@
-"""Exactly once: which offer ids were decided, and how. PURE.
+"""Client sessions for exactly-once semantics: the verdicts of the offer ids already decided. PURE.
 
-A session is what the space remembers of one client: the *floor* (every sequence below it was
-answered, and its verdict read), and the verdicts of the sequences above it. A repeated id gets
-its first verdict. (Viewstamped Replication Revisited, section 4.1, keeps one request a client; a
-window of them lets a client keep many offers in flight.)
+A session holds one client's *floor* (the client has acknowledged the verdict of every sequence number below
+it) and the verdicts of the sequence numbers from there on. A repeated id gets its original verdict.
+(Viewstamped Replication Revisited, section 4.1, keeps one request per client; a window of them lets a
+client keep many offers in flight.)
 
-Memory is bounded: by the window of each client, by the number of clients, by how long one may
-be idle, and by the bytes of all verdicts together. Past a bound the client that has been idle
-longest is forgotten, and then the *forgotten floor* keeps the promise: an offer of a client that
-is not known, first sent when the journal stood at ``base`` or earlier than that floor, may have
-been decided in the forgotten past; it is refused as ``Expired``, never applied a second time.
+Memory is bounded by each client's window, the number of clients, their idle time, and the total bytes of
+all verdicts. When a bound is exceeded, the longest-idle session is evicted, and the *forgotten floor*
+preserves the guarantee. An offer's ``base`` is the journal revision that its client knew when it first sent
+it. If the client has no session and ``base`` is below the forgotten floor, an evicted session may have
+decided the offer, so it is refused as ``Expired`` and never applied a second time.
 
-    Why it holds: an offer is folded at a revision >= its base, and the session's ``revision`` is
-    raised to that. When the session is forgotten the floor rises above the session's revision,
-    hence above the base of every offer that it ever decided. A client that comes back gets a new
-    session, which knows nothing of the old one: it remembers the forgotten floor that it was
-    opened above (``opened``), and offers whose base is below that stay expired. Else a late copy
-    of an offer that the old session had decided would be taken for a new one.
+    Proof: an offer is folded at a revision >= its base, and the session's ``revision`` is raised to that.
+    Eviction raises the forgotten floor above the session's revision, hence above the base of every offer
+    that the session decided. A returning client gets a new session without the old verdicts. That session
+    records the forgotten floor at its creation (``opened``), and offers whose base is below it stay
+    expired. Otherwise a delayed duplicate of an offer that the old session decided would be treated as new.
 
-    Why not lower: a client that was rejected last may be forgotten at the present revision, and
-    then the floor is above every base that anybody can know, until the next commit. To let a base
-    of the present revision pass is tempting: what was accepted has a lower one, and what was
-    rejected would meet the same keys again. But the same id need not bring the same offer. Who
-    gives up on an offer sends a withdrawal under its id, which is rejected, and is told that the
-    offer is not in the history and never will be; with its session forgotten, only the floor
-    keeps a late copy of the offer itself from being applied. So the floor stays, and the leader
-    brings the revision up to it (``journal.node.floor``).
+    Why the floor cannot be lower: a client whose last offer was rejected can be evicted at the current
+    revision, and then the floor is above every possible base until the next commit. It may seem safe to
+    admit a base equal to the current revision: an accepted offer has a lower base, and a rejected one would
+    be checked against the same keys again. But the same id need not carry the same offer. A client that
+    abandons an offer sends a withdrawal under its id. The withdrawal is rejected, which guarantees to the
+    client that the offer is not in the history and never will be. Once the session is evicted, only the floor
+    prevents a delayed copy of the original offer from being applied. So the floor stays, and the leader
+    advances the revision up to it (``journal.node.floor``).
 
-One record a batch, under (client, slot, batch), holds the verdicts that it decided, and the
-state of the session after it. Records go as the floor passes them; the newest stays.
+Each batch has one record, under (client, slot, batch), with its verdicts and the session's state after it.
+Records are deleted as the session's floor passes them; the newest is kept.
 """
 
 from __future__ import annotations
@@ -51,8 +50,8 @@ _PLACE = Struct(">QI")  # slot, batch
 
 
 class _Chunk:
-    """The verdicts that one batch decided. Ranges stand for lists where they can: most batches
-    are consecutive sequences, all accepted, at consecutive revisions, and cost no memory."""
+    """The verdicts of one batch. Ranges replace lists if possible: most batches have consecutive
+    sequence numbers, all accepted at consecutive revisions, and so take constant memory."""
 
     __slots__ = ("last", "record", "sequences", "size", "verdicts")
 
@@ -67,14 +66,14 @@ class _Chunk:
 
 
 class Session:
-    """One client. ``last``: the highest sequence seen; none above it has been decided."""
+    """One client's session. ``last`` is the highest sequence number seen; none above it is decided."""
 
     __slots__ = ("_dense", "_firsts", "_sparse", "chunks", "floor", "last", "opened", "revision", "size")
 
     def __init__(self, floor: int, opened: int) -> None:
         self.floor = floor
         self.opened = opened
-        """The forgotten floor when this session began: an offer of an older base may be of one before it."""
+        """The forgotten floor at creation. An offer with a lower base may belong to an earlier session."""
         self.last = -1
         self.revision = 0
         self.size = 0
@@ -122,7 +121,7 @@ class Session:
 
 
 class Sessions:
-    """All clients that are remembered, longest idle first."""
+    """All client sessions, longest idle first."""
 
     def __init__(self, forgotten_floor: int = 0) -> None:
         self.forgotten_floor = forgotten_floor
@@ -139,8 +138,8 @@ class Sessions:
         return self._sessions.get(client)
 
     def find(self, client: bytes, sequence: int, base: int | None = None) -> Verdict | None:
-        """Return what is known of an offer id. With ``base``, ``EXPIRED`` where the id may belong to
-        a forgotten past."""
+        """Return the verdict of an offer id, or None. With ``base``, return ``EXPIRED`` if an evicted
+        session may have decided it."""
         session = self._sessions.get(client)
         verdict: Verdict | None = None
         oldest = self.forgotten_floor
@@ -150,10 +149,10 @@ class Sessions:
             return EXPIRED
         return verdict
 
-    # -- the fold's side --------------------------------------------------------
+    # -- used by the fold -------------------------------------------------------
 
     def forget_idle(self, revision: int, writes: list[Write]) -> None:
-        """Forget the clients that offered nothing for ``FOLD_SESSION_IDLE_REVISIONS_MAX`` revisions."""
+        """Evict the sessions that have been idle for ``FOLD_SESSION_IDLE_REVISIONS_MAX`` revisions."""
         oldest = revision - FOLD_SESSION_IDLE_REVISIONS_MAX
         while self._sessions:
             client, session = next(iter(self._sessions.items()))
@@ -162,7 +161,7 @@ class Sessions:
             self._forget(client, writes)
 
     def open(self, client: bytes, acked: int, base: int, writes: list[Write]) -> Session | None:
-        """Return the session for a batch of ``client``; None where only what ``find`` knows may be told."""
+        """Return the session for a batch; None if ``base`` is too old, so that only ``find`` may answer."""
         session = self._sessions.get(client)
         if session is None:
             if base < self.forgotten_floor:
@@ -191,10 +190,10 @@ class Sessions:
         verdicts: Sequence[Verdict],
         writes: list[Write],
     ) -> None:
-        """Remember what a batch decided: ``verdicts`` of the rising ``sequences``.
+        """Record a batch's ``verdicts``, one for each of the increasing ``sequences``.
 
-        ``place`` is (slot, index of the batch); ``last`` the batch's highest sequence, decided
-        now or before; ``revision`` the journal's after the batch.
+        ``place`` is (slot, index of the batch); ``last`` is the batch's highest sequence number, whether
+        decided now or earlier; ``revision`` is the journal's revision after the batch.
         """
         session = self._sessions.pop(client)
         self._sessions[client] = session  # now the least idle
@@ -233,9 +232,9 @@ class Sessions:
     # -- restoring --------------------------------------------------------------
 
     def restore(self, records: list[tuple[bytes, bytes]]) -> None:
-        """Rebuild from all session records: (record key, unsealed payload)."""
-        found = sorted((_place_of(key), key, payload) for key, payload in records)
-        for (client, _slot, _batch), key, payload in sorted(found, key=lambda item: item[0][1:]):
+        """Rebuild from all session records: (record key, verified payload)."""
+        rows = sorted((_place_of(key), key, payload) for key, payload in records)
+        for (client, _slot, _batch), key, payload in sorted(rows, key=lambda item: item[0][1:]):
             try:
                 floor, last, revision, sequences, is_dense, verdicts, opened = msgpack.unpackb(payload)
                 chunk = _restored(key, sequences, is_dense, verdicts, len(payload))
@@ -257,7 +256,7 @@ def _compress(sequences: Sequence[int], verdicts: Sequence[Verdict]) -> tuple[ra
     first, last = sequences[0], sequences[-1]
     dense = range(first, last + 1) if last - first + 1 == count else None
     first_verdict, last_verdict = verdicts[0], verdicts[-1]
-    # The accepted offers of one batch have consecutive revisions: as many as offers means all of them.
+    # A batch's accepted offers have consecutive revisions, so a span of ``count`` means all were accepted.
     if type(first_verdict) is int and type(last_verdict) is int and last_verdict - first_verdict + 1 == count:
         return dense, first_verdict
     return dense, 0

@@ -1,8 +1,8 @@
-"""What the fold recorded about each slot: its outcome, its place in the chain, its revisions. PURE.
+"""Per-slot results of the fold: the outcome record, the hash chain and the revisions. PURE.
 
-An outcome record and the entry in the log are, together, all that tails need, and all that shows
-that two nodes folded the same. Both are kept for the slots from ``first`` on; ``trim_step`` lets the
-oldest go when nobody is served from them any more.
+A slot's outcome record and its log entry are enough to serve tails and to verify that two nodes folded
+identically. Both are retained for the slots from ``first`` on; ``trim_step`` deletes the oldest once no
+reader needs them.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from journal.types import Revision, Slot
 
 CHAIN_START: Final = bytes(32)
 SLOTS_IN_MEMORY: Final = 65_536
-"""Of so many slots at least that were folded since the start it is known at once what was made in them."""
+"""Minimum number of recent slots, folded since startup, whose revisions are indexed in memory."""
 
 HASHED_TOGETHER_BYTES: Final = 1024 * 1024
 
@@ -34,8 +34,8 @@ _SLOT_AND_LENGTH = Struct(">QQ")
 
 
 def chain_link(before: bytes, revisions: tuple[int, int], slot: Slot, entry: bytes, decided: bytes) -> bytes:
-    """Return the chain after ``slot``: a hash over the chain ``before`` it, the journal's revisions before
-    and after it, its entry, and what was ``decided``."""
+    """Return the chain hash after ``slot``. It covers the previous hash (``before``), the journal's revisions
+    before and after the slot, the entry, and the packed decisions (``decided``)."""
     link = sha256(OUTCOME_HEAD.pack(before, *revisions))
     link.update(_SLOT_AND_LENGTH.pack(slot, len(entry)))
     link.update(entry)
@@ -46,7 +46,7 @@ def chain_link(before: bytes, revisions: tuple[int, int], slot: Slot, entry: byt
 def chain_link_in_steps(
     before: bytes, revisions: tuple[int, int], slot: Slot, entry: bytes, decided: bytes
 ) -> Steps[bytes]:
-    """Like ``chain_link``, where very much may have been ``decided``."""
+    """Like ``chain_link``, but incrementally, for a very large ``decided``."""
     link = sha256(OUTCOME_HEAD.pack(before, *revisions))
     link.update(_SLOT_AND_LENGTH.pack(slot, len(entry)))
     link.update(entry)
@@ -57,7 +57,7 @@ def chain_link_in_steps(
 
 
 class Folded(Protocol):
-    """The space that the slots are of: where it stands, and where the records are."""
+    """The part of ``Space`` that ``Slots`` needs: its position and its storage."""
 
     @property
     def applied(self) -> Slot: ...
@@ -83,20 +83,20 @@ class Slots:
 
     def __init__(self, space: Folded) -> None:
         self.first = Slot(1)
-        """The first slot that the log, and what was recorded about its outcome, reaches back to."""
+        """The first slot whose log entry and outcome record are retained."""
         self.base = Revision(0)
         """The journal's revision before it."""
         self._let_go = Revision(0)
-        """The log up to here is going, in steps."""
+        """The log up to this revision is being trimmed incrementally."""
         self._lately = Stretch(Slot(1), Revision(0))
         self._space = space
         self._trim_before: tuple[Revision, Slot] | None = None
 
     def restore(self) -> None:
-        """Find out how far the records reach back."""
+        """Find the first retained slot in storage."""
         reader = self._space.reader
         self.first = Slot(self._space.applied + 1)
-        begin = number_key(OUTCOME, trimmed_slot(reader) + 1)  # LevelDB would pass over each removal before
+        begin = number_key(OUTCOME, trimmed_slot(reader) + 1)  # avoids scanning LevelDB's deletion markers
         self.base = self._space.revision
         self._lately = Stretch(self.first, self.base)
         for key, sealed in reader.iterate(begin, family_end(OUTCOME)):
@@ -105,36 +105,36 @@ class Slots:
             break
 
     def folded(self, revision: Revision, entry_bytes: int) -> None:
-        """Another slot is folded, all but for the end of it: ``revision`` is the journal's after it."""
+        """Record the next slot, just before its fold completes. It ends at ``revision``."""
         self._lately.append(revision, entry_bytes)
         if len(self._lately) >= 2 * SLOTS_IN_MEMORY:
             self._lately.forget(SLOTS_IN_MEMORY)
 
     def floor(self, bytes_max: int) -> Revision:
-        """Return a revision after which the log is kept for now, and its entries take ``bytes_max`` at most.
+        """Return a revision after which the log is currently retained and totals at most ``bytes_max``.
 
-        It only rises. What was folded before the start counts as too much.
+        The result never decreases. Entries folded before startup count as exceeding the limit.
         """
         return max(self.base, self._let_go, self._lately.floor(bytes_max))
 
     def retained_from(self, slots: int, bytes_max: int) -> Slot:
-        """Return the first of the last ``slots``, or a later one from which on entries take ``bytes_max``.
+        """Return the first slot to retain in order to keep at most ``slots`` slots and ``bytes_max`` bytes.
 
-        What was folded before the start counts as nothing.
+        Entries folded before startup count as zero bytes.
         """
         return Slot(max(self._space.applied - slots + 1, self._lately.within(bytes_max)))
 
     def outcome(self, slot: Slot) -> bytes | None:
-        """Return what the fold recorded about ``slot``; None if that is trimmed or not folded."""
-        found = self._space.versions.outcome(slot)
-        if found is None and 0 < slot <= self._space.applied:
+        """Return the outcome record of ``slot``; None if it is trimmed or not yet folded."""
+        outcome = self._space.versions.outcome(slot)
+        if outcome is None and 0 < slot <= self._space.applied:
             key = number_key(OUTCOME, slot)
             sealed = self._space.reader.get(key)
-            found = None if sealed is None else unseal(key, sealed)
-        return found
+            outcome = None if sealed is None else unseal(key, sealed)
+        return outcome
 
     def chain_at(self, slot: Slot) -> bytes | None:
-        """Return the chain after ``slot``, to compare nodes by; None if it is not known here."""
+        """Return the chain hash after ``slot``, for comparing nodes; None if this node does not have it."""
         if slot == 0:
             return CHAIN_START
         if slot == self._space.applied:
@@ -143,7 +143,7 @@ class Slots:
         return None if record is None else outcome_head(record).chain
 
     def vouches(self, slot: Slot, entry: bytes) -> bool | None:
-        """Whether ``entry`` is what was folded in ``slot``, by the chain; None if that is not known here."""
+        """Return whether the chain confirms that ``entry`` was folded in ``slot``; None if unknown."""
         before = self.chain_at(Slot(slot - 1))
         outcome = self.outcome(slot)
         if before is None or outcome is None:
@@ -155,7 +155,7 @@ class Slots:
     def of_revision(self, revision: Revision) -> Slot:
         """Return the slot in which the offer of ``revision`` (1 or above) was accepted.
 
-        Raises ``RevisionInFuture``, or ``RevisionCompacted`` where the log does not reach back.
+        Raises ``RevisionInFuture``, or ``RevisionCompacted`` if the log has been trimmed past it.
         """
         return self.place_of(revision)[0]
 
@@ -184,19 +184,19 @@ class Slots:
         return outcome_head(record).after
 
     def trim_step(self, keep_from: Slot, slots_max: int) -> list[Write]:
-        """Return removals of log and outcome records that nobody is served from any more.
+        """Return deletions of the log entries and outcome records of up to ``slots_max`` obsolete slots.
 
-        Those of slots whose revisions are all at or below the compacted one, and that no older version is
-        read from (``older``), nor a present (``unstored``), and that are before ``keep_from``, which must be
-        folded and flushed; up to ``slots_max`` slots of them.
+        A slot is obsolete if all its revisions are at or below the compaction revision, neither a superseded
+        version (``older``) nor a current one (``unstored``) is read from it, and it is before ``keep_from``,
+        which must be folded and flushed.
         """
         if self._trim_before is None or self._trim_before[0] != self._space.compacted:
             compacted = self._space.compacted
             self._let_go = Revision(self._space.versions.log_needed_after(compacted))
             needed = Revision(self._let_go + 1)
             try:
-                is_there = needed <= self._space.revision
-                before = self.of_revision(needed) if is_there else Slot(self._space.applied + 1)
+                exists = needed <= self._space.revision
+                before = self.of_revision(needed) if exists else Slot(self._space.applied + 1)
             except RevisionCompacted:
                 before = self.first
             self._trim_before = compacted, before
@@ -219,12 +219,12 @@ class Slots:
 
     @property
     def oldest_tail(self) -> Revision:
-        """The lowest revision after which commits can be told: those of the log, and not compacted."""
+        """The lowest revision after which a tail can start: its commits are in the log and not compacted."""
         return max(self._space.compacted, self.base)
 
 
 def packed(not_applied: Sequence[Any], computed: Sequence[Any]) -> Steps[bytes]:
-    """Return ``[not_applied, computed]`` as msgpack has it; ``computed`` may be very much."""
+    """Pack ``[not_applied, computed]`` with msgpack incrementally, since ``computed`` can be very large."""
     packer = msgpack.Packer()
     parts = [packer.pack_array_header(2), packer.pack(not_applied), packer.pack_array_header(len(computed))]
     for result in computed:

@@ -1,4 +1,4 @@
-"""Which revisions were made in which slot, of slots that follow each other. PURE."""
+"""An index from revisions to slots, over a run of consecutive slots. PURE."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from journal.types import Revision, Slot
 
 
 class Stretch:
-    """The journal's revision after each of some slots: tells in which of them a revision was made."""
+    """The journal's revision after each of a run of slots, used to find the slot of a revision."""
 
     def __init__(self, first: Slot, base: Revision) -> None:
         """``base``: the journal's revision before ``first``."""
@@ -21,7 +21,7 @@ class Stretch:
         self.base = base
         self._after = array("Q")
         self._bytes = array("Q")
-        """Of all entries up to each slot."""
+        """Cumulative entry bytes up to and including each slot."""
         self._bytes_in_all = 0
         self._bytes_forgotten = 0
 
@@ -29,13 +29,13 @@ class Stretch:
         return len(self._after)
 
     def append(self, revision: Revision, entry_bytes: int = 0) -> None:
-        """The next slot ended at ``revision``."""
+        """Add the next slot, which ended at ``revision``."""
         self._after.append(revision)
         self._bytes_in_all += entry_bytes
         self._bytes.append(self._bytes_in_all)
 
     def forget(self, count: int) -> None:
-        """Forget the first ``count`` slots."""
+        """Drop the first ``count`` slots."""
         self.first = Slot(self.first + count)
         self.base = Revision(self._after[count - 1])
         self._bytes_forgotten = self._bytes[count - 1]
@@ -47,13 +47,13 @@ class Stretch:
         return Slot(self.first + index), Revision(self._after[index])
 
     def floor(self, bytes_max: int) -> Revision:
-        """Return the revision after which the entries take no more than ``bytes_max``; ``base`` at least."""
+        """Return the revision after which the entries total at most ``bytes_max``; never below ``base``."""
         enough = self._bytes_in_all - bytes_max
         return self.base if enough <= 0 else Revision(self._after[bisect_left(self._bytes, enough)])
 
     def within(self, bytes_max: int) -> Slot:
-        """Return the first slot from which on the entries take no more than ``bytes_max``; 0 if all do, or
-        if it is forgotten."""
+        """Return the first slot from which the entries total at most ``bytes_max``; 0 if all entries fit, or
+        if that slot has been dropped from this index."""
         enough = self._bytes_in_all - bytes_max
         return Slot(
             0 if enough <= self._bytes_forgotten else self.first + bisect_left(self._bytes, enough) + 1
@@ -61,7 +61,7 @@ class Stretch:
 
 
 def stretch_of(view: Reader) -> Stretch:
-    """Return all slots that the log in ``view`` reaches back to. Raises ``RecordDamaged``."""
+    """Return the index of all slots retained in the log in ``view``. Raises ``RecordDamaged``."""
     stretch: Stretch | None = None
     for key, sealed in view.iterate(number_key(OUTCOME, trimmed_slot(view) + 1), family_end(OUTCOME)):
         head = outcome_head(unseal(key, sealed))

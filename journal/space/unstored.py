@@ -1,25 +1,25 @@
-"""Present versions that are not stored yet: until then pages and the log tell them. PURE.
+"""Deferred writes of current versions, which until then can be rebuilt from pages and the log. PURE.
 
-A key that is put again and again would have its record written each time, and each time LevelDB would merge
-it with what it wrote before: half of what the space costs a node under load. So a version that takes the
-place of another is not stored with its slot, but late: when entries of ``late_bytes`` were folded behind it,
-or compaction comes to it while there is little else to do, and if it still is the key's present version then.
-Of a key that is put more often than that, no record is written at all.
+Without this, a frequently updated key would be written on every put, and LevelDB would merge each write with
+the previous one: half of the key space's cost under load. So a version that overwrites another is not stored
+with its slot. It is stored after ``late_bytes`` of later entries have been folded, or when compaction reaches
+it on a lightly loaded node, and only if it is still the key's current version. A key that is updated more
+often than that is not written at all.
 
-**What stands for the record.** A version may stay unstored if the page of its slot (``older``) has what it
-took the place of: its numbers and its trail follow from that one's, as they do in the fold
-(``stored.succeed``), and its value is the one that its revision gave (``commits``). And that one must be of
-an earlier slot. So every key whose version is unstored has a record, of an older one: whoever reads keys in
-order need only put the unstored ones over it. Keys that are new in a slot, those that it deletes or changes
-twice, and what follows a version that was stored whole have their records at once.
+**Rebuilding a record.** A version may stay unstored if its slot's page (``older``) holds its predecessor, and
+that predecessor was written in an earlier slot. Its numbers and trail follow from the predecessor's, as in
+the fold (``record.succeed``), and its value is in its commit (``commits``). So every key with an unstored
+version has an older record in storage, and an ordered scan only needs to substitute the unstored versions.
+These are stored immediately: keys that a slot creates, deletes or changes twice, and successors of versions
+that were stored in full.
 
-**Where it stands.** The state record names the slot up to which all is *settled*: of a key whose present
-version was made there, the record is that version. A record is written with its slot or when its slot
-settles, and not at all if the key has changed by then; so what is in storage is never older than what was
-settled, nor newer than what is present, and replaying the changes of the slots behind the settled one (the
-unstored are put over, others take away what is over) gives the present. That needs pages and log of those
-slots: ``Slots.trim_step`` leaves them, however much is compacted. The state record also counts the pages, so
-that none is missed.
+**Recovery.** The state record names the slot up to which everything is *settled*: if a key's current version
+was written at or before that slot, storage has that version. A record is written with its slot or when its
+slot settles, and not at all if the key has changed by then. So storage is never older than the settled state
+nor newer than the current one, and replaying the slots after the settled one yields the current state (a
+deferred version overrides storage; any other change removes the override). Replay needs the pages and log
+entries of those slots, so ``Slots.trim_step`` retains them regardless of compaction. The state record also
+counts the pages, so that a missing one is detected.
 """
 
 from __future__ import annotations
@@ -40,16 +40,16 @@ from journal.types import Slot
 
 SLOT_BYTES: Final = 1024
 VERSION_BYTES: Final = 128
-"""What a slot, and an unstored version, count for beside their entry: to read them takes as long."""
+"""Bytes charged per slot and per unstored version on top of the entry, for their equivalent read time."""
 SETTLED_TOGETHER_MAX: Final = 4_096
-"""Records of earlier slots that are written with one slot; those of one are never parted."""
+"""Limit on the deferred records written with one slot. The records of a single slot are never split."""
 
 Records = list[tuple[bytes, Stored]]
-"""Present versions with their keys, to be stored."""
+"""Current versions to be stored, with their keys."""
 
 
 class Unsettled(NamedTuple):
-    """A slot behind the settled one."""
+    """A slot after the settled one."""
 
     slot: Slot
     revision: int
@@ -57,7 +57,7 @@ class Unsettled(NamedTuple):
     size: int
     """Bytes of its entry."""
     keys: list[bytes]
-    """Of which it made versions that may be unstored still."""
+    """The keys for which it wrote versions that may still be unstored."""
     has_page: bool
 
     @property
@@ -66,32 +66,32 @@ class Unsettled(NamedTuple):
 
 
 class Unstored:
-    """The unstored versions, and the slots that they are of, in order."""
+    """The unstored versions, and the queue of unsettled slots that wrote them."""
 
     def __init__(self, bytes_max: int) -> None:
-        """``bytes_max``: what the slots behind the settled one may ``cost``, before it moves on."""
+        """``bytes_max``: the total ``cost`` of unsettled slots above which the oldest are settled."""
         self.records: dict[bytes, Stored] = {}
-        """Every unstored version, and those whose record is on its way to storage."""
+        """All unstored versions, including those whose write is not yet flushed."""
         self.settled = Slot(0)
         self.pages = 0
-        """How many of the slots behind it have one."""
+        """The number of unsettled slots that have a page."""
         self._bytes_max = bytes_max
         self._slots: deque[Unsettled] = deque()
         self._bytes = 0
         self._unflushed: deque[tuple[int, Records]] = deque()
-        """(a slot, what settled and is in storage when that slot is)."""
+        """Pairs of (slot, settled records that are in storage once that slot is flushed)."""
 
     def restore(self, reader: Reader, state: State) -> None:
-        """Find out what is unstored of a space. Raises ``RecordDamaged``."""
+        """Rebuild the unstored versions from storage. Raises ``RecordDamaged``."""
         self.settled = state.settled
         slots, self.records = read_unstored(reader, state)
         for slot in slots:
             self._append(slot)
 
     def folded(self, slot: Unsettled, unstored: dict[bytes, Stored], replaced: list[bytes]) -> Records:
-        """Take in what the slot that was folded last has changed: what may stay ``unstored``, and the keys
-        whose unstored version is ``replaced`` by one that is stored with it. Return what else is to be
-        stored with it."""
+        """Add the slot that was just folded, and return the deferred records that must be stored with it.
+        ``unstored``: its versions that may be deferred. ``replaced``: keys whose unstored version it
+        supersedes with one that is stored immediately."""
         records = self.records
         for key in replaced:
             records.pop(key, None)
@@ -107,8 +107,8 @@ class Unstored:
         return settled
 
     def settle(self, revision: int, records_max: int) -> Records:
-        """Return what is to be stored of the slots up to ``revision``, about ``records_max`` at once, before
-        anything of the next slot."""
+        """Settle slots up to ``revision`` and return their records, about ``records_max`` per call. They must
+        be stored before any write of the next slot."""
         settled: Records = []
         following = self._slots[-1].slot + 1 if self._slots else 0
         while self.is_behind(revision) and len(settled) < records_max:
@@ -117,11 +117,11 @@ class Unstored:
         return settled
 
     def is_behind(self, revision: int) -> bool:
-        """Whether a slot up to ``revision`` is not settled."""
+        """Return whether any slot that ends at or before ``revision`` is unsettled."""
         return bool(self._slots) and self._slots[0].revision <= revision
 
     def flushed(self, slot: Slot) -> None:
-        """What was to be stored with the slots up to ``slot`` is in storage."""
+        """Release the records that were stored with the slots up to ``slot``."""
         records = self.records
         while self._unflushed and self._unflushed[0][0] <= slot:
             for key, record in self._unflushed.popleft()[1]:
@@ -139,15 +139,15 @@ class Unstored:
         self.pages -= slot.has_page
         self.settled = slot.slot
         find, revision = self.records.get, slot.revision
-        settled += [  # but for those that have changed since
+        settled += [  # except keys that have changed since
             (key, record) for key in slot.keys if (record := find(key)) and record[MODIFIED] <= revision
         ]
 
 
 def read_unstored(view: Reader, state: State) -> tuple[list[Unsettled], dict[bytes, Stored]]:
-    """Return the slots behind the settled one, and the unstored versions, from what is stored.
+    """Return the unsettled slots and the unstored versions, rebuilt from storage.
 
-    Raises ``RecordDamaged`` with the key of a record of the space, also where it is the log that is damaged.
+    Raises ``RecordDamaged`` with the key of a key space record, even if the damage is in the log.
     """
     for damage in missing_pages(view, state):
         raise damage
@@ -165,7 +165,7 @@ def read_unstored(view: Reader, state: State) -> tuple[list[Unsettled], dict[byt
 
 
 def missing_pages(view: Reader, state: State) -> Iterator[RecordDamaged]:
-    """Yield what is wrong where pages of the slots behind the settled one are gone."""
+    """Yield an error if the number of pages of unsettled slots differs from the state record's count."""
     key = number_key(OUTCOME, state.settled + 1)
     sealed = view.get(key)
     if sealed is not None:
@@ -177,7 +177,7 @@ def missing_pages(view: Reader, state: State) -> Iterator[RecordDamaged]:
 
 
 def _replay(view: Reader, slot: Slot, outcome: bytes, unstored: dict[bytes, Stored]) -> Unsettled:
-    """Do to ``unstored`` what ``slot`` did."""
+    """Replay the changes of ``slot`` onto ``unstored``."""
     head = outcome_head(outcome)
     page_key = number_key(ENDED, head.after)
     sealed = view.get(page_key) if head.after > head.before else None
@@ -222,5 +222,5 @@ def present(view: Reader, start: bytes = CURRENT) -> Iterator[tuple[bytes, bytes
 
 
 def settled_state(state: State) -> State:
-    """Return the state of the same space with all records written."""
+    """Return ``state`` as it would be with all deferred records written."""
     return state._replace(settled=state.applied, pages=0)

@@ -1,25 +1,25 @@
 """The versioned keys: current records, older versions, and the cache over storage. PURE.
 
-Every key that exists has a *current* record: when it was created, when last modified, how often,
-its lease and its value. A deletion leaves a *tombstone* as the current record. When a key is
-modified, the record it had moves to *history*, under the revision that ended it, then the key. So
-the present is one get or one ordered scan, and history is a queue: it grows at its end (the order
-in which an LSM tree takes writes most cheaply) and compaction takes it away from its front. Of a
-version that was made not long before, only the numbers move: its value is in the log (``older``).
+Every key that exists has a *current* record: its creation and modification revisions, version number,
+lease and value. A deletion leaves a *tombstone* as the current record. When a key is modified, its
+previous record moves to *history*, keyed by the revision that ended (superseded) it, then the key. So
+a current read is one get or one ordered scan, and history is a queue: it grows at the end (the cheapest
+write order for an LSM tree) and compaction removes from the front. For a recently written version
+only the metadata moves, because its value is in the log (``older``).
 
-The past is found along the key's own records. Each has an *ordinal*, counting the records of the
-key, and carries a *trail*: the modification revisions of the records whose ordinals are its own
-with low bits cleared (of 13 = 1101b: those of 8 = 1000b and 12 = 1100b). A record before which
-``at`` lies is stepped back from to the one that ended where the first revision of its trail after
-``at`` began; the stretch in which the answer lies halves with each step. So reading a key as of n
-modifications ago takes log2(n) gets, and costs log2(n) / 2 numbers a record.
+Past versions are found by following the key's own records, as in a skip list. Each has an *ordinal*, its
+position among the records of the key, and a *trail*: the modification revisions of the records whose ordinals
+are its own with low bits cleared (for 13 = 1101b: those of 8 = 1000b and 12 = 1100b). From a record newer
+than ``at``, a read takes the first trail revision after ``at`` and steps back to the record that this
+revision ended. Each step halves the interval that contains the result. So reading a key as of n
+modifications ago takes log2(n) gets, and the trail costs log2(n) / 2 numbers per record.
 
-Compaction leaves no trace that a read could see: at or after the compaction revision no trail leads
-to a record that ended before it, and a tombstone made before it counts as nothing, there or not.
+Compaction is invisible to reads: at or after the compaction revision no trail leads to a record that
+ended before it, and an older tombstone is treated as absent whether or not it has been removed.
 
-Three layers answer a read, newest first: what was folded and is not in storage yet, a cache, and
-storage, which has an older version of some keys for a while (``unstored``). Records are plain tuples
-(``Stored``), because the fold makes one for every mutation.
+A read consults three layers, newest first: folded slots that are not yet flushed, a cache, and
+storage, which temporarily has an outdated version of some keys (``unstored``). Records are plain tuples
+(``Stored``), because the fold creates one for every mutation.
 """
 
 from __future__ import annotations
@@ -60,15 +60,15 @@ from journal.types import Revision, Slot
 from journal.versions import Record as Record
 
 TAKEN_IN_MAX: Final = 16_384
-"""So many records of a slot that was folded aside go into the cache, which cannot be done in steps."""
+"""Most records of a slot folded in steps that are copied into the cache; the copy is not incremental."""
 
 Superseded = tuple[bytes, int, Stored]
 """(key, the revision that ended the record, the record)."""
 
 
 class SlotChanges:
-    """What the fold of one slot made of the keys. It is kept until it is in storage, and indexed only if
-    somebody reads it."""
+    """The key changes of one folded slot. Kept until they are flushed, and indexed lazily on the first
+    read."""
 
     __slots__ = (
         "_ended",
@@ -92,16 +92,16 @@ class SlotChanges:
     ) -> None:
         self.slot = slot
         self.revision = revision
-        """The journal's after it."""
+        """The journal's revision after the slot."""
         self.changed = changed
-        """The present version of each key that it changed."""
+        """The new current record of each changed key."""
         self.superseded = superseded
-        """The versions that it ended, in the order in which they ended."""
+        """The versions that the slot superseded, in order."""
         self.outcome = outcome
         self.floor: int | None = None
-        """Of its page, if it has one (``older``)."""
+        """The floor of the slot's page, if it has one (``older``)."""
         self.older_bytes = 0
-        """Of the versions that it ended and that are stored whole."""
+        """Bytes of the superseded versions that are stored in full."""
         self._keys: list[bytes] | None = None
         self._ended: dict[tuple[bytes, int], Stored] | None = None
 
@@ -111,14 +111,14 @@ class SlotChanges:
         return between(self._keys, start, end, keys_max)
 
     def ended(self, key: bytes, end: int) -> Stored:
-        """Return the record of ``key`` that revision ``end``, of this fold, ended."""
+        """Return the record of ``key`` that was superseded at revision ``end``, within this slot."""
         if self._ended is None:
             self._ended = {(key, end): record for key, end, record in self.superseded}
         return self._ended[key, end]
 
 
 class Versions:
-    """The keys of the space. It does not know what a revision means, only the fold does."""
+    """The multi-version store of the key space. Revisions are assigned by the fold, not here."""
 
     def __init__(
         self,
@@ -133,21 +133,21 @@ class Versions:
         self._read_from(reader)
         self._cache_records_max = cache_records_max
         self._cache_bytes_max = cache_bytes_max
-        # The cache: two generations, each key in one of them at most. What is used moves to the young one;
-        # what is too much goes from the old one, a record at a time; when none is left there, the young
-        # one becomes old. No bookkeeping on a hit, no look at many records at once.
+        # The cache has two generations, and a key is in at most one. A used record moves to the young one.
+        # Eviction takes one record at a time from the old one; when that is empty, the young one becomes
+        # old. So a hit needs no bookkeeping, and no operation visits many records at once.
         self.young: dict[bytes, Stored] = {}
         self._old: dict[bytes, Stored] = {}
-        self._young_bytes = 0  # of payloads; a little more where tombstones were put anew
+        self._young_bytes = 0  # payload bytes; slightly too high if a put replaced a tombstone
         self._old_bytes = 0
         self._unflushed: deque[SlotChanges] = deque()
-        self._uncached: deque[SlotChanges] = deque()  # the first of those, whose records the cache may lack
+        self._uncached: deque[SlotChanges] = deque()  # the oldest of those; their records may be uncached
         self.unstored = Unstored(late_bytes)
         self._flushed_revision = 0
         self._cursor = HISTORY  # compaction has removed all history before it
 
     def restore(self, state: State) -> None:
-        """Say where storage stands, and find out how far compaction has come, and what is unstored."""
+        """Restore the flushed revision, the unstored versions and the compaction cursor from storage."""
         self._flushed_revision = state.revision
         self.unstored.restore(self._reader, state)
         sealed = self._reader.get(SWEPT)
@@ -155,7 +155,7 @@ class Versions:
             self._cursor = unseal(SWEPT, sealed)
 
     def read_from(self, reader: Reader) -> None:
-        """Read from ``reader`` from now on, which holds the same."""
+        """Switch to ``reader``, which must hold the same records."""
         assert not self._unflushed, "what is not in storage is not in the reader either"
         self._read_from(reader)
 
@@ -181,7 +181,7 @@ class Versions:
         return record
 
     def _stored(self, key: bytes) -> Stored:
-        """Return the current record of ``key``, if it is not in the cache."""
+        """Return the current record of a key that is not in the cache."""
         if self._uncached:
             for slot in reversed(self._uncached):
                 if key in slot.changed:
@@ -196,13 +196,13 @@ class Versions:
     def rows(
         self, start: bytes, end: bytes, rows_max: int, extra: Sequence[bytes] = ()
     ) -> tuple[list[tuple[bytes, Stored]], bytes | None]:
-        """Return the first (key, current record) of the range in order, tombstones too, and the key from
-        which on there may be more.
+        """Return up to ``rows_max`` (key, current record) pairs of the range in order, including tombstones,
+        and the key to continue from (None at the end).
 
-        ``extra`` are more keys of the range, sorted, that may be in the cache only.
+        ``extra`` lists further keys of the range, sorted, that may be in the cache only.
         """
-        found = list(islice(self._rows(start, end, rows_max, extra), rows_max))
-        return found, found[-1][0] + b"\0" if len(found) == rows_max else None
+        rows = list(islice(self._rows(start, end, rows_max, extra), rows_max))
+        return rows, rows[-1][0] + b"\0" if len(rows) == rows_max else None
 
     def _rows(
         self, start: bytes, end: bytes, rows_max: int, extra: Sequence[bytes]
@@ -225,13 +225,13 @@ class Versions:
             changed = _next_after(overlay, changed)
 
     def stored(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield (storage's key, sealed record) of the range as storage has it: of some keys there is
-        ``news``."""
+        """Yield the range's raw (storage key, checksummed record) pairs. ``news`` lists the keys for which
+        they may be outdated."""
         return self._reader.iterate(CURRENT + start, CURRENT + end if end else family_end(CURRENT))
 
     def news(self, start: bytes, end: bytes, stored: Iterable[bytes]) -> set[bytes]:
-        """Return the keys of the range that storage may not have as they are: of those ``stored`` in it, and
-        of those that are not."""
+        """Return the keys of the range whose record in storage may be outdated or missing. ``stored`` lists
+        the keys of the range that storage has."""
         news = {key for slot in self._unflushed for key in slot.keys_in(start, end)}
         unstored = self.unstored.records
         return news.union(unstored.keys() & stored) if unstored else news
@@ -239,7 +239,7 @@ class Versions:
     # -- older versions ---------------------------------------------------------
 
     def at(self, key: bytes, record: Stored, revision: int) -> Stored:
-        """Return the record of ``key`` as of ``revision``; ``record`` is a later one, or it itself.
+        """Return the record of ``key`` as of ``revision``, walking back from ``record`` if that is newer.
 
         ``revision`` must not be below the compaction revision.
         """
@@ -251,7 +251,7 @@ class Versions:
         return parse(record[PAYLOAD] + self._older.value(key, record[MODIFIED]))
 
     def changes_after(self, key: bytes, revision: int) -> tuple[int, int]:
-        """Return how often ``key`` has changed after ``revision``, and when first. It reads no log entry."""
+        """Return how often ``key`` changed after ``revision``, and when first. Reads no log entry."""
         current = self.current(key)
         record, _is_whole, end = self._walk_back(key, current, revision)
         return current[ORDINAL] - record[ORDINAL], end
@@ -264,7 +264,7 @@ class Versions:
             bits = ordinal.bit_count()
             trail = list(unpack_trail(payload, bits - 1))
             trail.append(record[MODIFIED])
-            # The first of the trail that is too new, and what its ordinal is.
+            # Find the first record of the trail that is too new, and its ordinal.
             index = bisect_right(trail, revision)
             ordinal = _without_low_bits(ordinal, bits - 1 - index)
             end = trail[index]
@@ -304,12 +304,12 @@ class Versions:
         entry_bytes: int,
         is_aside: bool = False,
     ) -> Steps[None]:
-        """Take in what a fold made of the keys, and append its records to ``writes``.
+        """Publish a slot's key changes, and append their storage records to ``writes``.
 
-        The fold has put what it changed into ``young`` already, each in the place of what it found there;
-        but not if it ``is_aside``: then nobody sees any of it before all is done.
-        ``floor``: the log has the values that were put after it, and keeps them (``older``).
-        ``entry_bytes``: of what was folded.
+        The fold has already replaced the changed records in ``young``, unless ``is_aside``: then the changes
+        become visible only after the last step.
+        ``floor``: the log has, and will retain, the values written after this revision (``older``).
+        ``entry_bytes``: the size of the slot's entry.
         """
         changed = changes.changed
         page = Page(floor, 0, [], [], [])
@@ -342,8 +342,8 @@ class Versions:
     def _end(
         self, changes: SlotChanges, page: Page, unstored: dict[bytes, Stored], writes: list[Write]
     ) -> Steps[int]:
-        """Put the versions that a slot ended into its ``page``, or append them whole to ``writes``; and what
-        took their places into ``unstored``, where it may wait. Return the bytes of those that were cached."""
+        """Add a slot's superseded versions to ``page``, or in full to ``writes``. Add their successors to
+        ``unstored`` if they may be deferred. Return the bytes of the superseded versions that were cached."""
         before = self._unflushed[-1].revision if self._unflushed else self._flushed_revision
         changed, superseded = changes.changed, changes.superseded
         index, cached_bytes = 0, 0
@@ -365,14 +365,14 @@ class Versions:
                 page.ends.append(end)
                 page.heads.append(head_of(record))
                 page.size += size
-            else:  # the log does not have it for long enough, or the key was deleted, or is created anew
+            else:  # the log will not retain the value long enough, or the key was deleted or re-created
                 stored_key = HISTORY + NUMBER.pack(end) + key
                 writes.append((stored_key, seal(stored_key, record[PAYLOAD])))
                 changes.older_bytes += size
         return cached_bytes
 
     def _take_in(self, changed: dict[bytes, Stored]) -> int:
-        """Put ``changed`` into the cache; return the bytes of what it had of these keys as young."""
+        """Put ``changed`` into the cache; return the bytes of the young records that this replaces."""
         for key in changed.keys() & self._old.keys():
             self._old_bytes -= len(self._old.pop(key)[PAYLOAD])
         young = self.young
@@ -381,13 +381,13 @@ class Versions:
         return cached_bytes
 
     def _empty_cache(self) -> None:
-        """Forget all that is cached. What is not in storage yet is looked up in its slot until it is."""
+        """Clear the cache. Unflushed records are looked up in their slots until they are flushed."""
         self.young, self._young_bytes = {}, 0
         self._old, self._old_bytes = {}, 0
         self._uncached = self._unflushed.copy()
 
     def trim(self) -> None:
-        """Keep the cache within its bounds. Not while somebody holds ``young``."""
+        """Evict down to the cache limits. This may replace ``young``, so no caller may be holding it."""
         if not self._evict():
             self._old, self._old_bytes = self.young, self._young_bytes
             self.young, self._young_bytes = {}, 0
@@ -396,7 +396,7 @@ class Versions:
     def _evict(self) -> bool:
         """Drop old records until the cache is within its bounds; return whether it is.
 
-        What is not in storage yet stays, as young: the cache is all that has it.
+        Unflushed records move to the young generation instead, because reads find them only in the cache.
         """
         young, old, flushed = self.young, self._old, self._flushed_revision
         while (
@@ -414,7 +414,7 @@ class Versions:
         return True
 
     def flushed(self, slot: Slot) -> None:
-        """Say that the writes of every fold up to ``slot`` are in storage."""
+        """Record that the writes of all slots up to ``slot`` are in storage."""
         unflushed = self._unflushed
         while unflushed and unflushed[0].slot <= slot:
             self._flushed_revision = unflushed.popleft().revision
@@ -429,62 +429,62 @@ class Versions:
         index = slot - self._unflushed[0].slot
         if index >= len(self._unflushed):
             return None
-        found = self._unflushed[index]
-        assert found.slot == slot, (found.slot, slot)
-        return found.outcome
+        changes = self._unflushed[index]
+        assert changes.slot == slot, (changes.slot, slot)
+        return changes.outcome
 
     # -- compaction -------------------------------------------------------------
 
     def log_needed_after(self, compacted: int) -> int:
-        """Return the revision after which the log has values of versions that a reader at or after
-        ``compacted`` can see."""
+        """Return the revision after which the log must be retained, because it holds the values of versions
+        that are visible to reads at or after ``compacted``."""
         page = first_page(self._reader, compacted)
         if page is not None:
             floor = page.floor
-        else:  # those in memory are later
+        else:  # pages that are still in memory are newer than any stored page
             floors = (slot.floor for slot in self._unflushed if slot.floor is not None)
             floor = next(floors, compacted)
         return min(floor, compacted)
 
     def is_compacting(self, compacted: int) -> bool:
-        """Whether storage still holds what no read at or after ``compacted`` can see."""
+        """Return whether storage may still hold history that no read at or after ``compacted`` can see."""
         return self._cursor < self._sweep_end(compacted)
 
     def settle_step(self, compacted: int, max_records: int) -> list[Write]:
-        """Return the records of unstored versions that compaction has come to, about ``max_records``."""
+        """Return writes for about ``max_records`` unstored versions of slots up to revision ``compacted``."""
         settled = self.unstored.settle(compacted, max_records)
         return [(CURRENT + key, seal(CURRENT + key, record[PAYLOAD])) for key, record in settled]
 
     def compact_step(self, compacted: int, max_records: int) -> list[Write]:
-        """Return removals of what no read can see any more, looking at up to ``max_records``.
+        """Return deletions of records that no read can see any more, examining up to ``max_records``.
 
-        A tombstone goes together with the record that it ended: there always is one.
+        A tombstone is deleted together with the record that it superseded, which always exists.
         """
         stop = self._sweep_end(compacted)
         if self._cursor >= stop:
             return []
-        found = list(islice(self._reader.iterate(self._cursor, stop), max_records))
+        rows = list(islice(self._reader.iterate(self._cursor, stop), max_records))
         writes: list[Write] = []
-        for stored_key, _sealed in found:
+        for stored_key, _sealed in rows:
             writes.append((stored_key, None))
             end, key = NUMBER.unpack_from(stored_key, 1)[0], stored_key[9:]
             record = self._peek(key)
             if not record[VERSION] and record[MODIFIED] == end:
                 writes.append((CURRENT + key, None))
                 self._uncache(key)
-        self._cursor = found[-1][0] + b"\0" if len(found) == max_records else stop
+        self._cursor = rows[-1][0] + b"\0" if len(rows) == max_records else stop
         writes.append((SWEPT, seal(SWEPT, self._cursor)))
         return writes
 
     def _uncache(self, key: bytes) -> None:
-        """Drop a deleted key from the cache: names that are used once would fill it."""
+        """Drop a deleted key from the cache, which single-use keys would otherwise fill."""
         if key in self.young:
             self._young_bytes -= len(self.young.pop(key)[PAYLOAD])
         elif key in self._old:
             self._old_bytes -= len(self._old.pop(key)[PAYLOAD])
 
     def _sweep_end(self, compacted: int) -> bytes:
-        # History that is not in storage yet would be passed over unseen.
+        # Stop at the flushed revision, or the cursor would skip history that is not yet in storage.
         return HISTORY + NUMBER.pack(min(compacted, self._flushed_revision) + 1)
 
     def _peek(self, key: bytes) -> Stored:
@@ -493,8 +493,8 @@ class Versions:
 
 
 def without_history(writes: list[Write], compacted: int) -> tuple[list[Write], int]:
-    """Return ``writes`` without the values of older versions that no read can see any more, and the bytes
-    of those that stay. The records themselves stay: by them ``compact_step`` finds the tombstones."""
+    """Return ``writes`` with the values of compacted versions stripped, and the bytes of the remaining older
+    versions. The stripped records are kept, because ``compact_step`` finds the tombstones through them."""
     kept: list[Write] = []
     left = 0
     for key, sealed in writes:
@@ -508,8 +508,8 @@ def without_history(writes: list[Write], compacted: int) -> tuple[list[Write], i
 
 
 def _is_put_over(record: Stored, end: int, present: Stored) -> bool:
-    """Whether the key went on after ``record``, which revision ``end`` ended: it was neither deleted then, as
-    far as ``present`` tells, nor created anew."""
+    """Return whether revision ``end`` overwrote ``record``, rather than deleting or re-creating the key, as
+    far as the key's current record (``present``) shows."""
     return present[MODIFIED] != end or present[CREATED] == record[CREATED]
 
 
@@ -521,7 +521,7 @@ def _without_low_bits(ordinal: int, count: int) -> int:
 
 
 def _records(versions: Iterable[tuple[bytes, Stored]]) -> list[Write]:
-    """Return the records of present versions. As ``seal`` makes them, without a call for each."""
+    """Return the storage records of current versions. Inlines ``seal`` to save a call per record."""
     pack_checksum = CHECKSUM.pack
     writes: list[Write] = []
     for key, record in versions:
@@ -532,7 +532,7 @@ def _records(versions: Iterable[tuple[bytes, Stored]]) -> list[Write]:
 
 
 def shown(record: Stored) -> Record:
-    """Return a live record as readers see it."""
+    """Convert a live record to the public ``Record`` type."""
     return Record(
         Revision(record[CREATED]),
         Revision(record[MODIFIED]),
@@ -543,8 +543,8 @@ def shown(record: Stored) -> Record:
 
 
 def _next_after(keys: Iterator[bytes], key: bytes) -> bytes | None:
-    """Return the next of sorted ``keys`` that is not ``key`` again."""
-    for found in keys:
-        if found != key:
-            return found
+    """Return the next of the sorted ``keys``, skipping duplicates of ``key``."""
+    for candidate in keys:
+        if candidate != key:
+            return candidate
     return None

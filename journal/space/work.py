@@ -1,8 +1,8 @@
-"""What an offer costs the nodes that check and decide it, before it is decided. PURE.
+"""The cost model: estimates of the work needed to validate and decide an offer. PURE.
 
-A node decides in turns, and only between two of them does it hear its peers. So no turn may grow with what
-clients ask for: what is much is divided, by the measure that is here. Its unit is the cost of a plain offer
-(``plain``): 1.5 us to check, 5 to 10 us to fold. The figures were measured so, and need only be about right.
+A node handles peer messages only between turns of its loop. So the length of a turn must not grow with client
+requests, and large work is split into steps using these estimates. The unit is the cost of a plain offer
+(``plain``): 1.5 us to validate, 5 to 10 us to fold. The figures were measured and need only be approximate.
 """
 
 from __future__ import annotations
@@ -14,28 +14,28 @@ from journal.offers import ADJUST, DELETE_RANGE, LEASE_REVOKE, PUT, SET_ADD, SET
 
 T = TypeVar("T")
 Steps: TypeAlias = Generator[int, None, T]
-"""Work that can be divided: it yields what each part has cost, and returns what came of all."""
+"""Incremental work: a generator that yields the cost of each step and returns the final result."""
 
 PLAIN: Final = 1
 OFFER: Final = 4
-"""An offer that is not plain, beside its operations."""
+"""Base cost of an offer that is not plain, excluding its operations."""
 OPERATION: Final = 3
-"""A condition, a mutation, or a key that one reaches."""
+"""Cost of a condition, a mutation, or each key that one of them touches."""
 UNKNOWN: Final = 1 << 40
-"""More than all that is known comes to. It is added where only the space can tell (``Space.work_of``): for
-ranges, and where a mutation deletes keys that it does not name, or computes on the value that it finds."""
+"""A marker larger than any real cost, added if the cost depends on the state (``Space.work_of``): for
+range conditions, deletions by range or lease, and read-modify-write mutations."""
 VALUE_BYTES: Final = 256
-"""So many bytes of a value that is computed on cost as much as a plain offer."""
+"""A read-modify-write mutation costs one unit per this many bytes of the value."""
 
 ROWS_TOGETHER: Final = 512
-"""Keys that one step of a fold looks at, or changes."""
+"""Keys that one step of a fold reads or changes."""
 
 SEARCHING: Final = frozenset((DELETE_RANGE, LEASE_REVOKE, ADJUST, SET_ADD, SET_REMOVE))
-"""Mutations of which the offer alone does not tell what they cost."""
+"""Mutations whose cost depends on the state."""
 
 
 def work_of(offer: Sequence[Any]) -> int:
-    """Return what an offer (in packed form) costs; ``UNKNOWN`` and more where that is not all."""
+    """Return the cost of an offer (packed form), plus ``UNKNOWN`` if part of it depends on the state."""
     _sequence, _label, _at, reads, ranges, expect, mutations = offer
     if len(mutations) == 1 and not ranges and not expect and len(reads) <= 1:
         (mutation,) = mutations
@@ -51,10 +51,10 @@ def work_of(offer: Sequence[Any]) -> int:
 
 
 def at_once(steps: Steps[T]) -> T:
-    """Do all of it, and return what came of it."""
+    """Run all steps and return the result."""
     try:
         while True:
             next(steps)
-    except StopIteration as over:
-        result: T = over.value
+    except StopIteration as stop:
+        result: T = stop.value
         return result
