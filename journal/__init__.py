@@ -4,23 +4,23 @@ Nodes agree by Multi-Paxos on a history of offers; the history folds into a
 versioned key space; clients offer transitions and learn what was committed by
 tailing. Nothing here knows what a task or a container is.
 
-Where to look, from the top down; each may use what is below it:
+The packages, from the top layer down; each may use those below it:
 
 * ``recipes``: locks, queues and counters, built on the client.
-* ``client``, ``aio``, ``sync``, ``once``: what programs use: under trio, under asyncio, without an event
-  loop, and for a single question. ``connection_local`` is for programs, too.
-* ``program``: a node as a process, and what every process has (logs, metrics, probes).
-* ``rpc``: the only place that knows gRPC, protobuf and, besides ``aio``, asyncio.
-* ``node``: the turns of a node, and its parts.
-* ``intake``: PURE. Offers between the door and their slot. ``snapshots``: the space as bytes.
-* ``repair``: PURE. Damage, found and mended.
-* ``space``: PURE. The versioned keys, the check and the fold.
+* ``client``, ``aio``, ``sync``, ``once``: clients for trio, for asyncio, for blocking code, and for a
+  single request. ``connection_local`` connects a client to an in-process node.
+* ``program``: a node as a process, and the services common to all processes (logs, metrics, probes).
+* ``rpc``: the only package that uses gRPC, protobuf and, besides ``aio``, asyncio.
+* ``node``: a node's main loop and its components.
+* ``intake``: PURE. Offers from arrival until they are proposed. ``snapshots``: the serialized key space.
+* ``repair``: PURE. Detection and repair of corrupt records.
+* ``space``: PURE. The state machine: versioned keys, precondition checks and the fold.
 * ``storage``: durable records, in LevelDB or in memory.
-* ``paxos``: PURE. Agreement on the value of each slot. ``http``: the HTTP server of every process.
+* ``paxos``: PURE. Consensus on the value of each slot. ``http``: the HTTP server of every process.
 
-The modules beside them are the words that all share: ``types``, ``errors``, ``limits``; what travels
-(``offers``, ``entries``, ``commits``, ``pages``, ``versions``, ``status``); the ports of a node (``ports``)
-and of a client (``connection``); and ``witness``, ``endpoints``, ``text``, ``files``, ``collector``.
+The top-level modules hold shared definitions: ``types``, ``errors``, ``limits``; data formats (``offers``,
+``entries``, ``commits``, ``pages``, ``versions``, ``status``); the interfaces that a node (``ports``) and a
+client (``connection``) depend on; and ``witness``, ``endpoints``, ``text``, ``files``, ``collector``.
 """
 
 from journal import moved as _moved  # noqa: F401  # keeps the released import paths

@@ -6,9 +6,9 @@
         await journal.put(b"greeting", b"hello")
         print((await journal.get(b"greeting")).value)
 
-A thread runs the trio client (``journal.client.portal``); each method here awaits its namesake there, so it
-takes the same arguments and raises the same errors. What is cancelled here is cancelled there. The client
-belongs to no event loop, and its leases are renewed even while the program's loop is blocked.
+A background thread runs the trio client (``journal.client.portal``). Each method here awaits the trio method
+of the same name, so it takes the same arguments, raises the same errors and propagates cancellation. The
+client is not tied to an event loop, and its leases are renewed even while the program's loop is blocked.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ T = TypeVar("T")
 
 
 def _in_this_loop(function: Callable[..., object]) -> Callable[..., None]:
-    """Return what has the running loop call ``function``, from any thread; after its end, nothing."""
+    """Return a thread-safe callable that runs ``function`` in the current loop, unless the loop is closed."""
     loop = asyncio.get_running_loop()
 
     def post(*arguments: object) -> None:
@@ -62,7 +62,7 @@ class AsyncJournal(Facade, Awaiting):
     of tasks and event loops may share it."""
 
     async def close(self) -> None:
-        """Close the client: cancel its calls and release what it holds. Idempotent."""
+        """Close the client: cancel its calls and release its resources. Idempotent."""
         await asyncio.to_thread(self._portal.stop().join)
 
     async def __aenter__(self) -> AsyncJournal:
@@ -72,7 +72,7 @@ class AsyncJournal(Facade, Awaiting):
         try:
             await self.close()
         except Exception:
-            if kind is None:  # else what the block raised counts
+            if kind is None:  # otherwise the block's own exception takes precedence
                 raise
 
     async def call(self, function: Callable[..., Awaitable[T]], *args: Any, **kwargs: Any) -> T:
@@ -83,11 +83,11 @@ class AsyncJournal(Facade, Awaiting):
     async def hold(
         self, manager: Callable[..., AbstractAsyncContextManager[T]], *args: Any, **kwargs: Any
     ) -> AsyncIterator[T]:
-        """Hold ``manager(journal, ...)``, which is written for the trio client, during a block.
+        """Enter ``manager(journal, ...)``, a context manager for the trio client, during a block.
 
-        If a lease is lost that would cancel the block under trio, its task is cancelled as by
-        ``asyncio.timeout``, and the block ends with ``LeaseLost``. Until then, that task's calls of this
-        client raise ``LeaseLost``; make those that must clean up with ``asyncio.shield``.
+        If the loss of a lease would cancel the block under trio, the block's task is cancelled as with
+        ``asyncio.timeout``, and the block raises ``LeaseLost``. Until it exits, that task's calls to this
+        client raise ``LeaseLost``; wrap cleanup calls in ``asyncio.shield``.
         """
         block = Block(self._portal, lambda journal: manager(journal, *args, **kwargs))
         interruption = _Interruption()
@@ -95,7 +95,9 @@ class AsyncJournal(Facade, Awaiting):
         interruption.begin()
         try:
             yield value
-        except GeneratorExit:  # forgotten, or in a generator that is closed: it may not wait
+        except (
+            GeneratorExit
+        ):  # garbage-collected, or inside a generator being closed: awaiting is not allowed
             interruption.end()
             block.abandon()
             raise
@@ -114,7 +116,7 @@ class AsyncJournal(Facade, Awaiting):
         label: str = "",
         timeout_s: Timeout = DEFAULT,
     ) -> T:
-        """As ``Journal.transact``; ``function`` runs in the calling task, perhaps several times."""
+        """Like ``Journal.transact``; ``function`` runs in the calling task, possibly several times."""
         return await self._transact(function, label, timeout_s)
 
     def scan_pages(
@@ -166,16 +168,16 @@ class AsyncJournal(Facade, Awaiting):
         snapshot: bool = False,
         timeout_s: Timeout = DEFAULT,
     ) -> AsyncIterator[AsyncTail[Any]]:
-        terms = {"keys": keys, "snapshot": snapshot, "timeout_s": timeout_s}
-        async with self.hold(Journal.tail, after, prefixes, **terms) as tail:
+        options = {"keys": keys, "snapshot": snapshot, "timeout_s": timeout_s}
+        async with self.hold(Journal.tail, after, prefixes, **options) as tail:
             yield AsyncTail(tail, self._portal)
 
     @asynccontextmanager
     async def replica(
         self, *prefixes: bytes, keys: Sequence[bytes] = (), timeout_s: Timeout = None
     ) -> AsyncIterator[AsyncReplica]:
-        """As ``Journal.replica``. The copy may change between any two reads, not only at an ``await``.
-        Listeners run in the event loop that subscribed them, in order; the copy may be ahead by then."""
+        """Like ``Journal.replica``, but it can change between any two reads, not only at an ``await``.
+        Listeners run in order in the event loop that subscribed them; the replica may be ahead by then."""
         async with self.hold(Journal.replica, *prefixes, keys=keys, timeout_s=timeout_s) as replica:
             yield AsyncReplica(replica, self._portal)
 
@@ -183,13 +185,13 @@ class AsyncJournal(Facade, Awaiting):
     async def lease(
         self, ttl_s: float, *, cancel_on_loss: bool = True, revoke: bool = True, timeout_s: Timeout = DEFAULT
     ) -> AsyncIterator[AsyncLease]:
-        terms = {"cancel_on_loss": cancel_on_loss, "revoke": revoke, "timeout_s": timeout_s}
-        async with self.hold(Journal.lease, ttl_s, **terms) as lease:
+        options = {"cancel_on_loss": cancel_on_loss, "revoke": revoke, "timeout_s": timeout_s}
+        async with self.hold(Journal.lease, ttl_s, **options) as lease:
             yield AsyncLease(lease, self._portal)
 
 
 class _Interruption:
-    """Cancels the task of a block, and tells that cancellation from others."""
+    """Cancels the task that runs a block, and distinguishes this cancellation from others."""
 
     def __init__(self) -> None:
         self._task: asyncio.Task[Any] | None = None
@@ -206,7 +208,7 @@ class _Interruption:
             self._has_cancelled = self._task.cancel()
 
     def end(self) -> bool:
-        """Return whether the task was cancelled by this, and by nobody else."""
+        """Disarm, and return whether this object alone cancelled the task."""
         task, self._task = self._task, None
         return task is not None and self._has_cancelled and task.uncancel() <= self._cancelling
 
@@ -225,7 +227,7 @@ class AsyncTail(TailFacade[E], Awaiting):
 
 
 class _Commits:
-    """Not a generator: a cancelled wait would end that."""
+    """An iterator over commits. Not a generator, because a cancelled wait would terminate a generator."""
 
     def __init__(self, next_commit: Callable[[], Awaitable[Commit]]) -> None:
         self._next_commit = next_commit
@@ -243,15 +245,15 @@ class AsyncReplica(ReplicaFacade, Awaiting):
     def subscribe(self, listener: Listener) -> Callable[[], None]:
         is_subscribed = True
 
-        def tell(key: bytes, record: Record | None) -> None:
+        def notify(key: bytes, record: Record | None) -> None:
             if is_subscribed:
                 listener(key, record)
 
-        stop = super().subscribe(_in_this_loop(tell))
+        stop = super().subscribe(_in_this_loop(notify))
 
         def unsubscribe() -> None:
             nonlocal is_subscribed
-            is_subscribed = False  # for the changes that are on their way to the loop
+            is_subscribed = False  # drops the changes that are already queued in the loop
             stop()
 
         return unsubscribe
@@ -291,11 +293,11 @@ class _Lost:
 
 
 def connect(endpoints: Sequence[str] | str, **settings: Unpack[Settings]) -> AsyncJournal:
-    """Open a client; arguments as ``journal.client.connect``.
+    """Open a client. The arguments are those of ``journal.client.connect``.
 
-    It needs no running event loop, so a module may call it when it is imported. The end of an ``async with``
-    block closes it, or ``await journal.close()``. A forked child may go on using it: it connects again there,
-    under a client id of its own.
+    No running event loop is needed, so this can be called at import time. Close the client by leaving an
+    ``async with`` block or with ``await journal.close()``. A forked child can keep using it: the client
+    reconnects there under a new client id.
     """
     portal = _AsyncioPortal(endpoints, settings)
     return AsyncJournal(portal.thread.journal, portal)

@@ -1,8 +1,8 @@
-"""Which time to use when wall clocks disagree. PURE.
+"""Choice of a time source when wall clocks disagree. PURE.
 
-The journal's time is what a majority of its nodes say. A process uses its own clock while that is within
-``SKEW_MAX_S`` of it, and the journal's time otherwise. A single node is no better evidence than the process
-itself: then the clock that did not jump wins, and a process that has only just started cannot tell.
+The journal's time is the time on which a majority of its nodes agree. A process uses its own clock while that
+is within ``SKEW_MAX_S`` of it, and the journal's time otherwise. A single node is no more reliable than the
+process itself: then the clock that did not jump wins, and a process that has just started cannot decide.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class Choice(NamedTuple):
 
     time: float
     is_certain: bool
-    """False: ``time`` is the nodes', but theirs may be the wrong one."""
+    """False if ``time`` comes from the nodes but their clock may be the wrong one."""
 
 
 def agree(one: float, other: float) -> bool:
@@ -33,21 +33,21 @@ def agree(one: float, other: float) -> bool:
 
 
 def is_future(stored: float, now: float) -> bool:
-    """Whether a stored time that should have passed lies so far ahead that a wrong clock wrote it."""
+    """Return whether a stored time that should be in the past is so far ahead that a wrong clock wrote it."""
     return stored > now + FUTURE_MIN_S
 
 
 class Repairs:
-    """Says when to reset what lies in the future. All times are monotonic.
+    """Schedules the reset of stored times that lie in the future. All times here are monotonic.
 
-    Not at first sight: all clocks may just have stepped forward, and this process be the last to notice.
+    The reset is delayed: all clocks may just have stepped forward, with this process the last to notice.
     """
 
     def __init__(self) -> None:
         self._due: dict[Hashable, float] = {}
 
     def wait_s(self, key: Hashable, now: float) -> float:
-        """Return how long to wait before looking at ``key`` again; 0 or less: repair it now."""
+        """Return the delay before checking ``key`` again; 0 or less means repair it now."""
         if self._due.get(key, now - 2 * SETTLE_S) < now - SETTLE_S:
             self._due[key] = now + SETTLE_S
         return self._due[key] - now
@@ -56,7 +56,7 @@ class Repairs:
         self._due[key] = until
 
     def forget(self, now: float) -> None:
-        """Drop what has not been asked about since it was due."""
+        """Drop the keys that have been overdue for more than ``SETTLE_S``."""
         self._due = {key: due for key, due in self._due.items() if due >= now - SETTLE_S}
 
 
@@ -89,10 +89,10 @@ def skew_text(ahead_s: float) -> str:
     """Return a difference between clocks in words, such as ``30 days ahead of``."""
     seconds = abs(ahead_s)
     units = (("days", 86_400), ("hours", 3_600), ("minutes", 60))
-    unit, size = next((each for each in units if seconds >= 2 * each[1]), ("seconds", 1))
+    unit, size = next((pair for pair in units if seconds >= 2 * pair[1]), ("seconds", 1))
     return f"{round(seconds / size)} {unit} {'ahead of' if ahead_s > 0 else 'behind'}"
 
 
 def _median(times: Collection[float]) -> float:
-    """The lower one. ``statistics`` would take `synod status` a tenth of its time to import."""
+    """Return the low median. Importing ``statistics`` would add a tenth to the run time of `synod status`."""
     return sorted(times)[(len(times) - 1) // 2]

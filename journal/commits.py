@@ -1,22 +1,22 @@
-"""What a slot committed, read back from its entry and the fold's outcome record. PURE.
+"""The commits of a slot, reconstructed from its log entry and the fold's outcome record. PURE.
 
-The outcome record holds only what the entry does not say: which offers did not take effect, what
-the computed mutations came to, and the chain. So live tails and historical ones run the same code
-on the same bytes, and cannot differ. Changes come out resolved: a reader sees puts and deletes,
-never an ``adjust``, and does not need the space to make sense of them.
+The outcome record holds only what is not in the entry: the offers that did not take effect, the results
+of computed mutations, and the chain hash. So live and historical tails run the same code
+on the same bytes, and cannot differ. Changes are fully resolved: a reader sees puts and deletes,
+never an ``adjust``, and does not need the key space to interpret them.
 
 The record: chain (32 bytes), revision before and after (8 and 8), then msgpack
 ``[not_applied, computed]``:
 
-* ``not_applied``: per batch a list of ``[offer index, verdict]``, rising: offers that were
-  rejected, expired, or repeats whose first verdict is repeated here;
-* ``computed``: ``[batch, offer, mutation, result]``, rising. The result of an adjust or set mutation
-  is ``[value, lease]``, of a delete_range or lease revoke the list of deleted keys, and of a delete
-  that found nothing ``None``.
+* ``not_applied``: per batch a list of ``[offer index, verdict]``, in ascending order: offers that were
+  rejected or expired, and duplicates, which get their original verdict;
+* ``computed``: ``[batch, offer, mutation, result]``, in ascending order. The result of an adjust or set
+  mutation is ``[value, lease]``, of a delete_range or lease revoke the list of deleted keys, and of a delete
+  of an absent key ``None``.
 
-A tail may be about some keys only (``Interest``). On the wire a single key is named twice, as a key and as a
-prefix. A node that does not know of single keys then sends too much, never too little, and the client leaves
-out what it did not ask for.
+A tail can be filtered by key (``Interest``). On the wire an exact key is sent twice, as a key and as a
+prefix. A node too old to support exact keys then sends too much, never too little, and the client drops
+the changes that it did not request.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ OUTCOME_HEAD: Final = Struct(">32sQQ")  # chain, revision before, revision after
 
 
 class Change(NamedTuple):
-    """What a commit did to one key; ``value`` None means that it deleted it."""
+    """A commit's change to one key. A ``value`` of None means that the key was deleted."""
 
     key: bytes
     value: bytes | None
@@ -57,7 +57,7 @@ class Commit(NamedTuple):
 
 
 class Outcome(NamedTuple):
-    """An outcome record, decoded as far as its head."""
+    """An outcome record with its header decoded and its body still packed."""
 
     chain: bytes
     before: Revision
@@ -74,7 +74,7 @@ def outcome_head(record: bytes) -> Outcome:
 
 
 def accepted_offers(entry: bytes, outcome: bytes) -> list[Any]:
-    """Return the raw offers that made a slot's revisions, in their order. Raises ``ProtocolViolation``."""
+    """Return a slot's accepted offers in raw form, in revision order. Raises ``ProtocolViolation``."""
     not_applied, _computed = msgpack.unpackb(outcome_head(outcome).body, use_list=False)
     accepted = []
     for batch, verdicts in zip(unpack_offers(entry)[1], not_applied, strict=True):
@@ -94,7 +94,7 @@ def commits(slot: Slot, entry: bytes, outcome: bytes) -> list[Commit]:
     time_ms, batches = unpack_offers(entry)
     results = {(batch, offer, mutation): result for batch, offer, mutation, result in computed}
     revision = head.before
-    found: list[Commit] = []
+    slot_commits: list[Commit] = []
     for batch_index, (client, _acked, _base, offers) in enumerate(batches):
         skipped = {index for index, _verdict in not_applied[batch_index]}
         for index, offer in enumerate(offers):
@@ -107,10 +107,10 @@ def commits(slot: Slot, entry: bytes, outcome: bytes) -> list[Commit]:
                 changes: tuple[Change, ...] = (Change(key, value, lease),)
             else:
                 changes = _changes(mutations, batch_index, index, results)
-            found.append(Commit(revision, slot, time_ms, client, offer[0], offer[1], changes))
+            slot_commits.append(Commit(revision, slot, time_ms, client, offer[0], offer[1], changes))
     if revision != head.after:
         raise ProtocolViolation(f"slot {slot}: entry and outcome record do not match")
-    return found
+    return slot_commits
 
 
 def _changes(
@@ -134,50 +134,50 @@ def _changes(
 
 
 class Interest(NamedTuple):
-    """Prefixes, none of which covers another one or a key; and keys. With neither: everything."""
+    """A tail's key filter: prefixes and exact keys, without overlaps. An empty filter matches all keys."""
 
     prefixes: tuple[bytes, ...] = ()
     keys: frozenset[bytes] = frozenset()
 
     def __bool__(self) -> bool:
-        """Whether anything is left out."""
+        """Return whether the filter excludes any key."""
         return bool(self.prefixes or self.keys)
 
     def covers(self, key: bytes) -> bool:
-        """Whether a change of ``key`` is of interest."""
+        """Return whether ``key`` matches the filter."""
         return key in self.keys or key.startswith(self.prefixes) or not self
 
     def ranges(self) -> list[tuple[bytes, bytes]]:
-        """Return the ranges of all that is of interest, in order."""
+        """Return the key ranges that the filter matches, in order."""
         single = [(key, key + b"\0") for key in self.keys]
         return sorted([*single, *map(prefix_range, self.prefixes)]) or [(b"", b"")]
 
     def asked(self) -> tuple[bytes, ...]:
-        """Return what to name as prefixes to a node that may not know of single keys.
+        """Return the prefixes to send, including the exact keys for nodes that do not support them.
 
-        None is left out that another one covers: for a node that knows them, a key covers only itself.
+        Items that start with another item are kept, because on a newer node an exact key matches only itself.
         """
         return tuple(sorted([*self.prefixes, *self.keys]))
 
     def of(self, commits: Sequence[Commit]) -> Sequence[Commit]:
-        """Return the commits that are of interest, with only what they change there."""
+        """Return the commits that match the filter, each reduced to its matching changes."""
         if not self:
             return commits
-        found = []
+        matching = []
         for commit in commits:
             changes = tuple([change for change in commit.changes if self.covers(change.key)])
             if len(changes) == len(commit.changes):
-                found.append(commit)
+                matching.append(commit)
             elif changes:
-                found.append(commit._replace(changes=changes))
-        return [commit for commit in found if commit.changes]
+                matching.append(commit._replace(changes=changes))
+        return [commit for commit in matching if commit.changes]
 
 
 EVERYTHING: Final = Interest()
 
 
 def interest(prefixes: Sequence[bytes], keys: Sequence[bytes] = ()) -> Interest:
-    """Return the interest in what begins with ``prefixes``, and in ``keys``; with neither, in everything.
+    """Return the filter for ``prefixes`` and exact ``keys``. If both are empty, it matches everything.
 
     Raises ``InvalidRequest``."""
     prefixes, keys = _list_of_bytes("prefixes", prefixes), _list_of_bytes("keys", keys)
@@ -202,7 +202,7 @@ def _list_of_bytes(name: str, given: Any) -> list[bytes]:
 
 
 def outermost(prefixes: Sequence[bytes]) -> tuple[bytes, ...]:
-    """Return the prefixes in order, without those that another one covers. Empty: everything."""
+    """Return the prefixes sorted, without those that another one covers. An empty result means all keys."""
     kept: list[bytes] = []
     for prefix in sorted(set(prefixes)):
         if not kept or not prefix.startswith(kept[-1]):

@@ -1,22 +1,22 @@
-"""The port between the client and one node: what a connection can do, and nothing of how.
+"""The transport-independent interface between the client and one node.
 
-``journal.rpc.client.connection`` implements it over gRPC; ``journal.connection_local`` goes
-straight to a ``journal.node.Node`` of the same thread, for tests and simulation. The
-client (``journal.client``) knows only this port, so it runs the same over both.
+``journal.rpc.client.connection`` implements it over gRPC; ``journal.connection_local`` calls
+a ``journal.node.Node`` in the same thread, for tests and simulation. The
+client (``journal.client``) uses only this interface, so it behaves the same over both.
 
-What holds for every method of a connection:
+The contract of every connection method:
 
 * It runs under trio, may be called by many tasks at once, and may be cancelled at any
-  checkpoint. A cancelled call may or may not have had its effect.
-* It raises only ``journal.errors``. A lost connection, a refused one, a reply that does
-  not come and a node that stops are all ``Unavailable``; then nobody knows whether the
-  call had its effect, and the client's business is to ask again under the same offer id.
-* No call waits for ever on a dead transport: the implementation notices within seconds
-  (keep-alive) and raises ``Unavailable``. A node that is alive but cannot answer (no
-  quorum) may keep a caller waiting: deadlines are the caller's, by cancellation.
-* It does not retry, does not redirect and does not cache. All of that is the client's.
-* It outlives failures: after ``Unavailable`` it may be used again, and then tries anew to
-  reach its node. The client keeps one connection an endpoint for as long as it lives.
+  checkpoint. A cancelled call may or may not have taken effect.
+* It raises only ``journal.errors``. A lost or refused connection, a missing response and
+  a stopping node all raise ``Unavailable``. It is then unknown whether the call took
+  effect, and the client must retry under the same offer id.
+* No call blocks forever on a dead transport: the implementation detects that within seconds
+  (keep-alive) and raises ``Unavailable``. A node that is alive but cannot respond (no
+  quorum) may keep a caller waiting: the caller enforces deadlines by cancellation.
+* It does not retry, follow redirects or cache. The client does that.
+* The connection survives failures: after ``Unavailable`` it can be used again, and then
+  reconnects. The client keeps one connection per endpoint for its whole lifetime.
 
 This module must not import grpc, asyncio or the node.
 """
@@ -46,24 +46,24 @@ if TYPE_CHECKING:
 _REVISION_NONE = Revision(0)
 
 OUT_OF_REACH_S = 2.0
-"""A leader that is still named after it has not answered for this long is out of reach. Earlier it may
-have died: to have an offer forwarded then would only turn a certain "not committed" into "unknown"."""
+"""A leader that others still report but that has not responded for this long counts as unreachable. Before
+that it may have crashed, and forwarding an offer would turn a definite "not committed" into "unknown"."""
 
 
 class NotSent(Unavailable):
     """The request certainly never reached the node (refused connection, closed client).
 
-    An implementation that knows this may say so, and the caller of an offer then learns
-    that it was not committed, in place of "perhaps". Where in doubt: ``Unavailable``.
+    An implementation may raise this if it is sure; the caller then knows that its offer was
+    not committed. If in doubt, it must raise plain ``Unavailable``.
     """
 
 
 class NotAdmitted(NotSent):
-    """The node's machine took the connection, but the node did not answer in time: it may be overrun."""
+    """The TCP connection was accepted, but the node did not respond in time. It may be overloaded."""
 
 
 class Deferred(NotAdmitted):
-    """The node is busy with other clients' handshakes, and expects this client again after ``delay_s``."""
+    """The node is busy with other clients' handshakes, and asks this client to retry after ``delay_s``."""
 
     def __init__(self, message: str, delay_s: float) -> None:
         super().__init__(message)
@@ -71,19 +71,19 @@ class Deferred(NotAdmitted):
 
 
 class NotTrusted(WrongCluster):
-    """By its certificate, what answers is no node of this program's cluster; or the node does not accept the
-    program's own. To ask again does not help: the text says who must do what."""
+    """The server's certificate is not that of a node in this cluster, or the node rejects the client's
+    certificate. Retrying does not help; the message explains the fix."""
 
 
 class Level(Enum):
     """How fresh a read must be."""
 
     LINEARIZABLE = "linearizable"
-    """At or after every offer that was answered before the read began."""
+    """Reflects every offer that was acknowledged before the read began."""
     AT_LEAST = "at_least"
-    """At the named revision or later; a node that is behind it waits until it is not."""
+    """At the given revision or later; a lagging node waits until it has caught up."""
     LOCAL = "local"
-    """Whatever the asked node has."""
+    """The contacted node's current state, which may be stale."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,17 +117,17 @@ class ScanReply(NamedTuple):
     revision: Revision
     """The revision that was read: pass it as ``at`` of the next page."""
     items: Page
-    """Its keys, each with its record: a sequence of such pairs."""
+    """The page's (key, record) pairs."""
     next_key: bytes | None
     """Where the next page starts; None after the last page."""
 
 
 class TailMessage(NamedTuple):
-    """What happened from ``first`` to ``last``, both included, without a gap.
+    """The commits from revision ``first`` to ``last`` inclusive, without gaps.
 
-    A progress message of an idle tail covers nothing: ``first == last + 1`` and no
-    commits. The first message of a tail ``after`` has ``first == after + 1``, and each
-    next one starts where the one before it ended: the receiver checks that.
+    A progress message of an idle tail is empty: ``first == last + 1`` and no commits.
+    The first message of a tail has ``first == after + 1``, and each later one starts
+    right after the previous one's ``last``. The receiver verifies this.
     """
 
     first: Revision
@@ -140,7 +140,7 @@ class TailMessage(NamedTuple):
 
 
 class Connection(Protocol):
-    """A connection to one node. See the module's docstring for what holds everywhere."""
+    """A connection to one node. The module docstring states the contract of all methods."""
 
     @property
     def endpoint(self) -> str:
@@ -151,15 +151,15 @@ class Connection(Protocol):
         """Submit one packed batch (``journal.offers.pack_batch``); return its verdicts in order.
 
         Raises ``NotLeader``, ``Overloaded``, ``OfferInvalid``, ``WrongCluster`` (nothing of the
-        batch was proposed) or ``Unavailable`` (unknown). Many may be in flight at once; the
-        node takes them in the order in which the calls were made.
+        batch was proposed) or ``Unavailable`` (outcome unknown). Many calls may be in flight at once;
+        the node processes them in the order in which they were made.
         """
         ...
 
     async def get(self, keys: Sequence[bytes], *, at: Revision | None, consistency: Consistency) -> GetReply:
-        """Read keys at one revision: ``at``, or the present one after the consistency's barrier.
+        """Read keys at one revision: ``at``, or the current one after the read barrier for ``consistency``.
 
-        No keys at all is allowed: that asks for the revision only.
+        An empty ``keys`` is allowed, and returns only the revision.
 
         Raises ``RevisionCompacted``, ``RevisionInFuture`` (``at`` is beyond the node after the
         barrier), ``InvalidRequest``, ``Overloaded``, ``Unavailable``.
@@ -191,12 +191,12 @@ class Connection(Protocol):
         keys: Sequence[bytes] = (),
         progress_interval_s: float = 1.0,
     ) -> AbstractAsyncContextManager[AsyncIterator[TailMessage]]:
-        """Open a stream of messages that starts at revision ``after + 1``; leaving closes it.
+        """Open a stream of messages that starts at revision ``after + 1``; leaving the block closes it.
 
-        ``prefixes`` empty means all keys. Those of them that ``keys`` names too mean only the key itself; a
-        node may be too old to know that, and send more. The node sends a progress message at once if there is
-        nothing to send, and whenever it has sent nothing for ``progress_interval_s``: so a
-        receiver that hears nothing for several times as long knows that the stream is dead.
+        Empty ``prefixes`` means all keys. A prefix that is also in ``keys`` matches only that exact key; an
+        older node ignores this and sends more. The node sends a progress message immediately if there is
+        nothing to send, and whenever it has sent nothing for ``progress_interval_s``. So a receiver
+        that gets nothing for several such intervals knows that the stream is dead.
 
         Entering or iterating raises ``RevisionCompacted`` (history after ``after`` is trimmed),
         ``RevisionInFuture`` (``after`` is beyond this node), ``Overloaded`` or ``Unavailable``.
@@ -205,23 +205,23 @@ class Connection(Protocol):
         ...
 
     async def lease_keep_alive(self, lease: int) -> int:
-        """Give a lease a full term from now; return the term in ms.
+        """Reset a lease's TTL from now; return the TTL in ms.
 
-        Raises ``LeaseNotFound`` (for certain: it is gone), ``NotLeader``, ``Unavailable``.
-        Granting and revoking are offers (``LeaseGrant``, ``LeaseRevoke``), so that they are
-        exactly once; there are no calls for them here.
+        Raises ``LeaseNotFound`` (the lease is definitely gone), ``NotLeader``, ``Unavailable``.
+        There are no calls to grant or revoke a lease: those are offers (``LeaseGrant``,
+        ``LeaseRevoke``), so that they take effect exactly once.
         """
         ...
 
     async def outcome(self, client: bytes, sequence: int, base: int = 0) -> Verdict | None:
-        """Return what became of an offer id, after a linearizable barrier; None: never applied so far.
+        """Return the verdict of an offer id, after a linearizable barrier; None if not decided so far.
 
         ``base``: as for ``Journal.outcome``. Raises ``Unavailable``, ``Overloaded``.
         """
         ...
 
     async def status(self) -> NodeStatus:
-        """Return what this node says of itself."""
+        """Return the node's status."""
         ...
 
     async def heartbeat(self, heartbeat: Heartbeat) -> NodeStatus:
@@ -229,63 +229,63 @@ class Connection(Protocol):
         ...
 
     async def transfer_leadership(self, to: NodeId | None) -> None:
-        """Hand leadership to ``to`` (None: whoever is most caught up). Returns once it is handed over.
+        """Transfer leadership to ``to`` (None: the most up-to-date voter). Returns once it is transferred.
 
         Raises ``NotLeader``, ``InvalidRequest`` (not a voter), ``Unavailable``.
         """
         ...
 
     async def compact(self, revision: Revision, *, force: bool = False) -> Revision:
-        """Forget history below ``revision``, as ``Journal.compact`` does; return the oldest revision left.
+        """Discard history below ``revision``, like ``Journal.compact``; return the oldest revision left.
 
         Raises ``NotLeader``, ``RevisionInFuture``, ``Unavailable``.
         """
         ...
 
     async def change_members(self, change: MemberChange) -> tuple[NodeMember, ...]:
-        """Add, promote or remove one node; return the members after it, once it is chosen.
+        """Add, promote or remove one node; return the new members once the change is chosen.
 
-        Raises ``NotLeader``, ``InvalidRequest`` (it makes no sense), ``Unavailable`` (not now).
+        Raises ``NotLeader``, ``InvalidRequest`` (invalid change), ``Unavailable`` (not possible now).
         """
         ...
 
     async def seal(self, name: bytes, data: bytes) -> bytes:
-        """Return ``data`` sealed for the key ``name``. Raises ``VaultClosed``, ``Unavailable``."""
+        """Return ``data`` encrypted for the key ``name``. Raises ``VaultClosed``, ``Unavailable``."""
         ...
 
     async def open_sealed(self, name: bytes, sealed: bytes, reason: bytes) -> bytes:
-        """Return what was sealed for the key ``name``. ``reason``: the key of what needs it, or nothing.
+        """Decrypt a value stored under ``name``. ``reason``: the key of the record that needs it, or empty.
 
         Raises ``PermissionDenied``, ``InvalidRequest``, ``VaultClosed``, ``Unavailable``.
         """
         ...
 
     async def activity(self) -> Activity:
-        """Return this node's latencies and last conflicts."""
+        """Return the node's latency histograms and recent conflicts."""
         ...
 
     async def chain(self, slot: Slot) -> bytes | None:
-        """Return the hash chain after folding ``slot``; None where the node has no record of it."""
+        """Return the chain hash after folding ``slot``; None if the node has no record of it."""
         ...
 
     async def read_snapshot(self, view: int, after: bytes) -> SnapshotPart:
         """Return the records that follow the key ``after`` of the snapshot ``view``.
 
-        ``view`` is a random number of the caller's; with an empty ``after`` it is opened, and shows every
-        offer that was answered before. Raises ``Unavailable`` where it is not open any more, or not now.
+        ``view`` is a random id chosen by the caller. An empty ``after`` opens the snapshot, which has all
+        offers acknowledged before. Raises ``Unavailable`` if it is no longer open or cannot be served now.
         """
         ...
 
     async def aclose(self) -> None:
-        """Close it. Calls in flight raise ``Unavailable``. Idempotent."""
+        """Close the connection. Calls in flight raise ``Unavailable``. Idempotent."""
         ...
 
 
 @runtime_checkable
 class CanForward(Protocol):
-    """A connection whose node can be asked to pass offers and keep-alives on to the leader.
+    """A connection whose node can be asked to forward offers and keep-alives to the leader.
 
-    The node may still raise ``NotLeader``: it knows no leader, or one of the two is of an earlier release.
+    The node may still raise ``NotLeader`` if it knows no leader, or if either runs an older release.
     """
 
     forwards: bool
@@ -296,12 +296,12 @@ class HasHandshake(Protocol):
     """A connection that is expensive to open."""
 
     def handshake_age_s(self) -> float:
-        """Return the time since a handshake last advanced; 0 while this process is what delays it."""
+        """Return the time since the handshake last progressed; 0 while the delay is on this side."""
 
 
 @runtime_checkable
 class SeesTransfers(Protocol):
-    """A connection that sees the bytes of its replies arrive."""
+    """A connection that reports progress while a response is being received."""
 
     transfer_listeners: set[Callable[[float], None]]
     """Each is called with the seconds that replies have spent on the link since the last call."""
@@ -312,7 +312,7 @@ class CanRenew(Protocol):
     """A connection for a quiet client (``journal.client.quiet``). Its ``tail`` also takes ``is_quiet``."""
 
     async def lease_renew(self, lease: int) -> tuple[int, int]:
-        """As ``lease_keep_alive``, at any node; return the term and ``Node.generation``.
+        """Like ``lease_keep_alive``, but on any node; return the TTL and ``Node.generation``.
 
         A node of an earlier release raises ``WrongCluster``.
         """
@@ -320,7 +320,7 @@ class CanRenew(Protocol):
 
 
 class Connector(Protocol):
-    """Makes connections. One per client; it owns whatever they share (a channel pool, a thread)."""
+    """A connection factory. One per client; it owns shared resources (a channel pool, a thread)."""
 
     async def connect(self, endpoint: str) -> Connection:
         """Return a connection to ``endpoint`` (``host:port``).
@@ -331,5 +331,5 @@ class Connector(Protocol):
         ...
 
     async def aclose(self) -> None:
-        """Release what the connections share, after all of them are closed. Idempotent."""
+        """Release the shared resources, after all connections are closed. Idempotent."""
         ...

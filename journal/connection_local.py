@@ -1,7 +1,7 @@
-"""A connection straight to a ``Node`` in the same thread, for tests and simulation.
+"""An in-process connection to a ``Node`` in the same thread, for tests and simulation.
 
-It does what the gRPC edge does, without bytes in between: barriers before reads, the loop of
-a tail, the filter of prefixes. So a client, a node and everything between them can run in
+It does the work of the gRPC server without serialization: read barriers, the tail loop and
+prefix filtering. So a client, a node and everything between them can run in
 one thread on virtual time.
 """
 
@@ -32,7 +32,7 @@ T = TypeVar("T")
 
 
 class _Call(Generic[T]):
-    """Waits for the callback of one of the node's methods. The caller may go before it comes."""
+    """Awaits the callback of a node method. The caller may be cancelled before the callback runs."""
 
     __slots__ = ("_result", "_task")
 
@@ -68,8 +68,8 @@ class _Call(Generic[T]):
 class LocalConnection:
     """Implements ``journal.connection.Connection`` over a function that returns the node.
 
-    The function is asked at each call, as the node may be another one after a restart; it
-    returns None while there is none.
+    The function is called for each request, because a restart replaces the node object. It
+    returns None while the node is down.
     """
 
     def __init__(
@@ -160,18 +160,18 @@ class LocalConnection:
         is_quiet: bool = False,
     ) -> AsyncIterator[AsyncIterator[TailMessage]]:
         node = self._node()
-        wanted = interest([prefix for prefix in prefixes if prefix not in keys], keys)
+        key_filter = interest([prefix for prefix in prefixes if prefix not in keys], keys)
         node.tails.opened(is_quiet=is_quiet)
         try:
             async with aclosing(
-                self._messages(node, after, wanted, progress_interval_s, is_quiet)
+                self._messages(node, after, key_filter, progress_interval_s, is_quiet)
             ) as messages:
                 yield messages
         finally:
             node.tails.closed(is_quiet=is_quiet)
 
     async def _messages(
-        self, node: Node, after: Revision, wanted: Interest, progress_interval_s: float, is_quiet: bool
+        self, node: Node, after: Revision, key_filter: Interest, progress_interval_s: float, is_quiet: bool
     ) -> AsyncGenerator[TailMessage, None]:
         bytes_max = node.config.limits.tail_message_bytes_max
         sent, progress_at = after, trio.current_time()
@@ -182,9 +182,9 @@ class LocalConnection:
             chunk = node.tails.read(after, bytes_max)
             if chunk.last == after:
                 node.check_following()
-            found = wanted.of(chunk.commits)
-            if found or not is_quiet or trio.current_time() >= progress_at:
-                yield TailMessage(Revision(sent + 1), chunk.last, found, node.tails.revision)
+            matching = key_filter.of(chunk.commits)
+            if matching or not is_quiet or trio.current_time() >= progress_at:
+                yield TailMessage(Revision(sent + 1), chunk.last, matching, node.tails.revision)
                 sent, progress_at = chunk.last, trio.current_time() + progress_interval_s
             after = chunk.last
             event = trio.Event()
@@ -218,7 +218,7 @@ class LocalConnection:
         return self._node().status()
 
     async def heartbeat(self, heartbeat: Heartbeat) -> NodeStatus:
-        return await self.status()  # a node in the same process has the same clock, and lists nobody
+        return await self.status()  # an in-process node shares the clock and keeps no process list
 
     async def transfer_leadership(self, to: NodeId | None) -> None:
         call: _Call[NodeId] = _Call()
@@ -279,8 +279,8 @@ class LocalConnection:
 class LocalConnector:
     """Implements ``journal.connection.Connector`` over a map of nodes that run in this thread.
 
-    ``nodes`` may change while connections are open: an endpoint that is not in it is a node
-    that is down.
+    ``nodes`` may change while connections are open. An endpoint that is missing from it behaves like
+    a node that is down.
     """
 
     def __init__(
@@ -306,5 +306,5 @@ def _pinned(node: Node, at: Revision | None) -> Revision:
 
 
 def filtered(commits: Sequence[Commit], prefixes: tuple[bytes, ...]) -> Sequence[Commit]:
-    """Return the commits that touch a prefix, with only what they change there."""
+    """Return the commits that touch a prefix, each reduced to its matching changes."""
     return interest(prefixes).of(commits)

@@ -1,8 +1,8 @@
-"""Addresses of nodes, as people write them. PURE.
+"""Parsing of node addresses. PURE.
 
-The one parser of them: of clients' endpoints, of every command's options, of members. What is plainly meant
-is taken (``http://10.0.0.1:7401``, blanks or semicolons between); everything else is refused here, at
-once: an address that nobody is at would be tried until the timeout.
+This is the single parser for client endpoints, command options and member addresses. It accepts unambiguous
+variants (``http://10.0.0.1:7401``; spaces or semicolons as separators) and rejects everything else
+immediately, because a malformed address would otherwise be retried until the timeout.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ _ADDRESS = re.compile(r"(?:(?:http|grpc)://)?(\[[^\[\]]+\]|[\w.-]+):([0-9]{1,5})
 
 
 def split(text: str) -> list[str]:
-    """Return the parts of a list with commas, semicolons or blanks between."""
+    """Split a list that is separated by commas, semicolons or whitespace."""
     return [part for part in _BETWEEN.split(text) if part]
 
 
 def parse_endpoints(given: str | Iterable[str], where: str = "endpoints") -> tuple[str, ...]:
-    """Return the ``host:port`` of each endpoint in a text or in several, each once.
+    """Return the ``host:port`` of each endpoint in one or more strings, without duplicates.
 
-    Raises ``InvalidRequest`` naming the first that is none; none at all is for the caller to judge.
+    Raises ``InvalidRequest`` naming the first invalid one. An empty result is left to the caller to handle.
     """
     texts = [given] if isinstance(given, str) else given
     parts = [part for text in texts for part in split(text)]
@@ -45,13 +45,13 @@ def parse_endpoint(text: str, where: str = "endpoint") -> str:
 
 
 def is_endpoint(text: str) -> bool:
-    """Whether ``text`` is ``host:port`` as it stands, such as ``parse_endpoint`` returns it."""
+    """Return whether ``text`` is already in the canonical form that ``parse_endpoint`` returns."""
     parts = _parts(text, 1)
     return parts is not None and ":".join(parts) == text
 
 
 def host_port(listen: str) -> tuple[str, int]:
-    """Return what to bind of ``host:port``: an IPv6 address without its brackets, and port 0 for any.
+    """Return the (host, port) to bind for ``host:port``. IPv6 brackets are removed; port 0 means any port.
 
     Raises ``ValueError``.
     """
@@ -62,7 +62,7 @@ def host_port(listen: str) -> tuple[str, int]:
 
 
 def host_of(endpoint: str) -> str:
-    """Return the host of ``host:port``, that of IPv6 without its brackets."""
+    """Return the host of ``host:port``, without IPv6 brackets."""
     return endpoint.rpartition(":")[0].removeprefix("[").removesuffix("]")
 
 
@@ -72,21 +72,21 @@ def endpoint_of(host: str, port: int) -> str:
 
 
 def address_of(endpoint: str) -> tuple[Any, int]:
-    """Return what a socket is to be connected to. A host in ASCII is there as bytes: as text, Python would
-    have it pass the rules for names in other alphabets, and import them first."""
+    """Return the address for ``socket.connect``. An ASCII host is passed as bytes, because a ``str`` would
+    make Python import and run the IDNA codec."""
     host = host_of(endpoint)
     return host.encode() if host.isascii() else host, int(endpoint.rpartition(":")[2])
 
 
 def _parts(text: str, port_min: int) -> tuple[str, str] | None:
-    found = _ADDRESS.fullmatch(text)
-    if found is None or not port_min <= int(found[2]) <= PORT_MAX:
+    match = _ADDRESS.fullmatch(text)
+    if match is None or not port_min <= int(match[2]) <= PORT_MAX:
         return None
-    if found[1].startswith("["):
+    if match[1].startswith("["):
         import ipaddress  # seldom needed, and every command imports this module
 
         try:
-            ipaddress.IPv6Address(found[1][1:-1])
+            ipaddress.IPv6Address(match[1][1:-1])
         except ValueError:
             return None
-    return found[1], found[2]
+    return match[1], match[2]

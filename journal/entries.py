@@ -1,8 +1,8 @@
-"""The value of a slot: a no-op, a batch of offers, a membership, or a compaction. PURE.
+"""The encoding of log entries: a no-op, a batch of offers, a membership, or a compaction. PURE.
 
-The first byte says which. Offers follow as one msgpack value
+The first byte is the kind. Offers follow as one msgpack value
 ``[time_ms, [batch, batch, ...]]`` whose batches are the clients' own packed bytes
-(``journal.offers``), put one behind the other without unpacking: an entry is
+(``journal.offers``), concatenated without unpacking: an entry is
 decoded once on each node, when it is folded.
 """
 
@@ -26,7 +26,7 @@ _OFFERS_HEADER = struct.Struct(">BBBQBI")  # kind, fixarray 2, uint64, time, arr
 
 
 def pack_offers(time_ms: int, batches: Sequence[bytes]) -> bytes:
-    """Return an entry of packed client batches. ``time_ms`` is the leader's wall clock, for people."""
+    """Return an entry of packed client batches. ``time_ms`` is the leader's wall clock; informational."""
     return _OFFERS_HEADER.pack(KIND_OFFERS, 0x92, 0xCF, time_ms, 0xDD, len(batches)) + b"".join(batches)
 
 
@@ -50,7 +50,7 @@ def pack_membership(config: bytes) -> bytes:
 
 
 def pack_compaction(revision: Revision) -> bytes:
-    """Return an entry after which history below ``revision`` may be forgotten."""
+    """Return an entry that allows history below ``revision`` to be discarded."""
     packed: bytes = msgpack.packb(revision)
     return bytes([KIND_COMPACTION]) + packed
 

@@ -1,10 +1,10 @@
-"""Every error that the journal raises on purpose. PURE.
+"""The journal's exception classes. PURE.
 
-Two families, after h11: ``InvalidRequest`` is the caller's fault and
-``ProtocolViolation`` is a peer's. The rest say that something cannot be done now
-(``Unavailable``, ``NotLeader``, ``Overloaded``) or that this node's own disk or
-folder is wrong (``StorageError``). Each message names what is wrong and where, so
-that it can be shown to a person as it is.
+There are two families, as in h11: ``InvalidRequest`` is the caller's fault and
+``ProtocolViolation`` is a peer's. The others report a transient condition
+(``Unavailable``, ``NotLeader``, ``Overloaded``) or a problem with this node's own disk or
+data directory (``StorageError``). Each message states what is wrong and where, so
+that it can be shown to a user unchanged.
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ from journal.types import NodeId, Revision
 
 
 class JournalError(Exception):
-    """Base of all errors below. Each can be pickled, and so be raised in another process."""
+    """The base class of all journal errors. Each can be pickled and re-raised in another process."""
 
     def __reduce__(self) -> tuple[object, ...]:
-        # The default calls the class with its message, which is not what most of these classes take.
+        # By default, pickle calls the class with the message, which most of these constructors do not accept.
         return _unpickled, (type(self), self.args), vars(self)
 
 
@@ -43,11 +43,11 @@ class OfferInvalid(InvalidRequest):
 
 
 class PermissionDenied(JournalError):
-    """Whoever called may not do that. The text names who, what, and which role would do."""
+    """The caller is not authorized. The message names the identity, the operation and a sufficient role."""
 
 
 class VaultClosed(JournalError):
-    """This node cannot seal or open a secret: it has no keys for that, or not the one that it takes."""
+    """This node cannot encrypt or decrypt a secret: it has no encryption keys, or lacks the required one."""
 
 
 class RevisionCompacted(JournalError):
@@ -73,8 +73,8 @@ class WrongCluster(JournalError):
 
 
 class Disowned(WrongCluster):
-    """A node comes under its number, but not with the data folder that it was known with: it has
-    lost its promises, and must never vote under this number again. The text says how to rejoin."""
+    """A node presents a known node id with a different data directory. It has lost its promises, so it must
+    never vote under this id again. The message explains how to rejoin."""
 
 
 class LeaseNotFound(JournalError):
@@ -92,7 +92,7 @@ class ProtocolViolation(JournalError):
     """A peer sent something that no correct node sends; the message is dropped."""
 
 
-# -- not now --------------------------------------------------------------------
+# -- transient ------------------------------------------------------------------
 
 
 class Unavailable(JournalError):
@@ -100,12 +100,12 @@ class Unavailable(JournalError):
 
 
 class ChangeRefused(Unavailable):
-    """A change of the members would do harm as things are; the text says why. Nothing was changed."""
+    """A membership change is unsafe in the current state; the message says why. Nothing was changed."""
 
     def __init__(self, why: str = "", *more: object, slot: int = 0) -> None:
         super().__init__(why, *more)
         self.slot = slot
-        """All slots up to this one are chosen, and left the members without the change."""
+        """All slots up to this one are chosen, and the membership after them does not include the change."""
 
 
 class Unfinished(Unavailable):
@@ -117,7 +117,7 @@ class Unfinished(Unavailable):
 
 
 class NotLeader(Unavailable):
-    """Only the leader takes this; ``leader`` and ``endpoint`` say who that is, if known."""
+    """Only the leader serves this request. ``leader`` and ``endpoint`` identify it, if known."""
 
     def __init__(self, leader: NodeId | None, endpoint: str | None, why: str = "") -> None:
         known = f"node {leader} at {endpoint} is" if leader else "no leader is known at present"
@@ -138,13 +138,13 @@ class Overloaded(JournalError):
 
 
 class SpaceFull(JournalError):
-    """The disk of a node is full but for its reserve: what would grow the space is refused.
+    """A node's disk is full except for its reserve, so writes that add data are refused.
 
-    Nothing was taken in. Deletes, compaction and reads go on.
+    The request had no effect. Deletes, compaction and reads still work.
     """
 
     def __init__(self, node: NodeId, free: int | None, reserve: int) -> None:
-        """``free`` is None where the node's peer says so: then the reserve is the peer's own."""
+        """``free`` is None if a peer of the full node reports this; ``reserve`` is then that peer's own."""
         left = "" if free is None else f" {free} bytes are free, disk_reserve_bytes={reserve};"
         super().__init__(
             f"the disk of node {node} is full:{left} writes that add data are refused; deletes, compaction"
@@ -159,19 +159,19 @@ class SpaceFull(JournalError):
 
 
 class StorageError(JournalError):
-    """This node's data folder cannot be used."""
+    """This node's data directory cannot be used."""
 
 
 class DataFolderError(StorageError):
-    """The folder is of another node or cluster, locked by a live node, or of an unknown format."""
+    """The directory is another node's or cluster's, is locked by a running node, or has an unknown format."""
 
 
 class DataLost(DataFolderError):
-    """The folder holds nothing: what the node had promised is lost, or it never was a node's."""
+    """The data directory is empty: the node's promises are lost, or it was never initialized."""
 
 
 class RecordDamaged(StorageError):
-    """A record fails its checksum. Never believed, never dropped silently."""
+    """A record is corrupt, for example it fails its checksum. It is never used and never silently dropped."""
 
     def __init__(self, key: bytes, why: str) -> None:
         super().__init__(f"record {key!r} is damaged: {why}")
@@ -179,7 +179,7 @@ class RecordDamaged(StorageError):
 
 
 class VoteLost(RecordDamaged):
-    """The records that a vote rests on are damaged in both their places: this node must not vote again."""
+    """Both copies of the acceptor state are corrupt, so this node must not vote again."""
 
 
 class StorageFailed(StorageError):
@@ -187,20 +187,20 @@ class StorageFailed(StorageError):
 
 
 class DiskFull(StorageFailed):
-    """A write found no space. As after a crash, nothing acknowledged is lost: open the storage again."""
+    """A write failed on a full disk. As after a crash, nothing acknowledged is lost; reopen the storage."""
 
 
 class EntryUnreadable(StorageError):
-    """A chosen entry cannot be folded by this version: nothing of it was, and nothing after it can be."""
+    """This version cannot apply a chosen entry. No part of it was applied, and no later entry can be."""
 
 
 class FolderDamaged(StorageFailed):
-    """A file of the folder is not what was written, and LevelDB cannot read it: no error of the disk's that
-    might pass, but data that is lost."""
+    """A file in the data directory is corrupt and LevelDB cannot read it. This is permanent data loss, not a
+    transient I/O error."""
 
 
 class SnapshotDamaged(JournalError):
-    """A snapshot file is not what was written. ``position``: at which byte that shows."""
+    """A snapshot file is corrupt. ``position`` is the byte offset at which this was detected."""
 
     def __init__(self, position: int, why: str, name: str = "the snapshot") -> None:
         super().__init__(f"{name} is damaged at byte {position}: {why}")

@@ -7,7 +7,7 @@ from pathlib import Path
 
 
 def sync_path(path: Path) -> None:
-    """Sync a file's content, or a directory's entries."""
+    """Fsync a file's content, or a directory's entries."""
     handle = os.open(path, os.O_RDONLY)
     try:
         os.fsync(handle)
@@ -16,7 +16,7 @@ def sync_path(path: Path) -> None:
 
 
 def write_synced(path: Path, data: bytes, temporary: str = "") -> None:
-    """Write and sync a file; by way of a ``temporary`` name, whole or not at all. Its name is not synced."""
+    """Write and fsync a file, atomically if given a ``temporary`` name. The directory is not fsynced."""
     written = path.with_name(temporary) if temporary else path
     with written.open("wb") as file:
         file.write(data)

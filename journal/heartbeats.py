@@ -1,7 +1,7 @@
-"""Which processes have recently reported to a node. PURE.
+"""A node's list of the processes that recently sent it a heartbeat. PURE.
 
-A heartbeat travels in a Status request and stays in the node's memory. It is not a record: it costs no
-commit, needs no leader and no free disk, and a node of an earlier release ignores it.
+A heartbeat is sent in a Status request and kept only in the node's memory. It is not replicated, so it costs
+no commit and needs no leader and no free disk. A node of an earlier release ignores it.
 """
 
 from __future__ import annotations
@@ -15,39 +15,39 @@ from journal.text import printable
 TTL_S = 10.0
 """How long a node lists a process after its last heartbeat."""
 API_PROGRAMS = ("api", "blox", "mesos", "marathon")
-"""Those with an identity of the role api."""
+"""Programs whose identity has the role ``api``."""
 PROGRAMS = ("scheduler", "controller", *API_PROGRAMS, "agent", "balancer")
 """Heartbeats of other programs are ignored."""
 PROCESSES_MAX = 100
-"""Listed for each program."""
+"""Maximum processes listed per program."""
 TEXT_CHARACTERS_MAX = 300
 ERRORS_MAX = 10
-"""Listed for each process."""
+"""Maximum errors listed per process."""
 PREFIXES_MAX = 64
-"""Reported as followed by older clients; the shortest come first."""
+"""Maximum prefixes reported as tailed by older clients; the shortest come first."""
 LEVEL, FIRST_LEVEL = 2, 1
-"""Of release 1.0.0, and of those that sent none."""
+"""Feature levels: that of release 1.0.0, and that of releases that send no level."""
 LATEST_LEVEL = 3
-"""Of this release. Raise it for records that earlier programs would misread."""
+"""The feature level of this release. Raise it when adding records that earlier programs would misread."""
 
 
 class Heartbeat(NamedTuple):
-    """What a process says of itself."""
+    """A process's report of its own state."""
 
     program: str
     name: str
     problem: str = ""
-    """What is wrong with its clock; empty if nothing is."""
+    """A description of its clock problem; empty if there is none."""
     is_listed: bool = True
-    """False: remove it from the list. Programs with many copies are listed only while they have a problem."""
+    """False removes it from the list. Programs with many instances are listed only if they have a problem."""
     errors: tuple[str, ...] = ()
     """The failing keys of its controllers, each with its error."""
     level: int = 0
-    """0 in a list: the node is too old to know it."""
+    """The feature level. In a node's list, 0 means that the node is too old to record it."""
 
 
 class Heartbeats:
-    """One node's list. ``now``: monotonic seconds."""
+    """The latest heartbeat of each process, on one node. ``now`` is always in monotonic seconds."""
 
     def __init__(self) -> None:
         self._heard: dict[str, dict[str, tuple[Heartbeat, float]]] = {program: {} for program in PROGRAMS}
@@ -64,7 +64,7 @@ class Heartbeats:
             problem, level = _shortened(heartbeat.problem), heartbeat.level or FIRST_LEVEL
             heard[name] = Heartbeat(heartbeat.program, name, problem, True, errors, level), now
         if len(heard) > PROCESSES_MAX:
-            del heard[next(iter(heard))]  # the one that has been silent longest
+            del heard[next(iter(heard))]  # the one with the oldest heartbeat
 
     def alive(self, now: float) -> list[Heartbeat]:
         heard = (entry for of_program in self._heard.values() for entry in of_program.values())
@@ -85,7 +85,7 @@ class Heartbeats:
 
 
 def abridged(errors: Sequence[str]) -> tuple[str, ...]:
-    """Return as much of a process's errors as a node keeps, and how many more there are."""
+    """Truncate a process's errors to what a node keeps; the last item counts the omitted ones."""
     if len(errors) > ERRORS_MAX:
         errors = [*errors[: ERRORS_MAX - 1], f"and {len(errors) - ERRORS_MAX + 1} more failing keys"]
     return tuple(map(_shortened, errors))

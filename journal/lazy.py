@@ -1,4 +1,4 @@
-"""Work that is put off from import to first use, so that programs start quickly. PURE.
+"""Helpers that defer work from import time to first use, so that programs start quickly. PURE.
 
 Importing any module runs its package's ``__init__``, but commands use a few small modules of large packages:
 hence ``lazy_exports``. The standard ``dataclass`` compiles each method at import, though a process uses few
@@ -26,7 +26,7 @@ _GENERATED_WITH: dict[str, dict[str, bool]] = {
     **{name: {} for name in ("__dataclass_params__", "__getstate__", "__setstate__")},
     **({"__replace__": {}} if sys.version_info >= (3, 13) else {}),
 }
-"""What the standard ``dataclass`` adds to a class, with the options that spare it all other work."""
+"""The attributes that the standard ``dataclass`` generates, each with options that skip all other work."""
 _OWN_METHODS = frozenset((*_GENERATED_WITH, "__setattr__", "__delattr__", "__slots__"))
 _NO_FIELDS = ("ClassVar", "InitVar", "KW_ONLY")
 
@@ -44,7 +44,7 @@ def lazy_exports(package: str, names_by_module: Mapping[str, Sequence[str]]) -> 
 
 
 class _Deferred:
-    """A descriptor that replaces itself with what the standard ``dataclass`` generates for a stand-in."""
+    """A descriptor that replaces itself with the attribute that ``dataclass`` generates for a dummy class."""
 
     __slots__ = ("body", "cls", "name", "options")
 
@@ -79,7 +79,7 @@ class _Deferred:
 
 
 def _change_frozen(self: Any, name: str, *value: object) -> None:
-    """Set or delete an attribute that a plain subclass has besides the fields."""
+    """Set or delete an attribute of a frozen instance; allowed only for non-fields of a plain subclass."""
     from dataclasses import FrozenInstanceError
 
     if name in self.__dataclass_fields__ or "__dataclass_fields__" in vars(type(self)):
@@ -91,7 +91,7 @@ def _change_frozen(self: Any, name: str, *value: object) -> None:
 
 
 def _dataclass(cls: Any = None, /, **options: bool) -> Any:
-    """Make a dataclass. Of the usual kind, only the slots are made now."""
+    """Create a dataclass. In the common case only the slots are created now, and the methods on first use."""
     if cls is None:
         return partial(_dataclass, **options)
     namespace, annotations = dict(vars(cls)), cls.__annotations__

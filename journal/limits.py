@@ -1,9 +1,9 @@
-"""Every limit by name, the unit last. PURE.
+"""All named limits of the journal. PURE.
 
-Two kinds. ``Limits`` are settings: each node may have its own, because they only
-decide what a node takes in. The ``FOLD_*`` constants decide verdicts, so they are
+There are two kinds. ``Limits`` are settings: each node may have its own, because they only
+affect which requests it admits. The ``FOLD_*`` constants affect verdicts, so they are
 part of the journal's format: all nodes must agree on them and changing one is a
-change of format.
+format change.
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ from dataclasses import fields
 from journal.lazy import dataclass
 
 FOLD_SESSIONS_MAX = 10_000
-"""Clients whose offer ids are remembered at once; the longest idle goes first."""
+"""Maximum number of client sessions; the longest idle is evicted first."""
 
 FOLD_SESSION_IDLE_REVISIONS_MAX = 1_000_000
-"""A client that offered nothing for this many revisions is forgotten."""
+"""A client's session is evicted after this many revisions without an offer from it."""
 
 FOLD_SESSION_WINDOW_OFFERS_MAX = 65_536
 """How far a client's sequence may run ahead of its lowest unacknowledged one."""
@@ -25,16 +25,16 @@ FOLD_DELETE_RANGE_KEYS_MAX = 10_000
 """Keys that one ``delete_range`` may delete; more is rejected."""
 
 FOLD_SESSION_BYTES_MAX = 64 * 1024 * 1024
-"""Remembered verdicts of all clients together, packed; past it the longest idle client goes."""
+"""Packed size of the verdicts in all sessions together; above it the longest idle session is evicted."""
 
 FOLD_RECENT_BYTES_MAX = 8 * 1024 * 1024
-"""Keys of recent changes that are kept to check ranges with; older ``at`` revisions need a scan."""
+"""Size of the index of recently changed keys used for range checks; older ``at`` revisions need a scan."""
 
 FOLD_SCAN_RECORDS_MAX = 100_000
 """Records that the fold examines for one range (of an old ``at``, or of a ``delete_range``)."""
 
 FOLD_VALUE_BYTES_MAX = 1024 * 1024
-"""How far ``adjust`` and ``set`` mutations may let a value grow."""
+"""Maximum size of a value produced by an ``adjust`` or ``set`` mutation."""
 
 LEASE_ID_BITS = 52
 """Size of generated lease ids: JSON readers keep only 53 bits of a number."""
@@ -56,20 +56,20 @@ FIELD_BYTES_MAX = 256
 
 _VALUE_BYTES_MAX = 1536 * 1024
 _OFFER_BYTES_MAX = _VALUE_BYTES_MAX + 128 * 1024
-"""Room for the largest request of etcd's API. What nodes send each other is bounded by ``batch_bytes_max``,
-which holds it in every version."""
+"""Large enough for the largest request of etcd's API. Messages between nodes are bounded by
+``batch_bytes_max``, which exceeds this in every version."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
-    """What one node takes in. ``validate`` checks them against each other."""
+    """One node's admission and resource limits. ``validate`` checks that they are consistent."""
 
     value_bytes_max: int = _VALUE_BYTES_MAX
     offer_bytes_max: int = _OFFER_BYTES_MAX
     offer_operations_max: int = 1_024
     """Conditions and mutations of one offer together."""
     offer_result_bytes_max: int = 48 * 1024 * 1024
-    """What one offer computes: the whole value after each ``adjust`` and ``set``, and the keys that its
+    """Bytes that one offer computes: the whole value after each ``adjust`` and ``set``, and the keys that its
     ranges delete. Over it the offer is rejected with ``LIMIT``; put many members into one mutation."""
     offer_replaced_bytes_max: int = 256 * 1024 * 1024
     """Existing values that one offer overwrites or deletes. Over it the offer is rejected with ``LIMIT``."""
@@ -92,7 +92,7 @@ class Limits:
     arrivals_work_max: int = 8_192
     """Work spent checking client messages between two turns; further messages wait."""
     turn_answers_max: int = 1_000
-    """Messages from peers, and answers to clients, in one such turn."""
+    """Peer messages handled, and responses sent to clients, in one turn."""
 
     window_slots_max: int = 32
     """Slots in flight. A membership entry takes effect this many slots later, so it is
@@ -106,19 +106,19 @@ class Limits:
     """Leases that a leader checks for expiry in one tick, round-robin. With more leases, one may expire a few
     ticks late."""
     lease_ends_max: int = 250
-    """Leases that a leader expires together; the next ones follow when these are folded..."""
+    """Leases that a leader expires in one batch; the next batch follows once it is folded."""
     lease_end_keys_max: int = 1_000
-    """...and the keys bound to them. One lease always expires atomically, with all its keys."""
+    """Keys bound to the leases of one such batch. One lease always expires atomically, with all its keys."""
 
     reads_inflight_max: int = 65_536
     peer_queue_bytes_max: int = 64 * 1024 * 1024
     write_queue_bytes_max: int = 64 * 1024 * 1024
-    """Accepted values that wait for a slow disk. With more, a node proposes nothing, and accepts and learns
-    nothing: the others continue without it, and it learns later what it dropped."""
+    """Accepted values queued for a slow disk. Above this, a node stops proposing, accepting and learning;
+    the others continue without it, and it catches up later."""
     learn_bytes_max: int = 1024 * 1024
     """Entries sent to a lagging peer in one message."""
     learned_bytes_max: int = 8 * 1024 * 1024
-    """Entries that a node has learned, and not folded and stored yet; past it, it asks for no more."""
+    """Entries that a node has learned but not yet folded and stored; above this, it requests no more."""
 
     log_slots_retained: int = 4_096
     """The most recent slots, kept despite compaction: a node that lags by fewer needs no snapshot."""
@@ -135,11 +135,11 @@ class Limits:
     snapshot_chunk_bytes_max: int = 512 * 1024
     """Records in one message of a snapshot (a single one may be bigger)."""
     snapshot_views_max: int = 2
-    """Snapshots that are sent at once; each keeps what is overwritten meanwhile on the disk."""
+    """Snapshots sent concurrently; each pins on disk the data that is overwritten in the meantime."""
     snapshot_idle_s: float = 60.0
     """A snapshot that is not read for this long is dropped, and the log after it may be trimmed."""
     snapshot_step_records: int = 2_000
-    """Records of a snapshot that are checked or put into place at once, between other work."""
+    """Records of a snapshot that are verified or installed in one step, between other work."""
     log_trim_step_slots: int = 500
 
     scan_keys_max: int = 10_000
@@ -161,18 +161,18 @@ class Limits:
     deletes, compaction, elections and catching up use the reserve."""
 
     scrub_records_per_step: int = 25
-    """Records whose checksums are verified in one step of a scrub..."""
+    """Records whose checksums are verified in one step of a scrub."""
     scrub_step_ms: int = 50
-    """...the pause after each step..."""
+    """The pause after each step of a scrub."""
     scrub_interval_s: int = 3_600
-    """...and how often a scrub begins, if it does not take longer."""
+    """The interval between the starts of two scrubs, unless a scrub takes longer."""
 
     def validate(self) -> None:
-        """Raise ``ValueError`` where a limit is not positive or two contradict."""
+        """Raise ``ValueError`` if a limit is not positive or two limits contradict each other."""
         for field in fields(self):
             if getattr(self, field.name) <= 0:
                 raise ValueError(f"{field.name} must be positive, not {getattr(self, field.name)}")
-        # A default does not contradict a lower limit that was set around it: the lower one applies.
+        # A limit left at its default may exceed an enclosing limit that was lowered: the lower one applies.
         if _VALUE_BYTES_MAX != self.value_bytes_max > self.offer_bytes_max:
             raise ValueError("value_bytes_max must not exceed offer_bytes_max")
         if _OFFER_BYTES_MAX != self.offer_bytes_max > self.batch_bytes_max:

@@ -1,7 +1,7 @@
-"""What a client offers, how it is packed, and what became of it. PURE.
+"""Offers (transactions), their wire format, and their verdicts (results). PURE.
 
-**The packed form** is msgpack, positional, made once by the client, carried as it is
-through the leader, the log and the peers, and decoded once on each node by the fold:
+**The packed form** is positional msgpack. The client encodes it once, it passes unchanged
+through the leader, the log and the peers, and the fold decodes it once on each node:
 
 ====================  ======================================================================
 batch                 ``[client, acked, base, [offer, ...]]``
@@ -17,17 +17,17 @@ lease grant           ``[6, lease, ttl_ms]``
 lease revoke          ``[7, lease]``
 ====================  ======================================================================
 
-* ``client`` (bin): who offers, for exactly-once; empty means that the offers have no identity and
-  may take effect twice if they are sent twice. With a client, the sequences of a batch rise.
-* ``acked``: every sequence below it has been answered and its verdict read, so it may be forgotten.
+* ``client`` (bin): the client id, for exactly-once semantics. If it is empty, the offers have no ids and
+  may take effect twice if they are sent twice. Otherwise the sequence numbers of a batch must increase.
+* ``acked``: the client has read the verdict of every sequence below it, so those may be discarded.
   A batch's sequences lie in ``acked <= sequence < acked + FOLD_SESSION_WINDOW_OFFERS_MAX``.
-* ``base``: a revision that the client knew before it sent any of these offers for the first time. A
-  journal that has forgotten the client refuses ids as old as what it forgot (``Expired``).
+* ``base``: a revision that the client knew before it first sent any of these offers. If the journal has
+  evicted the client's session, it refuses offers old enough to have been in that session (``Expired``).
 * ``at``: the revision at which the keys in reads and ranges were read.
 * ``expect``: key at exactly this modification revision; 0 means that the key must be absent.
 * a range is half-open, ``start <= key < end``; an empty ``end`` means no upper bound.
 
-``gate.unpack_batch`` checks all of it, and is the only way in.
+``gate.unpack_batch`` validates all of this, and every client batch goes through it.
 
 **The packed verdicts** are one msgpack list: an int for an accepted offer (its revision), ``[]`` for
 ``Expired``, else ``[reason, where, key, revision, label, value, actual, field]``.
@@ -58,21 +58,21 @@ SET_REMOVE: Final = 5
 LEASE_GRANT: Final = 6
 LEASE_REVOKE: Final = 7
 GROWING: Final = frozenset((PUT, ADJUST, SET_ADD, LEASE_GRANT))
-"""What is refused while a disk is full: mutations after which more is kept than before."""
+"""Mutations that can add data, and so are refused while a disk is full."""
 
 _pack: Final = msgpack.Packer().pack
-"""As ``msgpack.packb``, which makes a packer for each call."""
+"""Like ``msgpack.packb``, but without creating a packer for each call."""
 
 Number = int | float
 Member = int | str
 
 
 # -- mutations ------------------------------------------------------------------
-# Put and Offer are tuples: a program makes one of each for nearly every offer, at a third of the price.
+# Put and Offer are tuples: nearly every offer creates one of each, and a tuple costs a third of a dataclass.
 
 
 class Put(NamedTuple):
-    """Set ``key`` to ``value``, bound to ``lease`` (0: to none, and unbound if it was bound)."""
+    """Set ``key`` to ``value`` and bind it to ``lease``. With lease 0, any existing binding is removed."""
 
     key: bytes
     value: bytes
@@ -81,7 +81,7 @@ class Put(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Delete:
-    """Delete ``key``. Deleting what is absent changes nothing and is not an error."""
+    """Delete ``key``. Deleting an absent key changes nothing and is not an error."""
 
     key: bytes
 
@@ -98,7 +98,7 @@ class DeleteRange:
 class Adjust:
     """Add each of ``deltas`` to the field of that name in the msgpack map at ``key``.
 
-    A missing field counts as 0. Rejected where a result would be below its ``minimum``, above its
+    A missing field counts as 0. Rejected if a result would be below its ``minimum``, above its
     ``maximum``, or not a 64-bit number.
     """
 
@@ -110,7 +110,7 @@ class Adjust:
 
 @dataclass(frozen=True, slots=True)
 class SetAdd:
-    """Append ``members`` to the list ``field`` of the map at ``key``; rejected if one is there."""
+    """Append ``members`` to the list ``field`` of the map at ``key``; rejected if one is already present."""
 
     key: bytes
     field: str
@@ -119,7 +119,7 @@ class SetAdd:
 
 @dataclass(frozen=True, slots=True)
 class SetRemove:
-    """Remove ``members`` from the list ``field`` of the map at ``key``; rejected if one is not there."""
+    """Remove ``members`` from the list ``field`` of the map at ``key``; rejected if one is missing."""
 
     key: bytes
     field: str
@@ -181,9 +181,9 @@ class Reason(StrEnum):
     SET = "SET"
     """A member is already there (add) or not there (remove)."""
     ABSENT = "ABSENT"
-    """The key to compute on does not exist."""
+    """The key of an adjust or set mutation does not exist."""
     TYPE = "TYPE"
-    """The value or field to compute on has another type."""
+    """The value or field of an adjust or set mutation has the wrong type."""
     LEASE = "LEASE"
     """The lease does not exist, or exists already."""
     COMPACTED = "COMPACTED"
@@ -196,16 +196,16 @@ class Reason(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Rejected:
-    """A conflict receipt: which condition or mutation failed, and who won."""
+    """The verdict of a rejected offer: the condition or mutation that failed, and the conflicting write."""
 
     reason: Reason
     where: str
     """A path in the offer, such as ``reads[2]`` or ``mutations[0]``."""
     key: bytes = b""
     revision: int = 0
-    """The modification revision that won: the key's current one (0: absent)."""
+    """The revision of the conflicting write: the key's current modification revision (0: absent)."""
     label: str = ""
-    """The label of the offer that made ``revision``; filled in if the node has it in its log."""
+    """The label of the offer committed at ``revision``; filled in if the node has it in its log."""
     value: bytes | None = None
     """The current value, if it was requested; filled in by the node."""
     actual: Number | str | None = None
@@ -256,7 +256,7 @@ class Expired:
 EXPIRED: Final = Expired()
 
 Verdict = int | Rejected | Expired
-"""An int is the revision of an accepted offer: plain, because there are so many of them."""
+"""An int is the revision of an accepted offer. It is not wrapped, because this is by far the common case."""
 
 _REASONS: Final = {reason.value: reason for reason in Reason}
 
@@ -383,9 +383,9 @@ def offer_from_raw(raw: Any) -> tuple[int, Offer]:
 
 
 def pack_offer(sequence: int, offer: Offer) -> bytes:
-    """Return the packed form of one offer; a batch is a header and these, one behind the other.
+    """Return the packed form of one offer; a batch is a header followed by the concatenated offers.
 
-    Raises ``OfferInvalid`` for what msgpack cannot carry; the journal checks the rest.
+    Raises ``OfferInvalid`` if msgpack cannot encode the offer; the journal validates the rest.
     """
     try:
         packed: bytes = _pack(offer_to_raw(sequence, offer))
@@ -397,19 +397,19 @@ def pack_offer(sequence: int, offer: Offer) -> bytes:
 
 
 def pack_batch(client: bytes, acked: int, base: int, packed_offers: Sequence[bytes]) -> bytes:
-    """Return a batch of packed offers. With a client, their sequences must rise."""
+    """Return a batch of packed offers. With a client id, their sequence numbers must increase."""
     pack = msgpack.packb
     head: bytes = b"\x94" + pack(client) + pack(acked) + pack(base)
     return head + b"\xdd" + len(packed_offers).to_bytes(4, "big") + b"".join(packed_offers)
 
 
 def pack_nameless(offers: Sequence[Offer], base: int) -> bytes:
-    """Return a batch without a client, as a node makes it of what it offers by itself."""
+    """Return a batch without a client id, as used for the offers that a node originates itself."""
     return pack_batch(b"", 0, base, [pack_offer(index, offer) for index, offer in enumerate(offers)])
 
 
 def has_client(batch: bytes) -> bool:
-    """Whether a packed batch, which need not be well formed, names a client: then its offers have ids."""
+    """Return whether a packed batch, which may be malformed, has a client id, so that its offers have ids."""
     return batch[:2] == b"\x94\xc4" and batch[2:3] != b"\0"
 
 
@@ -427,12 +427,12 @@ class RawBatch(NamedTuple):
     base: int
     offers: Sequence[tuple[Any, ...]]
     data: bytes
-    """Exactly what goes into the entry."""
+    """The exact bytes that go into the log entry."""
     work: int = 0
-    """What the offers cost together (``journal.space.work``)."""
+    """The total cost of the offers (``journal.space.work``)."""
 
 
 def pack_raw_offers(batch: RawBatch, offers: Iterable[Sequence[Any]]) -> bytes:
-    """Return the packed form of some of the offers of ``batch``, under its head."""
+    """Return a packed batch with the header of ``batch`` and the given subset of its offers."""
     packed: bytes = msgpack.packb([batch.client, batch.acked, batch.base, list(offers)])
     return packed

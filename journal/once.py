@@ -1,9 +1,9 @@
-"""A client for programs that ask one thing, or make one offer, and end: such as a command.
+"""A minimal client for short-lived programs, such as commands, that make one read or one offer.
 
-It keeps the promises of ``journal.client`` that matter to them: an offer is committed once however often it
-is sent, a read is as fresh as it was asked to be, and any node may die in between. What it does not have is
-everything that a program wants which stays: no connection is kept, nothing is coalesced or followed. In
-return there is no event loop and no gRPC to import.
+It keeps the relevant guarantees of ``journal.client``: an offer is committed at most once however often it
+is sent, a read has the requested consistency, and any node may crash meanwhile. It omits the features for
+long-running programs: persistent connections, batching and tails. In
+return it needs no event loop and does not import gRPC.
 """
 
 from __future__ import annotations
@@ -37,9 +37,9 @@ T = TypeVar("T")
 
 CLIENT_ID_BYTES = 16
 TRY_S = 3.0
-"""A node that has not answered for so long is asked no more, while there is time for another one."""
+"""Timeout of one attempt if there are other nodes to try."""
 PAUSE_S = 0.05
-"""Before all nodes are asked once more."""
+"""Pause before another round over all nodes."""
 
 _LEVELS = {
     Level.LINEARIZABLE: pb.CONSISTENCY_LINEARIZABLE,
@@ -49,7 +49,7 @@ _LEVELS = {
 
 
 def _expecting(cluster: str | None) -> tuple[tuple[str, str], ...]:
-    """Return the metadata for a cluster's id, or for a history."""
+    """Return the request metadata that names the expected cluster id or history id."""
     if cluster is None:
         return ()
     return Pin(cluster).metadata if find_witness(cluster) else ((methods.MD_CLUSTER, cluster),)
@@ -58,9 +58,9 @@ def _expecting(cluster: str | None) -> tuple[tuple[str, str], ...]:
 def statuses(
     endpoints: Sequence[str], cluster: str | None, timeout_s: float, access: Access | None = None
 ) -> dict[str, NodeStatus | str]:
-    """Return by endpoint what each node says of itself, or in words why it says nothing.
+    """Return each endpoint's status, or an error message if it returned none.
 
-    ``access``: how to speak to them (``journal.security.access``); None: plain.
+    ``access``: the TLS settings (``journal.security.access``); None means plaintext.
     """
     from journal.rpc.client.replies import status_of
 
@@ -83,9 +83,9 @@ def statuses(
 
 
 class Once:
-    """See the module. ``cluster``: the id that the nodes must have. ``timeout_s`` is for each method.
+    """A one-shot client. ``cluster``: the id that the nodes must have. ``timeout_s`` applies to each call.
 
-    Time spent receiving a reply does not count. ``identity`` and ``tls``: as of ``journal.client.connect``.
+    Time spent receiving a reply does not count. ``identity`` and ``tls``: see ``journal.client.connect``.
     """
 
     def __init__(
@@ -108,7 +108,7 @@ class Once:
     def get_many(
         self, keys: Sequence[bytes], *, at: int | None = None, consistency: Consistency = LINEARIZABLE
     ) -> GetReply:
-        """Return the records of ``keys``, all at one revision: as ``Journal.get_many``."""
+        """Return the records of ``keys``, all at one revision, like ``Journal.get_many``."""
         from journal.rpc.client.replies import record_of
 
         level = consistency if at is None else LINEARIZABLE
@@ -121,13 +121,13 @@ class Once:
                 answer: pb.GetReply = self._ask(endpoint, methods.GET, request, self._metadata, try_s)
                 return answer
             finally:
-                tries.extend(max(time.monotonic() - due, 0))  # a try overruns while its reply arrives
+                tries.extend(max(time.monotonic() - due, 0))  # an attempt overruns only while receiving
 
         reply = tries.until_answered(get)
         return GetReply(Revision(reply.revision), [record_of(record) for record in reply.records])
 
     def offer(self, offer: Offer) -> Verdict | JournalError:
-        """Return an offer's verdict: as ``Journal.offer_many`` tells it, or why there is none."""
+        """Submit an offer; return its verdict or an error, like ``Journal.offer_many``."""
         from journal.offers import Expired, pack_batch, pack_offer, unpack_verdicts
 
         client = self._new_client()
@@ -137,12 +137,12 @@ class Once:
         def submit(endpoint: str, try_s: float) -> Verdict:
             nonlocal may_be_taken, data, metadata
             if not data:
-                # A journal that forgets this client later can tell by it that the offer is not a new one.
+                # With a base revision, a retry is not taken for a new offer after the session is evicted.
                 request = pb.GetRequest(consistency=_LEVELS[LOCAL.level])
-                told: pb.GetReply = self._ask(endpoint, methods.GET, request, self._metadata, try_s)
-                data = pack_batch(client, 1, told.revision, [packed])
-                # From here on it is of that node's history: no other cluster may decide it as well.
-                metadata = Pin(told.history).metadata or self._metadata
+                reply: pb.GetReply = self._ask(endpoint, methods.GET, request, self._metadata, try_s)
+                data = pack_batch(client, 1, reply.revision, [packed])
+                # Pin the offer to this node's history, so that no other cluster can decide it too.
+                metadata = Pin(reply.history).metadata or self._metadata
             try:
                 send, ends_at = partial(self._ask, endpoint, methods.SUBMIT_ONCE), time.monotonic() + try_s
                 try:
@@ -156,7 +156,7 @@ class Once:
                     raise unpack_error(result.error)
                 [verdict] = unpack_verdicts(result.packed)
             except (NotLeader, NotSent, Overloaded, SpaceFull, WrongCluster):
-                raise  # nothing of this try was taken in
+                raise  # this attempt had no effect
             except Unavailable:
                 may_be_taken = True
                 raise
@@ -188,7 +188,7 @@ class Once:
 
 
 class _Tries:
-    """Asks one node after the other until one answers: first whoever is said to lead."""
+    """Tries the nodes in turn until one responds, following leader hints first."""
 
     def __init__(self, ring: Sequence[str], timeout_s: float) -> None:
         self._ring = list(ring)
@@ -200,39 +200,39 @@ class _Tries:
         self._deadline += seconds
 
     def is_reachable(self, endpoint: str) -> bool:
-        """Whether it probably is. An address that only a node names may not be, as behind a load balancer."""
+        """Guess whether ``endpoint`` is reachable. One known only from a hint may be behind a proxy."""
         now = time.monotonic()
         return endpoint in self._ring and now - self._silent_since.get(endpoint, now) < OUT_OF_REACH_S
 
     def until_answered(self, call: Callable[[str, float], T]) -> T:
         """Return what ``call(endpoint, timeout_s)`` returns.
 
-        Raises ``Unavailable`` when the time is over, and at once what no other node would say differently.
+        Raises ``Unavailable`` at the deadline. Errors that every node would return are raised immediately.
         """
-        trouble: JournalError | None = None
+        last_error: JournalError | None = None
         while True:
             waiting, asked = list(self._ring), set[str]()
             while waiting:
                 endpoint = waiting.pop(0)
                 left = self._deadline - time.monotonic()
                 if left <= 0:
-                    why = f"no answer within {self._timeout_s:g} s; last error: {trouble}"
+                    why = f"no answer within {self._timeout_s:g} s; last error: {last_error}"
                     raise Unavailable(why)
                 asked.add(endpoint)
                 began = self._deadline - left
                 try:
                     return call(endpoint, left if len(self._ring) == 1 else min(left, TRY_S))
                 except WrongCluster:
-                    self._ring = [each for each in self._ring if each != endpoint]  # it may be a hint
+                    self._ring = [other for other in self._ring if other != endpoint]  # it may be only a hint
                     if not self._ring:
                         raise
                 except NotLeader as error:
-                    if not (error.endpoint and isinstance(trouble, Overloaded)):  # that is the leader's word
-                        trouble = error
+                    if not (error.endpoint and isinstance(last_error, Overloaded)):  # keep the leader's error
+                        last_error = error
                     if error.endpoint and error.endpoint not in asked:
-                        waiting = [error.endpoint, *(each for each in waiting if each != error.endpoint)]
+                        waiting = [error.endpoint, *(other for other in waiting if other != error.endpoint)]
                 except (Unavailable, Overloaded) as error:
-                    trouble = error
+                    last_error = error
                     if isinstance(error, Unavailable):
                         self._silent_since.setdefault(endpoint, began)
             time.sleep(PAUSE_S)

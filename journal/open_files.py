@@ -1,4 +1,4 @@
-"""The process's limit of open files, and how much of it incoming connections may take.
+"""The process's open file limit, and the share of it that incoming connections may use.
 
 Every connection is an open file. A process that lets clients take all of them cannot open a table, a log or a
 connection to a peer. So a part of the limit is reserved for the process itself, and each listener gets a
@@ -48,12 +48,12 @@ def budget(files: int) -> int:
 
 
 def allowed(configured: int, share: float) -> int:
-    """Return a configured limit of connections, lowered to ``share`` of the budget where that is less."""
+    """Return a configured connection limit, capped at ``share`` of the budget."""
     return min(configured, max(2, int(budget(limit()) * share)))
 
 
 class ConnectionPool(Generic[C]):
-    """A bounded set of connections. When it is full, a new one takes the place of the longest idle."""
+    """A bounded set of connections. When it is full, a new one evicts the longest idle."""
 
     def __init__(
         self,

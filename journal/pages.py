@@ -1,10 +1,10 @@
-"""A page of a scan, in columns. PURE.
+"""A page of scan results in columnar form. PURE.
 
-Thousands of records go from storage to the caller of a scan, and a page is what they have in common on the
-way: what a node reads, what travels, what a client takes apart. In columns, each step over them is one call
-that runs in C, where an object for each record, or for each of its numbers, would cost several times as much.
-So a record becomes an object only when somebody looks at it. (Ten thousand that are kept for no one are also
-what Python's garbage collector goes through again and again: that was a fifth of a scan's time.)
+A scan moves thousands of records from storage to the caller, and the node, the wire and the client all use
+this one representation. With columns, each pass over the records is a single call that runs in C; an object
+per record, or per number, would cost several times as much. So a record object is created only on access.
+(Ten thousand unused objects are also traversed repeatedly by Python's garbage collector, which took a fifth
+of a scan's time.)
 """
 
 from __future__ import annotations
@@ -24,16 +24,16 @@ from journal.errors import ProtocolViolation
 from journal.versions import Record
 
 NUMBERS_BYTES: Final = 32
-"""Of one record: create and modification revision, version and lease, each 8 bytes, big-endian."""
+"""Bytes per record: creation and modification revision, version and lease, each 8 bytes, big-endian."""
 
 _record: Any = partial(tuple.__new__, Record)
 """``Record._make`` without its own Python frame."""
 
 
 class Page(Sequence[tuple[bytes, Record]]):
-    """Keys in order, each with its record: a sequence of pairs, which are made when they are looked at."""
+    """A sequence of (key, record) pairs in key order. The pairs are created on access."""
 
-    __slots__ = ("_keys", "_numbers", "_size", "_values")  # ``dict`` takes what has ``keys`` for a mapping
+    __slots__ = ("_keys", "_numbers", "_size", "_values")  # with a ``keys``, ``dict()`` would see a mapping
 
     def __init__(
         self,
@@ -41,7 +41,7 @@ class Page(Sequence[tuple[bytes, Record]]):
         numbers: bytes | array[int] = b"",
         values: list[bytes] | None = None,
     ) -> None:
-        """``numbers``: for each key ``NUMBERS_BYTES``. The lists are the page's own from here on."""
+        """``numbers`` has ``NUMBERS_BYTES`` per key. The page takes ownership of the lists."""
         self._keys = [] if keys is None else keys
         self._numbers = bytearray(numbers)
         self._values = [] if values is None else values
@@ -88,32 +88,32 @@ class Page(Sequence[tuple[bytes, Record]]):
         return zip(self._keys, self._values, strict=True)
 
     def size(self) -> int:
-        """Return how many bytes keys and values are."""
+        """Return the total bytes of keys and values."""
         if self._size is None:
             self._size = sum(map(len, self._keys)) + sum(map(len, self._values))
         return self._size
 
     def append(self, key: bytes, record: Record) -> None:
-        """Append one key, which follows these."""
+        """Append one key, which must sort after the existing ones."""
         self._size = None
         self._keys.append(key)
         self._numbers += pack(">4Q", *record[:4])
         self._values.append(record.value)
 
     def extend(self, other: Page) -> None:
-        """Append the keys of ``other``, which follow these."""
+        """Append the keys of ``other``, which must sort after the existing ones."""
         self._size = None if other._size is None else self.size() + other._size
         self._keys += other._keys
         self._numbers += other._numbers
         self._values += other._values
 
     def fitting(self, size: int) -> int:
-        """Return how many of the first keys, with their values, are no more than ``size`` bytes."""
+        """Return how many leading keys, with their values, fit in ``size`` bytes."""
         sizes = accumulate(map(add, map(len, self._keys), map(len, self._values)))
         return sum(1 for total in sizes if total <= size)
 
     def cut(self, count: int) -> bytes | None:
-        """Keep the first ``count`` keys; return the one that then follows, if there is one."""
+        """Truncate to the first ``count`` keys; return the first key removed, or None."""
         if count >= len(self._keys):
             return None
         following = self._keys[count]
@@ -124,14 +124,14 @@ class Page(Sequence[tuple[bytes, Record]]):
     # -- as bytes -----------------------------------------------------------------
 
     def pack(self, *, keys_only: bool = False) -> bytes:
-        """Return it as bytes; with ``keys_only`` all values are empty."""
+        """Serialize the page. With ``keys_only``, all values are empty."""
         values = [b""] * len(self._keys) if keys_only else self._values
         packed: bytes = msgpack.packb((self._keys, self._numbers, values))
         return packed
 
     @classmethod
     def unpack(cls, data: bytes) -> Page:
-        """Return the page of ``pack``. Raises ``ProtocolViolation``."""
+        """Deserialize the result of ``pack``. Raises ``ProtocolViolation``."""
         try:
             keys, numbers, values = msgpack.unpackb(data)
             if type(keys) is not list or type(numbers) is not bytes or type(values) is not list:
@@ -146,7 +146,7 @@ class Page(Sequence[tuple[bytes, Record]]):
 
 
 def big_endian(numbers: array[int]) -> array[int]:
-    """Turn numbers from this machine's order of bytes into big-endian, or back."""
+    """Convert numbers in place between native and big-endian byte order."""
     if sys.byteorder == "little":
         numbers.byteswap()
     return numbers

@@ -1,6 +1,6 @@
-"""All that a node is given: time, peers, a log, and who drives it. PURE.
+"""The interfaces injected into a node: clock, transport, logger and event loop driver. PURE.
 
-Each has a real implementation and one for simulations; storage, the fifth, is ``journal.storage``.
+Each has a real and a simulated implementation. The fifth such interface is ``journal.storage``.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from journal.types import NodeId
 
 
 class Log(Protocol):
-    """Takes one event with its facts. What it does with them decides nothing."""
+    """A structured logger. The node's behaviour never depends on it."""
 
     def info(self, event: str, **facts: Any) -> Any: ...
     def warning(self, event: str, **facts: Any) -> Any: ...
@@ -36,49 +36,49 @@ class Clock(Protocol):
 
 
 class Transport(Protocol):
-    """Envelopes to and from the peers. May lose, repeat, delay and reorder them."""
+    """Message transport between peers. It may lose, duplicate, delay and reorder envelopes."""
 
     def start(self, deliver: Callable[[Envelope], None], hung_up: Callable[[NodeId], None]) -> None:
-        """Deliver what arrives to ``deliver``, in the node's own thread, and tell ``hung_up`` which peer's
-        connection has ended: that one has probably died. It may be told wrongly, or not at all."""
+        """Call ``deliver`` with each incoming envelope, in the node's thread. Call ``hung_up`` when a peer's
+        connection closes, as a hint that the peer has crashed. The hint may be wrong or missing."""
         ...
 
     def send(self, envelopes: Sequence[Envelope]) -> None:
-        """Send without waiting; drops what its queues cannot hold."""
+        """Send without blocking; envelopes that do not fit in the queues are dropped."""
         ...
 
     def set_peers(self, endpoints: Mapping[NodeId, str]) -> None:
-        """Say where the peers are. Called at the start and when the membership changes."""
+        """Set the peers' addresses. Called at startup and when the membership changes."""
         ...
 
 
 class Driver(Protocol):
-    """Drives one node, in one OS thread. Nothing here calls the node from within a call of the node."""
+    """Runs one node's loop in one OS thread. It never calls the node re-entrantly."""
 
     def wake(self) -> None:
-        """Give the node a turn soon. Of those who ask before it comes, one is as good as many."""
+        """Schedule a turn soon. Multiple calls before that turn are coalesced."""
         ...
 
     def wake_in(self, delay_s: float) -> None:
-        """Give a turn after about so many seconds. Before that has come about, it is not asked for again."""
+        """Schedule a turn in about ``delay_s``. The node does not call this again until that has happened."""
         ...
 
     def ring_in(self, delay_s: float, ring: Callable[[], None]) -> None:
-        """Call ``ring`` after so many seconds, in place of what was to ring before."""
+        """Call ``ring`` after ``delay_s``, replacing any timer that was set before."""
         ...
 
     def write(
         self, storage: Storage, writes: Sequence[Write], *, sync: bool, written: Callable[[], None]
     ) -> None:
-        """Store one batch; when that has come about, call ``written`` and give a turn.
+        """Store one batch; on completion, call ``written`` and schedule a turn.
 
-        One at a time: not before the last one's ``written`` was called. A batch that fails ends ``run``.
+        Must not be called before the previous batch's ``written``. A failed write terminates ``run``.
         """
         ...
 
     async def run(self, turn: Callable[[], None]) -> None:
-        """Drive until cancelled. A batch that is under way then is stored, and ``written`` called, anyhow.
+        """Run until cancelled. A write in progress then still completes, and its ``written`` is called.
 
-        Raises what a turn raises, and ``StorageFailed``.
+        Raises ``StorageFailed``, and any exception from a turn.
         """
         ...

@@ -1,4 +1,4 @@
-"""How much history a journal keeps: the setting, and the record that holds it. PURE.
+"""The history retention policy, and the record that stores it. PURE.
 
 The record is one JSON object under ``KEY``, so it is replicated, backed up and changed like any other key.
 ``{}`` stands for the defaults. A journal without the record keeps everything, unless its nodes were started
@@ -15,7 +15,7 @@ DEFAULTS: Final = b"{}"
 """The record that a new cluster starts with."""
 
 HOURS: Final = 72.0
-"""By default. What went wrong on a Friday can still be looked at on Monday."""
+"""The default, long enough to investigate a Friday incident on Monday."""
 DISK_PERCENT: Final = 10.0
 
 SET_IT: Final = "`synod retention set`"
@@ -25,18 +25,18 @@ _MAXIMA: Final = {"hours": 1_000_000, "revisions": 2**62, "disk_percent": 100}
 
 
 class Retention(NamedTuple):
-    """What is kept. 0 means: no limit of that kind."""
+    """A retention policy. A limit of 0 is disabled."""
 
     hours: float = 0.0
     revisions: int = 0
-    """With ``hours`` as well, what either keeps is kept."""
+    """If ``hours`` is also set, the limit that retains more applies."""
     disk_percent: float = 0.0
-    """Of each node's file system. It overrules the other two."""
+    """A percentage of each node's file system. It overrides the other two limits."""
     is_chosen: bool = False
-    """False: nobody has said how much to keep, so everything is kept."""
+    """False if no retention was configured, so that everything is kept."""
 
     def pack(self) -> bytes:
-        """Return the record that sets exactly this."""
+        """Return the record that sets this policy."""
         return json.dumps({name: getattr(self, name) for name in _MAXIMA}).encode()
 
     def __str__(self) -> str:
@@ -48,9 +48,9 @@ class Retention(NamedTuple):
 
 
 def in_force(record: bytes | None, *, node_hours: float = 0.0, node_revisions: int = 0) -> Retention:
-    """Return the retention of a node. Raises ``ValueError`` for a malformed record.
+    """Return a node's effective retention policy. Raises ``ValueError`` for a malformed record.
 
-    What the record says comes first, then the options of the node, then the defaults.
+    The record takes precedence, then the node's options, then the defaults.
     """
     has_options = bool(node_hours or node_revisions)
     if record is None:

@@ -1,4 +1,4 @@
-"""What a node says of itself: what it counted, how it stands, and what is wrong with it. PURE."""
+"""A node's self-reported state: counters, status and alarms. PURE."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ BATCH_BOUNDS = (1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1024, 2048, 4096)
 
 
 class Histogram:
-    """How often values fell at or below each of ``bounds``, and their sum."""
+    """Counts of observed values, in buckets with the upper ``bounds``, and their sum."""
 
     __slots__ = ("_counts", "bounds", "total")
 
     def __init__(self, bounds: Sequence[float]) -> None:
         self.bounds = bounds
         self.total = 0.0
-        """Of the values."""
+        """The sum of the observed values."""
         self._counts = [0] * (len(bounds) + 1)
 
     def observe(self, value: float) -> None:
@@ -46,11 +46,11 @@ class Histogram:
 
     def cumulative(self) -> list[tuple[float, int]]:
         """Return (bound, how many values are at or below it), infinity last."""
-        found, so_far = [], 0
+        buckets, running = [], 0
         for bound, count in zip((*self.bounds, float("inf")), self._counts, strict=True):
-            so_far += count
-            found.append((bound, so_far))
-        return found
+            running += count
+            buckets.append((bound, running))
+        return buckets
 
 
 def _latencies() -> Histogram:
@@ -59,23 +59,23 @@ def _latencies() -> Histogram:
 
 @dataclass(slots=True)
 class Counters:
-    """Of one node, since it started. They only grow."""
+    """One node's monotonic counters since it started."""
 
     leader_changes: int = 0
-    """How often another leader became known, this node included."""
+    """Leader changes that this node observed, including its own elections."""
     entries_proposed: int = 0
-    """By this node as leader, of offers."""
+    """Entries of offers that this node proposed as leader."""
     entries_committed: int = 0
-    """Chosen, of all kinds, as far as this node knows."""
+    """Entries of any kind that this node knows to be chosen."""
     entries_applied: int = 0
     offers_proposed: int = 0
     offers_applied: int = 0
-    """Offers of the entries applied, with whatever verdict."""
+    """Offers in the applied entries, regardless of their verdict."""
     offers_accepted: int = 0
     offers_rejected: Counter[str] = field(default_factory=Counter)
-    """By reason, in the fold."""
+    """Offers rejected by the fold, by reason."""
     requests_refused: Counter[str] = field(default_factory=Counter)
-    """By the name of the error, at the gRPC edge."""
+    """Requests refused by the gRPC server, by error name."""
     limits_hit: Counter[str] = field(default_factory=Counter)
     """By the name of the limit."""
     reads: Counter[str] = field(default_factory=Counter)
@@ -83,23 +83,23 @@ class Counters:
     leases_expired: int = 0
     snapshots_installed: int = 0
     snapshot_sent_bytes: int = 0
-    """Records of snapshots, packed, that others fetched from this node."""
+    """Packed snapshot records that others fetched from this node."""
     snapshot_received_bytes: int = 0
     inbox_dropped: int = 0
-    """Envelopes that found the inbox full."""
+    """Peer messages dropped because the inbox was full."""
     entry_offers: Histogram = field(default_factory=lambda: Histogram(BATCH_BOUNDS))
     """Offers in an entry that this node proposed."""
     commit_s: Histogram = field(default_factory=_latencies)
     """On the leader: from the proposal of an entry to its fold here."""
     sync_s: Histogram = field(default_factory=_latencies)
-    """A synced write of the log, as the node waits for it."""
+    """Latency of an fsynced log write, as seen by the node."""
     fold_s: Histogram = field(default_factory=_latencies)
-    """Of one entry."""
+    """Time to fold one entry."""
     calls_forwarded: int = 0
 
     def verdicts(self, batches: Iterable[Iterable[Verdict]]) -> None:
         """Count the rejections among the verdicts of an entry that has some."""
-        from journal.offers import Rejected  # who only reads a status needs no offers
+        from journal.offers import Rejected  # imported late: programs that only read a status do not need it
 
         for batch in batches:
             for verdict in batch:
@@ -112,13 +112,13 @@ CONFLICTS_KEPT = 100
 
 
 class Conflict(NamedTuple):
-    """An offer that was rejected while the journal stood at ``revision``."""
+    """An offer that was rejected while the journal was at ``revision``."""
 
     revision: int
     client: bytes
     label: str
     lost_to: int
-    """The revision that was in its way; 0: none was."""
+    """The revision of the conflicting write; 0 if there was none."""
     winner: str
     """The label of that revision."""
     why: str
@@ -129,25 +129,25 @@ class Activity(NamedTuple):
 
     bounds_s: Sequence[float]
     commits: Sequence[int]
-    """How many took at most each of ``bounds_s``; then how many there were in all."""
+    """Cumulative counts of commit latencies for each of ``bounds_s``, followed by the total count."""
     syncs: Sequence[int]
     conflicts: Sequence[Conflict]
 
 
 READY_LAG_SLOTS_MAX = 100
-"""Under load every follower is a little behind, and is ready all the same."""
+"""A follower may lag by this much and still be ready, since every follower lags a little under load."""
 
 DISK_FREE_BYTES_MIN = 512 * 1024 * 1024
 
 WRITE_SLOW_S = 1.0
-"""A write to the disk that takes longer than this is worth an alarm: elections are near."""
+"""A disk write that takes longer than this raises an alarm, because it may soon cause an election."""
 
 WRITE_STUCK_S = 30.0
-"""A disk that has not answered for so long will not: the process had better be restarted elsewhere."""
+"""A disk write that takes this long is considered hung; the process should be restarted elsewhere."""
 
 
 class NodeMember(NamedTuple):
-    """A member as the membership that rules now has it."""
+    """A member of the current configuration."""
 
     node: NodeId
     endpoint: str
@@ -159,44 +159,44 @@ class LinkStatus:
     """The streams between this node and one peer, as the transport sees them."""
 
     connected: bool
-    """The stream to it stands."""
+    """True if the stream to the peer is established."""
     heard_ago_s: float | None
-    """When it last said anything. None: never."""
+    """Seconds since the last message from the peer; None if there was none."""
     round_trip_s: float | None
-    """Of the last ping that it answered. None: it answered none since the stream stands."""
+    """Round-trip time of the last answered ping; None if none was answered on the current stream."""
     why: str = ""
-    """Why the stream does not stand, where that is known."""
+    """The reason why the stream is down, if known."""
     queue_bytes: int = 0
-    """What waits to be sent to it."""
+    """Bytes queued for sending to the peer."""
     dropped: int = 0
     """Messages that did not fit the queue, since the start."""
     round_trips: Histogram | None = None
-    """Of all pings that it answered."""
+    """Round-trip times of all answered pings."""
     is_refused: bool = False
     """The peer answers, but does not accept the stream."""
 
 
 @dataclass(frozen=True, slots=True)
 class PeerStatus:
-    """What a node knows of another member."""
+    """A node's view of another member."""
 
     node: NodeId
     connected: bool
-    """This node's stream to it stands."""
+    """True if this node's stream to the peer is established."""
     heard_ago_s: float | None
-    """Seconds since it last said anything to this node. None: never."""
+    """Seconds since the last message from the peer; None if there was none."""
     round_trip_s: float | None
-    """There and back, of the last ping that it answered. None: none was answered."""
+    """Round-trip time of the last answered ping; None if none was answered."""
     chosen: Slot
-    """How far it is known to have learned. 0: it never said."""
+    """The slot up to which the peer is known to have learned; 0 if it never reported one."""
     lag: int
-    """Slots that it is behind this node, as far as ``chosen`` tells; 0 where it never said."""
+    """Slots by which the peer trails this node, according to ``chosen``; 0 if it never reported one."""
     why: str
-    """Why there is no stream to it; empty where there is one, or where nobody knows."""
+    """The reason why the stream is down; empty if it is up or the reason is unknown."""
 
 
 class Alarm(NamedTuple):
-    """Something that a person should look at."""
+    """A condition that needs an operator's attention."""
 
     name: str
     text: str
@@ -217,14 +217,14 @@ ALARMS = (
     "disk_slow",
     "identity_ends",
 )
-"""Every alarm there is, the gravest first."""
+"""All alarm names, the most severe first."""
 _CANNOT_COMMIT = "cannot commit"
 _HUNG_S = 3
 
 
 @dataclass(frozen=True, slots=True)
 class NodeStatus:
-    """What a node says of itself."""
+    """A node's self-reported status."""
 
     node: NodeId
     cluster: str
@@ -236,7 +236,7 @@ class NodeStatus:
     applied: Slot
     chosen: Slot
     lag: int
-    """Slots that a node known to this one is ahead of it."""
+    """Slots by which this node trails the most advanced node that it knows of."""
     chain: str
     """Hash of everything folded up to ``applied``, in hex."""
     compacted: Revision
@@ -249,37 +249,37 @@ class NodeStatus:
     health: str
     """``ok``, or what is wrong: the texts of all alarms."""
     pid: int = 0
-    """The process, where there is one of its own."""
+    """The process id, if the node runs in its own process."""
     peers: tuple[PeerStatus, ...] = ()
-    """What it knows of each other member."""
+    """Its view of each other member."""
     disk_free_bytes: int | None = None
-    """Where its data is. None: nobody can say (memory, a simulation)."""
+    """Free space on the data directory's file system; None if unknown (in memory, or simulated)."""
     direct_port: int = 0
-    """Of its direct port. 0: it has none."""
+    """The number of its direct port; 0 if it has none."""
     http_port: int = 0
-    """Where it serves ``/metrics``. 0: nowhere, or its version does not tell."""
+    """The port that serves ``/metrics``; 0 if there is none or its version does not report it."""
     tls: str = ""
-    """Whom it hears: ``off`` (all, plain), ``allow``, ``local`` or ``require``. Empty: nobody can say."""
+    """The TLS mode: ``off`` (plaintext only), ``allow``, ``local`` or ``require``. Empty if unknown."""
     plain_callers: int = 0
-    """Connections to it that are plain, where it hears both."""
+    """The number of plaintext connections, if it accepts both plaintext and TLS."""
     identity_ends_s: int = 0
-    """When the certificate ends by which it speaks, in seconds since 1970. 0: it has none."""
+    """The expiry time of its certificate, in Unix seconds; 0 if it has none."""
     retention: Retention | None = None
-    """How much history it keeps. None: its version does not tell, and knows only its own options."""
+    """Its retention policy; None if its version does not report one and uses only its own options."""
     history_bytes: int = 0
-    """What the history that is not compacted takes on its disk, roughly."""
+    """The approximate disk usage of the uncompacted history."""
     time_ms: int = 0
     """Its wall clock. 0: its version reports neither this nor the next two."""
     processes: tuple[Heartbeat, ...] = ()
-    """Schedulers and API processes that have reported to it lately, and others that have a problem."""
+    """Schedulers and API processes that recently sent it a heartbeat, and others that have a problem."""
     followed_by_older_clients: tuple[bytes, ...] = ()
     """Key prefixes that are tailed by clients which predate heartbeats."""
     restored_from: str = ""
-    """The cluster from whose snapshot its folder was restored; empty: none, or it is not known."""
+    """The cluster whose snapshot its data directory was restored from; empty if none or unknown."""
     history: str = ""
-    """Of which history its revisions are (``journal.witness``); empty: it has none yet, or does not say."""
+    """The id of its history (``journal.witness``); empty if it has none yet or does not report it."""
     quiet_tails: int = 0
-    """Those of ``tails`` that belong to quiet clients."""
+    """The number of ``tails`` that belong to quiet clients."""
 
 
 def alarms_of(
@@ -301,47 +301,49 @@ def alarms_of(
     refused: str = "",
     stalled_s: float = 0.0,
 ) -> tuple[Alarm, ...]:
-    """Return what is wrong, the gravest first. A node that is out of the cluster (``stopping``, ``disowned``
-    and why, ``removed``) has no other alarms but its disk's. ``leaderless``: why there is no leader,
-    empty where there is one. ``write_s``: how long a write to the disk has been under way by now.
-    ``snapshot``: what it is about with one, where it needs one to catch up.
-    ``disk_full``: whose disk stops offers; ``damaged``: which records are; ``identity``: what is wrong with
-    its certificate; ``unbounded``: how its history grows; ``refused``: why the leader does not listen to it
-    or, without a leader, which peers do not and why; empty where that is not so. ``stalled_s``: how long it
-    has led without being able to commit."""
-    found = []
+    """Return the active alarms, the most severe first. A node that is out of the cluster (``stopping``,
+    ``disowned``, ``removed``) raises no alarms about leadership or lag.
+
+    Each string describes a condition, and is empty if it does not apply. ``leaderless``: why there is no
+    leader. ``snapshot``: progress of a snapshot needed to catch up. ``disk_full``: whose disk blocks offers.
+    ``damaged``: corrupt records. ``identity``: a certificate problem. ``unbounded``: growth of the history.
+    ``refused``: why the leader (or, without one, which peers) refuses this node. ``write_s``: the age of the
+    disk write in progress. ``stalled_s``: how long the node has been leader without being able to commit."""
+    alarms = []
     if stopping:
-        found.append(Alarm("stopping", "stopping"))
+        alarms.append(Alarm("stopping", "stopping"))
     elif disowned:
-        found.append(Alarm("disowned", f"no longer participates: {disowned}"))
+        alarms.append(Alarm("disowned", f"no longer participates: {disowned}"))
     elif removed:
-        found.append(Alarm("removed", "was removed from the cluster: stop it"))
+        alarms.append(Alarm("removed", "was removed from the cluster: stop it"))
     elif leaderless:
-        found.append(Alarm("no_leader", leaderless))
+        alarms.append(Alarm("no_leader", leaderless))
         if refused:
-            found.append(Alarm("refused", refused))
+            alarms.append(Alarm("refused", refused))
     elif refused:
-        found.append(Alarm("refused", f"the leader refuses it, so it has no vote: {refused}"))
+        alarms.append(Alarm("refused", f"the leader refuses it, so it has no vote: {refused}"))
     elif stalled_s:
-        found.append(
+        alarms.append(
             Alarm("cannot_commit", f"{_CANNOT_COMMIT}: no majority has stored an entry for {stalled_s:.0f} s")
         )
     elif lag > lag_max or snapshot:
-        found.append(Alarm("catching_up", f"catching up: {snapshot or f'{lag} slots behind'}"))
+        alarms.append(Alarm("catching_up", f"catching up: {snapshot or f'{lag} slots behind'}"))
     if disk_full:
-        found.append(Alarm("disk_full", disk_full))
+        alarms.append(Alarm("disk_full", disk_full))
     if damaged:
-        found.append(Alarm("damaged", damaged))
+        alarms.append(Alarm("damaged", damaged))
     if disk_free_bytes is not None and disk_free_bytes < disk_free_bytes_min:
         free, least = disk_free_bytes >> 20, disk_free_bytes_min >> 20
-        found.append(Alarm("disk_nearly_full", f"disk nearly full: {free} MiB free, alarm below {least} MiB"))
+        alarms.append(
+            Alarm("disk_nearly_full", f"disk nearly full: {free} MiB free, alarm below {least} MiB")
+        )
     if unbounded:
-        found.append(Alarm("history_unbounded", unbounded))
+        alarms.append(Alarm("history_unbounded", unbounded))
     if write_s > WRITE_SLOW_S:
-        found.append(Alarm("disk_slow", f"slow disk: a write has been under way for {write_s:.0f} s"))
+        alarms.append(Alarm("disk_slow", f"slow disk: a write has been under way for {write_s:.0f} s"))
     if identity:
-        found.append(Alarm("identity_ends", identity))
-    return tuple(found)
+        alarms.append(Alarm("identity_ends", identity))
+    return tuple(alarms)
 
 
 def health_of(alarms: tuple[Alarm, ...]) -> str:
@@ -350,8 +352,8 @@ def health_of(alarms: tuple[Alarm, ...]) -> str:
 
 
 def is_stalled(health: str) -> bool:
-    """Say whether a node with this health cannot store or commit: then no other should be restarted."""
-    write = re.search(r"a write has been under way for (\d+) s", health)  # 1.0.0 says that too
+    """Return whether ``health`` shows a node that cannot store or commit. If so, restart no other node."""
+    write = re.search(r"a write has been under way for (\d+) s", health)  # 1.0.0 uses the same wording
     return _CANNOT_COMMIT in health or (write is not None and int(write[1]) >= _HUNG_S)
 
 
@@ -359,7 +361,7 @@ _UNFIT = ("stopping", "disowned", "removed", "no_leader", "refused")
 
 
 def not_ready(alarms: tuple[Alarm, ...], lag: int) -> str:
-    """Return why a node should be sent no clients at present; empty where it is ready."""
+    """Return the reason why a node should not receive clients now; empty if it is ready."""
     if unfit := tuple(alarm for alarm in alarms if alarm.name in _UNFIT):
         return health_of(unfit)
     if lag > READY_LAG_SLOTS_MAX:

@@ -6,12 +6,12 @@
         journal.put(b"greeting", b"hello")
         print(journal.get(b"greeting").value)
 
-In a notebook, where no block spans two cells, ``journal = connect(...)`` and ``journal.close()`` do the same.
-A client that is forgotten ends with the last reference to it, or with the interpreter.
+In a notebook, where a block cannot span cells, use ``journal = connect(...)`` and ``journal.close()``.
+A client that is never closed shuts down when it is garbage-collected or the interpreter exits.
 
-A thread runs the asynchronous client (``journal.client.portal``); each method here runs its namesake there
-and waits, so it takes the same arguments, raises the same errors, and may be called from any thread. What is
-interrupted here (Ctrl-C) is cancelled there.
+A background thread runs the trio client (``journal.client.portal``). Each method here runs the trio method of
+the same name and waits for it, so it takes the same arguments and raises the same errors. Any thread may call
+it. An interrupt (Ctrl-C) cancels the underlying call.
 """
 
 from __future__ import annotations
@@ -50,11 +50,11 @@ class _BlockingPortal(Portal):
 
 
 class SyncJournal(Facade, Blocking):
-    """``journal.client.Journal``, each call waiting for its result: it has every method and property of that
+    """A blocking version of ``journal.client.Journal``, with every method and property of that
     class. Any number of threads may share it."""
 
     def close(self) -> None:
-        """Close the client: cancel its calls and release what it holds. Idempotent."""
+        """Close the client: cancel its calls and release its resources. Idempotent."""
         self._portal.stop().join()
 
     def __enter__(self) -> SyncJournal:
@@ -64,7 +64,7 @@ class SyncJournal(Facade, Blocking):
         try:
             self.close()
         except BaseException:
-            if kind is None:  # else what the block raised counts
+            if kind is None:  # otherwise the block's own exception takes precedence
                 raise
 
     def call(self, function: Callable[..., Awaitable[T]], *args: Any, **kwargs: Any) -> T:
@@ -75,16 +75,16 @@ class SyncJournal(Facade, Blocking):
     def hold(
         self, manager: Callable[..., AbstractAsyncContextManager[T]], *args: Any, **kwargs: Any
     ) -> Iterator[T]:
-        """Hold ``manager(journal, ...)``, which is written for the trio client, during a block.
+        """Enter ``manager(journal, ...)``, a context manager for the trio client, during a block.
 
-        A thread cannot be cancelled. If a lease is lost that would cancel the block under trio, the block's
-        calls of this client raise ``LeaseLost``, the one that is waiting included, and so does its end.
+        A thread cannot be cancelled. If the loss of a lease would cancel the block under trio, the block's
+        calls to this client raise ``LeaseLost``, including one in progress, and so does leaving the block.
         """
         block = Block(self._portal, lambda journal: manager(journal, *args, **kwargs))
         value = finish(block.enter())
         try:
             yield value
-        except GeneratorExit:  # forgotten: nobody waits for the end, least of all the garbage collector
+        except GeneratorExit:  # garbage-collected: the collector must not block on the exit
             block.abandon()
             raise
         except BaseException as error:
@@ -96,7 +96,7 @@ class SyncJournal(Facade, Blocking):
     def transact(
         self, function: Callable[[SyncTransaction], T], *, label: str = "", timeout_s: Timeout = DEFAULT
     ) -> T:
-        """As ``Journal.transact``; ``function`` runs in the calling thread, perhaps several times."""
+        """Like ``Journal.transact``; ``function`` runs in the calling thread, possibly several times."""
 
         async def run(transaction: Transaction) -> T:
             return function(SyncTransaction(transaction))
@@ -120,7 +120,7 @@ class SyncJournal(Facade, Blocking):
                 return finish(pages.__anext__())
             return None
 
-        return iter(next_page, None)  # unlike a generator, it can go on after an error
+        return iter(next_page, None)  # unlike a generator, this can continue after an error
 
     def snapshot(self, *, timeout_s: Timeout = DEFAULT) -> Generator[SnapshotPart, None, None]:
         after, part = self._snapshot(timeout_s), None
@@ -137,9 +137,9 @@ class SyncJournal(Facade, Blocking):
         snapshot: bool = False,
         timeout_s: Timeout = DEFAULT,
     ) -> Iterator[SyncTail]:
-        """Follow the history; iterate over what this yields, or call its ``next``."""
-        terms = {"keys": keys, "snapshot": snapshot, "timeout_s": timeout_s}
-        with self.hold(Journal.tail, after, prefixes, **terms) as tail:
+        """Follow the history. Iterate over the resulting ``SyncTail``, or call its ``next``."""
+        options = {"keys": keys, "snapshot": snapshot, "timeout_s": timeout_s}
+        with self.hold(Journal.tail, after, prefixes, **options) as tail:
             yield SyncTail(tail, self._portal)
 
     @contextmanager
@@ -156,8 +156,8 @@ class SyncJournal(Facade, Blocking):
         self, ttl_s: float, *, cancel_on_loss: bool = False, revoke: bool = True, timeout_s: Timeout = DEFAULT
     ) -> Iterator[Lease]:
         """Hold a lease. Its loss only sets ``lease.is_lost``, unless ``cancel_on_loss``: see ``hold``."""
-        terms = {"cancel_on_loss": cancel_on_loss, "revoke": revoke, "timeout_s": timeout_s}
-        with self.hold(Journal.lease, ttl_s, **terms) as lease:
+        options = {"cancel_on_loss": cancel_on_loss, "revoke": revoke, "timeout_s": timeout_s}
+        with self.hold(Journal.lease, ttl_s, **options) as lease:
             yield lease
 
 
@@ -183,7 +183,7 @@ class SyncReplica(ReplicaFacade, Blocking):
 
 
 class SyncTransaction:
-    """``journal.client.Transaction``, each read waiting for its result."""
+    """A blocking version of ``journal.client.Transaction``."""
 
     def __init__(self, transaction: Transaction) -> None:
         self._transaction = transaction
@@ -239,10 +239,10 @@ class SyncTransaction:
 
 
 def connect(endpoints: Sequence[str] | str, **settings: Unpack[Settings]) -> SyncJournal:
-    """Open a client in a thread of its own; arguments as ``journal.client.connect``.
+    """Open a client with its own background thread. The arguments are those of ``journal.client.connect``.
 
-    The end of a ``with`` block closes it, or ``close``. A forked child may go on using it: it connects again
-    there, under a client id of its own.
+    Close it by leaving a ``with`` block or with ``close``. A forked child can keep using it: the client
+    reconnects there under a new client id.
     """
     portal = _BlockingPortal(endpoints, settings)
     return SyncJournal(portal.thread.journal, portal)

@@ -1,16 +1,16 @@
-"""What users wrote, for people's eyes: text that no terminal would obey. PURE."""
+"""Escaping of user-supplied text for safe display in a terminal. PURE."""
 
 from __future__ import annotations
 
 import unicodedata
 
 _JOINERS = "\u200c\u200d"
-"""They belong to words of Persian and to many emoji, and steer nothing."""
+"""Zero-width joiners and non-joiners. They occur in Persian words and many emoji, and are harmless."""
 
 
 def printable(text: str, keep: str = "") -> str:
-    """Return ``text`` with everything escaped that is not to be seen but to be obeyed: control characters,
-    line ends, and what turns the direction of writing. ``keep``: characters that stay.
+    """Return ``text`` with non-printable characters escaped: control characters, line breaks and
+    bidirectional overrides. Characters in ``keep`` are left unchanged.
     """
     if text.isprintable():
         return text
@@ -22,7 +22,7 @@ def _is_shown(character: str, keep: str) -> bool:
         character.isprintable()
         or character in keep
         or character in _JOINERS
-        or unicodedata.category(character) == "Zs"  # blanks of other widths
+        or unicodedata.category(character) == "Zs"  # spaces of other widths
     )
 
 

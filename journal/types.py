@@ -1,8 +1,8 @@
-"""Numbers that must not be mixed up, each with a type of its own. PURE.
+"""Distinct types for numbers that must not be confused. PURE.
 
-A ``Ballot`` orders leaderships, a ``Slot`` numbers the Paxos instances, and a
+A ``Ballot`` is a Paxos proposal number, a ``Slot`` numbers the Paxos instances, and a
 ``Revision`` numbers the accepted offers. One slot carries many offers, so slots
-and revisions advance at different speeds and never stand in for each other.
+and revisions advance at different rates and are never interchangeable.
 """
 
 from __future__ import annotations
@@ -10,13 +10,13 @@ from __future__ import annotations
 from typing import ClassVar, NamedTuple, NewType
 
 NodeId = NewType("NodeId", int)
-"""A node of the journal: 1 to 2**32 - 1. Zero is nobody."""
+"""The id of a journal node: 1 to 2**32 - 1. Zero means no node."""
 
 Slot = NewType("Slot", int)
 """One Paxos instance. The first is 1; zero is "before the first"."""
 
 Revision = NewType("Revision", int)
-"""The dense number of an accepted offer. The first is 1; zero is the empty space."""
+"""The number of an accepted offer, without gaps. The first is 1; zero is the empty key space."""
 
 NOBODY = NodeId(0)
 
@@ -27,7 +27,7 @@ class _Ballot(NamedTuple):
 
 
 class Ballot(_Ballot):
-    """The number of a leadership: ordered by round, ties broken by node.
+    """A Paxos proposal number: ordered by round, with ties broken by node id.
 
     Source: Lamport, "Paxos Made Simple" (2001), section 2.2 ("different proposers
     choose their numbers from disjoint sets of numbers").

@@ -8,7 +8,7 @@ from journal.types import Revision
 
 
 class Record(NamedTuple):
-    """A key that exists, at some revision."""
+    """The value and metadata of an existing key at some revision."""
 
     create: Revision
     """The revision that created it (again, if it was deleted before)."""
@@ -21,4 +21,4 @@ class Record(NamedTuple):
     value: bytes
 
 
-Record.__module__ = "journal.space.versions"  # where programs import it from, and look it up
+Record.__module__ = "journal.space.versions"  # its public import path

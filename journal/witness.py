@@ -1,26 +1,26 @@
-"""Of which history a revision is: so that nobody takes two histories for one. PURE.
+"""History ids, which prevent a revision of one history from being mistaken for one of another. PURE.
 
-A cluster's id is a name, and names are given again: who deletes the folders and starts the same command
-has another history under the old id. What no two histories share is a data folder, and each folder has a
-random *incarnation* (``storage.identity``). So a node says with a revision who can bear witness to it: the
-cluster's id, and the folders of the nodes that it has met, its own among them, by their numbers. The text of
-that is the ``history`` of the protocol.
+A cluster id is only a name and can be reused: deleting the data directories and running the same command
+again starts a new history under the old id. But two histories never share a data directory, and each
+directory has a random *incarnation* (``storage.identity``). So with a revision a node reports a *witness*:
+the cluster id and the incarnations of the nodes that it has met, including itself, by node id. The witness
+as text is the protocol's ``history`` field.
 
-Whoever kept a revision says it with it when it comes back, to any node. That node knows the folders of the
-cluster that it is in. Where it knows nodes by the same numbers, and each with another folder, the revision
-is of another cluster. Where one folder is the same, it is of this one, whatever became of the others: nodes
-lose their folders, and are replaced. Where no number is the same nothing speaks against it.
+A client that saved a revision presents the witness when it reconnects, to any node. The node compares it with
+the incarnations that it knows. If the two have node ids in common and all their incarnations differ, the
+revision is from another cluster. If any one incarnation matches, it is from this cluster: the others may
+differ because nodes lose their directories and are replaced. With no node id in common it is accepted.
 
-That is not enough for a restore that keeps the cluster's id and certificates: its nodes have new numbers. So
-it gives its history a *mark*: its time, and a random number. Every folder of that history is created with the
-mark, and peers and witnesses must have the same; a history that was never restored so has none. Of two marks
-the greater is the later. In the text a mark has the form of a folder, with a number that no node can have:
-clients from before there were marks keep it and send it back, and are refused like any other.
+That is not enough for a restore that keeps the cluster id and certificates, because its nodes have new ids.
+So such a restore gives its history a *mark*: its time and a random number. Every directory of that history is
+created with the mark, and peers and witnesses must have the same one; other histories have none. Of two marks
+the greater is the later. In the text a mark looks like an incarnation with an impossible node id, so
+clients that predate marks store it, send it back, and are refused like any other.
 
-A client follows the first cluster that it meets, and never another one (``Pin``): what it has seen, and what
-it has under way, is of one cluster only. Behind an address there may be another one from one moment to the
-next. So every connection says to its node whom the client follows, and a node of another one refuses. It is
-the node that refuses, and before it does anything: so an offer whose fate is open is never decided twice.
+A client is pinned to the first cluster that it reaches (``Pin``), so its reads and in-flight offers all
+belong to one cluster. The cluster behind an address can change at any moment. So every connection tells its
+node which cluster the client expects, and a node of another cluster refuses. Because the node refuses before
+doing anything, an offer with an unknown outcome is never decided by two clusters.
 """
 
 from __future__ import annotations
@@ -33,18 +33,18 @@ from journal.errors import InvalidRequest, WrongCluster
 from journal.types import NodeId
 
 MD_CLUSTER = "synod-cluster"
-"""The metadata with which a caller says which cluster it expects, by its id."""
+"""The metadata key for the cluster id that the caller expects."""
 MD_HISTORY = "synod-history"
-"""The metadata with which it says of which history it is."""
+"""The metadata key for the history that the caller expects."""
 
 FOLDERS_MAX = 9
-"""So many are told: those of the highest numbers, which were given last. A mark counts as one."""
+"""Maximum incarnations in a witness; those of the highest (newest) node ids stay. A mark counts as one."""
 _MARKS_FROM = 5_000_000_000
-"""A mark's number is this, plus the seconds since 1970. Nodes' numbers are below 2**32."""
+"""A mark's number is this plus the Unix time in seconds. Node ids are below 2**32."""
 MARKED_AT_MAX = 10**10 - 1 - _MARKS_FROM
 """The last time that fits into ten digits, in the year 2128."""
 _TOLD_BYTES = 4
-"""Of each incarnation so much is told."""
+"""Bytes of each incarnation that a witness includes."""
 
 _EXAMPLE = "prod/1.0a1b2c3d,2.4e5f6a7b"
 _FOLDER = r"[1-9][0-9]{0,9}\.[0-9a-f]{8}"
@@ -52,11 +52,11 @@ _FORM = re.compile(rf"(.*)/({_FOLDER}(?:,{_FOLDER}){{0,{FOLDERS_MAX - 1}}})", re
 
 
 class Witness(NamedTuple):
-    """Who can bear witness to a revision."""
+    """A history id: the cluster id, the known node incarnations, and the restore mark."""
 
     cluster: str
     folders: Mapping[NodeId, str]
-    """By node, the beginning of its incarnation, in hex."""
+    """By node id, a prefix of the node's incarnation, in hex."""
     mark: str = ""
 
     def __str__(self) -> str:
@@ -64,7 +64,7 @@ class Witness(NamedTuple):
         return f"{self.cluster}/{','.join(filter(None, parts))}"
 
     def check(self, other: Witness) -> None:
-        """Raise ``WrongCluster`` where what ``other`` bears witness to is not of this one's history."""
+        """Raise ``WrongCluster`` if ``other`` identifies a different history."""
         if self.cluster != other.cluster:
             raise WrongCluster(f"this is cluster {self.cluster}, not {other.cluster}")
         check_mark(self.cluster, self.mark, other.mark)
@@ -103,12 +103,12 @@ def describe_mark(mark: str) -> str:
         return "the original history"
     from datetime import UTC, datetime  # every command imports this module
 
-    at = datetime.fromtimestamp(marked_at(mark), UTC)
-    return f"the history restored at {at:%F %T} UTC ({mark.partition('.')[2]})"
+    restored_at = datetime.fromtimestamp(marked_at(mark), UTC)
+    return f"the history restored at {restored_at:%F %T} UTC ({mark.partition('.')[2]})"
 
 
 def check_mark(cluster: str, here: str, there: str) -> None:
-    """Raise ``WrongCluster`` unless two marks are of one history."""
+    """Raise ``WrongCluster`` unless the two marks are equal."""
     if here != there:
         raise WrongCluster(
             f"cluster {cluster} was restored from a backup: this is {describe_mark(here)}, not"
@@ -117,25 +117,25 @@ def check_mark(cluster: str, here: str, there: str) -> None:
 
 
 def witness_of(cluster: str, incarnations: Iterable[tuple[NodeId, bytes]], mark: str = "") -> Witness:
-    """Return the witness that a node is which knows these folders; those without an incarnation count not."""
+    """Return the witness of a node that knows these incarnations. Empty incarnations are ignored."""
     known = sorted((node, incarnation) for node, incarnation in incarnations if incarnation)
-    told = known[bool(mark) - FOLDERS_MAX :]
-    return Witness(cluster, {node: incarnation[:_TOLD_BYTES].hex() for node, incarnation in told}, mark)
+    newest = known[bool(mark) - FOLDERS_MAX :]
+    return Witness(cluster, {node: incarnation[:_TOLD_BYTES].hex() for node, incarnation in newest}, mark)
 
 
 def find_witness(text: str) -> Witness | None:
-    """Return the witness whose text this is; None where it is none, such as a mere cluster id."""
-    found = _FORM.fullmatch(text)
-    if found is None:
+    """Parse a witness; return None if ``text`` is not one, such as a bare cluster id."""
+    match = _FORM.fullmatch(text)
+    if match is None:
         return None
-    parts = found[2].split(",")
+    parts = match[2].split(",")
     mark = parts.pop() if int(parts[-1].partition(".")[0]) >= _MARKS_FROM else ""
     pairs = (folder.split(".") for folder in parts)
-    return Witness(found[1], {NodeId(int(node)): folder for node, folder in pairs}, mark)
+    return Witness(match[1], {NodeId(int(node)): folder for node, folder in pairs}, mark)
 
 
 def is_same_history(one: str, other: str) -> bool:
-    """Say whether two values of ``Journal.history`` are of one history. Its text changes with the members."""
+    """Return whether two values of ``Journal.history``, which changes with the members, name one history."""
     first, second = (find_witness(text) or Witness(text, {}) for text in (one, other))
     try:
         first.check(second)
@@ -151,57 +151,57 @@ def without_members(history: str) -> str:
 
 
 def read_witness(text: str) -> Witness:
-    """Return the witness whose text this is. Raises ``InvalidRequest``."""
-    found = find_witness(text)
-    if found is None:
+    """Parse a witness. Raises ``InvalidRequest``."""
+    witness = find_witness(text)
+    if witness is None:
         raise InvalidRequest("history", f"{text[:100]!r} is not a history id; example: {_EXAMPLE}")
-    return found
+    return witness
 
 
 _TRAVELS = re.compile(r"[!-~]([ -~]*[!-~])?")
-"""What can be said in metadata: text of ASCII."""
+"""Text that is valid in gRPC metadata: printable ASCII."""
 
 
 class Pin:
-    """One client's. Its connections share it."""
+    """The cluster and history that one client is pinned to. All its connections share this object."""
 
     def __init__(self, said: str | None = None) -> None:
-        """``said``: the cluster's id, or a ``history`` that was kept; None: whoever is met first."""
+        """``said``: a cluster id or a saved ``history``. With None, pin to the first cluster reached."""
         self.witness: Witness | None = find_witness(said) if said else None
-        """The newest of its history, where a node gave one."""
+        """The latest witness of the history, if a node has reported one."""
         self.cluster: str | None = said if self.witness is None else self.witness.cluster
-        """The id of the cluster that is followed; None as long as none was met."""
+        """The id of the pinned cluster; None until it is known."""
 
     @property
     def history(self) -> str:
-        """What to keep beside a revision, to come back with it: the newest witness of the history, or the
-        cluster's id where no node gave one. Empty as long as no node was met."""
+        """The value to save with a revision in order to resume from it: the latest witness, or the
+        cluster id if no node reported a witness. Empty until a cluster is known."""
         return str(self.witness or self.cluster or "")
 
     @property
     def metadata(self) -> tuple[tuple[str, str], ...]:
-        """What each call says to its node."""
+        """The metadata to send with each call."""
         cluster = self.cluster
         if cluster is None or not _TRAVELS.fullmatch(cluster):
-            return ()  # ``meet`` looks at what the node says
+            return ()  # ``meet`` still checks the node's response
         if self.witness is None:
             return ((MD_CLUSTER, cluster),)
         return ((MD_CLUSTER, cluster), (MD_HISTORY, str(self.witness)))
 
     def meet(self, cluster: str, history: str) -> None:
-        """A node that was told ``metadata`` says of itself that it is of ``cluster`` and ``history``.
+        """Check and record the ``cluster`` and ``history`` that a node reported after receiving ``metadata``.
 
-        Raises ``WrongCluster`` where that is not the one that is followed.
+        Raises ``WrongCluster`` if they are not the pinned ones.
         """
         if not cluster:
-            return  # something else than a node, which serves its methods
+            return  # a server that implements the node's methods but is not a node
         if self.cluster is None:
             self.cluster = cluster
         elif self.cluster != cluster:
             raise WrongCluster(f"this is cluster {cluster}, not {self.cluster}")
         witness = find_witness(history)
         if witness is None:
-            return  # of an older version, or one that does not know yet whether its peers take it for itself
+            return  # an older version, or a node whose incarnation its peers have not yet confirmed
         if self.witness is not None:
             witness.check(self.witness)
         self.witness = witness

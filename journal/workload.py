@@ -1,6 +1,6 @@
-"""What a node is told about the programs on top of it, whose records it does not understand. PURE.
+"""Hooks that give a node policy for the applications on top of it, whose records it does not interpret. PURE.
 
-Neither answer decides a verdict, so nodes need not agree on them.
+Neither hook affects a verdict, so nodes need not agree on them.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from journal.versions import Record
 
 
 class Keys(Protocol):
-    """The present state of the space."""
+    """Read access to the current key space."""
 
     def get(self, key: bytes) -> Record | None: ...
 
@@ -21,12 +21,12 @@ class Keys(Protocol):
 
 
 class Workload:
-    """Programs that ask for nothing. Subclasses do."""
+    """The default hooks, which request nothing. Applications subclass this."""
 
     def is_urgent(self, key: bytes, *, exists: bool) -> bool:
-        """Whether ``key`` may be written on a full disk, because that is how things are stopped or freed."""
+        """Return whether ``key`` may be written on a full disk, because it stops work or frees resources."""
         return False
 
     def unread_after(self, keys: Keys) -> int | None:
-        """Return the revision after which a reader still needs the history. None: nobody does."""
+        """Return the revision after which a reader still needs the history, or None if no reader does."""
         return None
