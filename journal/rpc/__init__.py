@@ -1,11 +1,11 @@
-"""The gRPC edge: the only place that knows gRPC, protobuf and asyncio.
+"""The RPC layer: the only package that depends on gRPC, protobuf and asyncio.
 
-* ``server``: what a node serves. ``peers``: the streams between nodes. ``client``: the way to a node.
-* ``http2``: HTTP/2 as bytes and streams, for ports past gRPC. It knows neither nodes nor offers.
-* ``driver``: gives a node its turns. ``bridge``: how trio and asyncio share a process.
-* ``methods``: the table of RPCs. ``errors``: the one table of errors and statuses.
-* ``codec``: the journal's messages as protobuf (``pb``), both ways.
-* ``channels``, ``core_settings``: what gRPC is set to, and its core when it starts.
+* ``server``: a node's services. ``peers``: the streams between nodes. ``client``: connections to a node.
+* ``http2``: the built-in HTTP/2, which speaks gRPC without grpcio. It is independent of nodes and offers.
+* ``driver``: schedules a node's turns. ``bridge``: runs trio and asyncio in one process.
+* ``methods``: the table of RPCs. ``errors``: the mapping between errors and gRPC statuses.
+* ``codec``: conversion between the journal's types and protobuf (``pb``).
+* ``channels``, ``core_settings``: grpcio's channel options and start-up environment.
 """
 
 from journal.rpc import core_settings

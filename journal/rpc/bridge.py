@@ -1,24 +1,23 @@
-"""How trio and asyncio share a process: the only module where the two meet.
+"""Interoperation of trio and asyncio in one process.
 
-Programs of this project are trio programs, and ``grpc.aio`` runs only on asyncio. There
-are two ways to have both, and each has its place:
+This project's programs use trio, but ``grpc.aio`` runs only on asyncio. Two ways to combine
+them are supported:
 
-* **Guest mode**, ``run_guest``: asyncio runs the thread and trio is its guest. A node does
-  this. gRPC handlers and the node's loop are then in one thread and call each other's
-  plain functions directly: no locks, no thread hop on the way of an offer. What is
-  allowed between the two worlds is exactly that: synchronous calls (``trio.Event.set``
-  from asyncio code, ``Future.set_result`` from trio code).
+* **Guest mode**, ``run_guest``: asyncio owns the thread and trio runs as its guest. Nodes use
+  this. gRPC handlers and the node's loop share one thread and call each other directly, so
+  an offer's path has no locks and no thread switch. Only synchronous calls may cross between
+  the two (``trio.Event.set`` from asyncio code, ``Future.set_result`` from trio code).
 * **A second thread**, ``AsyncioThread``: trio keeps the main thread, as under a plain
-  ``trio.run``, and one daemon thread runs the process's one asyncio loop. Clients do this.
+  ``trio.run``, and one daemon thread runs the process's only asyncio loop. Clients use this.
 
-``AsyncioSide`` is what trio code sees of either. trio-asyncio was measured and rejected:
+``AsyncioSide`` is trio code's interface to either. trio-asyncio was measured and rejected:
 its gRPC calls are three times slower.
 
-Plain guest mode waits for trio's I/O in a helper thread, so each wake-up of trio costs
-two thread switches (0.1 to 0.3 ms here, more on a busy machine), on the way of every
-offer. ``_InlineGuest`` saves them: trio's epoll object is itself a file descriptor that
-asyncio can watch. It relies on names that trio does not promise, so it is used only
-where all of them are found, and otherwise guest mode runs as trio wrote it.
+Standard guest mode waits for trio's I/O in a helper thread, so each wake-up of trio costs
+every offer two thread switches (0.1 to 0.3 ms as measured, more on a busy machine).
+``_InlineGuest`` avoids them: trio's epoll object is itself a file descriptor that asyncio
+can watch. It relies on trio's private attributes, so it is used only if all of them exist;
+otherwise standard guest mode runs.
 """
 
 from __future__ import annotations
@@ -42,7 +41,7 @@ _here = threading.local()  # .side: the AsyncioSide of a guest run in this threa
 
 
 class AsyncioSide:
-    """The process's asyncio loop, as trio code sees it."""
+    """A handle through which trio code uses the process's asyncio loop."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, thread: int) -> None:
         self.loop = loop
@@ -50,11 +49,11 @@ class AsyncioSide:
 
     @property
     def same_thread(self) -> bool:
-        """Whether the caller runs in the loop's own thread, as in guest mode."""
+        """True if the caller runs in the loop's own thread, as in guest mode."""
         return threading.get_ident() == self._thread
 
     def post(self, function: Callable[..., object], *arguments: Any) -> None:
-        """Have the loop call ``function`` soon. From any thread. Raises ``Unavailable`` once it is closed."""
+        """Schedule ``function`` on the loop, from any thread. Raises ``Unavailable`` if it is closed."""
         try:
             if self.same_thread:
                 self.loop.call_soon(function, *arguments)
@@ -64,10 +63,10 @@ class AsyncioSide:
             raise Unavailable(f"the gRPC loop is closed: {error}") from None
 
     async def run(self, function: Callable[..., Coroutine[Any, Any, T]], *arguments: Any) -> T:
-        """Run an asyncio coroutine from trio; return or raise what it does.
+        """Run an asyncio coroutine from trio and return its result or raise its exception.
 
-        Cancelling the trio side cancels the asyncio task and waits for its end, so nothing
-        is left behind. Raises ``Unavailable`` where the asyncio side is cancelled or gone.
+        Cancelling the trio side cancels the asyncio task and waits for it to finish, so no task
+        leaks. Raises ``Unavailable`` if the asyncio task is cancelled or the loop is closed.
         """
         token = trio.lowlevel.current_trio_token()
         finished = trio.Event()
@@ -109,7 +108,7 @@ class AsyncioSide:
 
 
 def _outcome_of(task: asyncio.Task[T]) -> outcome.Outcome[T]:
-    """Take a finished task's result, so that asyncio never calls an error unretrieved."""
+    """Retrieve a finished task's outcome, so that asyncio never logs its exception as unretrieved."""
     if task.cancelled():
         return outcome.Error(asyncio.CancelledError())
     error = task.exception()
@@ -133,11 +132,11 @@ def _guest_token() -> trio.lowlevel.TrioToken | None:
 
 
 def run_guest(async_main: Callable[..., Awaitable[T]], *arguments: Any, inline: bool = True) -> T:
-    """Run a trio main function as the guest of an asyncio loop; return or raise what it does.
+    """Run a trio main function as the guest of an asyncio loop, and return its result.
 
-    Ctrl-C, unless the main function takes SIGINT itself, cancels the main function and
-    raises KeyboardInterrupt when it has ended. ``inline=False`` forces trio's own way of
-    waiting.
+    Unless the main function handles SIGINT itself, Ctrl-C cancels it and raises
+    KeyboardInterrupt once it has finished. ``inline=False`` forces trio's standard guest
+    mode, which waits for I/O in a helper thread.
     """
     return asyncio.run(_host(async_main, arguments, inline)).unwrap()
 
@@ -175,7 +174,7 @@ async def _host(
         while not finished.done():
             try:
                 await asyncio.wait([finished])
-            except asyncio.CancelledError as error:  # asyncio.run's own answer to Ctrl-C
+            except asyncio.CancelledError as error:  # how asyncio.run delivers Ctrl-C
                 interrupted = error
                 scope.cancel()
         if interrupted is not None and isinstance(finished.result(), outcome.Error):
@@ -186,14 +185,14 @@ async def _host(
 
 
 _TICKS_MORE_MAX = 7
-"""Further rounds of trio's scheduler in a row, before asyncio's handlers have their turn."""
+"""Extra consecutive rounds of trio's scheduler before control returns to asyncio."""
 
 
 class _InlineGuest:
-    """Drives a trio guest run from asyncio's own selector: no thread between the two.
+    """Drives a trio guest run from asyncio's selector, without a helper thread.
 
-    It does what ``GuestState.guest_tick`` of trio 0.30 to 0.35 does, but where that hands
-    the waiting to a thread, this watches trio's epoll descriptor and sets an asyncio timer.
+    It mirrors ``GuestState.guest_tick`` of trio 0.30 to 0.35, but instead of waiting in a
+    thread it watches trio's epoll descriptor and sets an asyncio timer.
     """
 
     def __init__(self, state: Any, loop: asyncio.AbstractEventLoop) -> None:
@@ -208,7 +207,7 @@ class _InlineGuest:
 
     @staticmethod
     def fits(state: Any, loop: asyncio.AbstractEventLoop) -> bool:
-        """Whether ``state`` is a guest run that has all the names used here."""
+        """Return whether ``state`` is a guest run with all the private attributes used here."""
         runner = getattr(state, "runner", None)
         manager = getattr(runner, "io_manager", None)
         return (
@@ -248,22 +247,22 @@ class _InlineGuest:
             runner.guest_tick_scheduled = True
             self._loop.call_soon(self.tick)
             return
-        # What trio's descriptors bring from here on, asyncio's selector sees.
+        # From here on, asyncio's selector detects events on trio's descriptors.
         runner.guest_tick_scheduled = False
         self._waiting = True
-        at = self._loop.time() + min(timeout, 86_400.0)
-        if self._timer is None or self._timer.when() > at:
+        deadline = self._loop.time() + min(timeout, 86_400.0)
+        if self._timer is None or self._timer.when() > deadline:
             if self._timer is not None:
                 self._timer.cancel()
-            self._timer = self._loop.call_at(at, self._time)
+            self._timer = self._loop.call_at(deadline, self._time)
 
     def _time(self) -> None:
-        """A deadline has come, or one had that was moved meanwhile: then trio finds nothing to do."""
+        """Wake trio at a deadline. If that deadline has since moved, trio just finds nothing to do."""
         self._timer = None
         self._wake()
 
     def _wake(self) -> None:
-        if not self._waiting:  # a tick is on its way; the descriptor stays readable until then
+        if not self._waiting:  # a tick is scheduled; the descriptor stays readable until then
             return
         self._state.unrolled_run_next_send = outcome.capture(self._io.get_events, 0)
         self._runner.guest_tick_scheduled = True
@@ -277,14 +276,14 @@ class _InlineGuest:
 
 
 def on_loop_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """The loop's handler of errors that nobody else took."""
+    """Log exceptions that the loop reports as unhandled, except grpcio's harmless ones."""
     error = context.get("exception")
     if "PollerCompletionQueue._handle_events" in repr(context.get("handle")):
-        # gRPC has one queue of events for all loops of a process, also of those that are closed.
+        # grpcio has one event queue for all loops of a process, including closed ones.
         if isinstance(error, BlockingIOError):
             return  # two loops woke for one event, and the other one took it
         if isinstance(error, RuntimeError) and "closed" in str(error):
-            return  # the last words of a call of a loop that has ended since
+            return  # a late event for a call whose loop has since closed
     _log.error(
         "asyncio: %s", context.get("message"), exc_info=error if isinstance(error, BaseException) else None
     )
@@ -294,10 +293,10 @@ def on_loop_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> N
 
 
 class AsyncioThread:
-    """The process's asyncio loop in a daemon thread, shared by all who ask for it.
+    """The process's shared asyncio loop, in a daemon thread.
 
-    ``acquire`` starts it at the first call, ``release`` stops it at the last: gRPC's
-    poller is global, so a process should not have two loops that use it.
+    The first ``acquire`` starts it and the last ``release`` stops it. grpcio's poller is
+    global, so a process should not have two loops that use it.
     """
 
     _lock = threading.Lock()
@@ -312,7 +311,7 @@ class AsyncioThread:
 
     @classmethod
     def acquire(cls) -> AsyncioSide:
-        """Return the shared loop, started if need be. Pair with ``release``."""
+        """Return the shared loop, starting it if necessary. Pair with ``release``."""
         with cls._lock:
             thread = cls._shared
             if thread is None:
@@ -325,7 +324,7 @@ class AsyncioThread:
 
     @classmethod
     def release(cls) -> None:
-        """Give the loop back; the last one stops and joins it."""
+        """Drop one reference to the loop; the last release stops it and joins its thread."""
         with cls._lock:
             thread = cls._shared
             assert thread is not None, "released more often than acquired"

@@ -1,6 +1,6 @@
-"""The journal's own objects as protobuf messages, both ways: the typed forms for clients of any language. The
-offers of this project's own client do not pass through here: they travel packed, as the
-bytes that the journal stores (``journal.offers``).
+"""Conversion between the journal's types and the typed protobuf messages used by clients in any language.
+
+Offers from Synod's own client bypass this: they travel packed, in their stored form (``journal.offers``).
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ from journal.versions import Record
 
 
 def pack_typed_batch(batch: pb.Batch, revision: int) -> bytes:
-    """Return the packed form of a typed batch; ``revision`` stands in for a base that is not given.
+    """Return the packed form of a typed batch; ``revision`` is the default for its base.
 
-    Raises ``OfferInvalid`` for a mutation, number or member without a kind; all else is
-    checked where the packed form is.
+    Raises ``OfferInvalid`` for a mutation, number or member without a kind. Everything else is
+    validated later, on the packed form.
     """
     packed: bytes = msgpack.packb(
         [
@@ -82,7 +82,7 @@ def _mutation(mutation: pb.Mutation, where: str) -> list[Any]:
 
 
 def _numbers(numbers: Mapping[str, pb.Number], where: str) -> dict[str, int | float]:
-    # The order of a protobuf map is not defined; the packed form should be.
+    # Protobuf maps are unordered; sort so that the packed form is deterministic.
     return {name: _number(numbers[name], f"{where}[{name}]") for name in sorted(numbers)}
 
 
@@ -97,16 +97,16 @@ def _number(number: pb.Number, where: str) -> int | float:
 
 
 def _members(members: Iterable[pb.SetMember], where: str) -> list[int | str]:
-    found: list[int | str] = []
+    values: list[int | str] = []
     for index, member in enumerate(members):
         match member.WhichOneof("kind"):
             case "integer":
-                found.append(member.integer)
+                values.append(member.integer)
             case "text":
-                found.append(member.text)
+                values.append(member.text)
             case _:
                 raise OfferInvalid(f"{where}.members[{index}]", "must be an integer or a string")
-    return found
+    return values
 
 
 # -- verdicts -----------------------------------------------------------------------------
@@ -118,7 +118,7 @@ _REASONS_BACK = {number: reason for reason, number in _REASONS.items()}
 
 
 def pack_verdict(verdict: offers.Verdict) -> pb.Verdict:
-    """Return a verdict as a message."""
+    """Convert a verdict to its protobuf message."""
     if isinstance(verdict, offers.Rejected):
         return pb.Verdict(
             rejected=pb.Rejected(
@@ -139,23 +139,23 @@ def pack_verdict(verdict: offers.Verdict) -> pb.Verdict:
 
 
 def unpack_verdict(verdict: pb.Verdict) -> offers.Verdict:
-    """Return the verdict of a message (``actual`` stays a text). Raises ``ProtocolViolation``."""
+    """Convert a protobuf message to a verdict (``actual`` stays a string). Raises ``ProtocolViolation``."""
     match verdict.WhichOneof("kind"):
         case "accepted":
             return verdict.accepted
         case "rejected":
-            lost = verdict.rejected
-            if lost.reason not in _REASONS_BACK:
-                raise ProtocolViolation(f"a receipt has the unknown reason {lost.reason}")
+            rejected = verdict.rejected
+            if rejected.reason not in _REASONS_BACK:
+                raise ProtocolViolation(f"a receipt has the unknown reason {rejected.reason}")
             return offers.Rejected(
-                _REASONS_BACK[lost.reason],
-                lost.where,
-                lost.key,
-                lost.revision,
-                lost.label,
-                lost.value if lost.HasField("value") else None,
-                lost.actual or None,
-                lost.field,
+                _REASONS_BACK[rejected.reason],
+                rejected.where,
+                rejected.key,
+                rejected.revision,
+                rejected.label,
+                rejected.value if rejected.HasField("value") else None,
+                rejected.actual or None,
+                rejected.field,
             )
         case "expired":
             return offers.EXPIRED
@@ -167,7 +167,7 @@ def unpack_verdict(verdict: pb.Verdict) -> offers.Verdict:
 
 
 def pack_record(key: bytes, record: Record | None, *, keys_only: bool = False) -> pb.Record:
-    """Return a key with its record, or with none."""
+    """Convert a key and its record to protobuf; an absent record yields only the key."""
     if record is None:
         return pb.Record(key=key)
     return pb.Record(
@@ -181,8 +181,8 @@ def pack_record(key: bytes, record: Record | None, *, keys_only: bool = False) -
 
 
 def check_range(where: str, start: bytes, end: bytes, bytes_max: int) -> None:
-    """Raise ``InvalidRequest`` where a range cannot hold a key, or a bound is over ``KEY_BYTES_MAX``, but for
-    the byte by which ``key + b"\\0"`` is longer."""
+    """Raise ``InvalidRequest`` if the range is empty or a bound is longer than ``bytes_max`` + 1.
+    The extra byte allows ``key + b"\\0"`` as a bound."""
     for name, bound in (("start", start), ("end", end)):
         if len(bound) > bytes_max + 1:
             raise InvalidRequest(f"{where}.{name}", f"{len(bound)} bytes is over KEY_BYTES_MAX={bytes_max}")
@@ -191,13 +191,13 @@ def check_range(where: str, start: bytes, end: bytes, bytes_max: int) -> None:
 
 
 def _short(key: bytes) -> str:
-    """Errors travel in headers."""
+    """Abbreviate a key for an error message, since errors travel in headers."""
     text = repr(key)
     return text if len(text) <= 80 else text[:77] + "..."
 
 
 def check_keys(where: str, keys: Iterable[bytes], bytes_max: int) -> None:
-    """Raise ``InvalidRequest`` where one of ``keys`` is empty or over ``KEY_BYTES_MAX``."""
+    """Raise ``InvalidRequest`` if one of ``keys`` is empty or longer than ``bytes_max``."""
     for index, key in enumerate(keys):
         if not key:
             raise InvalidRequest(f"{where}[{index}]", "must not be empty")

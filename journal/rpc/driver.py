@@ -1,9 +1,9 @@
-"""Drives a node from asyncio's loop: the way of an offer meets neither trio's scheduler nor a task.
+"""Runs a node's turns as asyncio callbacks, so that an offer's path involves no trio scheduling and no task.
 
-gRPC's handlers run in the loop that hosts trio. A turn is a callback of that loop, run when the handlers that
-are ready have had theirs; a batch goes to one thread of this driver's own and comes back as a callback.
-As trio tasks, the two would wake trio's scheduler eight times for a lone offer on three nodes, and each
-batch would pass through two threads' queues more (docs/concepts/decisions.md has what that costs).
+gRPC handlers run in the loop that hosts trio. A turn is a callback of that loop and runs after the handlers
+that are ready. A write batch goes to this driver's disk thread and completes as a callback. As trio tasks,
+turns and writes would wake trio's scheduler eight times for a single offer on three nodes, and each batch
+would pass through two more thread queues (docs/concepts/decisions.md has the cost).
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _Job = tuple[Storage, Sequence[Write], bool]
 
 
 class HostDriver:
-    """Callbacks of ``loop``, which hosts the trio run that calls ``run``. See ``driver.Driver``."""
+    """A ``driver.Driver`` built on callbacks of ``loop``, which hosts the trio run that calls ``run``."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -31,7 +31,7 @@ class HostDriver:
         self._alarm: asyncio.TimerHandle | None = None
         self._jobs: queue.SimpleQueue[_Job | None] = queue.SimpleQueue()
         self._written: Callable[[], None] | None = None
-        """Of the batch that is under way."""
+        """Completion callback of the write batch in progress."""
         self._idle = trio.Event()
         self._idle.set()
         self._error: BaseException | None = None
@@ -92,13 +92,13 @@ class HostDriver:
             self._fail(error)
 
     def _fail(self, error: BaseException) -> None:
-        """End ``run`` with the first error; nothing is done after it."""
+        """Make ``run`` raise the first error, and run no further turns."""
         if self._error is None:
             self._error = error
             self._failed.set()
         self._turn = None
 
-    # -- the disk's thread ----------------------------------------------------------------
+    # -- the disk thread ------------------------------------------------------------------
 
     def _store(self) -> None:
         while (job := self._jobs.get()) is not None:
@@ -120,7 +120,7 @@ class HostDriver:
                 written()
             except BaseException as raised:
                 self._fail(raised)
-            # At once, and not when the handlers that are ready have had theirs: what is durable is to go on.
+            # Run the turn now, ahead of other ready handlers, so that durable writes are acted on at once.
             self._take_turn()
-        if self._written is None:  # else that turn has begun the next batch
+        if self._written is None:  # otherwise that turn has started the next batch
             self._idle.set()

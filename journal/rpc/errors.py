@@ -1,9 +1,9 @@
-"""The one table of the journal's errors and how they travel.
+"""The mapping between the journal's errors and their wire form.
 
-An error is a ``pb.Error`` message: inside a stream it is part of a reply, and a call that
-fails carries it in its trailing metadata (``synod-error-bin``) beside the gRPC status that
-people and other languages read. Both ways go through ``TABLE``, so what a node raises is
-what a client of this project catches, fields and all.
+An error is a ``pb.Error`` message. On a stream it is part of a response; a failed call carries
+it in its trailing metadata (``synod-error-bin``), next to the gRPC status that people and clients
+in other languages read. Both directions use ``TABLE``, so Synod's client catches the same
+exception that the node raised, with the same fields.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 
 
 class Status(IntEnum):
-    """The statuses of gRPC, by number and name: clients that speak without its library know them, too."""
+    """gRPC's status codes, defined here for clients that do not import grpcio."""
 
     OK = 0
     CANCELLED = 1
@@ -67,7 +67,7 @@ class Status(IntEnum):
 
 
 class _Row(NamedTuple):
-    """How one class of errors travels."""
+    """The wire form of one error class, and the function that decodes it."""
 
     error: type[JournalError]
     code: pb.ErrorCode
@@ -76,11 +76,11 @@ class _Row(NamedTuple):
 
 
 def _why(error: pb.Error) -> str:
-    """Return an invalid request's reason without the place that its text begins with."""
+    """Return an invalid request's reason without its leading field path."""
     return error.message.removeprefix(f"{error.where}: ")
 
 
-# The first row whose class fits an error is its row, so subclasses stand above their bases.
+# The first row whose class matches an error is used, so subclasses come before their bases.
 TABLE: tuple[_Row, ...] = (
     _Row(
         OfferInvalid,
@@ -178,7 +178,7 @@ TABLE: tuple[_Row, ...] = (
         Status.FAILED_PRECONDITION,
         lambda error: ProtocolViolation(error.message),
     ),
-    # A client cannot mend the node's disk: to it the node is out of service.
+    # A client cannot repair the node's disk, so it sees the node as unavailable.
     _Row(
         StorageError,
         pb.ERROR_CODE_STORAGE,
@@ -194,19 +194,19 @@ TABLE: tuple[_Row, ...] = (
 )
 
 _NEVER_PROPOSED = NotLeader | RevisionInFuture | OfferInvalid | Overloaded | SpaceFull | PermissionDenied
-"""With these a node refuses what it never proposed; all else leaves an offer's outcome open."""
+"""Errors that guarantee that the offer was never proposed; any other leaves its outcome unknown."""
 _NOT_CONNECTED = "failed to connect to all addresses"
-"""How gRPC begins to say that a call found no connection to be sent on. It has no code of its
-own for that; should the words change, the caller only learns less: "unknown" for "not sent"."""
+"""Prefix of grpcio's message for a call that found no connection. No status code identifies that
+case. If the wording changes, the caller safely gets "outcome unknown" instead of "not sent"."""
 
 _WHY_NOT_CONNECTED = re.compile(r"connect: ([^:()]+) \(\d+\)$")
-"""The system's own word at the end of gRPC's sentence, such as "Connection refused"."""
+"""The operating system's error at the end of grpcio's message, such as "Connection refused"."""
 
 _BY_CODE = {row.code: row for row in TABLE}
 
 
 def status_of(error: JournalError) -> grpc.StatusCode:
-    """Return the gRPC status that a call ends with because of ``error``."""
+    """Return the gRPC status of a call that fails with ``error``."""
     import grpc
 
     return grpc.StatusCode[_row_of(error).status.name]
@@ -217,7 +217,7 @@ def _row_of(error: JournalError) -> _Row:
 
 
 def pack_error(error: JournalError, *, taken_in: bool = False) -> pb.Error:
-    """Return ``error`` as a message. ``taken_in``: the offers had been taken in when it came up."""
+    """Convert ``error`` to protobuf. ``taken_in``: the node had already admitted the offers."""
     packed = pb.Error(code=_row_of(error).code, message=str(error))
     if isinstance(error, NotLeader):
         packed.leader = error.leader or 0
@@ -244,22 +244,22 @@ def pack_error(error: JournalError, *, taken_in: bool = False) -> pb.Error:
 
 
 def unpack_error(packed: pb.Error) -> JournalError:
-    """Return the error that ``pack_error`` was given, as its class, with its fields."""
+    """Invert ``pack_error``: return the exception, with its class and fields."""
     row = _BY_CODE.get(packed.code)
     return row.back(packed) if row is not None else JournalError(packed.message)
 
 
 def trailers(error: JournalError, *, taken_in: bool = False) -> tuple[tuple[str, str | bytes], ...]:
     """Return the trailing metadata of a call that fails with ``error``."""
-    found: list[tuple[str, str | bytes]] = [
+    metadata: list[tuple[str, str | bytes]] = [
         (MD_ERROR, pack_error(error, taken_in=taken_in).SerializeToString())
     ]
     if isinstance(error, NotLeader) and error.leader:
-        found.append((MD_LEADER, str(error.leader)))
-        found.append((MD_LEADER_ENDPOINT, error.endpoint or ""))
+        metadata.append((MD_LEADER, str(error.leader)))
+        metadata.append((MD_LEADER_ENDPOINT, error.endpoint or ""))
     if isinstance(error, Overloaded):
-        found.append((MD_RETRY_AFTER, str(error.retry_after_ms)))
-    return tuple(found)
+        metadata.append((MD_RETRY_AFTER, str(error.retry_after_ms)))
+    return tuple(metadata)
 
 
 def _why_not_connected(text: str) -> str:
@@ -275,10 +275,10 @@ def error_of_call(
     trailing: Iterable[tuple[str, str | bytes]] | None,
     endpoint: str,
 ) -> JournalError:
-    """Return what a failed call means, from its status and trailing metadata.
+    """Convert a failed call's status and trailing metadata to a journal error.
 
-    Without this project's own trailer the status came from gRPC itself, from something in
-    between, or from a server that is no node.
+    Without Synod's error trailer, the status came from gRPC itself, from a proxy, or from
+    a server that is not a Synod node.
     """
     for key, value in trailing or ():
         if key == MD_ERROR and isinstance(value, bytes):

@@ -1,8 +1,8 @@
-"""The table of RPCs: what server and client must agree on about each, in one place.
+"""The table of RPCs and metadata keys, shared by server and client.
 
-It stands where generated ``*_pb2_grpc.py`` would: those force a message class onto every
-method and a lowest gRPC version onto every program. A test compares it with the services
-of ``protos/``, so it cannot drift.
+It replaces the generated ``*_pb2_grpc.py``, which would force a message class on every
+method and a minimum grpcio version on every program. A test compares it with the services
+in ``protos/``, so it cannot drift.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ VAULT = "synod.vault.v1.Vault"
 
 @dataclass(frozen=True, slots=True)
 class Method:
-    """One RPC: its full name, what it takes and gives, and which of the two are streams."""
+    """One RPC: its full name, its request and response types, and which of them are streamed."""
 
     service: str
     name: str
@@ -40,8 +40,8 @@ class Method:
         return f"/{self.service}/{self.name}"
 
     def decode_request(self, data: bytes) -> Any:
-        """Return the request, or an ``InvalidRequest`` in its place for the handler to raise: what
-        a deserializer raises itself, gRPC logs as a fault of the node's and answers with UNKNOWN."""
+        """Decode a request. If it is malformed, return an ``InvalidRequest`` for the handler to raise:
+        grpcio would log a deserializer's exception as a server error and respond with UNKNOWN."""
         try:
             return self.request.FromString(data)
         except DecodeError:
@@ -106,7 +106,7 @@ WITH_DATA = frozenset(
     method.name
     for method in (GET, SCAN, SCAN_IN_PARTS, TAIL, LEASE_INFO, OUTCOME, READ_SNAPSHOT, SEAL, OPEN, KEYS)
 )
-"""The names of those by which a follower gives access to its data, or to its encryption keys."""
+"""Names of the methods through which a follower exposes its data or its encryption keys."""
 
 ALL = (
     SUBMIT,
@@ -146,17 +146,17 @@ MD_SENDER = "synod-sender"
 MD_RECEIVER = "synod-receiver"
 MD_WINDOW = "synod-window-slots-max"
 MD_MARK = "synod-mark"
-"""Of the history of a peer (``journal.witness``); left out if it has none."""
+"""The mark of a peer's history (``journal.witness``); omitted if it has none."""
 MD_INCARNATION = "synod-incarnation"
-"""Which data folder a node has: the sender's in what it sends, the receiver's where it accepts."""
+"""Identifies a node's data directory: the sender's in a request, the receiver's in the response."""
 MD_ENDPOINT = "synod-endpoint"
-"""Where the sender of a stream is reached, if it is a member: who is far behind may not know of it yet."""
+"""The sender's endpoint, if it is a member. A receiver that lags far behind may not know it yet."""
 MD_NODE = "synod-node"
-"""In the initial metadata of a stream that a node has accepted: its number. A refused one has none."""
+"""The node's id, in the initial metadata of a stream that it accepted. Absent if the stream was rejected."""
 MD_DIRECT_PORT = "synod-direct-port"
-"""Beside it, to a peer of a node that has a direct port (``rpc.direct``): its number, on the host called."""
+"""The node's direct port on the same host, if it has one. Sent to a peer along with ``MD_NODE``."""
 MD_INVITATION = "synod-invitation"
-"""Beside that: what names this stream when its parcels come by the direct port."""
+"""A token, sent with ``MD_DIRECT_PORT``, that links a connection on the direct port to this stream."""
 MD_ERROR = "synod-error-bin"
 MD_LEADER = "synod-leader"
 MD_LEADER_ENDPOINT = "synod-leader-endpoint"

@@ -1,9 +1,9 @@
-"""The wire as a client has it.
+"""The client side of the RPC layer: connections to a node.
 
-* ``requests``: what is asked of a node, whichever way it goes.
-* ``replies``, ``streamed``, ``failures``: what is answered.
-* ``connection``: by gRPC, and past it by ``direct_port``. ``secure``: with an identity, by TLS. ``link`` is
-  what the latter two have in common. ``submit_stream``: batches where there is no direct port.
-* ``ask``: a single question, by a socket that blocks: ``line``, or ``sealed_line`` by TLS. ``identity``: to
-  join, and to renew.
+* ``requests``: builds the requests, independently of the transport.
+* ``replies``, ``streamed``, ``failures``: convert responses and errors to the journal's types.
+* ``connection``: over grpcio, with ``direct_port`` as a fast path, or else ``submit_stream`` for batches.
+* ``secure``: over the built-in HTTP/2 only, usually with TLS. It shares ``link`` with ``direct_port``.
+* ``ask``: a single call on a blocking socket (``line``, or ``sealed_line`` for TLS).
+* ``identity``: joining a cluster and renewing certificates.
 """

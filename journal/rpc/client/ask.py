@@ -1,7 +1,7 @@
-"""One call to one node, over a socket that blocks: for programs that ask one thing and end.
+"""A single call to one node over a blocking socket, for short-lived commands.
 
-HTTP/2 is ``http2.client``'s, which any port of a node understands. So neither gRPC's library nor an event
-loop has to be imported, which takes most of the processor time of a short command.
+It uses the built-in HTTP/2 client (``http2.client``), which works on any node port. So it imports neither
+grpcio nor an event loop; those imports would take most of a short command's CPU time.
 """
 
 from __future__ import annotations
@@ -28,10 +28,10 @@ def ask(
     timeout_s: float,
     access: Access | None = None,
 ) -> Any:
-    """Make a call with one message and return its reply's; with ``access`` by TLS.
+    """Make a unary call and return its response; over TLS if ``access`` is given.
 
-    Raises ``NotSent`` where the node certainly did not get it, ``Unavailable`` where nobody knows, and what
-    the node answers in place of a reply.
+    Raises ``NotSent`` if the node certainly did not receive the request, ``Unavailable`` if that is unknown,
+    or the error with which the node responded.
     """
     deadline = time.monotonic() + timeout_s
     try:

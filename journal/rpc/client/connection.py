@@ -1,11 +1,11 @@
-"""The client's side: ``journal.connection`` over gRPC, for programs under a plain ``trio.run``.
+"""``journal.connection`` implemented over grpcio, for programs under a plain ``trio.run``.
 
-Calls by gRPC are made on the asyncio side (``bridge``): the process's second thread, or the
-guest's host where the program runs in guest mode. Nothing is retried and nothing
-redirected here; every failure becomes one of ``journal.errors``.
+grpcio calls run on the asyncio side (``bridge``): the process's second thread, or the host
+loop if the program runs in guest mode. Nothing is retried or redirected here; every
+failure becomes one of ``journal.errors``.
 
-Offers and reads go past gRPC where the node has a direct port (``direct.client``); where it has none, or that
-is not reached, batches share a Submit stream (``submits``).
+Offers and reads bypass grpcio if the node has a direct port (``direct_port``). If it has none, or that
+is unreachable, batches share a Submit stream (``submit_stream``).
 """
 
 from __future__ import annotations
@@ -38,13 +38,13 @@ from journal.rpc.pb import journal_pb2 as pb
 from journal.witness import Pin
 
 TAIL_MESSAGES_AHEAD_MAX = 4
-"""Messages of a tail that are read before its receiver asks for them."""
+"""Read-ahead limit of a tail, in messages."""
 
 
 class GrpcConnector:
-    """``journal.connection.Connector`` over gRPC: all nodes must be of the cluster that is met first.
+    """``journal.connection.Connector`` over grpcio. All nodes must belong to the first cluster contacted.
 
-    ``cluster``: its id, or a ``history`` that was kept, where that is known before.
+    ``cluster``: the expected cluster id or a saved ``history``, if known in advance.
     """
 
     def __init__(self, cluster: str | None = None) -> None:
@@ -55,7 +55,7 @@ class GrpcConnector:
         self._closed = False
 
     async def connect(self, endpoint: str) -> GrpcConnection:
-        """Return a connection, which connects when it is used. Raises ``InvalidRequest``."""
+        """Return a connection, which connects on first use. Raises ``InvalidRequest``."""
         endpoint = parse_endpoint(endpoint)
         if self._closed:
             raise NotSent("the connector is closed")
@@ -75,7 +75,7 @@ class GrpcConnector:
         return self._side
 
     async def aclose(self) -> None:
-        """Close the connections that are still open, and give the thread back. Idempotent."""
+        """Close the connections that are still open, and release the asyncio thread. Idempotent."""
         if self._closed:
             return
         self._closed = True
@@ -91,7 +91,7 @@ async def _open_channel(endpoint: str) -> grpc.aio.Channel:
 
 
 class GrpcConnection(Requests):
-    """``journal.connection.Connection`` over gRPC."""
+    """``journal.connection.Connection`` over grpcio."""
 
     def __init__(
         self,
@@ -115,14 +115,14 @@ class GrpcConnection(Requests):
     async def _submit(self, data: bytes) -> pb.SubmitResult:
         self._check_open()
         if self._turn.locked() or not self._direct.is_open:
-            async with self._turn:  # who calls first is sent first, also while the way is being looked for
+            async with self._turn:  # keeps batches in call order, even while the direct port is being probed
                 begun = self._begin(data, is_direct=await self._direct.open())
         else:
             begun = self._begin(data, is_direct=True)
         return await begun
 
     def _begin(self, data: bytes, *, is_direct: bool) -> Awaitable[pb.SubmitResult]:
-        """Send a batch in this very step; return what waits for its result."""
+        """Send a batch without yielding; return an awaitable for its result."""
         if is_direct:
             return self._direct.submitted(
                 self._direct.begin(methods.SUBMIT_ONCE, pb.SubmitRequest(packed=data, forward=self.forwards))
@@ -131,8 +131,8 @@ class GrpcConnection(Requests):
 
     async def _get(self, request: pb.GetRequest) -> pb.GetReply:
         self._check_open()
-        way = self._direct.ask if await self._direct.open() else self._call
-        reply: pb.GetReply = await way(methods.GET, request)
+        call = self._direct.ask if await self._direct.open() else self._call
+        reply: pb.GetReply = await call(methods.GET, request)
         return reply
 
     async def _scan(self, request: pb.ScanRequest, page: Page) -> pb.ScanReply:
@@ -177,8 +177,8 @@ class GrpcConnection(Requests):
             raise NotSent(f"the connection to {self._endpoint} is closed")
 
     async def _meet(self) -> None:
-        """Know which cluster is followed before anything else is asked: a node serves whoever expects
-        nothing."""
+        """Pin the cluster id before any other call, because a node serves any request that names no
+        cluster."""
         self._check_open()
         if self._pin.cluster is None:
             await self._status()
@@ -192,7 +192,7 @@ class GrpcConnection(Requests):
         return await self._run(self._ask_stream, method, request)
 
     async def _run(self, function: Callable[..., Any], *arguments: Any) -> Any:
-        """Run a coroutine of the asyncio side; what it raises becomes a journal error."""
+        """Run a coroutine on the asyncio side, converting its exceptions to journal errors."""
         try:
             return await self._side.run(function, *arguments)
         except grpc.aio.AioRpcError as error:
@@ -201,7 +201,7 @@ class GrpcConnection(Requests):
             raise Unavailable(f"{self._endpoint}: {error or 'the connection is closed'}") from None
 
     def error_of(self, error: grpc.aio.AioRpcError) -> JournalError:
-        """Return what a failed call means."""
+        """Convert a grpcio error to a journal error."""
         return error_of_call(error.code(), error.details(), error.trailing_metadata(), self._endpoint)
 
     async def _status(self) -> pb.NodeStatus:
@@ -219,7 +219,7 @@ class GrpcConnection(Requests):
         return await call(request, metadata=self._pin.metadata)
 
     async def _ask_scan(self, request: pb.ScanRequest, page: Page) -> Any:
-        """Append what is found to ``page``; return the last reply."""
+        """Append the scanned records to ``page``; return the last response."""
         try:
             return await self._ask_parts(request, page)
         except grpc.aio.AioRpcError as error:
@@ -230,7 +230,7 @@ class GrpcConnection(Requests):
             return reply
 
     async def _ask_parts(self, request: pb.ScanRequest, page: Page) -> Any:
-        """Like ``_ask_scan``. Each part is taken apart while the next one is on its way."""
+        """Like ``_ask_scan``, over a stream. Each part is decoded while the next one is in transit."""
         method = methods.SCAN_IN_PARTS
         call = self._channel.unary_stream(
             method.path, request_serializer=methods.encode, response_deserializer=method.decode_reply
@@ -267,7 +267,7 @@ class GrpcConnection(Requests):
 
 
 class _TailStream:
-    """A tail's messages: read ahead a little on the asyncio side, taken on the trio side."""
+    """A tail's messages, read ahead on the asyncio side and consumed on the trio side."""
 
     def __init__(self, channel: grpc.aio.Channel, side: AsyncioSide, pin: Pin, endpoint: str) -> None:
         self._channel = channel

@@ -1,7 +1,7 @@
-"""How a client reaches nodes: by its identity, else plain. What it does not use is not imported.
+"""Chooses a client's transport, grpcio or the built-in HTTP/2, and imports only the chosen one.
 
-gRPC's library has threads and state for the whole process, and a forked child that uses what its parent has
-started hangs or crashes. So such a child, like every client with an identity, uses the project's own HTTP/2.
+grpcio has process-wide threads and state, and a forked child that uses what its parent started hangs or
+crashes. So such a child, like every client with an identity, uses the built-in HTTP/2.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ if TYPE_CHECKING:
     from journal.security.credentials import Credentials
 
 _grpc_pid: int | None = None
-"""The process that has begun to use gRPC's library: this one, or one that it was forked from."""
+"""The process that first used grpcio: this one, or one that it was forked from."""
 
 
 def _in_child() -> None:
     # Closed channels wait for the garbage collector, and the last one's destructor joins a thread that only
-    # the parent has. So nothing that was inherited is collected.
+    # the parent has. So exempt all inherited objects from collection.
     if _grpc_pid is not None:
         gc.freeze()
 
@@ -39,7 +39,7 @@ def new_connector(
     may_fork: bool = False,
     is_quiet: bool = False,
 ) -> Connector:
-    """Arguments as of ``journal.client.connect``. ``may_fork``: do without gRPC's library in any case.
+    """Return a connector. Arguments are as in ``journal.client.connect``. ``may_fork``: never use grpcio.
     ``is_quiet``: as in ``ClientConfig``.
 
     Raises ``InvalidRequest``, ``CredentialsUnusable``.

@@ -1,7 +1,7 @@
-"""An attempt to connect that outlasts the calls that wait for it.
+"""A connection attempt that outlives the calls that wait for it.
 
-A handshake that is thrown away has cost the node as much as one that succeeds. If every call's timeout ended
-one, a busy node would finish none, and a call with a short timeout could never use a slow link.
+An abandoned handshake costs the node as much as a successful one. If every call's timeout aborted the
+handshake, a busy node would finish none, and a call with a short timeout could never use a slow link.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ class Dial:
     """One attempt, in a task of its own. Its owner takes the ``result``, or calls ``close``."""
 
     def __init__(self, connect: Callable[[], Awaitable[Socket]], timeout_s: float) -> None:
-        """``timeout_s``: when it ``is_overdue``. That does not end it."""
+        """After ``timeout_s`` the attempt ``is_overdue``, but it keeps running."""
         self.done = trio.Event()
         self._began_at = self._ended_at = trio.current_time()
         self._tick_s, self._ticks = timeout_s / TICKS, 0
@@ -42,7 +42,7 @@ class Dial:
             self.done.set()
 
     async def _tick(self) -> None:
-        """Count the timeout in ticks, so that time in which this process did not run counts for little."""
+        """Count the timeout in ticks, so that time during which this process was suspended barely counts."""
         while not (self.done.is_set() or self.is_overdue):
             with trio.move_on_after(self._tick_s):
                 await self.done.wait()
@@ -54,12 +54,12 @@ class Dial:
 
     @property
     def is_starved(self) -> bool:
-        """Whether this process has run too seldom to blame the node for the time that has passed."""
+        """True if this process got too little CPU time to blame the node for the delay."""
         return not self.is_overdue and trio.current_time() > self._began_at + (self._ticks + 2) * self._tick_s
 
     @property
     def is_stale(self) -> bool:
-        """Whether it has ended with nothing that a later call could use."""
+        """True if the attempt has ended with no result that a later call could use."""
         if isinstance(self._outcome, Deferred):
             return self._remaining_s(self._outcome) == 0
         return self.done.is_set() and (isinstance(self._outcome, Exception) or self._outcome.is_closed)

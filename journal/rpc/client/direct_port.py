@@ -1,4 +1,4 @@
-"""A node's direct port as a client's connection uses it: offers and reads past gRPC, where that can be."""
+"""Client of a node's direct port, over which offers and reads bypass grpcio when possible."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ from journal.rpc.pb import journal_pb2 as pb
 from journal.witness import Pin
 
 OPEN_S = 0.5
-"""Within so long a direct port must have answered; else what was to go there goes by gRPC."""
+"""Time limit for the direct port to respond; after it, calls go over grpcio."""
 _log = logging.getLogger("journal.client")
 _WHO = ("cluster", "node", "endpoint", "pid")
-"""What of two statuses shows that they are of one process."""
+"""The status fields that must match for two ports to belong to the same process."""
 
 
 class DirectClient(Link):
@@ -32,7 +32,7 @@ class DirectClient(Link):
         pin: Pin,
         ask: Callable[[], Awaitable[pb.NodeStatus]],
     ) -> None:
-        """``ask`` asks the node for its status, by gRPC. It raises ``JournalError``."""
+        """``ask`` fetches the node's status over grpcio, or raises ``JournalError``."""
         super().__init__(endpoint, pin)
         self._host = host_of(endpoint)
         self._ask = ask
@@ -44,7 +44,7 @@ class DirectClient(Link):
             raise
         except Unavailable as error:
             raise NotSent(str(error)) from error
-        except JournalError as error:  # it answers: so it will by gRPC
+        except JournalError as error:  # the node is responding, so grpcio will work
             _log.info("%s did not report its direct port: %s", self._endpoint, error)
             return None
         if not status.direct_port:
@@ -58,12 +58,12 @@ class DirectClient(Link):
         return None
 
     async def _opened_at(self, status: pb.NodeStatus) -> Socket:
-        """Return a connection to the direct port of the very process that has this status."""
+        """Connect to the direct port, and verify that it belongs to the process that reported ``status``."""
         opened = await Socket.open(self._host, status.direct_port, self._lost)
         try:
-            there = await self._status_at(opened)
-            if any(getattr(there, field) != getattr(status, field) for field in _WHO):
-                # The addresses are translated on the way to this one.
+            direct_status = await self._status_at(opened)
+            if any(getattr(direct_status, field) != getattr(status, field) for field in _WHO):
+                # Address translation on the way has led to a different node.
                 raise Unavailable("it belongs to another node")
         except BaseException:
             opened.close()

@@ -1,4 +1,4 @@
-"""What a failed call means that the project's own HTTP/2 made."""
+"""Conversion of the built-in HTTP/2 client's failures to journal errors."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _STATUSES = frozenset(Status)
 
 
 def error_of(failure: Failure, endpoint: str) -> JournalError:
-    """Return the error to raise."""
+    """Return the journal error for a failed call."""
     if failure.is_unserved:
         return NotSent(f"{endpoint}: {failure.text}")
     status = Status(failure.status) if failure.status in _STATUSES else Status.UNKNOWN

@@ -1,6 +1,6 @@
-"""The client half of Identity: join by a token, and renew by the certificate that one has.
+"""Client of the Identity service: join with a token, and renew with the current certificate.
 
-Calls block, for threads and for programs that have not begun yet.
+Calls block, so they suit threads and programs whose event loop has not started.
 """
 
 from __future__ import annotations
@@ -35,18 +35,18 @@ T = TypeVar("T")
 
 CALL_S = 5.0
 INTRODUCE_S = 1.0
-"""Short: it delays a command, which may be needed because the cluster is down."""
+"""Timeout of ``introduce``. Short, as it delays a command that may be needed because the cluster is down."""
 PAUSE_S = 0.2
 PATIENCE_S = 60.0
-"""So long who joins goes on to ask nodes that do not answer yet."""
+"""How long ``join`` keeps retrying nodes that do not respond yet."""
 JOINING = "joining.pem"
-"""The key of who is joining: it asks again by the same one, as an answer may be lost."""
+"""File with a joining client's key. Retries reuse the key, since a response may be lost."""
 JOINED = "joined"
-"""The hash of the token that the identity is by: at later starts the same one changes nothing."""
+"""File with the hash of the token that was used, so that a restart with the same token does nothing."""
 
 
 class NotJoined(JournalError):
-    """The identity was not to be had; the text says why."""
+    """Joining failed; the message gives the reason."""
 
 
 def join(
@@ -58,9 +58,9 @@ def join(
     patience_s: float = PATIENCE_S,
     say: Callable[[str], None] = lambda _trouble: None,
 ) -> bool:
-    """Write the identity that a token gives into ``folder``. False: it has that already.
+    """Redeem a token and write the identity into ``folder``. Return False if that was done already.
 
-    ``name``: what it is called already. ``say`` gets each trouble that may pass. Raises ``NotJoined``.
+    ``name``: the caller's existing name. ``say`` receives each transient error. Raises ``NotJoined``.
     """
     joined = folder / JOINED
     if (folder / OWN).exists() and joined.exists() and joined.read_bytes().strip() == token.digest.encode():
@@ -82,13 +82,13 @@ def join(
 
 
 def finish_with(folder: Path, token: JoinToken) -> None:
-    """Note that a token has nothing more to give: later starts with it ask nobody."""
+    """Record a token as used, so that later starts with it contact no node."""
     write_whole(folder / JOINED, token.digest.encode(), 0o600)
     (folder / JOINING).unlink(missing_ok=True)
 
 
 def look(credentials: Credentials, endpoints: Sequence[str]) -> pb.TrustedReply:
-    """Ask whose word counts, and whether to renew. Raises ``JournalError``."""
+    """Fetch the trusted CAs, and whether to renew. Raises ``JournalError``."""
     reply: pb.TrustedReply = _until_answered(
         endpoints,
         lambda endpoint: _ask(credentials, endpoint, methods.TRUSTED, pb.TrustedRequest()),
@@ -98,7 +98,7 @@ def look(credentials: Credentials, endpoints: Sequence[str]) -> pb.TrustedReply:
 
 
 def introduce(credentials: Credentials, endpoints: Sequence[str]) -> None:
-    """Have the cluster list an identity that is marked ``UNLISTED``. Raises ``JournalError``, ``OSError``."""
+    """Register an ``UNLISTED`` identity with the cluster. Raises ``JournalError``, ``OSError``."""
     request = pb.TrustedRequest(certificate=_certificate_of(credentials))
     access = Access(credentials, Tls.REQUIRE)
     _until_answered(
@@ -113,7 +113,7 @@ def _certificate_of(credentials: Credentials) -> bytes:
 
 
 def renew(credentials: Credentials, endpoints: Sequence[str]) -> None:
-    """Put a new key and certificate in the place of the present ones. Raises ``JournalError``."""
+    """Replace the key and certificate with new ones. Raises ``JournalError``."""
     private, public = new_key()
     request = pb.RenewRequest(public_key=public, certificate=_certificate_of(credentials))
     granted = _until_answered(
@@ -125,27 +125,27 @@ def renew(credentials: Credentials, endpoints: Sequence[str]) -> None:
 
 
 def refresh(credentials: Credentials, endpoints: Sequence[str], *, is_due: bool = False) -> bool:
-    """Follow whose word counts; renew where a node says so, or it ``is_due``. Return whether it was renewed.
+    """Update the trusted CAs, and renew if a node requests it or ``is_due``. Return whether it renewed.
 
     Raises ``JournalError``.
     """
     is_renewed = False
-    for _ in range(2):  # a certificate by a new authority counts once it was renewed by
-        told = look(credentials, endpoints)
-        if told.authorities:
-            Keyring(credentials.folder).take_in(told.authorities)
-        trust(credentials.folder, told.trusted)
-        if not (told.renew or (is_due and not is_renewed)):
+    for _ in range(2):  # the cluster counts a new CA's certificate only after a renewal that presents it
+        reply = look(credentials, endpoints)
+        if reply.authorities:
+            Keyring(credentials.folder).take_in(reply.authorities)
+        trust(credentials.folder, reply.trusted)
+        if not (reply.renew or (is_due and not is_renewed)):
             break
         renew(credentials, endpoints)
         is_renewed = True
-    if told.sealing:
-        Vault.install(credentials.folder, told.sealing)
+    if reply.sealing:
+        Vault.install(credentials.folder, reply.sealing)
     return is_renewed
 
 
 def trust(folder: Path, trusted: Sequence[bytes]) -> None:
-    """Write down whose word counts."""
+    """Store the trusted CA certificates, and delete the keys of older CAs."""
     if (folder / TRUSTED).read_bytes() != b"".join(trusted):
         write_whole(folder / TRUSTED, b"".join(trusted), 0o644)
     ring = Keyring(folder)
@@ -154,7 +154,7 @@ def trust(folder: Path, trusted: Sequence[bytes]) -> None:
 
 
 def rotate(credentials: Credentials, endpoints: Sequence[str], step: pb.RotateRequest.Step) -> pb.RotateReply:
-    """Exchange the cluster's authority, or ask how far that is. Raises ``JournalError``."""
+    """Start or finish a CA rotation, or fetch its progress. Raises ``JournalError``."""
     request = pb.RotateRequest(step=step)
     reply: pb.RotateReply = _until_answered(
         endpoints,
@@ -176,7 +176,7 @@ def _write(folder: Path, private: bytes, granted: pb.Granted) -> None:
 
 
 def _joining_key(path: Path) -> tuple[bytes, bytes]:
-    """Return the private and public key by which to join: those of an attempt that was cut off, if any."""
+    """Return the private and public key to join with, reusing those of an interrupted attempt."""
     from cryptography.hazmat.primitives import serialization
 
     if not path.exists():
@@ -191,12 +191,12 @@ def _joining_key(path: Path) -> tuple[bytes, bytes]:
 
 
 def _known(endpoint: str, fingerprint: str) -> bytes:
-    """Return the authority that the token names, as the node shows it: nothing else was said until then.
+    """Fetch the CA certificate with the token's fingerprint from a node, before any secret is sent.
 
-    Raises ``NotJoined`` where the node does not know it: it is of another cluster, or false.
+    Raises ``NotJoined`` if the node lacks it: the node belongs to another cluster, or is an impostor.
     """
-    blind = _context(None)
-    reply: pb.TrustedReply = _call(endpoint, blind, methods.TRUSTED, pb.TrustedRequest())
+    unverified = _context(None)
+    reply: pb.TrustedReply = _call(endpoint, unverified, methods.TRUSTED, pb.TrustedRequest())
     for pem in reply.trusted:
         if fingerprint_of(pem) == fingerprint:
             return pem
@@ -207,7 +207,7 @@ def _known(endpoint: str, fingerprint: str) -> bytes:
 
 
 def _context(authority: bytes | None) -> ssl.SSLContext:
-    """Return what to speak TLS by as nobody. Without an authority anybody is believed: say nothing to him."""
+    """Return a TLS context with no client certificate. Without a CA it verifies nothing: send no secrets."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.set_alpn_protocols(list(ALPN))
@@ -219,14 +219,14 @@ def _context(authority: bytes | None) -> ssl.SSLContext:
 
 
 def _call(endpoint: str, context: ssl.SSLContext, method: Method, request: Message) -> Any:
-    """Make one call by TLS. Raises ``NotSent`` where the other side is none to speak to."""
+    """Make one call over TLS. Raises ``NotSent`` if the connection or the handshake fails."""
     deadline = time.monotonic() + CALL_S
     try:
         with (
             socket.create_connection(address_of(endpoint), CALL_S) as plain,
-            context.wrap_socket(plain, server_hostname=host_name_of(Role.NODE)) as secret,
+            context.wrap_socket(plain, server_hostname=host_name_of(Role.NODE)) as tls,
         ):
-            return call_on(Line(secret, deadline), endpoint, method, request, (), CALL_S)
+            return call_on(Line(tls, deadline), endpoint, method, request, (), CALL_S)
     except ssl.SSLCertVerificationError as error:
         raise NotJoined(f"{endpoint} is not a node of this cluster: {error.verify_message}") from None
     except (ssl.SSLError, ConnectionResetError) as error:
@@ -242,13 +242,13 @@ def _until_answered(
     patience_s: float,
     say: Callable[[str], None] = lambda _trouble: None,
 ) -> T:
-    """Ask one node after the other until one answers, first whoever is said to lead. What may pass is asked
-    for again, for as long as there is patience."""
+    """Try each node until one responds, following leader hints first. Retry transient errors until the
+    timeout."""
     deadline = time.monotonic() + patience_s
     while True:
         waiting, asked = list(endpoints), set[str]()
         refused: JournalError | None = None
-        trouble: JournalError | None = None
+        transient: JournalError | None = None
         while waiting:
             endpoint = waiting.pop(0)
             asked.add(endpoint)
@@ -256,15 +256,15 @@ def _until_answered(
                 return ask(endpoint)
             except PermissionDenied:
                 raise
-            except (InvalidRequest, NotJoined, NotTrusted) as error:  # another one may know better
+            except (InvalidRequest, NotJoined, NotTrusted) as error:  # another node may accept it
                 refused = error
             except NotLeader as error:
-                trouble = error
+                transient = error
                 if error.endpoint and error.endpoint not in asked:
-                    waiting = [error.endpoint, *(each for each in waiting if each != error.endpoint)]
+                    waiting = [error.endpoint, *(other for other in waiting if other != error.endpoint)]
             except JournalError as error:
-                trouble = error
+                transient = error
                 say(str(error))
-        if trouble is None or time.monotonic() >= deadline:
-            raise refused or Unavailable(str(trouble or "no endpoint was given"))
+        if transient is None or time.monotonic() >= deadline:
+            raise refused or Unavailable(str(transient or "no endpoint was given"))
         time.sleep(PAUSE_S)

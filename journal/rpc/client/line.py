@@ -1,4 +1,4 @@
-"""One call over a socket that blocks, plain or by TLS."""
+"""A single call over a blocking socket, in plaintext or TLS."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class Line:
         self.socket.sendall(data)
 
     def receive(self) -> bytes | None:
-        """Return what has come next, which may be nothing; None: the other side has hung up."""
+        """Return the next received bytes, possibly empty, or None if the remote end has closed."""
         self.socket.settimeout(left_s(self._deadline))
         since = time.monotonic()
         data = self.socket.recv(_READ_BYTES)
@@ -53,7 +53,7 @@ def left_s(deadline: float) -> float:
 
 
 def connected(endpoint: str, deadline: float) -> Line:
-    """Connect, plain. Raises ``OSError``."""
+    """Connect in plaintext. Raises ``OSError``."""
     return Line(socket.create_connection(address_of(endpoint), left_s(deadline)), deadline)
 
 
@@ -65,11 +65,11 @@ def call_on(
     metadata: Iterable[tuple[str, str]],
     timeout_s: float,
 ) -> Any:
-    """Make a call with one message and return its reply's. ``timeout_s``: what was given to ``line``.
+    """Make a unary call and return its response. ``timeout_s`` is the timeout of ``line``, for messages.
 
-    The time that the reply spends on the link is not counted.
-    Raises ``NotSent`` where the node certainly did not get it, ``Unavailable`` where nobody knows, and what
-    the node answers in place of a reply.
+    The response's transfer time does not count against the deadline.
+    Raises ``NotSent`` if the node certainly did not receive the request, ``Unavailable`` if that is unknown,
+    or the error with which the node responded.
     """
     reply = _Reply()
     caller = Caller(line.send, reply.closed)
@@ -101,7 +101,7 @@ def call_on(
 
 
 class _Reply:
-    """What has come of a reply."""
+    """The response received so far."""
 
     def __init__(self) -> None:
         self.messages: list[bytes] = []

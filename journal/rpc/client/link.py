@@ -1,6 +1,6 @@
-"""A connection to one port of a node by the project's own HTTP/2, made anew when it has ended.
+"""A self-reconnecting connection to one port of a node, over the built-in HTTP/2.
 
-Where it goes, and whether calls go there at all, is for subclasses to say. All of it on the trio side.
+Subclasses decide which port to use, and whether to use it at all. Everything runs on trio.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ from journal.rpc.pb import journal_pb2 as pb
 from journal.witness import Pin
 
 AGAIN_S = 10.0
-"""So long after there was none to be had, none is looked for."""
+"""Time before probing again after the port was found unavailable."""
 _REPORTED_S_MIN = 0.05
-"""Deadlines move in steps, so that a fast link with many reads pays little for it."""
+"""Transfer time is reported in steps of this size, so that a fast link with many reads pays little for it."""
 
 
 class Link:
-    """See the module."""
+    """Makes calls on one connection, and reconnects when needed. Subclasses implement ``_opened``."""
 
     def __init__(self, endpoint: str, pin: Pin) -> None:
         self._endpoint = endpoint
@@ -49,7 +49,7 @@ class Link:
         self._unreported_s = 0.0
 
     async def _opened(self) -> Socket | None:
-        """Return a new connection; None: there is none to be had, and calls are to go another way.
+        """Return a new connection, or None if the port is unavailable and calls must take another route.
 
         Raises ``NotSent`` or ``WrongCluster``.
         """
@@ -57,14 +57,14 @@ class Link:
 
     @property
     def is_open(self) -> bool:
-        """Whether a call can be made at once."""
+        """True if a call can be started immediately."""
         opened = self._socket
         return opened is not None and not (opened.caller.is_full or opened.caller.is_spent)
 
     async def open(self) -> bool:
-        """Whether calls are to be made here; if so, one can be made at once when this returns.
+        """Wait until a call can be started immediately. Return False if calls must take another route.
 
-        Raises ``NotSent`` or ``WrongCluster`` where the node is not to be reached at all.
+        Raises ``NotSent`` or ``WrongCluster`` if the node cannot be used at all.
         """
         while not self.is_open:
             if self._socket is None:
@@ -94,7 +94,7 @@ class Link:
             if opened is None:
                 self._not_before = trio.current_time() + AGAIN_S
                 return False
-            if self._is_closed:  # meanwhile
+            if self._is_closed:  # closed while connecting
                 opened.close()
                 return False
             opened.has_room = self._room.unpark_all
@@ -110,8 +110,8 @@ class Link:
             self._unreported_s = 0.0
 
     async def _status_at(self, opened: Socket) -> pb.NodeStatus:
-        """Return what the node at the other end of a new connection says of itself."""
-        self._blocks.clear()  # what the client says of itself may be newer
+        """Fetch the node's status over a new connection."""
+        self._blocks.clear()  # the pinned metadata in the cached headers may have changed
         data = await self._begin(opened, methods.STATUS, pb.StatusRequest()).message()
         return pb.NodeStatus.FromString(data)
 
@@ -121,14 +121,14 @@ class Link:
             self._room.unpark_all()
 
     def close(self) -> None:
-        """End the connection; its calls fail. No calls are made any more."""
+        """Close the connection permanently, failing its calls."""
         self._is_closed = True
         if self._socket is not None:
             self._socket.close()
             self._socket = None
 
     def begin(self, method: Method, request: Message) -> Reply:
-        """Make a unary call, in this very step. Raises ``NotSent`` where it is not ``is_open``."""
+        """Start a unary call without yielding. Raises ``NotSent`` unless ``is_open``."""
         return self._begin(self._socket, method, request)
 
     def _begin(self, opened: Socket | None, method: Method, request: Message) -> Reply:
@@ -137,7 +137,7 @@ class Link:
         return reply
 
     def stream(self, method: Method, request: Message) -> Replies:
-        """Make a call that is answered by a stream. Raises ``NotSent``. ``close`` what it returns."""
+        """Start a server-streaming call, whose result must be closed. Raises ``NotSent``."""
         replies = Replies(self._error_of)
         replies.taken, replies.cancel = self._make(
             self._socket, method, request, replies.received, replies.over, is_paced=True
@@ -149,12 +149,12 @@ class Link:
         return decoded(method, await self.begin(method, request).message())
 
     async def submitted(self, reply: Reply) -> pb.SubmitResult:
-        """Return what became of a batch, from the ``begin`` of its call."""
+        """Wait for and decode the result of a SubmitOnce call started with ``begin``."""
         result: pb.SubmitResult = decoded(methods.SUBMIT_ONCE, await reply.message())
         return result
 
     async def scan(self, request: pb.ScanRequest, page: Page) -> pb.ScanReply:
-        """Append what is found to ``page``; return the last part."""
+        """Append the scanned records to ``page``; return the last part."""
         last: pb.ScanReply | None = None
         replies = self.stream(methods.SCAN_IN_PARTS, request)
         try:
@@ -168,7 +168,7 @@ class Link:
         return last
 
     def tail(self, request: pb.TailRequest) -> LinkTail:
-        """Begin a tail. ``close`` it."""
+        """Start a tail, which must be closed."""
         return LinkTail(self.stream(methods.TAIL, request), self._endpoint)
 
     def _make(
@@ -181,7 +181,7 @@ class Link:
         *,
         is_paced: bool = False,
     ) -> tuple[Callable[[bytes], None], Callable[[], None]]:
-        """Make a call; return how to say that a message was taken, and how to cancel it."""
+        """Start a call; return one function that reports a message as consumed, and one that cancels."""
         block = self._blocks.get(method.path)
         if block is None:
             block = self._blocks[method.path] = headers_of(method.path, self._endpoint, self._pin.metadata)
@@ -197,7 +197,7 @@ class Link:
 
 
 class Reply:
-    """Of a unary call that is under way."""
+    """The pending response of a unary call."""
 
     __slots__ = ("_data", "_ended", "_error_of", "_failure", "cancel")
 
@@ -209,7 +209,7 @@ class Reply:
         self.cancel: Callable[[], None] = lambda: None
 
     async def message(self) -> bytes:
-        """Wait for it. Raises ``JournalError``."""
+        """Wait for the response message. Raises ``JournalError``."""
         try:
             await self._ended.wait()
         except trio.Cancelled:
@@ -226,12 +226,12 @@ class Reply:
 
     def over(self, failure: Failure | None) -> None:
         self._failure = failure
-        self.cancel = lambda: None  # it refers back to this: the cycle would keep the data until a collection
+        self.cancel = lambda: None  # break the reference cycle, which would keep the data until the next GC
         self._ended.set()
 
 
 class Replies:
-    """The messages of a reply that is a stream. Those that were not taken yet are bounded by its window."""
+    """The messages of a streamed response. The stream's window bounds those not yet consumed."""
 
     def __init__(self, error_of: Callable[[Failure], JournalError]) -> None:
         self._error_of = error_of
@@ -246,7 +246,7 @@ class Replies:
         return self
 
     async def __anext__(self) -> bytes:
-        """Return the next message. Raises ``JournalError`` where the call has failed."""
+        """Return the next message. Raises ``JournalError`` if the call has failed."""
         while not self._messages:
             if self._failure is not None:
                 raise self._error_of(self._failure)
@@ -259,7 +259,7 @@ class Replies:
         return message
 
     def close(self) -> None:
-        """Nobody waits for more."""
+        """Cancel the call unless it has ended."""
         if not self._is_over:
             self.cancel()
 
@@ -273,7 +273,7 @@ class Replies:
 
 
 class LinkTail:
-    """A tail's messages, by the project's own HTTP/2."""
+    """A tail's messages, received over the built-in HTTP/2."""
 
     def __init__(self, replies: Replies, endpoint: str) -> None:
         self._replies = replies

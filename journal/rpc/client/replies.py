@@ -1,4 +1,4 @@
-"""What nodes answer, as the journal's own types."""
+"""Conversion of protobuf responses to the journal's types."""
 
 from __future__ import annotations
 
@@ -46,8 +46,14 @@ def status_of(reply: pb.NodeStatus) -> NodeStatus:
         history_bytes=reply.history_bytes,
         time_ms=reply.time_ms,
         processes=tuple(
-            Heartbeat(each.program, each.name, each.problem, errors=tuple(each.errors), level=each.level)
-            for each in reply.processes
+            Heartbeat(
+                process.program,
+                process.name,
+                process.problem,
+                errors=tuple(process.errors),
+                level=process.level,
+            )
+            for process in reply.processes
         ),
         followed_by_older_clients=tuple(reply.followed_by_older_clients),
         restored_from=reply.restored_from,
@@ -55,8 +61,8 @@ def status_of(reply: pb.NodeStatus) -> NodeStatus:
     )
 
 
-def _retention(said: pb.Retention) -> Retention:
-    return Retention(said.hours, said.revisions, said.disk_percent, said.is_chosen)
+def _retention(message: pb.Retention) -> Retention:
+    return Retention(message.hours, message.revisions, message.disk_percent, message.is_chosen)
 
 
 def members_of(members: Iterable[pb.MemberStatus]) -> tuple[NodeMember, ...]:
@@ -76,7 +82,7 @@ def _peer(peer: pb.PeerStatus) -> PeerStatus:
 
 
 def record_of(record: pb.Record) -> Record | None:
-    """Return a record; None: the key does not exist."""
+    """Convert a protobuf record; return None if the key does not exist."""
     return present(record) if record.HasField("value") else None
 
 

@@ -1,6 +1,6 @@
-"""What a client asks of a node, and what the replies say, whichever way they travel.
+"""The transport-independent part of a client connection: builds requests and decodes responses.
 
-``connection`` goes by gRPC, and past it where that can be; ``secure`` by the project's own HTTP/2 alone.
+``connection`` subclasses it for grpcio plus the direct port, and ``secure`` for the built-in HTTP/2 alone.
 """
 
 from __future__ import annotations
@@ -40,8 +40,8 @@ _LEVELS = {
 
 
 class Requests(ABC):
-    """``journal.connection.Connection`` but for the way of its calls, which is for subclasses to say: see
-    there for what each method promises."""
+    """Base class that implements ``journal.connection.Connection``, where each method is documented.
+    Subclasses provide the transport."""
 
     _endpoint: str
     forwards = False
@@ -52,14 +52,14 @@ class Requests(ABC):
 
     @abstractmethod
     async def _submit(self, data: bytes) -> pb.SubmitResult:
-        """Submit a batch. Who calls first is sent first."""
+        """Submit a batch. Batches must be sent in call order."""
 
     @abstractmethod
     async def _get(self, request: pb.GetRequest) -> pb.GetReply: ...
 
     @abstractmethod
     async def _scan(self, request: pb.ScanRequest, page: Page) -> pb.ScanReply:
-        """Append what is found to ``page``; return the last part."""
+        """Append the scanned records to ``page``; return the last part."""
 
     @abstractmethod
     def _tail(self, request: pb.TailRequest) -> AbstractAsyncContextManager[AsyncIterator[TailMessage]]: ...
@@ -74,7 +74,7 @@ class Requests(ABC):
 
     @abstractmethod
     async def _status(self) -> pb.NodeStatus:
-        """Ask a node who it is. Raises ``WrongCluster``."""
+        """Fetch the node's status and check its cluster. Raises ``WrongCluster``."""
 
     # -- offers ---------------------------------------------------------------------------
 
@@ -173,7 +173,7 @@ class Requests(ABC):
         reply: vault_pb2.OpenReply = await self._call(methods.OPEN, request)
         return reply.data
 
-    # -- operation ------------------------------------------------------------------------
+    # -- administration -------------------------------------------------------------------
 
     async def status(self) -> NodeStatus:
         return status_of(await self._status())
@@ -205,15 +205,17 @@ class Requests(ABC):
 
     async def activity(self) -> Activity:
         reply: admin_pb2.ActivityReply = await self._call(methods.ACTIVITY, admin_pb2.ActivityRequest())
-        lost = [Conflict(c.revision, c.client, c.label, c.lost_to, c.winner, c.why) for c in reply.conflicts]
-        return Activity(list(reply.bounds_s), list(reply.commits), list(reply.syncs), lost)
+        conflicts = [
+            Conflict(c.revision, c.client, c.label, c.lost_to, c.winner, c.why) for c in reply.conflicts
+        ]
+        return Activity(list(reply.bounds_s), list(reply.commits), list(reply.syncs), conflicts)
 
     async def chain(self, slot: Slot) -> bytes | None:
         reply: admin_pb2.ChainReply = await self._call(methods.CHAIN, admin_pb2.ChainRequest(slot=slot))
         return reply.chain or None
 
     async def read_snapshot(self, view: int, after: bytes) -> SnapshotPart:
-        # Few programs want one, and all would import what it is made of.
+        # Imported lazily, since few programs read snapshots.
         from journal.snapshots.format import Header
         from journal.snapshots.records import End
         from journal.snapshots.serve import SnapshotPart

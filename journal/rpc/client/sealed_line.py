@@ -1,4 +1,4 @@
-"""The connection of ``ask`` by TLS."""
+"""The blocking TLS connection used by ``ask``."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from journal.security.access import Access
 
 
 class SealedLine(Line):
-    """See the module."""
+    """A ``Line`` over TLS. The constructor performs the handshake."""
 
     def __init__(self, connected: socket.socket, deadline: float, tunnel: Tunnel) -> None:
         """Raises ``OSError``, ``SpeaksPlain``, ``NotTrusted``."""
@@ -24,10 +24,10 @@ class SealedLine(Line):
         try:
             super().send(self._tunnel.unsent)
             while not self._tunnel.is_open:
-                said = self.receive()
-                if said is None:
+                plaintext = self.receive()
+                if plaintext is None:
                     raise OSError("the connection was closed")
-                self._early = said  # some servers speak as soon as they may
+                self._early = plaintext  # some servers send data right after the handshake
         except TimeoutError:
             raise
         except OSError:
@@ -38,7 +38,7 @@ class SealedLine(Line):
         super().send(self._tunnel.seal(data))
 
     def receive(self) -> bytes | None:
-        """Return what it says next, which may be nothing; None: the other side has hung up."""
+        """Return the next plaintext, possibly empty, or None if the remote end has closed."""
         if self._early:
             early, self._early = self._early, b""
             return early
@@ -47,26 +47,26 @@ class SealedLine(Line):
             return None
         try:
             return self._tunnel.received(data)
-        finally:  # whoever is not trusted is told so
+        finally:  # also on failure, so that an untrusted server gets the TLS alert
             if unsent := self._tunnel.unsent:
                 super().send(unsent)
 
 
 def sealed_line(endpoint: str, deadline: float, access: Access) -> Line:
-    """Connect by TLS; or plain, where the node knows no other way and that is allowed.
+    """Connect over TLS, or in plaintext if the node has no TLS and that is allowed.
 
     Raises ``OSError``, ``NotSent`` and ``NotTrusted``.
     """
     tunnel = Tunnel(access.credentials, endpoint)
-    there = socket.create_connection(address_of(endpoint), left_s(deadline))
+    sock = socket.create_connection(address_of(endpoint), left_s(deadline))
     try:
-        return SealedLine(there, deadline, tunnel)
-    except SpeaksPlain as found:
-        there.close()
-        if not found.is_sure:  # see ``secure``
-            raise OSError(str(found)) from None
-        found.check_allowed(access, endpoint)
+        return SealedLine(sock, deadline, tunnel)
+    except SpeaksPlain as no_tls:
+        sock.close()
+        if not no_tls.is_sure:  # see ``secure``
+            raise OSError(str(no_tls)) from None
+        no_tls.check_allowed(access, endpoint)
     except BaseException:
-        there.close()
+        sock.close()
         raise
     return connected(endpoint, deadline)

@@ -1,8 +1,8 @@
-"""A client with an identity: all its calls go by TLS to a node's one endpoint, on one connection.
+"""A client that sends all its calls over one built-in HTTP/2 connection to a node's main port.
 
-It is the project's own HTTP/2 (``rpc.http2``), which every node understands there, also one of an earlier
-version. So gRPC's library is not imported at all. A client without an identity that must do without that
-library (``connector``) goes the same way, in plaintext.
+Clients with an identity use it, over TLS. Every node accepts this client (``rpc.http2``) on that port,
+including nodes of earlier versions, so grpcio is not imported at all. A client without an identity that must
+avoid grpcio (``connector``) uses it too, in plaintext.
 """
 
 from __future__ import annotations
@@ -40,9 +40,9 @@ OPEN_S = 2.5
 
 
 class SecureConnector:
-    """``journal.connection.Connector`` by an identity. ``cluster``: as of ``GrpcConnector``; None: the
-    identity's. Without ``access`` it speaks plaintext. ``is_deferrable``: a busy node may put its
-    handshakes off."""
+    """``journal.connection.Connector`` over the built-in HTTP/2: with TLS, or plaintext without ``access``.
+    ``cluster``: as for ``GrpcConnector``; by default the identity's. ``is_deferrable``: a busy node may
+    defer its handshakes."""
 
     def __init__(
         self, access: Access | None, cluster: str | None = None, *, is_deferrable: bool = False
@@ -58,7 +58,7 @@ class SecureConnector:
         return self._access.credentials if self._access else None
 
     async def connect(self, endpoint: str) -> SecureConnection:
-        """Return a connection, which connects when it is used. Raises ``InvalidRequest``."""
+        """Return a connection, which connects on first use. Raises ``InvalidRequest``."""
         endpoint = parse_endpoint(endpoint)
         if self._is_closed:
             raise NotSent("the connector is closed")
@@ -76,7 +76,7 @@ class SecureConnector:
 
 
 class SecureLink(Link):
-    """A node's endpoint, by TLS; or plain, where the node knows no other way and that is allowed."""
+    """A link to a node's main port: over TLS, or plaintext if either side has no TLS and that is allowed."""
 
     def __init__(
         self, endpoint: str, pin: Pin, access: Access | None, *, is_deferrable: bool = False
@@ -100,7 +100,7 @@ class SecureLink(Link):
         self._advanced_at = trio.current_time()
 
     def _is_promising(self) -> bool:
-        """Say whether the node has responded to the present attempt, or has not had its chance yet."""
+        """Return whether the node has responded to this attempt, or this process was starved of CPU."""
         if self._dial is None or self._dial.is_stale:
             return False
         return self._dial.is_starved or (self._tunnel is not None and self._tunnel.has_answered)
@@ -119,7 +119,7 @@ class SecureLink(Link):
         return True
 
     async def status(self) -> pb.NodeStatus:
-        """Return what the node says of itself. Raises ``WrongCluster`` where it is of another cluster."""
+        """Fetch the node's status. Raises ``WrongCluster`` if it belongs to another cluster."""
         await self.open()
         status: pb.NodeStatus = await self.ask(methods.STATUS, pb.StatusRequest())
         self._pin.meet(status.cluster, status.history)
@@ -150,7 +150,7 @@ class SecureLink(Link):
             raise NotSent(str(error)) from None
 
     def _may_resume(self, dial: Dial) -> bool:
-        """Say whether to go on with an earlier call's attempt. One that found no host retries too rarely."""
+        """Return whether to reuse an earlier call's attempt. A stuck TCP connect retries too rarely."""
         return not dial.is_stale and (self._tcp_connected.is_set() or not dial.is_overdue)
 
     async def _handshake(self, tcp_connected: trio.Event) -> Socket:
@@ -168,7 +168,7 @@ class SecureLink(Link):
             return opened
 
     def _next_tunnel(self, credentials: Credentials) -> Tunnel:
-        """Return a deferred tunnel, whose key is paid for and unused, unless the identity has changed."""
+        """Return a TLS session: the last deferred one, to reuse its key, unless the identity has changed."""
         is_deferrable = self._is_deferrable and self._deferrals.begin_attempt()
         tunnel = Tunnel(credentials, self._endpoint, is_deferrable=is_deferrable)
         deferred, self._deferred = self._deferred, None
@@ -188,15 +188,15 @@ class SecureLink(Link):
             self._deferrals.note(deferral.delay_s)
             self._deferred = tunnel
             raise
-        except SpeaksPlain as found:
-            if not found.is_sure:  # a node that ends hangs up, too; one that speaks plain only says something
-                raise OSError(str(found)) from None
-            found.check_allowed(self._access, self._endpoint)
+        except SpeaksPlain as no_tls:
+            if not no_tls.is_sure:  # a stopping node also hangs up; a plaintext-only node sends something
+                raise OSError(str(no_tls)) from None
+            no_tls.check_allowed(self._access, self._endpoint)
         return await Socket.open(host, port, self._lost)
 
 
 class SecureConnection(Requests):
-    """``journal.connection.Connection`` by TLS."""
+    """``journal.connection.Connection`` over the built-in HTTP/2."""
 
     def __init__(
         self,
@@ -223,7 +223,7 @@ class SecureConnection(Requests):
     async def _submit(self, data: bytes) -> pb.SubmitResult:
         request = pb.SubmitRequest(packed=data, forward=self.forwards)
         if self._turn.locked() or not self._link.is_open:
-            async with self._turn:  # who calls first is sent first, also while there is no connection
+            async with self._turn:  # keeps batches in call order, even while connecting
                 await self._link.open()
                 reply = self._link.begin(methods.SUBMIT_ONCE, request)
         else:

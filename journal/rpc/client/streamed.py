@@ -1,4 +1,4 @@
-"""What the replies to scans and tails say. Apart from ``replies``, as a short command needs none of it."""
+"""Decoding of scan and tail responses. Separate from ``replies``, which is all that a short command needs."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from journal.types import Revision, Slot
 
 
 def decoded(method: Method, data: bytes) -> Any:
-    """Return a reply. Raises ``Unavailable`` where it is none: what answers is no correct node."""
+    """Decode a response. Raises ``Unavailable`` if it is malformed, as the server is then no working node."""
     try:
         return method.decode_reply(data)
     except DecodeError as error:
@@ -56,7 +56,7 @@ def _unpack_commits(packed: bytes) -> list[Commit]:
 
 
 def page_of(reply: pb.ScanReply) -> Page:
-    """Return what a reply to a scan holds, in columns or in records."""
+    """Return the records of a scan response, in either the columnar or the per-record form."""
     if columns := reply.columns:
         return Page.unpack(columns)
     page = Page()

@@ -1,8 +1,8 @@
-"""The Submit stream of a client's connection: how batches travel where the node has no direct port.
+"""A client's grpcio Submit stream, which carries batches if the node has no direct port.
 
-All batches of a connection share one stream, opened by the first of them and again by the first after a
-failure. A batch that was never written to it failed with ``NotSent``; one that was written and not answered
-failed with ``Unavailable``: nobody knows.
+All batches of a connection share one stream, opened by the first batch and reopened by the first after a
+failure. On a failure, a batch that was never written raises ``NotSent``; one written but not answered
+raises ``Unavailable``, since its outcome is unknown.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from journal.witness import Pin
 
 
 class Batch:
-    """A batch on its way, and who waits for its result."""
+    """A batch in flight, with the event that its submitter waits on."""
 
     __slots__ = ("abandoned", "answered", "data", "error", "forward", "result", "written")
 
@@ -42,7 +42,7 @@ class Batch:
 
 
 class Submits:
-    """The Submit stream of a connection: ``submit`` on the trio side, the rest on asyncio's."""
+    """A connection's Submit stream. ``begin`` and ``result_of`` run on trio, the rest on asyncio."""
 
     def __init__(
         self,
@@ -59,11 +59,11 @@ class Submits:
         self._side = side
         self._pin = pin
         self._endpoint = endpoint
-        # Between the two sides: appended to by one, taken from by the other.
+        # Shared between the two sides: trio appends, asyncio removes.
         self._outbox: deque[Batch] = deque()
         self._flush_posted = False
         self._token: trio.lowlevel.TrioToken | None = None
-        # The asyncio side's own:
+        # Used only on the asyncio side:
         self._ids = 0
         self._unwritten: deque[tuple[int, Batch]] = deque()
         self._waiting: dict[int, Batch] = {}
@@ -72,18 +72,18 @@ class Submits:
         self._closed = False
 
     def begin(self, data: bytes, *, forward: bool = False) -> Batch:
-        """Submit one batch; ``result_of`` it waits."""
+        """Submit one batch without waiting; pass the result to ``result_of``."""
         if self._token is None:
             self._token = trio.lowlevel.current_trio_token()
         batch = Batch(data, forward)
         self._outbox.append(batch)
-        if not self._flush_posted:  # one wake-up of the other side serves all until it comes
+        if not self._flush_posted:  # one wake-up of asyncio covers all batches queued until it runs
             self._flush_posted = True
             self._side.post(self._flush)
         return batch
 
     async def result_of(self, batch: Batch) -> pb.SubmitResult:
-        """Return what became of a batch. Raises ``JournalError``."""
+        """Wait for a batch's result. Raises ``JournalError``."""
         try:
             await batch.answered.wait()
         except trio.Cancelled:
@@ -110,7 +110,7 @@ class Submits:
         self._wake.set()
 
     async def _run(self) -> None:
-        """Run the stream until it fails, then fail what was on it."""
+        """Run the stream until it fails, then fail its outstanding batches."""
         call = self._open(metadata=self._pin.metadata)
         failure: JournalError | None = None
         writer = self._side.loop.create_task(self._write(call))
@@ -144,8 +144,8 @@ class Submits:
             )
 
     async def _write(self, call: Any) -> None:
-        # Nothing is written before the node has accepted the stream: so what a stream that never
-        # came up was to carry was certainly not submitted.
+        # Write nothing until the node has accepted the stream, so that if it never does, the queued
+        # batches were certainly not submitted.
         if methods.MD_NODE not in dict(await call.initial_metadata() or ()):
             return  # refused: the status says why, and the reader gets it
         while not call.done():
@@ -161,7 +161,7 @@ class Submits:
             await call.write(pb.SubmitRequest(id=number, packed=batch.data, forward=batch.forward))
 
     def _fail(self, failure: JournalError | None) -> None:
-        """Answer everything on the stream with why there will be no verdicts."""
+        """Fail every outstanding batch, with an error that says whether it may have been submitted."""
         text = str(failure) if failure is not None else f"the connection to {self._endpoint} was closed"
         failed = list(self._waiting.values())
         self._waiting.clear()
@@ -200,7 +200,7 @@ def _set_answered(batches: list[Batch]) -> None:
 def to_trio(
     side: AsyncioSide, token: trio.lowlevel.TrioToken, function: Callable[..., object], *arguments: Any
 ) -> None:
-    """Have the trio side call ``function`` soon; nothing if that side is gone."""
+    """Schedule ``function`` on the trio side; do nothing if trio has finished."""
     try:
         token.run_sync_soon(function, *arguments)
     except trio.RunFinishedError:
@@ -208,7 +208,7 @@ def to_trio(
 
 
 async def ended(task: asyncio.Task[None]) -> None:
-    """Cancel a task, wait for its end, and take its error so that nobody misses it."""
+    """Cancel a task, wait for it, and retrieve its exception so that asyncio does not log it."""
     task.cancel()
     await asyncio.wait([task])
     if not task.cancelled():

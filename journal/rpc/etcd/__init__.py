@@ -1,17 +1,17 @@
 """etcd's v3 API at a node's own address, translated to offers, reads and tails (docs/reference/etcd.md).
 
-The fold knows nothing of it, so nodes without this package fold the same log. Only a node imports it.
+The fold is unaware of this API, so nodes without this package fold the same log. Only nodes import it.
 
 The translation, without I/O:
 
-* ``keys``: where etcd's keys, leases and compaction revision are in the journal. ``errors``: etcd's texts.
-* ``checks``: what is wrong with a request whatever the state is.
+* ``keys``: the location of etcd's keys, leases and compaction revision in the journal.
+* ``errors``: etcd's error messages. ``checks``: request validation that needs no state.
 * ``view``: the keys at one revision. ``plan``: a transaction as one offer. ``results``: its responses.
 * ``events``: commits as a watch's responses.
 
-The shell:
+The I/O layer:
 
-* ``backend``: the node, as the handlers need it. ``offers``: exactly once, under ids of this node's.
-* ``kv``, ``watch``, ``leases``, ``members``: the handlers. ``api``: which one serves which method.
-* ``gateway``: the same as JSON over HTTP/1.1.
+* ``backend``: the handlers' interface to the node. ``offers``: exactly-once submission.
+* ``kv``, ``watch``, ``leases``, ``members``: the handlers. ``api``: dispatch of methods to handlers.
+* ``gateway``: the same methods as JSON over HTTP/1.1.
 """

@@ -1,4 +1,4 @@
-"""Which handler serves which of etcd's methods, and what is said of the others."""
+"""Dispatch of etcd's methods to their handlers, and the errors for unsupported methods."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ METHODS: Final[Mapping[str, Method]] = {
 }
 
 STREAMS_MAX: Final = 8_192
-"""Of watches and keep-alives: half of a node's calls. The cluster's own leases need streams too."""
+"""Limit on watch and keep-alive streams, well below a node's call limit: the cluster needs streams too."""
 
 _PACKAGES: Final = ("/etcdserverpb.", "/v3lockpb.", "/v3electionpb.")
 _INSTEAD: Final = {
@@ -56,15 +56,15 @@ _INSTEAD: Final = {
 
 
 def refusal(name: str) -> CallFailed:
-    """Return what is said of ``Service/Method``, which is not served."""
-    if name == "Auth/Authenticate":  # a client that has a password goes on without it after this error
+    """Return the error for an unsupported ``Service/Method``."""
+    if name == "Auth/Authenticate":  # after this error, a client with a password continues without it
         return Error.NO_AUTH.failure()
     instead = _INSTEAD.get(name) or _INSTEAD.get(name.partition("/")[0], "see docs/reference/etcd.md")
     return CallFailed(Status.UNIMPLEMENTED, f"synod: etcd's {name[:100]} is not served; {instead}")
 
 
 class Api:
-    """etcd's methods at one node. All that they raise on purpose is ``CallFailed``."""
+    """etcd's methods on one node. ``CallFailed`` is the only exception that they raise deliberately."""
 
     def __init__(self, edge: Edge) -> None:
         self.backend = backend = Backend(edge)

@@ -1,4 +1,4 @@
-"""The node, as etcd's handlers need it: permissions, views, offers that are retried, and headers."""
+"""The etcd handlers' interface to the node: permissions, views, offers with retries, response headers."""
 
 from __future__ import annotations
 
@@ -30,29 +30,29 @@ from journal.space.work import Steps
 T = TypeVar("T")
 
 RETRY_S: Final = 7.0
-"""How long a request is decided again while others change what it depends on."""
+"""Time limit for replanning a request that keeps conflicting with other writes."""
 LONG_READS_MAX: Final = 4
-"""Reads of more than one step that run at once, each with up to a whole response in memory."""
+"""Concurrent multi-step reads. Each may hold a whole response in memory."""
 LONG_READS_BEGUN_MAX: Final = 256
-"""With those that wait for their turn, each with one step's keys in memory."""
+"""Multi-step reads, running or queued. A queued one holds one step's keys in memory."""
 LONG_READ_S: Final = 15.0
-"""With the wait for its turn. A caller of the JSON gateway may have left long before, unnoticed."""
+"""Timeout of a multi-step read, including queueing. A JSON gateway client may have disconnected unnoticed."""
 LARGE_BYTES: Final = 128 * 1024
 ROOM_S: Final = 5.0
-"""How long a large response waits for earlier ones to be read. What is unread then counts as stalled."""
+"""How long a large response waits for earlier ones to be read. Bytes still unread then count as stalled."""
 _LOOK_S: Final = 0.01
 LEASES_MAX: Final = FOLD_LEASES_MAX * 9 // 10
 BINDINGS_MAX: Final = FOLD_BINDINGS_MAX * 9 // 10
-"""This API stops short of the journal's limits: the cluster's own processes must still get leases."""
+"""This API stays below the journal's limits, so that the cluster's own processes can still get leases."""
 
 RANGE_LIMITS: Final = ("FOLD_DELETE_RANGE_KEYS_MAX", "FOLD_SCAN_RECORDS_MAX")
-"""Limits that an offer can keep if it is planned again: at a newer revision, and with its ranges split."""
+"""Limits that an offer may satisfy if it is replanned at a newer revision, with its ranges split."""
 
 _ALL_KEYS: Final = journal_pb2.ScanRequest(range=journal_pb2.Range(start=keys.ALL[0], end=keys.ALL[1]))
 
 
 class Backend:
-    """Of one node."""
+    """The state and helpers shared by the etcd handlers of one node."""
 
     def __init__(self, edge: Edge) -> None:
         self.edge = edge
@@ -63,13 +63,13 @@ class Backend:
         self._turn_for_room = asyncio.Lock()
         self._turn_to_defer = asyncio.Lock()
         self._stalled_bytes = 0
-        """Of readers that have stopped. They are cut off only at the node's limit."""
+        """Bytes buffered for clients that have stopped reading. They are cut off only at the node's limit."""
         digest = hashlib.sha256(edge.node.config.cluster.encode()).digest()
         self._cluster_id = int.from_bytes(digest[:8], "big") >> 1 | 1
 
     @contextmanager
     def translating(self) -> Iterator[None]:
-        """Raise the journal's errors as etcd's."""
+        """Convert the journal's errors to etcd's."""
         try:
             yield
         except JournalError as error:
@@ -87,21 +87,21 @@ class Backend:
     # -- reads ------------------------------------------------------------------------------------
 
     def check_may_read(self, caller: Caller) -> None:
-        """Writes need this too: their responses and errors tell what is there."""
+        """Require read access to all etcd keys. Writes need it too, since their responses reveal data."""
         self.edge.check_allowed(caller, methods.SCAN, _ALL_KEYS)
 
     def view(self) -> View:
-        """Return what this node has, however stale."""
+        """Return a view of this node's local state, which may be stale."""
         self.node.check_readable()
         return View(self.node.space, self.node.space.revision)
 
     async def current(self, *, linearizable: bool = True) -> View:
-        """Return a view that a response may be made from."""
+        """Return a view that is fresh enough to respond from."""
         consistency = journal_pb2.CONSISTENCY_LINEARIZABLE if linearizable else journal_pb2.CONSISTENCY_LOCAL
         await self.edge.barrier(consistency, 0)
         if not self.node.space.revision:
-            # To etcd's clients revision 0 means "now": an empty store is at 1. The node's own offer, which
-            # changes nothing, so that a caller who may only read is served too.
+            # To etcd's clients revision 0 means "now", so an empty store must be at 1. The node submits a
+            # no-op offer as itself, so that read-only callers are served too.
             await self.edge.answer(self._offer_first_revision)
         return self.view()
 
@@ -110,7 +110,7 @@ class Backend:
         self.node.submit(pack_nameless([offer], 0), reply, None, forward=True)
 
     async def run(self, steps: Steps[T], response: Message | None = None, *, is_scan: bool = False) -> T:
-        """Take all steps, and let the node work in between. ``response``: what they fill in."""
+        """Run all steps, yielding to the node in between. ``response`` is the message that they fill in."""
         results: list[T] = []
         if is_scan:  # later steps are limited by ``LONG_READS_MAX``
             await self.edge.read_in_share(0, partial(_take_some, steps, results))
@@ -130,21 +130,21 @@ class Backend:
         return results[0]
 
     async def await_room(self, size: int) -> None:
-        """Return when a response of ``size`` may be sent, at once.
+        """Wait until there is buffer space for a response of ``size``, which must then be sent immediately.
 
-        Large reads end together, and many watches get the same large value. Sent all at once, they would cost
-        a client that does read its streams or its connection.
+        Large reads finish together, and many watches get the same large value. Sent all at once, they would
+        exceed the buffer limits, and even a client that keeps reading would lose its streams or connection.
         """
         if size <= LARGE_BYTES:
             return
-        edge, until = self.edge, self.edge.loop.time() + ROOM_S
-        most = min(edge.limits.direct_unread_bytes_max, edge.limits.direct_stream_bytes_max)
-        async with self._turn_for_room:  # so only one of thousands looks
+        edge, deadline = self.edge, self.edge.loop.time() + ROOM_S
+        limit = min(edge.limits.direct_unread_bytes_max, edge.limits.direct_stream_bytes_max)
+        async with self._turn_for_room:  # so that only one of thousands of waiters polls
             has_waited = False
-            while edge.loop.time() < until:
+            while edge.loop.time() < deadline:
                 stalled = self._stalled_bytes = min(self._stalled_bytes, unsent := edge.unsent_bytes())
-                # Half: what is written of a message counts twice until its last part is.
-                if unsent - stalled <= max((most - stalled) // 2 - size, 0):
+                # Half, because a partly written message counts twice until its last part is written.
+                if unsent - stalled <= max((limit - stalled) // 2 - size, 0):
                     return
                 has_waited = True
                 await asyncio.sleep(_LOOK_S)
@@ -164,7 +164,7 @@ class Backend:
     # -- writes -----------------------------------------------------------------------------------
 
     async def commit(self, offer: Offer, caller: Caller) -> int | Rejected:
-        """Return the offer's revision, or why it has none."""
+        """Submit an offer and return its revision, or its rejection."""
         self.edge.check_allowed(caller, methods.SUBMIT, None)
         self._check_reserve(offer)
         verdict = await self._offers.submit(offer, caller)
@@ -184,7 +184,7 @@ class Backend:
         return await self.commit(plain, caller)
 
     async def after_conflict(self, rejected: Rejected, began: float) -> View:
-        """Return the view to decide again on. Raises if there is no point in that."""
+        """Return a fresh view to replan on. Raises if a retry cannot succeed or the deadline has passed."""
         if rejected.reason is Reason.LIMIT and rejected.field not in RANGE_LIMITS:
             raise over_limit(f"the request is over the journal's limit {rejected.field}")
         self._check_deadline(began)
@@ -199,13 +199,13 @@ class Backend:
         if len(table.leases) >= LEASES_MAX and isinstance(offer.mutations[0], LeaseGrant):
             raise over_limit(f"the journal has {LEASES_MAX} leases: the rest is reserved for the cluster")
         if table.bindings >= BINDINGS_MAX and any(
-            type(each) is Put and each.lease for each in offer.mutations
+            type(mutation) is Put and mutation.lease for mutation in offer.mutations
         ):
             raise over_limit(f"{BINDINGS_MAX} keys have leases: the rest is reserved for the cluster")
 
 
 def _take_some(steps: Steps[T], results: list[T]) -> None:
-    """After the last step, ``results`` has what they return."""
+    """Run steps for up to ``STEP_KEYS`` of work. After the last one, append their value to ``results``."""
     work = 0
     try:
         while work < STEP_KEYS:

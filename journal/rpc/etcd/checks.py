@@ -1,4 +1,4 @@
-"""What is wrong with a request whatever the keys hold. Each check raises ``CallFailed``. No I/O."""
+"""Request validation that needs no stored state. Each check raises ``CallFailed``. No I/O."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ from journal.rpc.pb import etcd_pb2 as pb
 
 REQUEST_BYTES_MAX: Final = 1536 * 1024
 OPERATIONS_MAX: Final = 128
-"""Compares, and operations of each branch. A nested transaction has what its parent leaves."""
+"""Limit on compares, and on each branch's operations. A nested transaction gets what its parent leaves."""
 NESTED_MAX: Final = 1_024
-"""All of them together, of both branches. It bounds the time that these checks take."""
+"""Limit on all compares and operations together, at any depth. It bounds the time that these checks take."""
 
 Operation = pb.RangeRequest | pb.PutRequest | pb.DeleteRangeRequest | pb.TxnRequest
 
 
 def operations(branch: Sequence[pb.RequestOp]) -> list[Operation]:
-    kinds = [each.WhichOneof("request") for each in branch]
+    kinds = [op.WhichOneof("request") for op in branch]
     if None in kinds:
         raise Error.NO_KEY.failure()
-    return [getattr(each, str(kind)) for each, kind in zip(branch, kinds, strict=True)]
+    return [getattr(op, str(kind)) for op, kind in zip(branch, kinds, strict=True)]
 
 
 def check(request: Operation) -> None:
@@ -44,7 +44,7 @@ def _check_count(request: pb.TxnRequest) -> None:
         count += len(txn.compare) + len(txn.success) + len(txn.failure)
         if count > NESTED_MAX:
             raise Error.TOO_MANY_OPERATIONS.failure()
-        unseen += [each.request_txn for each in (*txn.success, *txn.failure) if each.HasField("request_txn")]
+        unseen += [op.request_txn for op in (*txn.success, *txn.failure) if op.HasField("request_txn")]
 
 
 def _check(request: Operation, operations_max: int) -> None:
@@ -83,8 +83,8 @@ def _check_txn(request: pb.TxnRequest, operations_max: int) -> None:
 
 
 def _written(branch: Sequence[Operation]) -> tuple[set[bytes], set[keys.Span]]:
-    """Return what a branch may put and delete. No key that one operation puts may be written by another: a
-    revision has one version of each key. The two branches of a transaction never both run."""
+    """Return the keys that a branch may put and the spans that it may delete. A key put by one operation must
+    not be written by another, as a revision has one version per key. Sibling branches never both run."""
     puts: list[tuple[bytes, int]] = []
     deletes: list[tuple[keys.Span, int]] = []
     for index, operation in enumerate(branch):

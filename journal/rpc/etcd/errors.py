@@ -28,7 +28,7 @@ class Error(Enum):
     TOO_MANY_REQUESTS = Status.RESOURCE_EXHAUSTED, "too many requests"
     NO_LEADER = Status.UNAVAILABLE, "no leader"
     TIMED_OUT = Status.UNAVAILABLE, "request timed out"
-    """The only one after which a write may have happened."""
+    """The only one of these errors after which a write may have taken effect."""
     DENIED = Status.PERMISSION_DENIED, "permission denied"
 
     def failure(self) -> CallFailed:
@@ -37,12 +37,12 @@ class Error(Enum):
 
 
 def invalid(why: str) -> CallFailed:
-    """Return a refusal that etcd has no text for."""
+    """Return an INVALID_ARGUMENT error for which etcd has no message."""
     return CallFailed(Status.INVALID_ARGUMENT, f"synod: {why}")
 
 
 def over_limit(why: str) -> CallFailed:
-    """The same for a limit that etcd does not have."""
+    """Return a RESOURCE_EXHAUSTED error for a limit that etcd does not have."""
     return CallFailed(Status.RESOURCE_EXHAUSTED, f"synod: {why}")
 
 
@@ -57,7 +57,7 @@ _OF_JOURNAL: tuple[tuple[type[errors.JournalError], Error], ...] = (
 
 
 def translated(error: errors.JournalError) -> CallFailed:
-    """Return an error of the journal as etcd would report it."""
+    """Convert a journal error to the error that etcd would report."""
     if isinstance(error, errors.OfferInvalid):  # requests are checked, so only a node's own limits are left
         return (Error.TOO_MANY_OPERATIONS if "operations" in error.why else Error.TOO_LARGE).failure()
     if isinstance(error, errors.InvalidRequest):

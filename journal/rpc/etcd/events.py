@@ -1,4 +1,4 @@
-"""Commits as the responses of one watch. No I/O."""
+"""Conversion of commits to the responses of one watch. No I/O."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from journal.rpc.pb import etcd_pb2 as pb
 from journal.space import Record, Space
 
 MESSAGE_BYTES: Final = 1024 * 1024
-"""A response of this size ends with its revision, or at once if fragments are allowed."""
+"""At this size a response ends with the current revision, or immediately if fragments are allowed."""
 
 
 class Wanted(NamedTuple):
-    """What a watch is about."""
+    """A watch's key range, start revision and options."""
 
     span: keys.Span
     first: int
@@ -40,17 +40,17 @@ class Wanted(NamedTuple):
 
     @property
     def interest(self) -> Interest:
-        """At least its keys."""
+        """A tail filter that covers at least the watched keys."""
         if keys.is_single(self.span):
             return Interest(keys=frozenset(self.span[:1]))
         return Interest(prefixes=(keys.covering_prefix(self.span),))
 
 
 def responses(space: Space, wanted: Wanted, commits: Sequence[Commit]) -> Iterator[pb.WatchResponse | None]:
-    """Yield the events of ``commits``, and None between any two, where the caller may pause.
+    """Yield responses with the events of ``commits``, and None between events, where the caller may pause.
 
     A response's header has the revision of its last event. Raises ``RevisionCompacted``, and ``CallFailed``
-    for a revision that no response can hold.
+    for a revision too large for one response.
     """
     start, end = wanted.span
     response, size, is_first = pb.WatchResponse(), 0, True
@@ -66,7 +66,7 @@ def responses(space: Space, wanted: Wanted, commits: Sequence[Commit]) -> Iterat
             if wanted.prev_kv or change.value is None:
                 before = space.get(change.key, commit.revision - 1)
             if change.value is None and before is None:
-                continue  # one offer of the journal's own API has put it and deleted it again
+                continue  # a single offer through the journal's own API put the key and deleted it again
             is_same_revision = response.header.revision == commit.revision
             if size >= MESSAGE_BYTES and (wanted.fragment or not is_same_revision):
                 response.fragment = is_same_revision
@@ -83,13 +83,13 @@ def responses(space: Space, wanted: Wanted, commits: Sequence[Commit]) -> Iterat
 def _add(
     response: pb.WatchResponse, space: Space, revision: int, change: Change, before: Record | None
 ) -> int:
-    """Add one event; return about its size."""
+    """Add one event and return its approximate size."""
     response.header.revision = revision
     event, key = response.events.add(), change.key
     if change.value is None:
         event.type, event.kv.key, event.kv.mod_revision = event.DELETE, keys.outside(key), revision
     else:
-        record = space.get(key, revision)  # a commit has neither the version nor the creation
+        record = space.get(key, revision)  # a commit lacks the version and the create revision
         assert record is not None, (key, revision)
         fill(event.kv, key, record)
     if before is not None:

@@ -34,14 +34,14 @@ from journal.security.policy import Caller
 T = TypeVar("T")
 
 BODY_BYTES_MAX: Final = REQUEST_BYTES_MAX * 4 // 3 + 256 * 1024
-"""The largest request in base64, and the names of its fields."""
+"""The largest request in base64, plus an allowance for field names."""
 STREAM_REQUESTS_MAX: Final = 1_024
 FIRST_RESPONSE_S: Final = 20.0
-"""A stream whose requests get no response ends after this long: nobody sees its client leave before."""
+"""Timeout for a stream's first response. Until then, a client's disconnect would go unnoticed."""
 INLINE_BYTES_MAX: Final = 16 * 1024
 """Larger messages are converted in a thread: protobuf does that in Python, and the node must not wait."""
 UNSENT_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Of such responses, from before their conversion until they are sent. JSON takes several times that."""
+"""Total size of such large responses, from conversion until sent. Their JSON is several times larger."""
 
 _PATH: Final = re.compile(r"/v3(?:beta|alpha)?/(.*)")
 _NAMES: Final = {
@@ -133,7 +133,7 @@ class Etcd(Api):
             return Reply(await _json(response, "%s"), content_type="application/json")
         pieces = _Pieces(self._unsent)
         try:
-            # Only after a timeout does a client expect that its write may have happened.
+            # A client expects that its write may have happened only after a timeout error.
             pieces.hold(response, Error.TOO_MANY_REQUESTS if name == "KV/Range" else Error.TIMED_OUT)
             return Reply(await _json(response, "%s"), content_type="application/json", stream=pieces)
         except BaseException:
@@ -142,7 +142,7 @@ class Etcd(Api):
 
 
 class _Pieces:
-    """What follows the first piece of a reply: here, nothing. Its last piece counts as unsent meanwhile."""
+    """The rest of a response body, here empty. Until closed, it counts the latest large message as unsent."""
 
     def __init__(self, unsent: dict[_Pieces, int]) -> None:
         self._unsent = unsent
@@ -167,7 +167,7 @@ class _Pieces:
 
 
 class _Stream(_Pieces):
-    """A ``Conversation`` to its handler, and the pieces of a reply to the HTTP server."""
+    """A streaming call: a ``Conversation`` for its handler, and a chunked body for the HTTP server."""
 
     def __init__(self, requests: list[Message], caller: Caller, unsent: dict[_Pieces, int]) -> None:
         super().__init__(unsent)
@@ -183,10 +183,10 @@ class _Stream(_Pieces):
         await self._responses.put(message)
 
     async def send_initial_metadata(self, _metadata: Any, /) -> None:
-        """HTTP's head waits for the first response, so that a refusal has its status."""
+        """Do nothing: the HTTP headers wait for the first response, so that an error gets its own status."""
 
     async def open(self, handler: Callable[[_Stream], Any]) -> bytes:
-        """Start the handler; return the first line. Raises ``CallFailed``. Else ``aclose`` must follow."""
+        """Start the handler and return the first line. Raises ``CallFailed``; otherwise call ``aclose``."""
 
         async def serve() -> None:
             try:
@@ -209,7 +209,7 @@ class _Stream(_Pieces):
         raise Error.TIMED_OUT.failure()
 
     async def _line(self) -> bytes:
-        """Return the next line; empty at the end."""
+        """Return the next line, or empty bytes at the end."""
         self.release()
         response = await bridge.host().run(self._responses.get)
         self._has_ended = not isinstance(response, Message)
@@ -226,7 +226,7 @@ class _Stream(_Pieces):
         try:
             return await self._line()
         except CallFailed as failure:
-            self._has_ended = True  # or a watch would go on past the events that it has dropped
+            self._has_ended = True  # otherwise a watch would continue past the events that it dropped
             status = _http_status(failure)
             error = {"grpc_code": failure.status, "http_code": status, "message": failure.text}
             return json.dumps({"error": {**error, "http_status": status.phrase}}).encode() + b"\n"
@@ -237,27 +237,27 @@ class _Stream(_Pieces):
 
 
 def parse(body: bytes, kind: type[Message]) -> list[Message]:
-    """Return the messages of a body: JSON objects, one after the other. Raises ``CallFailed``."""
+    """Parse a body of concatenated JSON objects into messages. Raises ``CallFailed``."""
     messages: list[Message] = []
     try:
         source, decoder = body.decode().strip(), json.JSONDecoder()
-        at = 0
-        while at < len(source) and len(messages) < STREAM_REQUESTS_MAX:
-            fields, at = decoder.raw_decode(source, at)
+        offset = 0
+        while offset < len(source) and len(messages) < STREAM_REQUESTS_MAX:
+            fields, offset = decoder.raw_decode(source, offset)
             if not isinstance(fields, dict):
                 raise TypeError(f"expected an object, got {type(fields).__name__}")
             messages.append(json_format.ParseDict(fields, kind(), ignore_unknown_fields=True))
             _check_enums(fields, kind.DESCRIPTOR)
-            at = _SPACES.match(source, at).end()  # type: ignore[union-attr]  # it matches the empty string
+            offset = _SPACES.match(source, offset).end()  # type: ignore[union-attr]  # it matches the empty string
     except Exception as error:  # protobuf has no one class for bad input: a lone surrogate is a SystemError
         raise invalid(f"the body is not a {kind.DESCRIPTOR.name} in JSON: {str(error)[:200]!a}") from None
-    if at < len(source):
+    if offset < len(source):
         raise invalid(f"a body may hold {STREAM_REQUESTS_MAX} requests")
     return messages
 
 
 def _check_enums(fields: dict[str, Any], message: Any) -> None:
-    """With unknown fields protobuf ignores unknown values too: ``"GRATER"`` would compare as EQUAL."""
+    """Reject unknown enum names, which protobuf ignores like unknown fields: ``"GRATER"`` would be EQUAL."""
     for field in message.fields:
         given = fields.get(field.name, fields.get(field.json_name))
         names = field.enum_type.values_by_name if field.enum_type else None

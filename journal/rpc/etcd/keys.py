@@ -1,4 +1,4 @@
-"""Where etcd's state is in the journal. No request can name a key outside ``PREFIX``. PURE."""
+"""The layout of etcd's state in the journal. No request can name a key outside ``PREFIX``. PURE."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ ETCD_KEY_BYTES_MAX: Final = KEY_BYTES_MAX - len(PREFIX)
 
 COMPACTED: Final = b"synod/etcd/compacted"
 """The revision of the last Compact, in decimal. The history below it is hidden from this API, but not
-removed: it is the cluster's history too, and the journal's retention decides about it."""
+removed: it is the cluster's history too, so only the journal's retention policy deletes it."""
 
 LEASES: Final = b"synod/etcd/lease/"
-"""Each lease of this API has a key here that is bound to it. Other leases do not exist for this API."""
+"""Prefix of the marker key bound to each lease granted through this API. Other leases are invisible to it."""
 
 Span = tuple[bytes, bytes]
-"""Keys of the journal from the first up to the second. Empty unless the first is the lower."""
+"""A half-open range of journal keys, empty unless start < end."""
 
 
 def span(key: bytes, range_end: bytes) -> Span:
-    """Return the journal's keys that a request's ``key`` and ``range_end`` mean."""
+    """Convert a request's ``key`` and ``range_end`` to a range of journal keys."""
     end = ALL[1] if range_end == b"\0" else PREFIX + (range_end or key + b"\0")
-    # A bound that is longer than any key divides the keys as its beginning does.
+    # Truncating a bound that is longer than any key does not change which keys are in the range.
     return (PREFIX + key)[: KEY_BYTES_MAX + 1], end[: KEY_BYTES_MAX + 1]
 
 
@@ -34,16 +34,16 @@ def is_single(keys: Span) -> bool:
 
 
 def covering_prefix(keys: Span) -> bytes:
-    """Return a prefix that all of ``keys`` have."""
+    """Return a prefix common to all keys in the range."""
     start, end = keys
     shared = next(
-        (at for at, (low, high) in enumerate(zip(start, end, strict=False)) if low != high), len(start)
+        (index for index, (low, high) in enumerate(zip(start, end, strict=False)) if low != high), len(start)
     )
     return start if prefix_range(start) == keys else start[: max(shared, len(PREFIX))]
 
 
 def outside(key: bytes) -> bytes:
-    """Return a key of the journal as etcd's clients know it."""
+    """Convert a journal key to the key that etcd's clients see."""
     return key[len(PREFIX) :]
 
 

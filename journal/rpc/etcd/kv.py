@@ -1,4 +1,4 @@
-"""Serves KV: decide, offer, and decide again after a conflict."""
+"""etcd's KV service, with optimistic concurrency: plan a request, submit it, and replan after a conflict."""
 
 from __future__ import annotations
 
@@ -43,11 +43,11 @@ class Kv:
         ):
             return self._get(request.key, await backend.current(linearizable=not request.serializable))
         began, splits, conflicts = backend.edge.loop.time(), False, 0
-        # What writes is decided on a view that may be stale: the fold checks it. Anything else must wait
-        # for a current one.
+        # A write may be planned on a stale view, because the fold validates it. Any other outcome must
+        # come from a current view.
         reads = _reads(request)
         is_current = reads is not None
-        is_local = bool(reads) and all(each.serializable for each in reads or ())
+        is_local = bool(reads) and all(read.serializable for read in reads or ())
         view = await backend.current(linearizable=not is_local) if is_current else backend.view()
         while True:
             plan = Plan(view, splits=splits)
@@ -86,7 +86,7 @@ class Kv:
         return response
 
     async def _committed(self, request: Operation, action: Action, revision: int) -> Any:
-        """Return the response to a write. No error may suggest now that it did not happen."""
+        """Return the response to a committed write. No error may now suggest that it did not happen."""
         try:
             return await self._response(
                 request, action, View(self._backend.node.space, revision - 1), revision
@@ -126,9 +126,9 @@ class Kv:
 
 
 def _reads(request: Operation) -> list[pb.RangeRequest] | None:
-    """Return the operations of a request that only reads, whatever its compares say; else None."""
+    """Return a request's Range operations if it is read-only in both branches, otherwise None."""
     if isinstance(request, pb.TxnRequest):
         nested = [*operations(request.success), *operations(request.failure)]
-        reads = [each for each in nested if isinstance(each, pb.RangeRequest)]
+        reads = [operation for operation in nested if isinstance(operation, pb.RangeRequest)]
         return reads if len(reads) == len(nested) else None
     return [request] if isinstance(request, pb.RangeRequest) else None

@@ -1,4 +1,4 @@
-"""Serves Lease. They are the journal's own leases; ``keys.LEASES`` says which of those are this API's."""
+"""etcd's Lease service, on the journal's own leases. ``keys.LEASES`` marks those that belong to this API."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from journal.space.work import Steps
 TTL_S_MIN: Final = 2
 TTL_S_REFUSED_ABOVE: Final = 9_000_000_000
 UNKNOWN_LEASE_S: Final = 4.0
-"""How long a keep-alive waits for its node to know the lease. Without a leader it fails sooner."""
+"""How long a keep-alive waits for its node to learn of the lease. Without a leader it fails sooner."""
 
 _RANDOM: Final = SystemRandom()
 
@@ -75,19 +75,19 @@ class Leases:
         raise Error.NO_LEASE.failure()
 
     async def _granted_at(self, lease: int) -> int:
-        """As ``View.lease_granted_at``. Only its 0 is sure to be current."""
+        """Like ``View.lease_granted_at``. A result of 0 is linearizable; any other may be stale."""
         backend = self._backend
         return backend.view().lease_granted_at(lease) or (await backend.current()).lease_granted_at(lease)
 
     async def keep_alive(self, conversation: Conversation, _needs_leader: bool) -> None:
-        """Serve one stream. An error, such as that there is no leader, ends it."""
+        """Serve one LeaseKeepAlive stream. Any error, such as having no leader, ends it."""
         renewals: set[_Renewal] = set()
 
         def take(request: pb.LeaseKeepAliveRequest, reply: Callable[[_Renewal, int], None]) -> None:
             def done(renewal: _Renewal) -> None:
                 renewals.discard(renewal)
                 if not renewal.cancelled():
-                    renewal.exception()  # it may never be sent
+                    renewal.exception()  # mark it as retrieved, since it may never be sent
                     reply(renewal, 1)
 
             renewal = self._edge.loop.create_task(self._renew(request.ID, conversation.caller))
@@ -108,7 +108,7 @@ class Leases:
         native = journal_pb2.LeaseKeepAliveRequest(lease=max(lease, 0))
         self._edge.check_allowed(caller, methods.LEASE_KEEP_ALIVE, native)
         try:
-            # Where this node is behind by a long fold, the client must go to another before its lease ends.
+            # If a long fold delays this node, the client must switch nodes before its lease expires.
             async with asyncio.timeout(UNKNOWN_LEASE_S):
                 granted_at = await self._granted_at(lease)
         except TimeoutError:
@@ -123,7 +123,7 @@ class Leases:
     async def _seconds(
         self, ask: Callable[[int, Callable[[int | JournalError], None]], None], lease: int, *, otherwise: int
     ) -> int:
-        """Return the time that the leader gives for a lease; ``otherwise`` if it has ended."""
+        """Return a lease's TTL in seconds, according to the leader; ``otherwise`` if it no longer exists."""
         try:
             milliseconds: int = await self._edge.answer(lambda reply: ask(lease, reply))
         except LeaseNotFound:

@@ -1,4 +1,4 @@
-"""Serves what Cluster and Maintenance tell about the nodes."""
+"""The read-only methods of etcd's Cluster and Maintenance services: member list, status and alarms."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Offers on behalf of etcd's clients, which have no offer ids: this node gives them some.
+"""Submission of offers on behalf of etcd's clients, which have no offer ids, so this node assigns them.
 
-So the node may send an offer again after a change of leader, and it still takes effect once. Callers with the
-same certificate share a client id, and their offers of one turn of the loop share a batch. Large
+The node can thus resend an offer after a leader change, and it still takes effect once. Callers with the
+same certificate share a client id, and their offers from one loop iteration share a batch. Large
 values go under a second id, so that in a ``FairQueue`` an import does not hold up the other callers.
 """
 
@@ -20,7 +20,7 @@ from journal.rpc.server.edge import Edge
 from journal.security.policy import Caller
 
 SESSIONS_MAX: Final = 256
-"""Client ids in use at once. The one that was idle longest is given up; its caller gets a new one."""
+"""Client ids in use at once. The least recently used is dropped, and its caller later gets a new one."""
 BATCH_OFFERS_MAX: Final = 256
 BATCH_BYTES: Final = 256 * 1024
 """Offers share a batch up to this size."""
@@ -36,7 +36,7 @@ class _Waiting(NamedTuple):
 
 
 class _Session:
-    """One client id."""
+    """One client id, with its sequence numbers and its batch in progress."""
 
     def __init__(self, edge: Edge, caller: Caller) -> None:
         self._edge = edge
@@ -54,7 +54,7 @@ class _Session:
 
     @property
     def is_exhausted(self) -> bool:
-        """Whether an old offer without a verdict leaves no room for further sequences."""
+        """True if an old offer without a verdict has exhausted the session's window of sequence numbers."""
         return self._next - self._acked >= FOLD_SESSION_WINDOW_OFFERS_MAX
 
     def add(self, offer: Offer, caller: Caller) -> asyncio.Future[Verdict | JournalError]:
@@ -86,7 +86,7 @@ class _Session:
     def _submit(self, batch: list[_Waiting], base: int, caller: Caller) -> None:
         def replied(result: list[Verdict] | JournalError) -> None:
             if isinstance(result, OfferInvalid | PermissionDenied | SpaceFull) and len(batch) > 1:
-                for waiting in batch:  # one offer may be the reason, and the others are other callers'
+                for waiting in batch:  # retry singly, so that one bad offer does not fail other callers'
                     self._edge.loop.call_soon(self._submit, [waiting], base, caller)
                 return
             for index, waiting in enumerate(batch):
@@ -102,7 +102,7 @@ class _Session:
 
 
 class Offers:
-    """Of one node."""
+    """The sessions under which one node submits its etcd clients' offers."""
 
     def __init__(self, edge: Edge) -> None:
         self._edge = edge

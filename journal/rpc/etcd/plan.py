@@ -1,9 +1,9 @@
-"""A transaction as one offer. No I/O.
+"""Translation of an etcd transaction into one offer. No I/O.
 
-The compares are decided here, on whatever revision this node has, and the offer is conditional on all that
-the decision was made from. So a stale decision is rejected by the fold, and made again. What the operations
-return is no condition: it is read afterwards, at the revision before the commit (``results``). A plain put or
-delete therefore reads nothing first, and never conflicts.
+The compares are evaluated here, at whatever revision this node has, and the offer is conditional on all
+that they read. So the fold rejects a stale plan, which is then made again. The operations' results are not
+conditions: they are read afterwards, at the revision before the commit (``results``). A plain put or delete
+therefore reads nothing first, and never conflicts.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from journal.space.work import Steps
 
 LABEL: Final = "etcd"
 DELETED_KEYS_MAX: Final = 100_000
-"""Of one request. No other write is applied meanwhile, and so many take seconds."""
+"""Limit on keys deleted by one request. This many take seconds, during which no other write is applied."""
 
 _FIELDS: Final = (
     ("version", "version"),
@@ -32,20 +32,20 @@ _FIELDS: Final = (
     ("value", "value"),
     ("lease", "lease"),
 )
-"""Of a record and of a compare, by ``Compare.CompareTarget``."""
+"""Field names in a record and in a compare, indexed by ``Compare.CompareTarget``."""
 _PIECE_PAGES_MAX: Final = FOLD_SCAN_RECORDS_MAX // (2 * (4 * PAGE_KEYS + 1_000))
-"""A page looks at a bounded number of deleted keys (``Space.page``): so many pages, at half of the limit."""
+"""Pages per piece of a split range: half the fold's scan limit, given the bound per page (``Space.page``)."""
 
 
 class Write(NamedTuple):
-    """A put, with the value and the lease that it comes to."""
+    """A put, with ``ignore_value`` and ``ignore_lease`` resolved."""
 
     put: Put
     prev_kv: bool
 
 
 class Branch(NamedTuple):
-    """A transaction whose compares are decided."""
+    """A transaction whose compares have been evaluated."""
 
     succeeded: bool
     actions: list[Action]
@@ -58,21 +58,21 @@ class Plan:
     """Collects the offer while ``decide`` runs."""
 
     def __init__(self, view: View, *, splits: bool = False) -> None:
-        """``splits``: a range to delete may hold more than the fold deletes by one mutation."""
+        """``splits``: split each deleted range, as it may exceed the fold's limit for one mutation."""
         self._view = view
         self._splits = splits
         self._mutations: list[Mutation] = []
         self._put_bytes = self._deleted_keys = 0
         self._expect: dict[bytes, int] = {}
         self._compared: dict[bytes, int] = {}
-        """As ``_expect``, for the single keys of ``_compares``."""
+        """Like ``_expect``, for the single keys that ``_compares`` read."""
         self._compares: list[Compare] = []
         self._past_revisions: list[int] = []
         self._ranges: dict[keys.Span, None] = {}
 
     @property
     def offer(self) -> Offer | None:
-        """None: it writes nothing."""
+        """The offer, or None if the request writes nothing."""
         if not self._mutations:
             return None
         expect, ranges = tuple((self._compared | self._expect).items()), tuple(self._ranges)
@@ -80,23 +80,27 @@ class Plan:
 
     @property
     def deferred_offer(self) -> Offer | None:
-        """The same, conditional only on the results of its compares. None: it has none, or too many."""
+        """The offer, conditional only on its compares' results. None if it has no compares, or too many."""
         offer = Offer(tuple(self._mutations), expect=tuple(self._expect.items()), label=LABEL)
         return deferred(offer, self._compares)
 
     def decide(self, request: Operation) -> Steps[Action]:
-        """Raises ``CallFailed``, which is the response only if the view is current."""
+        """Plan the request. Raises ``CallFailed``, which is a valid response only if the view is current."""
         action = yield from self._decide(request)
         if not self._splits and isinstance(request, pb.TxnRequest):
             yield from self._count_ranges()
-        for revision in self._past_revisions:  # etcd reports what is wrong with the puts first
+        for revision in self._past_revisions:  # etcd reports errors in puts first
             self._read(keys.COMPACTED)
             self._view.check_readable(revision)
         return action
 
     def _count_ranges(self) -> Steps[None]:
-        """The fold's limit for each of a few ranges is enough, but not that for each of many."""
-        spans = [(each.start, each.end) for each in self._mutations if isinstance(each, DeleteRange)]
+        """Count the keys to delete if the ranges are too many for the fold's per-range limit to suffice."""
+        spans = [
+            (mutation.start, mutation.end)
+            for mutation in self._mutations
+            if isinstance(mutation, DeleteRange)
+        ]
         for span in spans if len(spans) * FOLD_DELETE_RANGE_KEYS_MAX > DELETED_KEYS_MAX else ():
             for part in self._view.parts(span):
                 self._count_deleted(len(part.rows))
@@ -177,7 +181,7 @@ class Plan:
         if keys.is_single(span):
             self._mutations.append(Delete(start))
             return
-        if self._splits:  # the fold's limits are for each mutation, and the offer is atomic all the same
+        if self._splits:  # the fold's limits are per mutation, and the offer is still atomic
             count = pages = 0
             for part in self._view.parts(span):
                 self._count_deleted(len(part.rows))

@@ -1,4 +1,4 @@
-"""The response to a decided transaction: its actions, replayed on the revision before its commit. No I/O."""
+"""Builds a transaction's response by replaying its actions on the revision before its commit. No I/O."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from journal.space.work import Steps
 from journal.types import Revision
 
 _SORT_FIELDS: Final = ("", "version", "create", "mod", "value")
-"""By ``RangeRequest.SortTarget``."""
+"""Record field names, indexed by ``RangeRequest.SortTarget``."""
 _RESPONSE_FIELDS: Final = {
     pb.RangeRequest: "response_range",
     Write: "response_put",
@@ -26,12 +26,12 @@ _RESPONSE_FIELDS: Final = {
 
 
 class Results:
-    """Of one transaction."""
+    """Builds the response of one transaction."""
 
     def __init__(self, before: View) -> None:
         self._before = before
         self._revision = before.revision
-        """As the actions so far leave it."""
+        """The revision after the actions replayed so far."""
         self._puts: dict[bytes, Put] = {}
         self._deleted: list[keys.Span] = []
         self._room = RESPONSE_BYTES_MAX
@@ -95,7 +95,7 @@ class Results:
         yield from self._add(response.kvs, _without_values(kept) if request.keys_only else kept)
 
     def _parts(self, span: keys.Span) -> Iterator[Part]:
-        """Yield the keys as the actions so far leave them."""
+        """Yield the keys in ``span`` as they are after the actions replayed so far."""
         for part in self._before.parts(span):
             start, end = part.span
             deleted = [(low, high) for low, high in self._deleted if low < end and start < high]

@@ -1,7 +1,7 @@
-"""The journal's keys at one revision, read a page at a time. No I/O but the space's own.
+"""The journal's keys at one revision, read a page at a time. No I/O other than the key space's.
 
-What may take long is written as ``Steps``, in the unit of one key: between two steps the node does other
-work. So every read names its revision, and raises ``RevisionCompacted`` if that is gone meanwhile.
+Long operations are ``Steps`` generators that yield their cost in keys, and the node does other work between
+steps. So every read names its revision, and raises ``RevisionCompacted`` if that is compacted meanwhile.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ from journal.space import Record, Space
 PAGE_KEYS: Final = 500
 PAGE_BYTES: Final = 512 * 1024
 STEP_KEYS: Final = 500
-"""So much work is done before the node has its turn."""
+"""Work, in keys, that is done before yielding to the node."""
 RESPONSE_BYTES_MAX: Final = 32 * 1024 * 1024
 KEY_VALUE_BYTES: Final = 48
-"""What a ``KeyValue`` takes beside its key and value, at most."""
+"""Upper bound on the size of a ``KeyValue`` beyond its key and value."""
 
 Row = tuple[bytes, Record]
 
 
 class Part(NamedTuple):
-    """All the keys of a part of a span."""
+    """All the rows in one subrange of a span, and the cost of reading them."""
 
     rows: Sequence[Row]
     span: keys.Span
@@ -78,6 +78,6 @@ def size_of(key: bytes, record: Record) -> int:
 
 
 def fill(message: Any, key: bytes, record: Record) -> None:
-    """Make a ``KeyValue`` say what a record does."""
+    """Fill a ``KeyValue`` message from a record."""
     message.key = keys.outside(key)
     message.create_revision, message.mod_revision, message.version, message.lease, message.value = record

@@ -1,8 +1,8 @@
-"""Serves Watch. As with a tail, a watch is only a position: nothing queues up for a slow reader.
+"""etcd's Watch service. Like a tail, a watch is only a position, so nothing queues up for a slow reader.
 
 One task serves all watches of a stream, and is the only one to write. So ``created`` precedes a watch's
-events, and progress never overtakes them. Events are read within a share of the loop (``server.shares``).
-While one watch waits for the share of those that catch up, the task serves the stream's other watches.
+events, and progress never overtakes them. Events are read within the loop's time slices (``server.shares``).
+While one watch waits for the catch-up slice, the task serves the stream's other watches.
 """
 
 from __future__ import annotations
@@ -28,18 +28,18 @@ from journal.space import Space
 from journal.types import Revision
 
 WATCHES_MAX: Final = 10_000
-"""On one node. They are counted apart from tails, so that the cluster's processes keep their places."""
+"""Watches per node. They are counted separately from tails, so they cannot crowd out the cluster's own."""
 TICK_S: Final = 1.0
 PROGRESS_TICKS: Final = 5
-"""Between two progress notifications of an idle watch."""
+"""Interval between the progress notifications of an idle watch."""
 LEADERLESS_TICKS_MAX: Final = 3
-"""After so many ticks without a leader, a stream that asked for one ends. An election takes less."""
+"""Ticks without a leader after which a stream that requires one ends. An election takes less."""
 CHUNK_BYTES: Final = 256 * 1024
-"""Of the log, read for one watch before the next has its turn."""
+"""Bytes of the log read for one watch before the next watch is served."""
 PREVIOUS_READS_MAX: Final = 32
-"""Previous values that are read to tell whether a chunk is large."""
+"""Limit on the previous values that are read to estimate whether a chunk is large."""
 STEP_S: Final = 0.02
-"""Of making events without a pause. A count would not do: one old value may cost a whole slot."""
+"""Time limit for building events without yielding. Not a count: one old value may cost a whole slot read."""
 NO_WATCH: Final = -1
 
 
@@ -49,7 +49,7 @@ class _Watcher:
     watch: Watch
     notifies: bool
     is_idle: bool = True
-    """It had no events since the last round of progress notifications."""
+    """True if it has had no events since the last round of progress notifications."""
 
 
 class _Events(NamedTuple):
@@ -68,7 +68,7 @@ def _step(rest: Iterator[pb.WatchResponse | None]) -> _Events:
 
 
 def _value_bytes(space: Space, wanted: Wanted, commits: Iterable[Commit]) -> int:
-    """Return about the bytes of the values of a watch's events."""
+    """Estimate the total size of the values in a watch's events."""
     (start, end), size = wanted.span, 0
     reads_left = PREVIOUS_READS_MAX if wanted.prev_kv else 0
     deadline = time.monotonic() + STEP_S
@@ -85,7 +85,7 @@ def _value_bytes(space: Space, wanted: Wanted, commits: Iterable[Commit]) -> int
 
 
 class Watches:
-    """Of one node."""
+    """The Watch service of one node."""
 
     def __init__(self, backend: Backend) -> None:
         self.backend = backend
@@ -110,16 +110,16 @@ class _Stream:
         self._behind: dict[int, None] = {}
         """Watches that may have events, in the order in which they are served."""
         self._catching_up: dict[int, None] = {}
-        """Watches that were moved from there because they are far behind, in order too."""
+        """Watches moved out of ``_behind`` because they lag far behind, also in order."""
         self._catch_up_read: asyncio.Future[_Events | int] | None = None
-        """The submitted read of the first of those."""
+        """The queued read for the first of those."""
         self._next_id = 0
         self._owes_progress = False
         self._ticks = self._leaderless_ticks = 0
         self._news = asyncio.Event()
 
     async def run(self) -> None:
-        """Serve until the client leaves. Watches go on after its last request."""
+        """Serve until the client disconnects. Watches continue after it has closed its request stream."""
         edge, loop = self._edge, self._edge.loop
         reading: asyncio.Task[Any] | None = self._read()
         tick = loop.call_later(TICK_S, self._news.set)
@@ -163,7 +163,7 @@ class _Stream:
         self._news.set()
 
     async def _send(self, response: pb.WatchResponse) -> None:
-        """Send a response; unless it names a revision, as of the present one."""
+        """Send a response, whose revision defaults to the current one."""
         self._backend.sign(response.header, response.header.revision or self._hub.revision)
         await self._conversation.write(response)
 
@@ -257,7 +257,7 @@ class _Stream:
         return share.submit(watcher.watch.first, partial(self._read_chunk, watcher, skips=skips))
 
     def _read_chunk(self, watcher: _Watcher, *, skips: bool) -> _Events | int:
-        """Take a watch's next chunk. Put a large one back and return its size: thousands may await room."""
+        """Take a watch's next chunk. Put a large one back and return its size: thousands may be waiting."""
         space, wanted = self._backend.node.space, watcher.wanted
         chunk = self._hub.take(watcher.watch, CHUNK_BYTES, [wanted.span] if skips else ())
         if (size := _value_bytes(space, wanted, chunk.commits)) > LARGE_BYTES:
@@ -279,8 +279,8 @@ class _Stream:
         try:
             events = await reading
             if isinstance(events, int):
-                # Room must be used at once, so this step cannot queue. The lock admits one in each
-                # iteration of the loop instead.
+                # Buffer space must be used at once, so this step cannot queue. Instead, the lock admits one
+                # per loop iteration.
                 async with self._watches.large_chunk:
                     await asyncio.sleep(0)
                 await self._backend.await_room(events)
@@ -297,8 +297,8 @@ class _Stream:
             await self._cancel(watch_id, cancel_reason=failure.text)
 
     def _has_begun(self, watcher: _Watcher) -> bool:
-        """A client resumes after the revision that it was told last. One before the watch's start, as on a
-        node that lags, would bring it events twice."""
+        """Return whether progress may be reported. A client resumes after the last reported revision, so one
+        before the watch's start, as on a lagging node, would give it duplicate events."""
         return watcher.wanted.first <= self._hub.revision + 1
 
     async def _tick(self) -> None:

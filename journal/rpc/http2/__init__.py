@@ -1,19 +1,18 @@
-"""gRPC over HTTP/2 without gRPC's library: a node's server, and the callers that matter most.
+"""The built-in HTTP/2: a gRPC server and client that do not use grpcio.
 
-gRPC for Python spends 150 to 180 µs of processor time on a call beside what the call is about, and about
-100 on a message of a stream at each end (docs/concepts/decisions.md). Two of HTTP/2's frames are little: so
-this package speaks it itself, in the loop of who uses it. It serves every port of a node. Peers' parcels
-(``rpc.peers.outgoing``) and our own client's offers and reads are also sent by it: by TLS, or to a node's
-direct port, once they have learned by gRPC where that is and whose.
+grpcio spends 150 to 180 µs of CPU time on each call's overhead, and about 100 µs on a stream message at each
+end (docs/concepts/decisions.md). Handling two HTTP/2 frames costs far less, so this package implements the
+protocol itself, in its user's event loop. It serves every port of a node. It also sends peers' parcels
+(``rpc.peers.outgoing``) and the offers and reads of Synod's client: over TLS, or to a node's direct port once
+a grpcio call has discovered that port and identified the node.
 
-* ``frames``: frames, settings and error codes, as bytes. ``table``: how large the headers' table may be.
-  No I/O.
-* ``end``: what both ends of a connection do with frames. No I/O.
-* ``client``: the end that calls. No I/O. ``on_asyncio`` puts it on a socket for peers, ``on_trio`` for
-  clients.
-* ``deferral``: how a busy node puts a TLS handshake off. No I/O.
-* ``server``: the end that is called: flow control, calls in, replies out. ``call`` and ``conversation``:
-  one call, and its streams as a handler sees them. ``packing``: messages that are compressed.
+* ``frames``: encoding of frames, settings and error codes. ``table``: the HPACK table size. No I/O.
+* ``end``: frame handling common to client and server. No I/O.
+* ``client``: the client side. No I/O. ``on_asyncio`` runs it on a socket for peers, ``on_trio`` for clients.
+* ``seal``, ``sealed``, ``tunnel``: TLS on memory buffers, as an asyncio transport, and its client side.
+* ``deferral``: how a busy node defers a TLS handshake. No I/O.
+* ``server``: the server side, with flow control. ``call`` and ``conversation``: one call, and its streams as
+  a handler sees them. ``packing``: decompression of messages.
 
-Which handler serves which call is the business of ``rpc.server.direct_port``.
+``rpc.server.direct_port`` dispatches calls to their handlers.
 """

@@ -1,7 +1,7 @@
-"""One call to a node: what came of it so far, and the way of its reply.
+"""The server-side state of one gRPC call, and the interfaces around it.
 
-A connection takes it apart and writes its frames (``Carrier``); what serves it is for the port to say
-(``Acceptor``).
+A connection (``Carrier``) parses the request and writes the response's frames. The dispatcher
+(``Acceptor``) chooses the handler.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ Connected = TypeVar("Connected", contravariant=True)
 
 
 class CallFailed(Exception):
-    """Ends a call with exactly this status of gRPC and this text."""
+    """Raised by a handler to fail its call with exactly this gRPC status and message."""
 
     def __init__(self, status: int, text: str) -> None:
         super().__init__(text)
@@ -26,18 +26,18 @@ class CallFailed(Exception):
 
 
 class Head(NamedTuple):
-    """What a call's headers come to."""
+    """A call's parsed request headers."""
 
     route: Any
-    """What the acceptor made of them."""
+    """The acceptor's routing decision."""
     http_status: int
-    """0, or with what a request is answered that is no gRPC call."""
+    """The HTTP error status for a request that is not a gRPC call; otherwise 0."""
     encoding: str
-    """How its messages are packed, those that are."""
+    """The ``grpc-encoding`` of its compressed messages."""
 
 
 class Carrier(Protocol):
-    """What a call asks of its connection. Each does what the method of ``Call`` with its name says."""
+    """The connection as a call uses it. Each method implements the ``Call`` method of the same name."""
 
     caller: Caller
 
@@ -59,7 +59,7 @@ class Carrier(Protocol):
 
 
 class Call:
-    """See the module."""
+    """One incoming gRPC call: the state of its request, and methods to send its response."""
 
     __slots__ = (
         "connection",
@@ -89,40 +89,39 @@ class Call:
         self.route = head.route
         self.encoding = head.encoding
         self.part: bytearray | None = None
-        """What has come of a message that does not come in one piece."""
+        """The bytes received so far of a message that spans several frames."""
         self.held = 0
-        """Bytes of its request that are kept, and counted by the acceptor."""
+        """Buffered request bytes, as counted by the acceptor."""
         self.has_come = False
-        """Some of its request has."""
+        """True once any of the request body has arrived."""
         self.is_complete = False
-        """The client has sent all of its request."""
+        """True once the client has ended its side of the stream."""
         self.is_served = False
-        """Its request was one message, and that has come."""
+        """True once the message of a single-message request has arrived."""
         self.credit = 0
-        """How far the client has opened this stream's window beyond what they all begin with, less what was
-        sent."""
+        """The stream's send window relative to the initial size: window updates minus bytes sent."""
         self.has_begun = False
-        """The head of its reply is written."""
+        """True once the response headers are written."""
         self.is_over = False
-        """It was answered, or nobody waits for an answer any more."""
+        """True once the call has been answered, or abandoned by its client."""
         self.work: asyncio.Task[None] | None = None
-        """What is to be cancelled when nobody waits any more."""
+        """The handler's task, to be cancelled if the call is abandoned."""
         self.receive: Callable[[bytes], None] | None = None
-        """Takes the messages of a request that is a stream. Must not raise."""
+        """Receives each message of a streamed request. Must not raise."""
         self.finished: Callable[[], None] | None = None
-        """Called when the client has sent the last of them; None: that ends the call."""
+        """Called at the end of a streamed request. If None, the call ends then."""
         self.gone: Callable[[], None] | None = None
-        """Called when the client has left such a stream."""
+        """Called when the client abandons a streamed request."""
         self.is_paced = False
-        """Its client may send ahead of what was ``taken`` only as much as its window has."""
+        """If true, the receive window reopens only for ``taken`` messages, which gives backpressure."""
         self.received = 0
-        """Bytes of a stream since its window was last opened."""
+        """Bytes received on the stream since its last window update."""
         self.room: asyncio.Future[None] | None = None
-        """Done when there is room for more of a reply that is a stream."""
+        """Resolved when a streamed response may send more."""
 
     @property
     def caller(self) -> Caller:
-        """Who makes it."""
+        """The client that made the call."""
         return self.connection.caller
 
     def accept(
@@ -131,108 +130,108 @@ class Call:
         gone: Callable[[], None],
         metadata: Iterable[tuple[str, str]] = (),
     ) -> None:
-        """Take a request that is a stream, message by message, and tell its client so at once."""
+        """Accept a streamed request, delivered message by message, and send the response headers now."""
         self.receive, self.gone = receive, gone
         self.begin(metadata)
 
     def pace(self, receive: Callable[[bytes], None], finished: Callable[[], None]) -> None:
-        """Take a request that is a stream, each message as it came, with its prefix; say when it is
-        ``taken``."""
+        """Accept a streamed request with backpressure. Messages are delivered with their prefixes, and each
+        must be reported as ``taken``."""
         self.receive, self.finished, self.is_paced = receive, finished, True
 
     def taken(self, message: bytes) -> None:
-        """A message of a stream that is paced is kept no more."""
+        """Report that a message of a paced stream has been consumed."""
         if not self.is_over:
             self.connection.taken(self, len(message))
 
     def hold(self, more: int) -> bool:
-        """Have the acceptor count so many bytes more of the request, for as long as the call lasts; return
-        whether it goes on, or was failed because there are too many."""
+        """Count ``more`` buffered request bytes against the acceptor's limit until the call ends. Return
+        False if the call is over, for instance because this exceeded the limit."""
         return not self.is_over and self.connection.hold(self, more)
 
     def begin(self, metadata: Iterable[tuple[str, str]] = ()) -> None:
-        """Send the head of the reply. Does nothing where nobody waits any more."""
+        """Send the response headers. Does nothing if the call is over."""
         if not self.is_over:
             self.connection.begin(self, metadata)
 
     def send(self, message: bytes) -> bool:
-        """Send a message of a reply that is a stream; return whether there is room for another one.
+        """Send a message of a streamed response; return whether flow control allows another one.
 
-        Does nothing where nobody waits any more.
+        Does nothing if the call is over.
         """
         return self.is_over or self.connection.send(self, message)
 
     async def drained(self) -> None:
-        """Wait until there is room for another message."""
+        """Wait until flow control allows another message."""
         if not self.is_over:
             await self.connection.drained(self)
 
     def end(self) -> None:
-        """End a stream, of either side: it went well. Does nothing where it has ended."""
+        """End a streaming call with status OK. Does nothing if the call is over."""
         if not self.is_over:
             self.connection.end(self)
 
     def reply(self, message: bytes) -> None:
-        """Answer with a message. Does nothing where nobody waits any more."""
+        """Respond with a single message. Does nothing if the call is over."""
         if not self.is_over:
             self.connection.reply(self, message)
 
     def fail(self, status: int, text: str, trailers: Iterable[tuple[str, str | bytes]] = ()) -> None:
-        """Answer with a gRPC status other than 0. Does nothing where nobody waits any more."""
+        """Respond with a gRPC error status. Does nothing if the call is over."""
         if not self.is_over:
             reply = frames.failure(self.stream, status, text, trailers, has_begun=self.has_begun)
             self.connection.fail(self, reply)
 
     def abandon(self, status: int, text: str, trailers: Iterable[tuple[str, str | bytes]] = ()) -> None:
-        """``fail`` a call that is being worked on."""
+        """Fail the call and cancel its handler."""
         self.fail(status, text, trailers)
         self.leave()
 
     def leave(self) -> None:
-        """End the work on a call that is over."""
+        """Cancel the handler of a call that is over."""
         if self.work is not None:
             self.work.cancel()
 
 
 class Acceptor(Protocol[Connected]):
-    """What serves the calls of all connections of a port, each of them a ``Connected``."""
+    """The dispatcher that serves the calls of all connections; ``Connected`` is the connection type."""
 
     streams_max: int
-    """Calls that one connection may have open."""
+    """Limit on the open calls of one connection."""
     request_bytes_max: int
-    """A request's message."""
+    """Limit on the size of a request message."""
 
     def opened(self, connection: Connected) -> bool:
-        """Count a connection in; False: there are too many."""
+        """Register a new connection; return False to reject it."""
 
     def closed(self, connection: Connected) -> None: ...
 
     def hand_over(self, connection: Connected, transport: asyncio.Transport, data: bytes) -> bool:
-        """Take away a connection that has begun to speak HTTP/1, with ``data``. False: that is not served."""
+        """Take over a connection whose first bytes, ``data``, are HTTP/1. Return False if unsupported."""
 
     def begun(self, call: Call) -> None:
-        """Count a call in. It is over when this returns where it is refused, and ``receive`` is set where its
-        request is a stream."""
+        """Register a new call. On return, a refused call is over, and a call with a streamed request has
+        ``receive`` set."""
 
     def ended(self, call: Call) -> None:
-        """Count a call out: it was answered, or nobody waits any more."""
+        """Unregister a call that has been answered or abandoned."""
 
     def route(self, path: str, metadata: Mapping[str, str]) -> Any:
-        """Return what ``Call.route`` is to be for calls with these headers. Must not raise."""
+        """Return the ``Call.route`` for calls with these headers. Must not raise."""
 
     def serve(self, call: Call, message: bytes) -> None:
-        """Begin to serve a call; answer it now or later. Must not raise."""
+        """Start serving a call, and respond now or later. Must not raise."""
 
     def unpack(self, call: Call, message: bytes) -> None:
-        """The same for a message that is packed."""
+        """Like ``serve``, for a compressed message."""
 
     def hold(self, call: Call, more: int) -> None:
-        """Count so many bytes of a request that is not complete, or is packed: fail the call if there are too
-        many. ``more`` is negative when they are let go."""
+        """Count ``more`` bytes of an incomplete or compressed request, and fail the call if over the limit.
+        ``more`` is negative when they are released."""
 
     def unread(self, more: int) -> None:
-        """So many bytes of replies more may wait to be read: hang up on somebody if there are too many."""
+        """Count ``more`` possibly unread response bytes, and disconnect a client if over the limit."""
 
     def stream_waits(self, more: int) -> None:
-        """Count so many bytes of streams that wait for their readers, at either end: fail some of them if
-        there are too many. ``more`` is negative when they wait no more."""
+        """Count ``more`` buffered stream bytes, in either direction, and fail streams if over the limit.
+        ``more`` is negative when they are released."""

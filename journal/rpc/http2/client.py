@@ -1,7 +1,7 @@
-"""The end of a connection that calls a node's direct port: for its peers, and for clients. No I/O.
+"""The client side of a built-in HTTP/2 connection to a node, used by peers and clients. No I/O.
 
-What comes from the node goes into ``data_received``, and what goes there comes out of ``write``. A call is
-one message or a stream of them, and so is its reply.
+Bytes from the node go into ``data_received``, and bytes for it come out of ``write``. A call's request and
+its response may each be one message or a stream.
 """
 
 from __future__ import annotations
@@ -14,31 +14,31 @@ from journal.rpc.http2.end import End
 from journal.rpc.http2.frames import MESSAGE_PREFIX_BYTES, Code, Header, Http2Error
 
 RECEIVE_WINDOW_BYTES = 64 * 1024 * 1024
-"""What a node may send ahead of what was read, to all calls of a connection together."""
+"""The receive window of the whole connection."""
 STREAM_WINDOW_BYTES = 4 * 1024 * 1024
-"""The same for one call; where its reply is ``paced``, ahead of what was taken."""
+"""The receive window of one call. For a paced response it reopens only as messages are ``taken``."""
 _TRANSFER_GAP_S_MAX, _TRANSFER_BYTES_PER_S_MIN = 1.0, 4000
 _STREAMS_MAX_AT_FIRST = 100
-"""Calls that a node has open at most until its settings say otherwise."""
+"""Limit on concurrent calls until the node's SETTINGS give another."""
 _STREAM_MAX = 2**31 - 1
-"""A connection has so many numbers for its calls, every other one of them."""
+"""The highest stream id. A client uses the odd ones."""
 _UNAVAILABLE, _INTERNAL = 14, 13
-"""Statuses of gRPC."""
+"""gRPC status codes."""
 
 
 class Failure(NamedTuple):
-    """Why a call ended without its reply."""
+    """The error with which a call ended."""
 
     status: int
-    """Of gRPC; never 0."""
+    """The gRPC status code; never 0."""
     text: str
     trailers: tuple[tuple[str, str | bytes], ...] = ()
     is_unserved: bool = False
-    """The node certainly did nothing about it."""
+    """True if the node certainly did not process the call."""
 
 
 class Outgoing:
-    """A call. Its functions are called from within ``Caller.data_received`` and ``Caller.lost``, and must not
+    """One outgoing call. Its callbacks run inside ``Caller.data_received`` and ``Caller.lost``, and must not
     raise."""
 
     __slots__ = (
@@ -70,28 +70,27 @@ class Outgoing:
         self.accepted = accepted
         self.is_paced = is_paced
         self.received = 0
-        """Bytes, since the node's window for this call was last opened."""
+        """Bytes received since the last window update for this call."""
         self.untaken = 0
-        """Bytes of messages that wait to be taken."""
+        """Bytes of delivered messages that are not yet consumed."""
         self.part = bytearray()
-        """What has come of a reply that is not whole."""
+        """The bytes received so far of an incomplete response message."""
         self.credit = 0
-        """How far the node has opened this stream's window beyond what they all begin with, less what was
-        sent."""
+        """The stream's send window relative to the initial size: window updates minus bytes sent."""
         self.unsent = bytearray()
-        """What the windows have no room for."""
+        """Request bytes blocked by flow control."""
         self.is_last_unsent = False
         self.is_complete = False
-        """All of its request was sent."""
+        """True once the whole request has been sent."""
 
 
 class Caller(End):
-    """One connection to a node. ``begin`` it first."""
+    """One client connection to a node. Call ``begin`` first."""
 
     receive_window_bytes = RECEIVE_WINDOW_BYTES
 
     def __init__(self, write: Callable[[bytes], None], closing: Callable[[str], None]) -> None:
-        """``closing`` is called with the reason when the connection is to be closed; then call ``lost``."""
+        """``closing`` receives the reason when the socket must be closed; its owner then calls ``lost``."""
         super().__init__()
         self._has_begun = True
         self._write_out = write
@@ -102,7 +101,7 @@ class Caller(End):
         self._unsent: dict[int, Outgoing] = {}
         self._is_leaving = False
         self.freed: Callable[[], None] = lambda: None
-        """Called when a call has ended: there is room for another one."""
+        """Called when a call has ended, so that another one can start."""
 
     @property
     def has_calls(self) -> bool:
@@ -110,31 +109,31 @@ class Caller(End):
 
     @property
     def is_full(self) -> bool:
-        """Whether as many calls are open as the node takes at once."""
+        """True if the node's limit on concurrent calls is reached."""
         return len(self._calls) >= self._streams_max
 
     @property
     def is_spent(self) -> bool:
-        """Whether this connection takes no further calls, ever."""
+        """True if this connection will never accept another call."""
         return self._is_closing or self._is_leaving or self._next_stream > _STREAM_MAX
 
     @property
     def has_settled(self) -> bool:
-        """Whether the node has answered: it speaks HTTP/2."""
+        """True once the node's SETTINGS have arrived, which shows that it speaks HTTP/2."""
         return self._has_settings
 
     @property
     def is_mid_frame(self) -> bool:
-        """Whether only a part of a frame has arrived. Waiting is then for the link, not for the node."""
+        """True if only part of a frame has arrived. The delay is then the network's, not the node's."""
         return bool(self._rest)
 
     @property
     def has_unsent(self) -> bool:
-        """Whether something waits for the node to open its windows."""
+        """True if any request is blocked by flow control."""
         return bool(self._unsent)
 
     def begin(self) -> None:
-        """Say the first words."""
+        """Send the connection preface, settings and initial window."""
         windows = {frames.INITIAL_WINDOW_SIZE: STREAM_WINDOW_BYTES}
         self._write(
             frames.PREFACE
@@ -152,12 +151,12 @@ class Caller(End):
         *,
         is_paced: bool = False,
     ) -> Outgoing | None:
-        """Make a call with one message, or (``message`` None) begin one that is a stream.
+        """Start a call with one request message or, if ``message`` is None, with a streamed request.
 
-        ``block``: its headers (``headers_of``). ``received`` gets the reply's messages, then ``ended`` is
-        called: with None where all went well. ``accepted`` gets its headers when the reply begins. With
-        ``is_paced`` the node waits while more of the reply is not yet ``taken`` than its window. Returns
-        None, and calls nothing, where the connection ``is_full`` or ``is_spent``.
+        ``block`` is the header block (``headers_of``). ``accepted`` gets the response headers, ``received``
+        each response message, and ``ended`` the failure, or None on success. With ``is_paced``, the node can
+        send at most one window beyond the messages reported as ``taken``. Returns None, without invoking any
+        callback, if the connection ``is_full`` or ``is_spent``.
         """
         if self.is_spent or self.is_full:
             return None
@@ -172,24 +171,24 @@ class Caller(End):
         return call
 
     def send(self, call: Outgoing, message: bytes) -> None:
-        """Send a message of a call that is a stream."""
+        """Send a message of a streamed request."""
         self._send(call, message, b"", is_last=False)
 
     def taken(self, call: Outgoing, message: bytes) -> None:
-        """A message of a reply that is paced has been taken by who waited for it."""
+        """Report that a message of a paced response has been consumed."""
         call.untaken -= len(message) + MESSAGE_PREFIX_BYTES
         if call.stream in self._calls:
             self._open_window(call)
 
     def cancel(self, call: Outgoing) -> None:
-        """Nobody waits for a reply any more: tell the node, and call nothing."""
+        """Cancel a call: reset its stream, and invoke none of its callbacks."""
         if self._calls.pop(call.stream, None) is not None:
             self._unsent.pop(call.stream, None)
             self._write(frames.reset(call.stream, Code.CANCEL))
             self.freed()
 
     def lost(self, why: str) -> None:
-        """The connection has ended: so have all calls."""
+        """Fail all calls because the connection has closed."""
         self._is_closing = True
         self._unsent.clear()
         failure = Failure(_UNAVAILABLE, why)
@@ -217,7 +216,7 @@ class Caller(End):
         self._write(before + frames.pieces(call.stream, data, is_last=is_last))
 
     def _send_on(self) -> None:
-        """Send of what waits for the windows what they have room for, the oldest calls first."""
+        """Send as much blocked data as the windows allow, oldest call first."""
         for call in list(self._unsent.values()):
             self._send_rest(call)
 
@@ -279,8 +278,8 @@ class Caller(End):
         self._end(stream, Failure(_UNAVAILABLE, f"the call was reset ({code})", is_unserved=is_unserved))
 
     def _end_answered(self, call: Outgoing, failure: Failure | None, *, is_whole: bool = True) -> None:
-        """End a call by what its reply says. Where more of the reply (not ``is_whole``) or of the request was
-        to come, the node must hear that it will not: else the stream stays open there."""
+        """End a call that the node has answered. If the response (not ``is_whole``) or the request is
+        unfinished, reset the stream, which would otherwise stay open on the node."""
         if not (is_whole and call.is_complete) and call.stream in self._calls:
             self._write(frames.reset(call.stream, Code.CANCEL))
         self._end(call.stream, failure)
@@ -296,7 +295,7 @@ class Caller(End):
         call = self._calls.get(stream)
         if call is None:
             self._check_was_open(stream)
-            return  # of a call that is over
+            return  # a late frame of a finished call
         data = frames.unpadded(flags, payload)
         call.received += len(payload)
         if not call.part and frames.is_one_message(data):
@@ -316,7 +315,7 @@ class Caller(End):
         call.message(message)
 
     def _open_window(self, call: Outgoing) -> None:
-        """Let the node send more of a reply, once half of its window is read and taken."""
+        """Send a window update once half of the stream's window has been consumed."""
         more = call.received - call.untaken
         if more > STREAM_WINDOW_BYTES // 2:
             call.received -= more
@@ -331,7 +330,7 @@ class Caller(End):
         is_whole = bool(flags & frames.END_STREAM)
         status = head.get(":status", "200")
         if status.startswith("1") and not is_whole:
-            return  # the reply is still to come
+            return  # a 1xx status: the final response follows
         if status != "200":
             self._end_answered(call, Failure(_UNAVAILABLE, f"HTTP status {status}"), is_whole=is_whole)
         elif is_whole:
@@ -344,7 +343,7 @@ class Caller(End):
 
 
 def transfer_s(waited_s: float, received_bytes: int) -> float:
-    """Return how much of a wait for more of a frame was progress. A stalled link must still time out."""
+    """Return how much of a mid-frame wait counts as transfer time; bounded, so a stalled link times out."""
     return min(waited_s, _TRANSFER_GAP_S_MAX, received_bytes / _TRANSFER_BYTES_PER_S_MIN)
 
 
@@ -364,7 +363,7 @@ def headers_of(path: str, authority: str, metadata: Iterable[tuple[str, str]]) -
 
 
 def _failure(head: Mapping[str, str]) -> Failure | None:
-    """Return what a call's trailers say; None: it went well."""
+    """Return the failure that a call's trailers report, or None on success."""
     status = head.get("grpc-status", "")
     if status == "0":
         return None

@@ -1,4 +1,4 @@
-"""The streams of a call as its handler sees them."""
+"""Async wrappers through which a handler reads and writes a call's streams."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from journal.security.policy import Caller
 
 
 class Replies:
-    """A reply that is a stream. ``edge.Writer`` to its handler."""
+    """A streamed response; implements ``edge.Writer``."""
 
     def __init__(self, call: Call) -> None:
         self._call = call
@@ -28,15 +28,15 @@ class Replies:
     async def write(self, message: Any) -> None:
         data = message if isinstance(message, bytes) else message.SerializeToString()
         if self._call.send(data):
-            await asyncio.sleep(0)  # others have their turn, also where there is always room for more
+            await asyncio.sleep(0)  # yield to other tasks even if flow control never blocks
         else:
             await self._call.drained()
 
 
 class DirectConversation(Replies):
-    """A call whose request is a stream as well. ``edge.Conversation`` to its handler.
+    """A bidirectional streaming call; implements ``edge.Conversation``.
 
-    What its handler has not read waits here, and its client may send no more than that and its window.
+    Messages that the handler has not read are buffered here, bounded by the stream's receive window.
     """
 
     def __init__(self, call: Call, decode: Callable[[bytes], Any], unpacker: Unpacker) -> None:
@@ -66,7 +66,7 @@ class DirectConversation(Replies):
     async def read(self) -> Any:
         """Return the next message, decoded, or ``grpc.aio.EOF``."""
         if self._messages:
-            await asyncio.sleep(0)  # others have their turn, however much has come
+            await asyncio.sleep(0)  # yield to other tasks even if messages are buffered
         while not self._messages:
             if self._has_ended:
                 return grpc.aio.EOF

@@ -1,4 +1,4 @@
-"""How a node tells a client to come back later, before it has done any cryptography. PURE.
+"""Deferral of TLS handshakes: a busy node asks a client to retry later, before any cryptography. PURE.
 
 A client that can wait lists ``DEFERRABLE`` among the protocols (ALPN) of its ClientHello. No server selects
 it, and nodes of earlier releases ignore it. A busy node responds with a TLS alert, followed by the delay.
@@ -13,14 +13,14 @@ from journal.fleet import DEFERRAL_S_MAX
 
 DEFERRABLE = "synod-deferrable"
 DEFERRED_S_MAX = 8 * DEFERRAL_S_MAX
-"""Of a client's delays in a row. It is well over the term of the largest fleet, so a fleet stays paced."""
+"""Cap on a client's consecutive delays. Well above the largest fleet's lease TTL, so a fleet stays paced."""
 
 _ALERT = bytes.fromhex("15 0303 0002 02 50")  # fatal: internal_error
 _DELAY_MS = struct.Struct(">I")
 
 
 def is_deferrable(hello: bytes) -> bool:
-    """Say whether the first bytes of a connection come from a client that can wait."""
+    """Return whether the first bytes of a connection come from a client that can wait."""
     return DEFERRABLE.encode() in hello
 
 
@@ -39,8 +39,8 @@ def unpack_deferral(response: bytes) -> float | None:
 class Deferrals:
     """A client's deferrals by one node since its last handshake there.
 
-    Anybody can fill the node's window with hellos that stall. So a client that has been put off for too long
-    makes one attempt as an ordinary client.
+    An attacker can fill the node's window with hellos that stall. So a client that has been deferred for too
+    long makes one attempt as an ordinary client.
     """
 
     def __init__(self) -> None:

@@ -1,6 +1,6 @@
-"""What both ends of an HTTP/2 connection do: take frames apart, remember headers, keep windows. No I/O.
+"""HTTP/2 logic common to client and server: frame parsing, header decoding and flow control. No I/O.
 
-``server`` is the end that is called, ``client`` the one that calls.
+``server`` and ``client`` subclass it.
 """
 
 from __future__ import annotations
@@ -14,90 +14,90 @@ from journal.rpc.http2.frames import HEADER_BYTES, Code, Header, Http2Error
 from journal.rpc.http2.table import TableSize
 
 HEADERS_BYTES_MAX = 16 * 1024
-"""Headers of one call, taken apart; the same bound for them as they come."""
+"""Limit on the headers of one call, both encoded and decoded."""
 _KNOWN_BLOCKS_MAX, _KNOWN_BLOCK_BYTES_MAX = 64, 512
-"""Header blocks that a connection remembers, and how long one may be for that."""
+"""Limits of a connection's cache of decoded header blocks: entries, and bytes per block."""
 
 
 class End:
-    """One end. What differs between the two is for subclasses to say: all methods without a body."""
+    """One end of a connection. Subclasses implement the methods that raise ``NotImplementedError``."""
 
     receive_window_bytes: int
-    """What the other end may send ahead of what was read, on the whole connection."""
+    """The receive window of the whole connection."""
 
     def __init__(self) -> None:
         self._rest = b""
         self._has_begun = False
         self._has_settings = False
         self._silent_checks = 0
-        """For a subclass to count; anything that comes resets it."""
+        """Liveness checks without input. A subclass increments it; any received data resets it."""
         self._is_closing = False
         self._decoder = Decoder(HEADERS_BYTES_MAX)
         self._table_size = TableSize()
-        self._heads: dict[bytes, Any] = {}  # by header block, as long as the decoder's table stands
+        self._heads: dict[bytes, Any] = {}  # by header block; valid until the HPACK table changes
         self._block: tuple[int, int, bytes] | None = None  # stream, flags, and a header block's first part
         self._last_stream = 0
-        """The newest one that the calling end has opened."""
-        self._received = 0  # since the connection's window was last opened
+        """The highest stream id that the client has opened."""
+        self._received = 0  # bytes since the connection's last window update
         self._window = frames.WINDOW_AT_FIRST
         self._stream_window = frames.WINDOW_AT_FIRST
         self._are_windows_new = False
-        """Those of all streams have changed since ``_send_on``."""
+        """True if the send windows of all streams have changed since the last ``_send_on``."""
 
-    # -- what subclasses say ----------------------------------------------------------------------
+    # -- implemented by subclasses ----------------------------------------------------------------
 
     def _begin(self, data: bytes) -> int:
-        """Take what comes before the frames; return where they begin. Sets ``_has_begun``."""
+        """Consume the connection preface and return the offset of the first frame. Sets ``_has_begun``."""
         raise NotImplementedError
 
     def _write(self, data: bytes) -> None:
         raise NotImplementedError
 
     def _hang_up(self, code: Code, why: str) -> None:
-        """End the connection, because of what the other end did. Sets ``_is_closing``."""
+        """Close the connection with GOAWAY. Sets ``_is_closing``."""
         raise NotImplementedError
 
     def _take_data(self, flags: int, stream: int, payload: bytes) -> None:
-        """Take a DATA frame; the connection's window is seen to."""
+        """Handle a DATA frame. The connection's window is already accounted for."""
         raise NotImplementedError
 
     def _take_block(self, stream: int, flags: int, block: bytes) -> None:
-        """Take a whole header block, ``_head`` of which is to be asked in any case."""
+        """Handle a complete header block. Must always call ``_head``, to keep the HPACK table in sync."""
         raise NotImplementedError
 
     def _head_of(self, headers: list[Header]) -> Any:
-        """Return what headers come to, of a HEADERS frame that may come again."""
+        """Interpret decoded headers. The result is cached for identical blocks."""
         raise NotImplementedError
 
     def _take_reset(self, stream: int, payload: bytes) -> None:
         raise NotImplementedError
 
     def _take_window(self, stream: int, more: int) -> None:
-        """The other end has opened a stream's window: send what waited for that."""
+        """Handle a stream's window update, and send the data that it unblocks."""
         raise NotImplementedError
 
     def _take_goaway(self, payload: bytes) -> None:
         raise NotImplementedError
 
     def _has_settled(self) -> None:
-        """The first settings have come."""
+        """Handle the arrival of the first SETTINGS."""
         raise NotImplementedError
 
     def _take_setting(self, setting: int, value: int) -> None:
         raise NotImplementedError
 
     def _send_on(self) -> None:
-        """Windows have changed for all streams: send what waited for that. Once for all that came together:
-        it looks at each stream."""
+        """Send blocked data after a change to the windows of all streams. Called once per read, because
+        it visits every stream."""
         raise NotImplementedError
 
     def _headed(self, data: bytes) -> bytes:
-        """Return ``data``, frames that begin with a header block, as they are to be written next. All that
-        begin with one pass here."""
+        """Add any pending HPACK table size update to ``data``, frames that start with a header block.
+        Every outgoing header block must pass through here."""
         return frames.with_updates(self._table_size.updates(), data) if self._table_size.is_news else data
 
     def _check_was_open(self, stream: int) -> None:
-        """Raise where a stream was never opened; of one that is over, frames may still come."""
+        """Raise if a stream was never opened. Late frames on a closed stream are legal."""
         if not stream & 1 or stream > self._last_stream:
             raise Http2Error(Code.PROTOCOL_ERROR, f"stream {stream} was never opened")
 
@@ -109,10 +109,10 @@ class End:
         self._silent_checks = 0
         data = self._rest + data if self._rest else data
         try:
-            at = 0 if self._has_begun else self._begin(data)
+            offset = 0 if self._has_begun else self._begin(data)
             if self._has_begun:
-                at = self._take_all(data, at)
-            self._rest = data[at:] if at < len(data) else b""
+                offset = self._take_all(data, offset)
+            self._rest = data[offset:] if offset < len(data) else b""
             if self._are_windows_new:
                 self._are_windows_new = False
                 self._send_on()
@@ -121,22 +121,22 @@ class End:
         except HPACKError as error:
             self._hang_up(Code.COMPRESSION_ERROR, str(error))
 
-    def _take_all(self, data: bytes, at: int) -> int:
-        """Take the whole frames in ``data`` from ``at`` on; return where the rest begins."""
+    def _take_all(self, data: bytes, offset: int) -> int:
+        """Handle the complete frames in ``data`` from ``offset`` on; return the offset of the remainder."""
         unpack, size = frames.HEADER.unpack_from, len(data)
-        while size - at >= HEADER_BYTES:
-            upper, lower, kind, flags, stream = unpack(data, at)
+        while size - offset >= HEADER_BYTES:
+            upper, lower, kind, flags, stream = unpack(data, offset)
             length = upper << 8 | lower
             if length > frames.FRAME_BYTES_MAX:
                 raise Http2Error(Code.FRAME_SIZE_ERROR, f"a frame of {length} bytes")
-            begin = at + HEADER_BYTES
-            at = begin + length
-            if at > size:
+            begin = offset + HEADER_BYTES
+            offset = begin + length
+            if offset > size:
                 return begin - HEADER_BYTES
-            self._take(kind, flags, stream & 0x7FFFFFFF, data[begin:at])
+            self._take(kind, flags, stream & 0x7FFFFFFF, data[begin:offset])
             if self._is_closing:
                 return size
-        return at
+        return offset
 
     def _take(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
         if self._block is not None and (kind != frames.CONTINUATION or stream != self._block[0]):
@@ -174,7 +174,7 @@ class End:
             if len(payload) < 8:
                 raise Http2Error(Code.FRAME_SIZE_ERROR, "GOAWAY has a wrong length")
             self._take_goaway(payload)
-        # PRIORITY and kinds that nobody knows change nothing here.
+        # PRIORITY and unknown frame types are ignored.
 
     # -- headers ----------------------------------------------------------------------------------
 
@@ -203,7 +203,7 @@ class End:
             self._block = (stream, first_flags, block)
 
     def _head(self, block: bytes) -> Any:
-        """Return what a header block says. The same bytes say the same until one has changed the table."""
+        """Decode a header block. Equal bytes decode equally until the HPACK table changes, so cache them."""
         head = self._heads.get(block)
         if head is not None:
             return head
@@ -218,8 +218,8 @@ class End:
         return head
 
     def _table(self) -> tuple[object, tuple[int, int]]:
-        """Return the newest entry of the decoder's table, and how many it has and may have: a block that
-        changes the table changes one of them, an entry equal to the newest being another object."""
+        """Return the HPACK table's newest entry, length and capacity. Any change to the table alters one of
+        them, because even an entry equal to the newest is a different object."""
         table = self._decoder.header_table
         entries = table.dynamic_entries
         return (entries[0] if entries else None), (len(entries), table.maxsize)

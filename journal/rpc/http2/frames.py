@@ -1,4 +1,4 @@
-"""HTTP/2's frames (RFC 9113), and a gRPC reply in them, as bytes."""
+"""Encoding and decoding of HTTP/2 frames (RFC 9113) and of gRPC responses."""
 
 from __future__ import annotations
 
@@ -14,19 +14,19 @@ from journal.rpc.http2.table import UPDATES_BYTES_MAX
 Header = tuple[bytes, bytes]
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-"""What a client's connection begins with."""
+"""The client connection preface."""
 
 HEADER = Struct(">HBBBI")
 """A frame's header: length (its upper 16 bits, its lower 8), type, flags, stream."""
 HEADER_BYTES = 9
 FRAME_BYTES_MAX = 16_384
-"""A frame's payload, as HTTP/2 has it where nobody says otherwise; we say nothing."""
+"""HTTP/2's default limit on a frame's payload, which we never raise."""
 WINDOW_MAX = 2**31 - 1
 WINDOW_AT_FIRST = 65_535
 
 DATA, HEADERS, PRIORITY, RST_STREAM, SETTINGS = range(5)
 PUSH_PROMISE, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = range(5, 10)
-"""Kinds of frames."""
+"""Frame types."""
 
 END_STREAM = ACK = 0x1
 END_HEADERS = 0x4
@@ -38,7 +38,7 @@ INITIAL_WINDOW_SIZE, MAX_FRAME_SIZE, MAX_HEADER_LIST_SIZE = 4, 5, 6
 """Settings."""
 
 MESSAGE_PREFIX_BYTES = 5
-"""Before a gRPC message: whether it is compressed, and its length."""
+"""Size of a gRPC message's prefix: a compression flag and the length."""
 
 
 class Code(IntEnum):
@@ -57,7 +57,7 @@ class Code(IntEnum):
 
 
 class Http2Error(Exception):
-    """What the other side did that ends the connection."""
+    """A protocol error by the remote end, fatal to the connection."""
 
     def __init__(self, code: Code, why: str) -> None:
         super().__init__(why)
@@ -69,7 +69,7 @@ _SETTINGS_BOUNDS = {
     INITIAL_WINDOW_SIZE: (0, WINDOW_MAX, Code.FLOW_CONTROL_ERROR),
     MAX_FRAME_SIZE: (FRAME_BYTES_MAX, 2**24 - 1, Code.PROTOCOL_ERROR),
 }
-"""What some of them may be at least and at most, and the error that anything else is."""
+"""Minimum and maximum of some settings, and the error code for a value outside them."""
 
 
 def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
@@ -88,13 +88,13 @@ def unpack_settings(payload: bytes) -> Iterator[tuple[int, int]]:
     """Yield (setting, value). Raises ``Http2Error``."""
     if len(payload) % 6:
         raise Http2Error(Code.FRAME_SIZE_ERROR, "SETTINGS has a wrong length")
-    for at in range(0, len(payload), 6):
-        setting = int.from_bytes(payload[at : at + 2], "big")
-        value = int.from_bytes(payload[at + 2 : at + 6], "big")
+    for offset in range(0, len(payload), 6):
+        setting = int.from_bytes(payload[offset : offset + 2], "big")
+        value = int.from_bytes(payload[offset + 2 : offset + 6], "big")
         if setting in _SETTINGS_BOUNDS:
-            least, most, code = _SETTINGS_BOUNDS[setting]
-            if not least <= value <= most:
-                raise Http2Error(code, f"setting {setting} is {value}, not {least} to {most}")
+            minimum, maximum, code = _SETTINGS_BOUNDS[setting]
+            if not minimum <= value <= maximum:
+                raise Http2Error(code, f"setting {setting} is {value}, not {minimum} to {maximum}")
         yield setting, value
 
 
@@ -122,14 +122,14 @@ def unpadded(flags: int, payload: bytes) -> bytes:
 
 
 def pack_headers(fields: Iterable[Header]) -> bytes:
-    """Return a header block that neither needs nor changes a table: the same on all connections."""
+    """Encode a header block without the HPACK dynamic table, so that it is valid on any connection."""
     return Encoder().encode([NeverIndexedHeaderTuple(*header) for header in fields], huffman=False)
 
 
 def headers(stream: int, block: bytes, *, is_last: bool) -> bytes:
-    """Return a header block in as many frames as it takes. The first has room for ``with_updates``."""
+    """Split a header block into frames. The first leaves space for ``with_updates``."""
     size = FRAME_BYTES_MAX - UPDATES_BYTES_MAX
-    parts = [block[at : at + size] for at in range(0, len(block), size)] or [b""]
+    parts = [block[offset : offset + size] for offset in range(0, len(block), size)] or [b""]
     last = len(parts) - 1
     return b"".join(
         frame(
@@ -153,14 +153,14 @@ def pieces(stream: int, data: bytes | memoryview, *, is_last: bool) -> bytes:
     """Return DATA frames with all of ``data``, which must not be empty."""
     parts: list[bytes | memoryview] = []
     size, view = len(data), memoryview(data)  # copied once: it may be large
-    for at in range(0, size, FRAME_BYTES_MAX):
-        end = min(at + FRAME_BYTES_MAX, size)
+    for offset in range(0, size, FRAME_BYTES_MAX):
+        end = min(offset + FRAME_BYTES_MAX, size)
         flags = END_STREAM if is_last and end == size else 0
-        parts += (HEADER.pack(end - at >> 8, end - at & 0xFF, DATA, flags, stream), view[at:end])
+        parts += (HEADER.pack(end - offset >> 8, end - offset & 0xFF, DATA, flags, stream), view[offset:end])
     return b"".join(parts)
 
 
-# -- a reply of gRPC ------------------------------------------------------------------------
+# -- gRPC responses -------------------------------------------------------------------------
 
 _HEAD = [(b":status", b"200"), (b"content-type", b"application/grpc")]
 _OK = pack_headers(_HEAD)
@@ -170,8 +170,8 @@ _REPLY_TAIL = HEADER.pack(len(_DONE) >> 8, len(_DONE) & 0xFF, HEADERS, END_HEADE
 _DATA_HEAD = Struct(">HBBBIBI")
 """A DATA frame's header, and the prefix of the message in it."""
 _TEXT_BYTES_MAX, _TRAILERS_BYTES_MAX = 1_024, 4 * 1_024
-"""What a failure may say: three times as much text at most where it is percent-encoded, and its trailers.
-With 8 KiB of headers or more the client ends the call, or the connection and with it all others."""
+"""Limits on a failure's message (up to three times as long once percent-encoded) and on its trailers.
+Headers of 8 KiB or more make the client end the call, or the connection and all its other calls."""
 
 
 def is_one_message(data: bytes) -> bool:
@@ -181,15 +181,15 @@ def is_one_message(data: bytes) -> bool:
 
 
 def plain(data: bytes | memoryview) -> bytes:
-    """Return the message of ``data``, which is one with its prefix. Raises ``Http2Error``."""
+    """Strip the prefix from one message. Raises ``Http2Error`` if the message is compressed."""
     if data[0]:
         raise Http2Error(Code.INTERNAL_ERROR, "the message is compressed, but no encoding was declared")
     return bytes(data[MESSAGE_PREFIX_BYTES:])
 
 
 def messages(part: bytearray, take: Callable[[memoryview], bytes] = plain) -> Iterator[bytes]:
-    """Take the whole messages from the front of ``part``, one after the other. ``take`` makes what is yielded
-    of the bytes of each, prefix included. Raises ``Http2Error``."""
+    """Remove and yield the complete messages at the front of ``part``. ``take`` converts the bytes of
+    each, prefix included, to the yielded value. Raises ``Http2Error``."""
     while len(part) >= MESSAGE_PREFIX_BYTES:
         end = MESSAGE_PREFIX_BYTES + int.from_bytes(part[1:MESSAGE_PREFIX_BYTES], "big")
         if len(part) < end:
@@ -201,12 +201,12 @@ def messages(part: bytearray, take: Callable[[memoryview], bytes] = plain) -> It
 
 
 def message_prefix(length: int) -> bytes:
-    """Return what stands before a message of so many bytes, which is not compressed."""
+    """Return the prefix of an uncompressed message of ``length`` bytes."""
     return b"\0" + length.to_bytes(4, "big")
 
 
 def reply_head(stream: int, metadata: Iterable[tuple[str, str]] = ()) -> bytes:
-    """Return how a reply that carries a message begins."""
+    """Return the frames of a response's initial headers."""
     more = [(name.encode(), _metadata_value(name, value)) for name, value in metadata]
     if not more:
         return frame(HEADERS, END_HEADERS, stream, _OK)
@@ -214,12 +214,12 @@ def reply_head(stream: int, metadata: Iterable[tuple[str, str]] = ()) -> bytes:
 
 
 def reply_tail(stream: int) -> bytes:
-    """Return how it ends: the call went well."""
+    """Return the trailers frame of a successful call."""
     return frame(HEADERS, END_HEADERS | END_STREAM, stream, _DONE)
 
 
 def whole_reply(stream: int, message: bytes) -> bytes:
-    """Return a reply whose message fits into one DATA frame: the three frames of a call that went well."""
+    """Return all three frames of a successful response whose message fits into one DATA frame."""
     number, length = stream.to_bytes(4, "big"), len(message)
     size = length + MESSAGE_PREFIX_BYTES
     return b"".join(
@@ -256,32 +256,32 @@ def failure(
     *,
     has_begun: bool = False,
 ) -> bytes:
-    """Return the rest of the reply to a call that failed with a gRPC status: its trailers; and, but where it
-    ``has_begun``, what comes before them. Text that is too long is cut, and trailers that are too long are
-    left out."""
+    """Return the frames that fail a call with a gRPC status: the trailers, and also the response headers
+    unless the response ``has_begun``. An overlong message is truncated, and overlong trailers are
+    omitted."""
     text = message.encode()[:_TEXT_BYTES_MAX].decode(errors="ignore")
     fields = [
         *(() if has_begun else _HEAD),
         (b"grpc-status", b"%d" % status),
         (b"grpc-message", _percent_encoded(text)),
     ]
-    room = _TRAILERS_BYTES_MAX
+    bytes_left = _TRAILERS_BYTES_MAX
     for name, value in trailers:
         header = name.encode(), _metadata_value(name, value)
         size = len(header[0]) + len(header[1])
-        if size <= room:
-            room -= size
+        if size <= bytes_left:
+            bytes_left -= size
             fields.append(header)
     return headers(stream, pack_headers(fields), is_last=True)
 
 
 def http_failure(stream: int, status: int) -> bytes:
-    """Return the reply to a request that is no gRPC call at all."""
+    """Return the response to a request that is not a gRPC call."""
     return headers(stream, pack_headers([(b":status", b"%d" % status)]), is_last=True)
 
 
 def _percent_encoded(text: str) -> bytes:
-    """Return a ``grpc-message`` as gRPC has it travel."""
+    """Percent-encode a ``grpc-message``."""
     return b"".join(
         bytes((byte,)) if 0x20 <= byte <= 0x7E and byte != 0x25 else b"%%%02X" % byte
         for byte in text.encode()
@@ -289,7 +289,7 @@ def _percent_encoded(text: str) -> bytes:
 
 
 def percent_decoded(text: str) -> str:
-    """Return what a ``grpc-message`` says. Reads what nobody should have sent as it stands."""
+    """Decode a ``grpc-message``, leaving invalid escapes as they are."""
     if "%" not in text:
         return text
     from urllib.parse import unquote  # a command that succeeds never needs it
@@ -298,7 +298,7 @@ def percent_decoded(text: str) -> str:
 
 
 def metadata_of(name: str, value: str) -> str | bytes:
-    """Return a metadata's value as its receiver has it. Raises ``Http2Error``."""
+    """Decode a metadata value, which is base64 if its name ends in ``-bin``. Raises ``Http2Error``."""
     if not name.endswith("-bin"):
         return value
     try:

@@ -1,4 +1,4 @@
-"""A connection that calls a direct port, in asyncio's loop: ``client`` on a socket."""
+"""The built-in HTTP/2 client (``client``) on an asyncio socket, as used between peers."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from journal.rpc.http2.sealed import Sealed
 from journal.rpc.http2.tunnel import Tunnel
 
 UNWRITTEN_BYTES = 16 * 1024
-"""While the kernel has not taken so much of what was sent, the connection is not ready for more."""
+"""High-water mark of the transport's write buffer; above it the connection is not ready for more."""
 UNSENT_BYTES = 32 * 1024
-"""What the kernel may hold beyond the bytes in flight. By default, heartbeats wait behind megabytes."""
+"""Limit on unsent bytes in the kernel. With the default, heartbeats queue behind megabytes."""
 _TCP_NOTSENT_LOWAT = getattr(socket, "TCP_NOTSENT_LOWAT", 25)  # conda-forge's Python lacks Linux's number
 
 
 class Dialed(asyncio.Protocol):
-    """See the module. Everything is called in the loop."""
+    """An outgoing connection. All methods must be called in its event loop."""
 
     def __init__(self) -> None:
         self.caller = Caller(self._write, self._close_for)
@@ -31,7 +31,7 @@ class Dialed(asyncio.Protocol):
         self._is_paused = False
         self._why = ""
         self.trouble: Exception | None = None
-        """What has ended the connection."""
+        """The error that closed the connection, if any."""
 
     @classmethod
     async def to(cls, host: str, port: int) -> Dialed:
@@ -42,25 +42,25 @@ class Dialed(asyncio.Protocol):
 
     @classmethod
     async def through(cls, tunnel: Tunnel, endpoint: str) -> Dialed:
-        """Connect by TLS. Raises ``OSError``, ``SpeaksPlain`` or ``NotTrusted``."""
+        """Connect over TLS. Raises ``OSError``, ``SpeaksPlain`` or ``NotTrusted``."""
         loop = asyncio.get_running_loop()
-        shaken: asyncio.Future[None] = loop.create_future()
+        handshake: asyncio.Future[None] = loop.create_future()
 
         def settle(error: Exception | None) -> None:
-            if shaken.done():
+            if handshake.done():
                 return
             if error is None:
-                shaken.set_result(None)
+                handshake.set_result(None)
             else:
-                shaken.set_exception(error)
-                shaken.exception()  # so that nobody misses it where the dial was given up
+                handshake.set_exception(error)
+                handshake.exception()  # or asyncio logs it if the dial was cancelled
 
         dialed = cls()
         host, port = host_of(endpoint), int(endpoint.rpartition(":")[2])
         transport, _ = await loop.create_connection(lambda: Sealed(tunnel, dialed, settle), host, port)
         address = (transport.get_extra_info("peername") or ("",))[0]  # None after a reset
         try:
-            await shaken
+            await handshake
         except OSError:
             tunnel.check_answered(address)
             raise
@@ -71,17 +71,17 @@ class Dialed(asyncio.Protocol):
 
     @property
     def certificate(self) -> dict[str, Any] | None:
-        """What the other side has shown by TLS."""
+        """The remote end's TLS certificate, if any."""
         tls = self._transport.get_extra_info("ssl_object") if self._transport is not None else None
         return tls.getpeercert() if tls is not None else None
 
     @property
     def is_ready(self) -> bool:
-        """Whether all that was sent is on its way."""
+        """True if neither the write buffer nor flow control is holding data back."""
         return not self._is_paused and not self.caller.has_unsent
 
     def close(self) -> None:
-        """End the connection, and with it all calls."""
+        """Abort the connection, which fails all its calls."""
         if self._transport is not None:
             self._transport.abort()
 

@@ -1,4 +1,4 @@
-"""A connection that calls a node, under trio: ``client`` on a socket, with no thread in between."""
+"""The built-in HTTP/2 client (``client``) on a socket under trio, with no helper thread."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ if TYPE_CHECKING:
 
 _READ_BYTES = 256 * 1024
 _SEALED_BYTES = 64 * 1024
-"""The same by TLS."""
+"""The read size over TLS."""
 
 _log = logging.getLogger("journal.client")
 
 
 class Socket:
-    """One connection. ``open`` it. It ends by itself when the other side is gone, or ``close`` ends it."""
+    """An outgoing connection, created by ``open``. It lasts until ``close`` or until the remote end goes."""
 
     def __init__(
         self, connected: socket.socket, lost: Callable[[Socket], None], tunnel: Tunnel | None = None
@@ -41,7 +41,7 @@ class Socket:
         self._settled = trio.Event()
         self.is_closed = False
         self.has_room: Callable[[], object] = lambda: None
-        """Called when there is room for another call."""
+        """Called when another call can be started."""
         self.waited_for_link: Callable[[float], None] = lambda _seconds: None
         """Called with the time that it took for more of a frame to arrive."""
         self.caller = Caller(self._write if tunnel is None else self._seal, self._close_for)
@@ -57,7 +57,7 @@ class Socket:
         reached: trio.Event | None = None,
         advanced: Callable[[], None] = lambda: None,
     ) -> Socket:
-        """Connect, and wait until the other side has shown that it speaks HTTP/2; through ``tunnel`` by TLS.
+        """Connect, over TLS if ``tunnel`` is given, and wait for the server's SETTINGS.
 
         ``reached`` is set when TCP has connected. ``advanced`` is called whenever bytes of the handshake
         arrive. Raises ``OSError``, and what ``tunnel`` raises.
@@ -88,7 +88,7 @@ class Socket:
         return opened
 
     def close(self) -> None:
-        """End the connection: soon its calls fail. Idempotent."""
+        """Close the connection; its calls fail soon after. Idempotent."""
         if not self.is_closed:
             self.is_closed = True
             self._unwritten.clear()
@@ -96,7 +96,7 @@ class Socket:
             self._socket.close()
 
     def retire(self) -> None:
-        """End the connection once the calls on it have ended; none are to be added."""
+        """Close the connection once its open calls have ended. No new calls may be started."""
         self._is_retired = True
         self._close_if_idle()
 
@@ -121,7 +121,7 @@ class Socket:
                 await trio.lowlevel.wait_readable(self._socket)
                 try:
                     data = self._socket.recv(_READ_BYTES if tunnel is None else _SEALED_BYTES)
-                except BlockingIOError:  # woken for nothing
+                except BlockingIOError:  # spurious wake-up
                     continue
                 if not data:
                     break
@@ -149,11 +149,11 @@ class Socket:
             self.caller.lost(f"the connection was lost{f' ({self._why})' if self._why else ''}")
 
     def _unsealed(self, tunnel: Tunnel, data: bytes) -> bytes:
-        """Return what came by TLS. Raises as ``Tunnel.received``."""
+        """Decrypt received bytes. Raises what ``Tunnel.received`` raises."""
         was_open = tunnel.is_open
         try:
             return tunnel.received(data)
-        finally:  # whoever is not trusted is told so
+        finally:  # also on failure, so that an untrusted server gets the TLS alert
             if unsent := tunnel.unsent:
                 self._write(unsent)
             if tunnel.is_open and not was_open:
@@ -184,16 +184,16 @@ class Socket:
 
     async def _write_on(self) -> None:
         try:
-            while self._unwritten:  # none is left where the socket was closed
+            while self._unwritten:  # ``close`` empties it
                 await trio.lowlevel.wait_writable(self._socket)
-                with suppress(BlockingIOError):  # woken for nothing
+                with suppress(BlockingIOError):  # spurious wake-up
                     del self._unwritten[: self._socket.send(self._unwritten)]
         except (OSError, trio.ClosedResourceError) as error:
             self._close_for(str(error))
 
 
 def _address_of(connected: trio.socket.SocketType) -> str:
-    """Return the IP address at the other end; empty where that has gone."""
+    """Return the remote IP address, or an empty string if the socket is disconnected."""
     try:
         return str(connected.getpeername()[0])
     except OSError:

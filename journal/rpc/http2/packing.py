@@ -1,7 +1,7 @@
-"""Messages that a client has packed: gzip and deflate, as gRPC's own server takes them.
+"""Decompression of request messages: gzip and deflate, as grpcio's server accepts.
 
-A message of a few kilobytes may unpack to gigabytes, and a thousand of them may come in one read. So none
-becomes larger than a message may be, and each turn of the loop unpacks one.
+A message of a few kilobytes may expand to gigabytes, and a thousand of them may arrive in one read. So the
+output is capped at the message size limit, and each loop iteration decompresses only one message.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from journal.rpc.http2.frames import MESSAGE_PREFIX_BYTES
 PLAIN = "identity"
 _WINDOW_BITS = {"deflate": zlib.MAX_WBITS, "gzip": 16 + zlib.MAX_WBITS}
 ENCODINGS = (PLAIN, *_WINDOW_BITS)
-"""What ``grpc-encoding`` may be."""
+"""The supported values of ``grpc-encoding``."""
 _RESOURCE_EXHAUSTED, _INTERNAL = 8, 13
-"""Statuses of gRPC."""
+"""gRPC status codes."""
 
 
 class NotUnpacked(Exception):
-    """Why a message cannot be read, and the status of gRPC for that."""
+    """A message cannot be decompressed; ``status`` is the gRPC status to respond with."""
 
     def __init__(self, status: int, why: str) -> None:
         super().__init__(why)
@@ -31,7 +31,7 @@ class NotUnpacked(Exception):
 
 
 def unpacked(encoding: str, data: bytes | memoryview, bytes_max: int) -> bytes:
-    """Return the message that was packed as ``data``. Raises ``NotUnpacked``."""
+    """Decompress ``data`` to at most ``bytes_max`` bytes. Raises ``NotUnpacked``."""
     if encoding not in _WINDOW_BITS:
         raise NotUnpacked(_INTERNAL, "a message is marked as compressed, but the call has no grpc-encoding")
     if not data:
@@ -50,7 +50,7 @@ def unpacked(encoding: str, data: bytes | memoryview, bytes_max: int) -> bytes:
 
 
 class Unpacker:
-    """Unpacks the messages of all connections, in order, one in each turn of the loop."""
+    """Decompresses the messages of all connections, in order, one per loop iteration."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, bytes_max: int) -> None:
         self._loop = loop
@@ -59,8 +59,8 @@ class Unpacker:
         self._is_due = False
 
     def unpack(self, call: Call, data: bytes, done: Callable[[bytes], None]) -> None:
-        """Call ``done`` with the message of ``data``, which has its prefix. Where it has none the call fails.
-        Nothing is called where nobody waits any more."""
+        """Decompress ``data``, a message with its prefix, and pass the result to ``done``. Invalid data
+        fails the call. ``done`` is not called if the call is over."""
         self._waiting.append((call, data, done))
         self._go_on()
 

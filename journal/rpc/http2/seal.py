@@ -1,19 +1,19 @@
-"""TLS as bytes in and bytes out. No I/O."""
+"""TLS on memory buffers. No I/O."""
 
 from __future__ import annotations
 
 import ssl
 
 RECORD_BYTES = 16 * 1024
-"""The most that one record of TLS holds. OpenSSL is asked for no more at a time: Python makes room for all of
-it anew each time."""
+"""The largest TLS record payload. Reads ask for no more, because Python allocates the full requested
+size for each read."""
 
 
 class Seal:
-    """One end of a connection. Send ``unsent`` whenever something was done here."""
+    """One end of a TLS session. After each operation, send ``unsent`` to the remote end."""
 
     def __init__(self, context: ssl.SSLContext, server_hostname: str | None = None) -> None:
-        """``server_hostname``: whom to expect; None: this is the end that is called."""
+        """``server_hostname`` is the name expected in the server's certificate; None on the server side."""
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self.tls = context.wrap_bio(
             self._incoming,
@@ -22,36 +22,36 @@ class Seal:
             server_hostname=server_hostname,
         )
         self.is_open = False
-        """Whether each side knows who the other one is."""
+        """True once the handshake has completed."""
 
     def received(self, data: bytes) -> bytes:
-        """Take what came; return what it says. Raises ``ssl.SSLError``."""
+        """Process received bytes and return the decrypted plaintext. Raises ``ssl.SSLError``."""
         self._incoming.write(data)
-        said: list[bytes] = []
+        plaintext: list[bytes] = []
         try:
             if not self.is_open:
                 self.tls.do_handshake()
                 self.is_open = True
-            while self._incoming.pending:  # OpenSSL takes a record at a time, and each is read whole
+            while self._incoming.pending:  # OpenSSL consumes one record at a time, and each is read whole
                 part = self.tls.read(RECORD_BYTES)
                 if not part:
-                    break  # it takes leave
-                said.append(part)
+                    break  # close_notify
+                plaintext.append(part)
         except ssl.SSLWantReadError:
-            pass  # for the rest of a record
-        return said[0] if len(said) == 1 else b"".join(said)
+            pass  # the rest of the record has not arrived
+        return plaintext[0] if len(plaintext) == 1 else b"".join(plaintext)
 
     def seal(self, data: bytes | bytearray | memoryview) -> bytes:
-        """Return what to send to say ``data``."""
-        at = self.tls.write(data)
-        if at < len(data):
+        """Encrypt ``data`` and return the bytes to send."""
+        written = self.tls.write(data)
+        if written < len(data):
             with memoryview(data) as view:
-                while at < len(view):
-                    at += self.tls.write(view[at:])
+                while written < len(view):
+                    written += self.tls.write(view[written:])
         return self._outgoing.read()
 
     def leave(self) -> None:
-        """Say that nothing more will come."""
+        """Queue a close_notify alert."""
         try:
             self.tls.unwrap()
         except ssl.SSLError:

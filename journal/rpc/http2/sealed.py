@@ -1,7 +1,7 @@
-"""A connection by TLS, in asyncio's loop: what speaks on it sees a transport like any other.
+"""TLS as an asyncio transport: the protocol on top of it sees an ordinary transport.
 
-asyncio has the same, at three times the cost of a small message, and gives up on who is refused without a
-word. Here whoever is not trusted gets TLS's own alert that says why.
+asyncio's own TLS costs three times as much per small message, and closes a rejected connection without
+an alert. Here an untrusted remote end receives the TLS alert that gives the reason.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from journal.errors import JournalError
 from journal.rpc.http2.seal import Seal
 
 LAST_WORDS_S = 1.0
-"""How long the other side may take to read why it is refused."""
+"""Time allowed for a rejected remote end to read the alert."""
 
 Turn = Callable[[Callable[[], None]], None]
-"""Has something done: at once, or later."""
+"""Runs a handshake step, at once or later."""
 
 
 class Sealed(asyncio.Protocol, asyncio.Transport):
-    """Stands between a socket's transport and who speaks on it."""
+    """The TLS layer between a socket's transport and an application protocol."""
 
     def __init__(
         self,
@@ -31,8 +31,8 @@ class Sealed(asyncio.Protocol, asyncio.Transport):
         shaken: Callable[[Exception | None], None],
         turn: Turn = lambda step: step(),
     ) -> None:
-        """``speaker`` gets its connection once both sides know who the other one is. ``shaken`` is called
-        before that, or with what keeps them from it. ``turn``: has each step of the handshake done."""
+        """``speaker`` is the application protocol, connected once the handshake completes. ``shaken`` is
+        called just before with None, or with the handshake's error. ``turn`` schedules handshake steps."""
         super().__init__()
         self._seal = seal
         self._speaker = speaker
@@ -52,7 +52,7 @@ class Sealed(asyncio.Protocol, asyncio.Transport):
         if self._has_begun:
             self._take(data)
         elif self._transport is not None:
-            self._transport.pause_reading()  # a step of it at a time
+            self._transport.pause_reading()  # one handshake step at a time
             self._turn(partial(self._shake, data))
 
     def _shake(self, data: bytes) -> None:
@@ -67,13 +67,13 @@ class Sealed(asyncio.Protocol, asyncio.Transport):
             return
         seal = self._seal
         try:
-            said = seal.received(data)
+            plaintext = seal.received(data)
         except (OSError, JournalError) as error:
             self._give_up(error)
             return
-        if self._has_begun and said:  # what TLS itself may have to answer goes with the next write
+        if self._has_begun and plaintext:  # any TLS-level response goes out with the next write
             if not self._transport.is_closing():
-                self._speaker.data_received(said)
+                self._speaker.data_received(plaintext)
             return
         if unsent := seal.unsent:
             self._transport.write(unsent)
@@ -81,15 +81,15 @@ class Sealed(asyncio.Protocol, asyncio.Transport):
             self._tell(None)
             self._has_begun = True
             self._speaker.connection_made(self)
-        if said and not self._transport.is_closing():
-            self._speaker.data_received(said)
+        if plaintext and not self._transport.is_closing():
+            self._speaker.data_received(plaintext)
 
     def _give_up(self, error: Exception) -> None:
-        """Send the alert that says why. Who closes while more comes in may take back what was sent: so the
-        other side is to close, if it does so in time."""
+        """Send the alert that gives the reason. Closing a socket with unread input may discard sent data,
+        so give the remote end time to close first."""
         assert self._transport is not None
         self._has_failed = True
-        if self._has_begun:  # it was the other side that gave up
+        if self._has_begun:  # the remote end aborted the session
             self._trouble = error
             self._transport.abort()
             return
@@ -120,7 +120,7 @@ class Sealed(asyncio.Protocol, asyncio.Transport):
         if self._has_begun:
             self._speaker.resume_writing()
 
-    # -- the speaker's side -----------------------------------------------------------------------
+    # -- the application protocol's side ----------------------------------------------------------
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         if name == "ssl_object":

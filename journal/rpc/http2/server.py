@@ -1,9 +1,8 @@
-"""One client's connection to a node: HTTP/2 from its side, calls and replies from ours.
+"""The server side of a built-in HTTP/2 connection, which turns frames into calls and responses into frames.
 
-It takes apart what comes and hands each whole request to its ``Acceptor``; the replies that are ready in one
-turn of the loop are written together. Memory is bounded: calls and what has come of them by the acceptor,
-which counts them over all connections, replies by hanging up on who does not read them, and the rest by what
-HTTP/2 lets a client send.
+It hands each complete request to its ``Acceptor``, and writes the responses of one loop iteration together.
+Memory is bounded: the acceptor limits calls and buffered requests across all connections, clients that do not
+read their responses are disconnected, and HTTP/2 flow control bounds the rest.
 """
 
 from __future__ import annotations
@@ -23,22 +22,22 @@ from journal.security.credentials import caller_of
 from journal.security.policy import NOBODY
 
 RECEIVE_WINDOW_BYTES = 16 * 1024 * 1024
-"""What a client may send ahead of what was read, on a whole connection."""
+"""The receive window of a whole connection."""
 PREFACE_S = 10.0
-"""Within so long a client must have said that it speaks HTTP/2."""
+"""Time limit for a client to send its preface and SETTINGS."""
 LAST_WORDS_S = 1.0
-"""How long a client may take to read what it is told when its connection is ended."""
+"""Time allowed for a client to read the final frames when its connection is closed."""
 LEAVE_S = 10.0
-"""How long calls may go on that are open when a client is told to go on by another connection."""
+"""Grace period for open calls after a GOAWAY that asks the client to reconnect."""
 _INVALID_ARGUMENT, _DEADLINE_EXCEEDED, _RESOURCE_EXHAUSTED, _INTERNAL, _UNAVAILABLE = 3, 4, 8, 13, 14
-"""Statuses of gRPC."""
+"""gRPC status codes."""
 _HTTP_METHOD_NOT_ALLOWED, _HTTP_NOT_GRPC = 405, 415
 _UNREAD_BYTES = 256 * 1024
-"""While so much of the replies waits for the client to read, no further requests are read from it."""
+"""Backpressure: no requests are read from a client while this many response bytes are unread."""
 
 
 class _Unsent:
-    """The rest of a message that the client's windows have no room for."""
+    """A response message blocked by flow control, and the offset up to which it has been sent."""
 
     __slots__ = ("at", "call", "data", "is_last")
 
@@ -50,7 +49,7 @@ class _Unsent:
 
 
 class Connection(End, asyncio.Protocol):
-    """See the module. Everything is called in the loop."""
+    """One client's connection to this node. All methods must be called in its event loop."""
 
     receive_window_bytes = RECEIVE_WINDOW_BYTES
 
@@ -64,34 +63,34 @@ class Connection(End, asyncio.Protocol):
         self._out: list[bytes] = []
         self._is_flush_due = False
         self._unsent: dict[int, _Unsent] = {}
-        self._unsent_replies = 0  # of these, whose calls are over
-        self._unsent_bytes = 0  # of these replies
+        self._unsent_replies = 0  # entries of _unsent that are unary responses, whose calls are over
+        self._unsent_bytes = 0  # their total size
         self.stream_bytes = 0
-        """Bytes of streams that wait: of replies for the client to open a window, of requests to be taken."""
-        self._refused: set[int] = set()  # streams whose requests had not begun, and may still come
-        self._unfinished: set[int] = set()  # calls, when ``end_unfinished`` was called
+        """Buffered stream bytes: responses blocked by flow control, and requests not yet consumed."""
+        self._refused: set[int] = set()  # streams answered before their request body, which may still come
+        self._unfinished: set[int] = set()  # streams with incomplete requests at the last ``end_unfinished``
         self._is_paused = self._is_leaving = False
         self._timer: asyncio.TimerHandle | None = None
         self.caller = NOBODY
-        """Who has made this connection."""
+        """The client's address and identity."""
         self.trusted_until = math.inf
-        """When the client's certificate ends, in seconds since 1970."""
+        """Expiry of the client's certificate, as Unix time."""
         self.done: asyncio.Future[None] = loop.create_future()
         """Done when the connection has ended."""
 
     @property
     def unread_bytes(self) -> int:
-        """Bytes of replies that wait for the client to read; of a stream only what is on its way already
-        (``stream_bytes``)."""
+        """Response bytes that the client has not read. Stream messages blocked by flow control are counted
+        in ``stream_bytes`` instead."""
         return self._unsent_bytes + (self._transport.get_write_buffer_size() if self._transport else 0)
 
     @property
     def unflushed_bytes(self) -> int:
-        """Bytes that were written in this turn of the loop, and are not ``unread_bytes`` yet."""
+        """Bytes written in this loop iteration, which are not yet in ``unread_bytes``."""
         return sum(map(len, self._out))
 
     def end_unfinished(self) -> None:
-        """Fail the calls whose requests were incomplete at the last call of this, and still are."""
+        """Fail the calls whose requests were incomplete at the previous check and still are."""
         unfinished = {
             call.stream
             for call in self._calls.values()
@@ -102,8 +101,8 @@ class Connection(End, asyncio.Protocol):
         self._unfinished = unfinished
 
     def check_alive(self) -> None:
-        """Ping a client that has calls open and has been silent since the last call of this; end one that has
-        not answered since. The kernel notices a vanished host sooner, but not one behind a proxy."""
+        """Ping a client that has open calls and has been silent since the previous check; disconnect it if
+        it is still silent at the next. TCP keepalive detects a dead host sooner, but not behind a proxy."""
         self._silent_checks = self._silent_checks + 1 if self._calls else 0
         if self._silent_checks == 2:
             self._write(frames.frame(frames.PING, 0, 0, bytes(8)))
@@ -124,7 +123,7 @@ class Connection(End, asyncio.Protocol):
 
     @property
     def peer_name(self) -> Any:
-        """The client's address, None where it has gone."""
+        """The client's address, or None once disconnected."""
         return self._transport.get_extra_info("peername") if self._transport is not None else None
 
     # -- asyncio's side -----------------------------------------------------------------------
@@ -140,7 +139,7 @@ class Connection(End, asyncio.Protocol):
             return
         self._transport.set_write_buffer_limits(high=_UNREAD_BYTES)
         notice_silence(self._transport.get_extra_info("socket"))
-        self._out.append(  # it goes out once the client has shown that it speaks HTTP/2
+        self._out.append(  # flushed once the client's preface has arrived
             frames.settings(
                 {
                     frames.MAX_CONCURRENT_STREAMS: self._acceptor.streams_max,
@@ -180,7 +179,7 @@ class Connection(End, asyncio.Protocol):
             _make_room(call)
 
     def eof_received(self) -> bool:
-        return False  # a client that has gone waits for nothing
+        return False  # treat a half-close as a disconnect
 
     def _begin(self, data: bytes) -> int:
         preface = frames.PREFACE
@@ -206,18 +205,18 @@ class Connection(End, asyncio.Protocol):
             raise Http2Error(Code.STREAM_CLOSED, "data after the end of a request")
         data = frames.unpadded(flags, payload)
         if len(data) < len(payload) and call.receive is None and not flags & frames.END_STREAM:
-            # The window has room for the largest message, but not for padding between its parts.
+            # The window fits the largest message, but not padding between its parts, so refund that.
             self._write(frames.window_update(stream, len(payload) - len(data)))
         self._take_request(call, data, len(payload), is_last=bool(flags & frames.END_STREAM))
 
     def _take_request(self, call: Call, data: bytes, size: int, *, is_last: bool) -> None:
-        """Take more of a request, which had ``size`` as it came."""
+        """Handle more of a request's body. ``size`` is its length including padding."""
         call.is_complete = is_last
         call.has_come = True
         if call.receive is not None:
             self._take_stream(call, call.receive, data, size, is_last=is_last)
         elif call.is_served:
-            if data:  # too late to say that nothing came of it
+            if data:  # the first message is being served, so the status must not imply that it had no effect
                 call.abandon(_INTERNAL, "expected one message, got a second")
         elif call.part is None and (is_last or frames.is_one_message(data)):
             self._serve(call, data)
@@ -225,7 +224,7 @@ class Connection(End, asyncio.Protocol):
             self._collect(call, data)
 
     def _collect(self, call: Call, data: bytes) -> None:
-        """Keep a part of a request that comes in several frames."""
+        """Buffer part of a request that spans several frames."""
         part = call.part = bytearray() if call.part is None else call.part
         part += data
         if not self.hold(call, len(data)):
@@ -241,9 +240,9 @@ class Connection(End, asyncio.Protocol):
     def _take_stream(
         self, call: Call, receive: Callable[[bytes], None], data: bytes, size: int, *, is_last: bool
     ) -> None:
-        """Hand on the messages of a stream, each when it is whole."""
+        """Deliver each complete message of a streamed request."""
         call.received += size
-        # Those of peers are not counted: what clients leave unread is not to be in their way.
+        # Peers' streams are not counted, so that data left unread by clients cannot get them failed.
         if call.is_paced and not self.hold(call, len(data)):
             return
         try:
@@ -282,7 +281,7 @@ class Connection(End, asyncio.Protocol):
             self._open_window(call)
 
     def _open_window(self, call: Call) -> None:
-        """Let the client send more of a stream, once half of its window is read and taken."""
+        """Send a window update once half of the stream's window has been consumed."""
         untaken = call.held - len(call.part or b"") if call.is_paced else 0
         more = call.received - untaken
         if more > self._wanted // 2:
@@ -300,13 +299,13 @@ class Connection(End, asyncio.Protocol):
         return not call.is_over
 
     def _let_go(self, call: Call) -> None:
-        """Forget what was kept of a request."""
+        """Release a request's buffered bytes."""
         call.part = None
         if call.held:
             self.hold(call, -call.held)
 
     def _serve(self, call: Call, data: bytes) -> None:
-        """Serve a call whose request is there: one message with its prefix. Its end may still come."""
+        """Serve a request, which must be one message with its prefix. END_STREAM may still follow."""
         call.is_served = True
         length = len(data) - MESSAGE_PREFIX_BYTES
         if not frames.is_one_message(data):
@@ -319,28 +318,28 @@ class Connection(End, asyncio.Protocol):
             self._acceptor.unpack(call, data)
 
     def _refuse_size(self, call: Call, length: int) -> None:
-        most = self._acceptor.request_bytes_max
-        why = f"the message has {length} bytes, more than the {most} that are allowed"
+        limit = self._acceptor.request_bytes_max
+        why = f"the message has {length} bytes, more than the {limit} that are allowed"
         call.abandon(_RESOURCE_EXHAUSTED, why)
 
     # -- headers ----------------------------------------------------------------------------------
 
     def _take_block(self, stream: int, flags: int, block: bytes) -> None:
-        head: Head = self._head(block)  # whatever stream it is of: the table must stay in step
+        head: Head = self._head(block)  # decode it for any stream, to keep the HPACK table in sync
         call = self._calls.get(stream)
-        if call is not None:  # trailers, which say nothing to us
+        if call is not None:  # request trailers, whose content is ignored
             if not flags & frames.END_STREAM or call.is_complete:
                 raise Http2Error(Code.PROTOCOL_ERROR, "headers in the middle of a request, or after it")
             self._take_request(call, b"", 0, is_last=True)
             return
-        if stream <= self._last_stream and stream & 1:  # of a call that is over
+        if stream <= self._last_stream and stream & 1:  # trailers of a finished call
             self._take_refused(stream, is_last=True)
             return
         if not stream & 1:
             raise Http2Error(Code.PROTOCOL_ERROR, f"a client may not open stream {stream}")
         self._last_stream = stream
         if self._is_leaving:
-            return  # the client knows that it is not served
+            return  # the GOAWAY has told the client that this stream is not served
         if self._is_full:
             self._write(frames.reset(stream, Code.REFUSED_STREAM))
             return
@@ -357,7 +356,7 @@ class Connection(End, asyncio.Protocol):
 
     @property
     def _is_full(self) -> bool:
-        """Whether as many calls are open as may be; those whose reply is not out yet count."""
+        """True if the limit on open calls is reached, counting those whose response is still blocked."""
         return len(self._calls) + self._unsent_replies >= self._acceptor.streams_max
 
     def _head_of(self, headers: list[Header]) -> Head:
@@ -378,16 +377,16 @@ class Connection(End, asyncio.Protocol):
             return Head(None, _HTTP_NOT_GRPC, "")
         return Head(self._acceptor.route(path, metadata), 0, metadata.get("grpc-encoding", ""))
 
-    # -- what else a client says ----------------------------------------------------------------------
+    # -- other frames ---------------------------------------------------------------------------------
 
     def _has_settled(self) -> None:
         self._stop_timer()
 
     def _take_setting(self, setting: int, value: int) -> None:
-        pass  # nothing else that a client may set changes anything here
+        pass  # no other client setting affects this server
 
     def _take_goaway(self, payload: bytes) -> None:
-        pass  # a client that opens no further calls
+        pass  # the client will just open no more calls
 
     def _take_window(self, stream: int, more: int) -> None:
         unsent = self._unsent.get(stream)
@@ -409,7 +408,7 @@ class Connection(End, asyncio.Protocol):
         self._forget(stream)
 
     def _keep(self, unsent: _Unsent) -> None:
-        """Have a message wait for a window."""
+        """Buffer a message until the window opens."""
         self._unsent[unsent.call.stream] = unsent
         if unsent.is_last:
             self._unsent_replies += 1
@@ -419,7 +418,7 @@ class Connection(End, asyncio.Protocol):
             self._acceptor.stream_waits(len(unsent.data))
 
     def _forget(self, stream: int) -> None:
-        """Nothing of a call waits for a window any more."""
+        """Discard a stream's buffered message, if any."""
         unsent = self._unsent.pop(stream, None)
         if unsent is None:
             return
@@ -431,7 +430,7 @@ class Connection(End, asyncio.Protocol):
             self._acceptor.stream_waits(-len(unsent.data))
 
     def _drop(self, call: Call) -> None:
-        """Nobody waits for a call's reply any more."""
+        """End a call that the client has abandoned."""
         self._finish(call)
         call.leave()
         if call.gone is not None:
@@ -514,7 +513,7 @@ class Connection(End, asyncio.Protocol):
         self._want_no_more(call)
 
     def _want_no_more(self, call: Call) -> None:
-        """Its reply is written: the rest of its request, if there is any, would be read for nothing."""
+        """After the response is written, stop the client from sending the rest of its request."""
         if call.is_complete:
             return
         if call.has_come:
@@ -523,16 +522,16 @@ class Connection(End, asyncio.Protocol):
             self._refuse(call.stream)
 
     def _refuse(self, stream: int) -> None:
-        """A reply is written before any of its request came. Most requests are small and on their way, and
-        curl takes a reset that meets one for a failure: so only who then sends more is reset."""
+        """Note a stream answered before its request body arrived. Most bodies are small and already in
+        flight, and curl reports a reset that crosses one as a failure. So reset only if more follows."""
         if len(self._refused) >= self._acceptor.streams_max:
             self._write(frames.reset(self._refused.pop(), Code.NO_ERROR))
         self._refused.add(stream)
 
     def _take_refused(self, stream: int, *, is_last: bool) -> None:
-        """Some of a request has come whose call is over.
+        """Handle request frames of a call that is over.
 
-        curl 7.88 notices that its last frame has closed a stream only when it next reads something: a ping.
+        curl 7.88 notices that its last frame has closed a stream only on its next read, so send it a ping.
         """
         if stream in self._refused:
             self._refused.discard(stream)
@@ -540,7 +539,7 @@ class Connection(End, asyncio.Protocol):
             self._write(ping if is_last else frames.reset(stream, Code.NO_ERROR))
 
     def _send_on(self) -> None:
-        """Send of the replies that wait what the windows have room for, the oldest first."""
+        """Send as much of the blocked responses as the windows allow, oldest first."""
         for unsent in list(self._unsent.values()):
             if self._window <= 0:
                 return
@@ -551,7 +550,7 @@ class Connection(End, asyncio.Protocol):
             self._forget(unsent.call.stream)
 
     def _send_part(self, unsent: _Unsent) -> bool:
-        """Send of a message what the windows have room for; return whether that was the rest of it."""
+        """Send as much of a message as the windows allow; return whether it is now fully sent."""
         data, stream = unsent.data, unsent.call.stream
         while unsent.at < len(data):
             room = min(self._window, self._stream_window + unsent.call.credit, frames.FRAME_BYTES_MAX)
@@ -581,29 +580,29 @@ class Connection(End, asyncio.Protocol):
         if self._transport is not None and out and not self._transport.is_closing():
             self._transport.write(out[0] if len(out) == 1 else b"".join(out))
 
-    # -- the end ------------------------------------------------------------------------------------
+    # -- closing ------------------------------------------------------------------------------------
 
     def abort(self) -> None:
-        """End at once; what is in flight gets no answer."""
+        """Close at once; calls in flight get no response."""
         self._is_closing = True
         self._drop_all()
         if self._transport is not None:
             self._transport.abort()
 
     def close(self) -> None:
-        """Say that no more calls are taken, let out what was answered, and end."""
+        """Send GOAWAY, flush the pending responses, and close."""
         if not self._is_closing:
             self._hang_up(Code.NO_ERROR, "the node is stopping")
 
     def evict(self, why: str) -> None:
-        """Say why, and release the socket now, whether or not the client reads that."""
+        """Send GOAWAY with the reason and release the socket now, whether or not the client reads it."""
         if not self._is_closing:
             self._hang_up(Code.NO_ERROR, why)
         self.abort()
 
     def leave(self, why: str) -> None:
-        """Have the client go on by another connection: it is told to make no further calls by this one, and
-        hangs up once those that it has made are over. If this end did, it might take back what it sent."""
+        """Ask the client to reconnect: send GOAWAY, and let it close once its open calls have ended.
+        Closing from this end could discard data already sent, so that happens only after ``LEAVE_S``."""
         if not (self._is_closing or self._is_leaving):
             self._is_leaving = True
             self._write(frames.goaway(self._last_stream, Code.NO_ERROR, why))
@@ -611,7 +610,7 @@ class Connection(End, asyncio.Protocol):
             self._timer = self._loop.call_later(LEAVE_S, self.dismiss, _UNAVAILABLE, why)
 
     def dismiss(self, status: int, why: str, trailers: Iterable[tuple[str, str | bytes]] = ()) -> None:
-        """End all calls with a status of gRPC, and the connection."""
+        """Fail all calls with a gRPC status and close the connection."""
         for call in list(self._calls.values()):
             call.abandon(status, why, trailers)
         if not self._is_closing:
@@ -628,7 +627,7 @@ class Connection(End, asyncio.Protocol):
 
 
 def _length_of(part: bytearray) -> int:
-    """Return what the prefix at the front of ``part`` says of its message."""
+    """Return the message length from the prefix at the front of ``part``."""
     return int.from_bytes(part[1:MESSAGE_PREFIX_BYTES], "big")
 
 

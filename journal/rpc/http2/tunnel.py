@@ -1,6 +1,6 @@
-"""TLS at the end of a connection that calls: bytes in, bytes out. No I/O.
+"""The client side of TLS to a node, on memory buffers. No I/O.
 
-A node of an earlier version knows no TLS. It shows that by its first byte, or hangs up at ours.
+A node of an earlier version has no TLS. It reveals that by its first byte, or by closing at our ClientHello.
 """
 
 from __future__ import annotations
@@ -15,18 +15,18 @@ from journal.security.credentials import Credentials, CredentialsUnusable, host_
 from journal.security.identity import Role
 
 _ALERT, _HANDSHAKE = 0x15, 0x16
-"""What a record of TLS begins with that may be the first."""
+"""The record types with which a TLS server's response can begin."""
 _HOSTNAME_MISMATCH = 62
 """OpenSSL's X509_V_ERR_HOSTNAME_MISMATCH."""
 _ABOUT_CERTIFICATES = ("CERTIFICATE", "UNKNOWN_CA", "ACCESS_DENIED")
-"""What the names of those alerts have that say: not you."""
+"""Substrings of the names of the alerts that reject our certificate."""
 
 
 class SpeaksPlain(Exception):
-    """Whoever is there answers no TLS."""
+    """The server did not respond with TLS."""
 
     def __init__(self, address: str, is_sure: bool) -> None:
-        """``address``: where that is, of IP. ``is_sure``: it said something else; else it only hung up."""
+        """``address``: its IP address. ``is_sure``: it sent non-TLS bytes, rather than just closing."""
         super().__init__(
             "it has no TLS" if is_sure else "it closed the connection at the start of the TLS handshake"
         )
@@ -34,10 +34,10 @@ class SpeaksPlain(Exception):
         self.is_sure = is_sure
 
     def check_allowed(self, access: Access, endpoint: str) -> None:
-        """Return where it may be spoken to all the same. Raises ``NotTrusted`` or ``NotSent``."""
+        """Raise ``NotTrusted`` or ``NotSent`` unless falling back to plaintext is allowed."""
         if access.may_be_plain(self.address):
             return
-        if not self.is_sure:  # a node that ends does so, too
+        if not self.is_sure:  # a node that is shutting down also closes
             raise NotSent(f"{endpoint}: {self}, as nodes without TLS do")
         raise NotTrusted(
             f"{endpoint}: the node there has no TLS, which --tls {access.tls} refuses. Give it an identity,"
@@ -46,10 +46,10 @@ class SpeaksPlain(Exception):
 
 
 class Tunnel(Seal):
-    """To one node."""
+    """A client's TLS session with one node."""
 
     def __init__(self, credentials: Credentials, endpoint: str, *, is_deferrable: bool = False) -> None:
-        """Raises ``NotTrusted`` where the own identity is of no use any more."""
+        """Raises ``NotTrusted`` if the client's own credentials are expired or unusable."""
         self._endpoint = endpoint
         try:
             if credentials.is_expired():
@@ -71,22 +71,22 @@ class Tunnel(Seal):
         if self._has_begun:
             return super().unsent
         self._has_begun = True
-        if not self._hello:  # it needs a new key, which would be wasted on a node that is down
+        if not self._hello:  # built lazily: it needs a new key, which would be wasted on a node that is down
             self.received(b"")
             self._hello = super().unsent
         return self._hello
 
     def rewind(self) -> None:
-        """Send the same hello on the next connection. Only after a deferral, which TLS has not seen."""
+        """Reuse the ClientHello on the next connection. Valid only after a deferral, which TLS never saw."""
         self._has_begun = self._has_answered = False
 
     @property
     def has_answered(self) -> bool:
-        """Whether the node has responded to the hello."""
+        """True once the node has responded to the ClientHello."""
         return self._has_answered
 
     def received(self, data: bytes) -> bytes:
-        """Take what came; return what it says. Raises ``NotTrusted``, ``Deferred`` or ``OSError``."""
+        """Decrypt received bytes. Raises ``NotTrusted``, ``Deferred`` or ``OSError``."""
         if data and not self._has_answered:
             if data[0] not in (_ALERT, _HANDSHAKE):
                 self._is_plain = True
@@ -103,12 +103,12 @@ class Tunnel(Seal):
             raise NotTrusted(f"{self._endpoint}: {why}") from None
 
     def check_answered(self, address: str) -> None:
-        """The connection has ended. Raises ``SpeaksPlain`` where no word of TLS had come."""
+        """After the connection has closed, raise ``SpeaksPlain`` if no TLS record had arrived."""
         if not self._has_answered:
             raise SpeaksPlain(address, self._is_plain)
 
     def _distrust(self, error: ssl.SSLError) -> str:
-        """Return which side does not trust the other one, and why; empty: it is something else."""
+        """Describe which side rejected the other's certificate and why; empty for any other error."""
         reason = error.reason or ""
         if isinstance(error, ssl.SSLCertVerificationError):
             if error.verify_code == _HOSTNAME_MISMATCH:

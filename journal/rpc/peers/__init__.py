@@ -1,1 +1,1 @@
-"""The streams between nodes: the transport that a node is given."""
+"""The transport that carries Paxos messages between nodes."""

@@ -1,7 +1,7 @@
-"""How a stream to a peer is opened, and how it ended.
+"""Opening a stream to a peer, and reporting why it ended.
 
-Between nodes that have identities it goes by TLS, straight to the port where the peer is reached. Else gRPC
-opens it, and where the peer has a direct port the parcels go there (``outgoing``).
+Nodes with identities use the built-in HTTP/2 over TLS, straight to the peer's endpoint. Otherwise grpcio
+opens the stream, and the parcels go to the peer's direct port if it has one (``outgoing``).
 """
 
 from __future__ import annotations
@@ -33,41 +33,41 @@ from journal.security.policy import NOBODY, Caller
 from journal.types import NodeId
 
 DIAL_S = 2.5
-"""Within so long a peer must have shown who it is."""
+"""Time limit for connecting to a peer and completing the TLS handshake."""
 
 Metadata = tuple[tuple[str, str], ...]
 Answer = Mapping[str, str | bytes]
 
 _REFUSALS = frozenset((Status.FAILED_PRECONDITION, Status.UNIMPLEMENTED, Status.PERMISSION_DENIED))
-"""With these a peer does not take a stream, and will not the next one."""
+"""Statuses with which a peer rejects a stream, and would reject an immediate retry too."""
 
 
 class End(NamedTuple):
-    """Of a stream."""
+    """The reason that a stream ended."""
 
     why: str
     is_refused: bool = False
-    """One of the two does not take the other one: to come again at once is of no use."""
+    """True if one node rejected the other, so an immediate retry is pointless."""
     said: JournalError | None = None
-    """What the peer has against this node."""
+    """The error with which the peer rejected this node, if any."""
 
 
 class PeerCall(Protocol):
-    """A stream that was asked for."""
+    """An Exchange call to a peer, which may not have accepted it yet."""
 
     peer: Caller
-    """Whose certificate the other end has shown; nobody's on a plain connection."""
+    """The identity in the remote end's certificate; ``NOBODY`` on a plaintext connection."""
 
     async def answer(self) -> Answer:
-        """Return what the peer says of itself; where it refuses, that does not name it (``MD_NODE``)."""
+        """Return the peer's response metadata, which lacks ``MD_NODE`` if it rejects the stream."""
         ...
 
     async def stream(self, answer: Answer, ready: Callable[[], None], ended: Ended) -> Stream:
-        """Return what parcels go by."""
+        """Return the stream to write parcels to."""
         ...
 
     async def end(self) -> End:
-        """End it, if it has not ended, and return why it did."""
+        """End the call if it is still open, and return why it ended."""
         ...
 
 
@@ -75,9 +75,9 @@ class PeerCall(Protocol):
 async def call_peer(
     peer: NodeId, endpoint: str, metadata: Metadata, access: Access | None, log: FilteringBoundLogger
 ) -> AsyncIterator[PeerCall]:
-    """Ask a peer to take a stream. ``access``: by which identity; None: plain.
+    """Open an Exchange call to a peer. ``access`` holds this node's credentials; None means plaintext.
 
-    Raises ``WrongCluster`` where one of the two does not trust the other, ``Unavailable`` or ``OSError``.
+    Raises ``NotTrusted`` if either node distrusts the other, ``Unavailable`` or ``OSError``.
     """
     secure = await _call_by_tls(peer, endpoint, metadata, access) if access is not None else None
     if secure is not None:
@@ -86,14 +86,14 @@ async def call_peer(
         finally:
             secure.close()
         return
-    # A channel of its own each time: a fresh one tries to connect at once, where the old one would first sit
+    # Use a new channel each time: it tries to connect at once, whereas the old one would first wait
     # out its backoff.
     async with grpc.aio.insecure_channel(endpoint, options=channel_options()) as channel:
         yield GrpcCall(channel, endpoint, metadata, log)
 
 
 class GrpcCall:
-    """By gRPC."""
+    """A ``PeerCall`` over grpcio, in plaintext."""
 
     peer = NOBODY
 
@@ -113,11 +113,11 @@ class GrpcCall:
     async def answer(self) -> Answer:
         accepted = dict(await self._call.initial_metadata() or ())
         if methods.MD_NODE not in accepted:
-            await self._call.code()  # refused: the status, which says why, comes behind the metadata
+            await self._call.code()  # rejected: the status with the reason follows the metadata
         return accepted
 
     async def stream(self, answer: Answer, ready: Callable[[], None], ended: Ended) -> Stream:
-        """Return the way by the peer's direct port if it has one that is reached, else gRPC's own."""
+        """Return a stream to the peer's direct port if it has a reachable one, otherwise grpcio's stream."""
         self._call.add_done_callback(lambda _call: ended(None))
         port, invitation = answer.get(methods.MD_DIRECT_PORT), answer.get(methods.MD_INVITATION)
         if port and invitation:
@@ -139,7 +139,7 @@ class GrpcCall:
 
 
 class SecureCall:
-    """By TLS."""
+    """A ``PeerCall`` over the built-in HTTP/2, with TLS."""
 
     def __init__(self, dialed: Dialed, peer: Caller, endpoint: str, metadata: Metadata) -> None:
         self.peer = peer
@@ -173,7 +173,7 @@ class SecureCall:
 
 
 async def _call_by_tls(peer: NodeId, endpoint: str, metadata: Metadata, access: Access) -> SecureCall | None:
-    """``call_peer`` by TLS. None: the peer speaks plain only, and may."""
+    """Open the call over TLS. Return None if the peer has no TLS and plaintext is allowed."""
     try:
         async with asyncio.timeout(DIAL_S):
             dialed = await Dialed.through(Tunnel(access.credentials, endpoint), endpoint)
@@ -182,8 +182,8 @@ async def _call_by_tls(peer: NodeId, endpoint: str, metadata: Metadata, access: 
         return None
     except TimeoutError:
         raise Unavailable(f"{endpoint} was not reached within {DIAL_S:g} s") from None
-    shown = caller_by(dialed.certificate, endpoint)
-    if not is_node(shown.identity, peer):
+    presented = caller_by(dialed.certificate, endpoint)
+    if not is_node(presented.identity, peer):
         dialed.close()
-        raise NotTrusted(f"{endpoint}: found {shown.identity}, expected node {peer}")
-    return SecureCall(dialed, shown, endpoint, metadata)
+        raise NotTrusted(f"{endpoint}: found {presented.identity}, expected node {peer}")
+    return SecureCall(dialed, presented, endpoint, metadata)

@@ -1,4 +1,4 @@
-"""What nodes say to each other, as protobuf, both ways."""
+"""Conversion of the messages between nodes to and from protobuf."""
 
 from __future__ import annotations
 
@@ -47,23 +47,23 @@ def _reached_back(reached: Iterable[px.Reached]) -> tuple[messages.Reached, ...]
 
 
 def pack_reached(reached: Iterable[messages.Reached]) -> str:
-    """Return how far one storage had come as the text that goes with a stream."""
+    """Encode one node's storage positions as a string for a stream's metadata."""
     return ",".join(f"{start:x}.{batches}" for _node, start, batches in reached)
 
 
 def unpack_reached(node: NodeId, text: str) -> tuple[messages.Reached, ...]:
-    """Return what ``pack_reached`` was given, of ``node``. Raises ``ProtocolViolation``."""
-    found = []
+    """Invert ``pack_reached`` for the positions of ``node``. Raises ``ProtocolViolation``."""
+    positions = []
     for part in text.split(","):
         start, _dot, batches = part.partition(".")
         if not _START.fullmatch(start) or not _BATCHES.fullmatch(batches):
             raise ProtocolViolation(f"{part[:60]!r} is not a valid storage position")
-        found.append(messages.Reached(node, int(start, 16), int(batches)))
-    return tuple(found)
+        positions.append(messages.Reached(node, int(start, 16), int(batches)))
+    return tuple(positions)
 
 
 def pack_message(message: messages.Message) -> px.Envelope:
-    """Return a peer message as its envelope; sender and receiver are the stream's."""
+    """Convert a peer message to protobuf. Sender and receiver are implied by the stream."""
     match message:
         # The two frequent messages are filled in place, since nested constructors copy.
         case messages.Accept():
@@ -255,7 +255,7 @@ _MESSAGES_BACK: Mapping[str, Callable[[Any], messages.Message]] = {
 
 
 def unpack_message(envelope: px.Envelope, sender: NodeId, to: NodeId) -> messages.Envelope:
-    """Return the envelope that ``pack_message`` made. Raises ``ProtocolViolation``."""
+    """Invert ``pack_message``, adding sender and receiver. Raises ``ProtocolViolation``."""
     kind = envelope.WhichOneof("message")
     if kind is None:
         raise ProtocolViolation(f"node {sender} sent an envelope without a known message")

@@ -1,13 +1,13 @@
-"""The outgoing stream to one peer, and what waits for it.
+"""The outgoing stream to one peer, with its send queue and reconnection.
 
-* The queue has at most ``peer_queue_bytes_max`` and drops what does not fit (``send_queue``);
-* while the peer cannot be reached, only the latest ``_OFFLINE_BYTES_MAX`` are kept: enough
-  that the first words of an election are not lost to a connection being made, and what
-  is older has been said again by then;
-* all that gathered while a write was under way goes out in one parcel; a large message
-  travels in parts;
-* nothing is written to a peer whose certificate was revoked. It is dialled again every few seconds, and
-  may show a new one.
+* The queue holds at most ``peer_queue_bytes_max`` and drops what does not fit (``send_queue``).
+* While the peer is unreachable, only the latest ``_OFFLINE_BYTES_MAX`` are kept. That is enough
+  for an election's first messages to survive connection set-up, and anything older has been
+  retransmitted by then.
+* Messages queued during a write go out together in the next *parcel* (one gRPC message); a large
+  message is split into parts.
+* Nothing is written to a peer whose certificate was revoked. It is dialled again every few seconds,
+  since it may present a new one.
 """
 
 from __future__ import annotations
@@ -37,20 +37,20 @@ from journal.types import NodeId
 
 _OFFLINE_BYTES_MAX = 1024 * 1024
 _NEWS_DELAY_S = 0.003
-"""How long the news of what was chosen waits for company. Nobody waits for it but readers on other nodes,
-and a client that offers again at once brings the next Accept by then: a parcel less each way. Where the
-news before had no company for so long, the next does not wait: that client is not there."""
+"""How long a commit notice waits to share a parcel with another message. Only readers on other nodes depend
+on it, and a client that submits again at once triggers the next Accept by then, which saves a parcel each
+way. If no message followed the previous notice in this time, there is no such client and it does not wait."""
 LOOK_S = 1.0
-"""How long a peer that may be at one of two places is waited for at the first, and then at the other."""
+"""Timeout per address for a peer that may be at either of two addresses."""
 _RETRY_S = 0.1
 _REFUSED_RETRY_S = 3.0
 
 _ENVELOPE_TAG = bytes([px.Parcel.ENVELOPES_FIELD_NUMBER << 3 | 2])
-"""Before the length and the bytes of an envelope in a serialized parcel."""
+"""The protobuf tag that precedes each envelope's length and bytes in a serialized parcel."""
 
 
 def _varint(number: int) -> bytes:
-    """Return ``number`` in protobuf's form: seven bits a byte, the lowest first, the last below 128."""
+    """Encode ``number`` as a protobuf varint."""
     packed = bytearray()
     while number > 127:
         packed.append(number & 127 | 128)
@@ -60,20 +60,20 @@ def _varint(number: int) -> bytes:
 
 
 class Home(Protocol):
-    """What a link asks of the node that it goes out from."""
+    """The local node's transport, as a link uses it."""
 
     @property
     def access(self) -> Access | None:
-        """By which identity peers are called; None: plain."""
+        """The credentials for calling peers; None means plaintext."""
         ...
 
     @property
     def own_endpoint(self) -> tuple[tuple[str, str], ...]:
-        """The metadata by which the node says where it is reached."""
+        """The metadata that advertises this node's endpoint."""
         ...
 
     def pulse(self, node: NodeId) -> Pulse:
-        """Return the pulse of a peer, which outlives its streams."""
+        """Return a peer's ping state, which outlives its streams."""
         ...
 
     def packed(self, message: Message) -> bytes:
@@ -81,20 +81,20 @@ class Home(Protocol):
         ...
 
     async def admit(self, peer: NodeId, metadata: Mapping[str, str | bytes]) -> None:
-        """Return when ``peer`` is known as the one that it says it is. Raises ``JournalError``."""
+        """Return once the incarnation that ``peer`` claims is verified. Raises ``JournalError``."""
         ...
 
     def is_revoked(self, peer: Caller) -> bool:
-        """Whether the certificate that a peer has shown was revoked."""
+        """Return whether the peer's certificate has been revoked."""
         ...
 
     def refused(self, peer: NodeId, error: JournalError | None) -> None:
-        """``peer`` does not take the stream, or (None) takes it."""
+        """Report that ``peer`` rejected the stream with ``error``, or accepted it if that is None."""
         ...
 
 
 class Link:
-    """The outgoing stream to one peer, and what waits for it."""
+    """The outgoing stream to one peer, with its send queue."""
 
     def __init__(
         self,
@@ -107,7 +107,7 @@ class Link:
         log: FilteringBoundLogger,
     ) -> None:
         self.endpoint = places[0]
-        """Where the peer is, or is being looked for."""
+        """The peer's address that is connected or being tried."""
         self._places = places
         self._home = home
         self._peer = peer
@@ -115,34 +115,34 @@ class Link:
         self._log = log
         self._queue = SendQueue(queue_bytes_max)
         self._connected = False
-        self._trouble: str | None = None  # what was logged last, so that it is logged once
+        self._trouble: str | None = None  # the error logged last, to avoid repeating it
         self._dropped = 0
         self._dropped_ever = 0
         self._why = "not reached yet"
         self._is_refused = False
         self._stream: Stream | None = None
-        """While it may be written to."""
+        """The current stream, while it is writable."""
         self._recheck: Callable[[], None] | None = None
-        """Ends that stream if the certificate at its other end was revoked."""
+        """Ends that stream if the peer's certificate has been revoked."""
         self._large = b""
         """The serialized parcel that is being written in parts."""
         self._due = False
-        """Whether what is queued is to be written now."""
+        """True if the queued messages should be written now."""
         self._news_timer: asyncio.TimerHandle | None = None
         self._news_at = 0.0
         self._company = True
-        """Whether the latest news was followed by more within ``_NEWS_DELAY_S``, waiting or not."""
+        """True if another message followed the latest commit notice within ``_NEWS_DELAY_S``."""
         self._loop = asyncio.get_running_loop()
         self._task = self._loop.create_task(self._run())
 
     def may_stay(self, places: tuple[str, ...]) -> bool:
-        """Whether the link will do now that the peer may be at ``places``: one that stands at any of them."""
+        """Return whether the link suits the addresses ``places``: unchanged, or connected to one of them."""
         if self._connected and self.endpoint in places:
             self._places = places
         return self._places == places
 
     def put(self, message: Message) -> None:
-        """Queue a message, or drop it (or, while offline, an older one). ``flush`` when all are queued."""
+        """Queue a message, or drop it (while offline, an older one). Call ``flush`` after the last."""
         if not self._connected:
             self._queue.trim(_OFFLINE_BYTES_MAX - message_bytes(message))
         if not self._queue.put(message):
@@ -164,13 +164,13 @@ class Link:
         self.wake()
 
     def wake(self) -> None:
-        """There is something to write."""
+        """Mark the queue as due and flush it."""
         self._due = True
         self.flush()
 
     def flush(self) -> None:
-        """Begin to write what is due, within this very call. What is due while a write is under way goes
-        behind it, in one parcel."""
+        """Start writing the due messages, synchronously. Messages that become due during a write follow
+        it in one parcel."""
         while self._stream is not None and self._stream.is_ready:
             parcel = self._next_parcel()
             if parcel is None:
@@ -178,7 +178,7 @@ class Link:
             self._stream.send(parcel)
 
     def _next_parcel(self) -> bytes | None:
-        """Return what is to be written next, None where nothing is due."""
+        """Return the next serialized parcel, or None if nothing is due."""
         if not self._due:
             self._dropped = 0
             return None
@@ -219,7 +219,7 @@ class Link:
         self._dropped_ever += 1
 
     def end_if_revoked(self) -> None:
-        """Write nothing more, from this call on, if the peer's certificate was revoked."""
+        """Stop writing immediately if the peer's certificate has been revoked."""
         if self._recheck is not None:
             self._recheck()
 
@@ -242,14 +242,14 @@ class Link:
             await asyncio.sleep(_REFUSED_RETRY_S if end.is_refused else _RETRY_S)
 
     async def _attempt(self) -> End:
-        """Have a stream for as long as it lasts; return why it ended."""
+        """Open a stream and write to it until it ends; return the reason."""
         metadata = (*self._metadata, *self._home.own_endpoint)
         why = ""
         try:
             async with call_peer(self._peer, self.endpoint, metadata, self._home.access, self._log) as call:
                 try:
                     await self._write_to(call, LOOK_S if len(self._places) > 1 else None)
-                except asyncio.CancelledError:  # gRPC raises it where a call has ended
+                except asyncio.CancelledError:  # grpcio also raises this when a call has ended
                     if self._closing():
                         raise
                 except (grpc.RpcError, asyncio.InvalidStateError, grpc.aio.UsageError):
@@ -265,7 +265,7 @@ class Link:
                 return end if end.is_refused else end._replace(why=why or end.why)
         except NotTrusted as error:
             return End(str(error), True, error)
-        except WrongCluster as error:  # the peer takes this node, but this node does not take it
+        except WrongCluster as error:  # the peer accepts this node, but this node rejects the peer
             return End(str(error), True)
         except (OSError, Unavailable) as error:
             return End(str(error))
@@ -283,7 +283,7 @@ class Link:
         revoked = f"the certificate of node/{self._peer} was revoked"
         async with asyncio.timeout(patience_s):
             answer = await call.answer()
-        if self._home.is_revoked(call.peer):  # before ``admit`` believes what it says
+        if self._home.is_revoked(call.peer):  # before ``admit`` trusts its metadata
             raise WrongCluster(revoked)
         if methods.MD_NODE not in answer:
             return
@@ -330,8 +330,8 @@ class Link:
     def _serialize(self, messages: list[Message]) -> bytes:
         """Return a parcel of ``messages``.
 
-        Serialized messages of one type, one behind the other, are one message with the fields of all: so a
-        parcel is put together from its envelopes' bytes, which are copied once.
+        Concatenated protobuf messages of one type parse as one merged message. So a parcel is assembled
+        from its envelopes' bytes, which are copied only once.
         """
         pieces: list[bytes] = []
         for message in messages:
@@ -349,7 +349,7 @@ class Link:
         return stamp.SerializeToString()
 
     def _lost(self, refused: bool, reason: str) -> None:
-        """Forget what waited for a connection that is gone, and say once why it went."""
+        """Trim the queue after a stream has ended, and log the reason unless it is a repeat."""
         self._queue.trim(_OFFLINE_BYTES_MAX)
         self._large = b""
         self._why, self._is_refused = reason, refused

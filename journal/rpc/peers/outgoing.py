@@ -1,8 +1,8 @@
-"""How parcels go to a peer: over the stream that gRPC has opened, or by the peer's direct port.
+"""The two ways to write parcels to a peer: a grpcio stream, or the built-in HTTP/2 client.
 
-gRPC for Python spends about 100 µs on a message at each end, and HTTP/2 spoken in the node's own loop a
-quarter of that. So gRPC's stream says who is who and notices when the peer is gone, and
-the parcels go past it where they can: what ends one of the two ends both.
+grpcio spends about 100 µs on a message at each end, and the built-in HTTP/2, in the node's own loop, a
+quarter of that. So without TLS the grpcio stream identifies the nodes and detects a peer's failure, while
+parcels use the direct port if possible. If either of the two streams ends, both do.
 """
 
 from __future__ import annotations
@@ -18,34 +18,34 @@ from journal.rpc.http2.client import Failure, headers_of
 from journal.rpc.http2.on_asyncio import Dialed
 
 OPEN_S = 1.0
-"""Within so long the direct port must have taken the stream; else the parcels go by gRPC."""
+"""Time limit for the direct port to accept the stream; after it, parcels go over grpcio."""
 
 Ended = Callable[[Unavailable | None], None]
-"""Gets why; None: the call's own status says that."""
+"""Receives the reason that a stream ended, or None if the call's own status gives it."""
 
 
 class Stream(Protocol):
-    """What a link writes to. One parcel after the other: each when it ``is_ready``."""
+    """The stream that a link writes to, one parcel at a time and only when it ``is_ready``."""
 
     by: str
-    """What it goes by, for people."""
+    """The name of the transport, for logs."""
 
     @property
     def is_ready(self) -> bool:
-        """Whether nothing that was sent before still waits here."""
+        """True if no earlier parcel is still blocked."""
         ...
 
     def send(self, parcel: bytes) -> None:
-        """Send a parcel, within this very call if the network takes it."""
+        """Send a parcel, synchronously if the socket accepts it."""
         ...
 
     def close(self) -> None:
-        """Nothing is called any more."""
+        """Close the stream; no callback runs after this."""
         ...
 
 
 class GrpcStream:
-    """``Stream`` over gRPC's own. ``ready`` is called when it is so again; ``ended`` when a write failed."""
+    """A ``Stream`` over grpcio. Calls ``ready`` after each successful write, and ``ended`` if one fails."""
 
     by = "grpc"
 
@@ -77,21 +77,21 @@ class GrpcStream:
 
 
 class DirectStream:
-    """``Stream`` by the project's own HTTP/2. ``open`` one to a direct port, or make one on a connection that
-    is open; it is ``accepted``, and then it ``stand``s."""
+    """A ``Stream`` over the built-in HTTP/2. Either ``open`` one to a direct port, or construct one on an
+    open connection, await ``accepted``, and then call ``stand``."""
 
     by = "direct port"
 
     def __init__(self, dialed: Dialed, authority: str, metadata: Iterable[tuple[str, str]]) -> None:
-        """Ask for it. Raises ``Unavailable``."""
+        """Start the Exchange call. Raises ``Unavailable``."""
         self._dialed = dialed
         self._ready: Callable[[], None] = lambda: None
         self._ended: Ended | None = None
         self._is_closed = self._is_over = False
         self.failure: Failure | None = None
-        """Why the peer ended it."""
+        """The error with which the call ended, if any."""
         self.accepted: asyncio.Future[Mapping[str, str]] = asyncio.get_running_loop().create_future()
-        """What the peer says when it takes it. Else there is ``Unavailable``."""
+        """Resolves to the peer's response metadata if it accepts, and to ``Unavailable`` otherwise."""
         block = headers_of(methods.EXCHANGE.path, authority, metadata)
         call = dialed.caller.call(block, None, _no_reply, self._over, self._accept)
         if call is None:
@@ -107,7 +107,7 @@ class DirectStream:
         ready: Callable[[], None],
         ended: Ended,
     ) -> DirectStream:
-        """Open a stream to who has sent the invitation that is in ``metadata``.
+        """Open a stream to the direct port of the peer that issued the invitation in ``metadata``.
 
         Raises ``OSError`` or ``Unavailable``.
         """
@@ -124,7 +124,7 @@ class DirectStream:
         return stream
 
     def stand(self, ready: Callable[[], None], ended: Ended) -> None:
-        """Call ``ready`` whenever it is so again, and ``ended`` when the peer has ended it."""
+        """Set the callbacks: ``ready`` when the stream becomes writable again, ``ended`` when it ends."""
         self._ready, self._ended = ready, ended
         self._dialed.has_room = self._has_room
         if self._is_over:
@@ -132,7 +132,7 @@ class DirectStream:
 
     @property
     def trouble(self) -> Exception | None:
-        """What ended the connection, where that is known."""
+        """The error that closed the connection, if known."""
         return self._dialed.trouble
 
     @property
@@ -160,7 +160,7 @@ class DirectStream:
         self._is_over, self.failure = True, failure
         if not self.accepted.done():
             self.accepted.set_exception(self._error)
-            self.accepted.exception()  # so that nobody misses it where none waits any more
+            self.accepted.exception()  # or asyncio logs it if nothing awaits it
         if self._ended is not None and not self._is_closed:
             self._ended(self._error)
 
@@ -170,4 +170,4 @@ class DirectStream:
 
 
 def _no_reply(_message: bytes) -> None:
-    """A peer's stream brings nothing back."""
+    """Ignore a response message; a peer's stream is one-way."""

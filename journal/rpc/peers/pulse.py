@@ -1,9 +1,9 @@
-"""Pings between nodes: who is heard, and how long a word takes there and back.
+"""Pings between nodes, which measure reachability and round-trip time.
 
-The messages of the core say little about a link: followers hardly speak to one another. So
-each link carries a ping each second. It is the sender's own clock, which the peer sends back
-over its own stream: a pong shows that both directions work and how long they take together,
-the peer's loop included. Nothing but what people are shown depends on it.
+Paxos messages say little about a link, since followers rarely talk to each other. So each
+link carries one ping per second: the sender's clock, which the peer echoes over its own
+stream. A pong shows that both directions work and gives their combined latency, including
+the peer's loop. The result is only reported to operators; no behaviour depends on it.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ PONG_PATIENCE_S = 3.0
 
 
 class Pulse:
-    """Of one peer: what it is still to be told, and what it has told."""
+    """Ping state for one peer: the ping or pong due to it, and the measurements so far."""
 
     def __init__(self) -> None:
         self.round_trips = Histogram(LATENCY_BOUNDS_S)
@@ -34,13 +34,13 @@ class Pulse:
 
     @property
     def round_trip_s(self) -> float | None:
-        """Of the last ping. None: none was answered of late, so one of the two directions is down."""
+        """The latest round-trip time, or None without a recent pong, which means a direction is down."""
         if self._pong_at is None or time.monotonic() - self._pong_at > PONG_PATIENCE_S:
             return None
         return self._round_trip_s
 
     def heard(self, parcel: px.Parcel) -> bool:
-        """Take what the peer sent; return whether it is to be answered."""
+        """Record a parcel from the peer; return whether it contains a ping to answer."""
         self._heard_at = now = time.monotonic()
         if parcel.pong:
             self._pong_at = now
@@ -51,14 +51,14 @@ class Pulse:
         return bool(parcel.ping)
 
     def lost(self) -> None:
-        """The stream to the peer is gone: what was to be said over it would come too late."""
+        """Reset after the stream to the peer has ended, since a pending pong would arrive too late."""
         self._pong = None
         self._ping_at = 0.0
         self._pong_at = None
 
     @property
     def due(self) -> bool:
-        """Whether there is something to say now."""
+        """True if a ping or pong should be sent now."""
         return self._pong is not None or time.monotonic() >= self._ping_at
 
     @property
@@ -66,7 +66,7 @@ class Pulse:
         return max(0.0, self._ping_at - time.monotonic())
 
     def stamp(self, parcel: px.Parcel) -> None:
-        """Put what is due into ``parcel``."""
+        """Add any due ping and pong to ``parcel``."""
         now = time.monotonic()
         if now >= self._ping_at:
             self._ping_at = now + PING_INTERVAL_S

@@ -9,7 +9,7 @@ in parts, and the queue has three lanes, each in order:
   third lane; and a peer that lags cannot use new entries before it has these.
 * *Entries*: Accepts, and other forwarded offers.
 
-Paxos tolerates loss and reordering, so nothing here bears on safety.
+Paxos tolerates loss and reordering, so nothing here affects safety.
 """
 
 from __future__ import annotations
@@ -55,12 +55,12 @@ class _Queued(NamedTuple):
 
 
 def is_commit_notice(message: Message) -> bool:
-    """Whether ``message`` only says which slots are chosen, and asks for no response."""
+    """Return whether ``message`` only announces chosen slots, and needs no response."""
     return type(message) is Heartbeat and message.probe == 0
 
 
 def _repeat_key(message: Message) -> Hashable:
-    """Return what a message with values has in common with its repeats; None for any other."""
+    """Return the key that a message with values shares with its retransmissions; None for other messages."""
     if type(message) in (Accepted, Heartbeat):
         return None
     match message:
@@ -76,7 +76,7 @@ def _repeat_key(message: Message) -> Hashable:
 
 
 class SendQueue:
-    """Messages that wait for one peer."""
+    """The messages queued for one peer."""
 
     def __init__(self, bytes_max: int) -> None:
         self.bytes = 0
@@ -96,7 +96,7 @@ class SendQueue:
         return self.bytes > 0
 
     def put(self, message: Message) -> bool:
-        """Queue ``message``, unless a copy of it still waits. False: the queue is full."""
+        """Queue ``message``, unless a copy of it is already queued. Return False if the queue is full."""
         key = _repeat_key(message)
         if key in self._keys:
             return True
@@ -124,7 +124,7 @@ class SendQueue:
         return self._control if message_bytes(message) <= PARCEL_BYTES_MAX else self._responses
 
     def _drop_superseded(self, message: Message) -> None:
-        """Drop what ``message`` makes useless to the peer."""
+        """Drop queued messages that ``message`` makes obsolete."""
         if type(message) is Accept:
             last = self._entries[-1].message if self._entries else None
             if (
@@ -155,7 +155,7 @@ class SendQueue:
         self._keys.discard(queued.key)
 
     def trim(self, bytes_max: int) -> None:
-        """The stream is down: drop a half-sent message, and the oldest others beyond ``bytes_max``."""
+        """Drop a half-sent message, and the oldest others beyond ``bytes_max``. For a stream that is down."""
         if self._large is not None:
             self._release(self._large)
             self._large = None
@@ -164,7 +164,7 @@ class SendQueue:
             self._release(min(lanes, key=lambda lane: lane[0].number).popleft())
 
     def take(self) -> Parcel:
-        """Return the next parcel; it has no messages if nothing waits."""
+        """Return the next parcel, which has no messages if the queue is empty."""
         bulk = self._responses or self._entries
         if self.bytes <= PARCEL_BYTES_MAX and not self._responses:  # the usual case: everything fits
             messages = [queued.message for queued in sorted((*self._control, *self._entries))]
@@ -191,15 +191,15 @@ class SendQueue:
         return Parcel(messages)
 
     def _must_wait(self, queued: _Queued) -> bool:
-        """Forwarded offers stay behind older control messages, which may be offers of the same client."""
+        """Keep forwarded offers behind older control messages, which may be offers of the same client."""
         control = self._control
         return type(queued.message) is Forward and bool(control) and control[0].number < queued.number
 
     def _take_from(self, lane: deque[_Queued]) -> list[_Queued]:
-        taken, room = [], PARCEL_BYTES_MAX
-        while lane and lane[0].size <= room and not self._must_wait(lane[0]):
+        taken, bytes_left = [], PARCEL_BYTES_MAX
+        while lane and lane[0].size <= bytes_left and not self._must_wait(lane[0]):
             queued = lane.popleft()
-            room -= queued.size
+            bytes_left -= queued.size
             self._release(queued)
             taken.append(queued)
         return taken

@@ -1,19 +1,19 @@
-"""The transport between nodes: one outgoing stream to each peer, over gRPC or past it (``outgoing``).
+"""The transport between nodes: one outgoing stream to each peer, over grpcio or the built-in HTTP/2.
 
-Each node opens a stream to each of its peers and only ever writes to it; what the peer
-says comes over the stream that the peer opened. So each direction breaks and heals by
-itself, as the core expects of a link.
+Each node opens a stream to each of its peers and only writes to it; the peer's messages
+arrive on the stream that the peer opened. So each direction fails and recovers
+independently, as the Paxos core expects of a link.
 
-What is promised is little, because Paxos needs little: an envelope arrives at most once
-a stream, and control messages overtake entries. Nothing here waits or grows:
+The guarantees are weak, because Paxos needs few: an envelope arrives at most once per
+stream, and control messages overtake entries. Nothing here blocks or grows without bound:
 
 * ``send`` appends to a queue of at most ``peer_queue_bytes_max`` and drops what does not fit (``link``);
-* a peer that is back is reached within a second (``channels``); one that refuses this
-  node (wrong cluster, wrong window) is asked again every few seconds, and logged once.
+* a restarted peer is reconnected within a second (``channels``); one that rejects this
+  node (wrong cluster, wrong window) is retried every few seconds, and logged once.
 
-Both ends of a stream say which incarnation they are, and each waits until its ``Registry``
-has admitted the other: only then does a message go in or out (``node.identities``). Who opens a stream is
-told what the other end knows of it, and says nothing if it is an old copy (``storage.old_copies``).
+Both ends of a stream send their incarnation, and no message passes until each end's ``Registry`` has
+admitted the other (``node.identities``). The response also carries the opener's last known storage
+positions; if they show that it runs on a stale copy of its data, it goes silent (``storage.old_copies``).
 
 All of it runs on the asyncio side of guest mode, in the node's own thread.
 """
@@ -47,42 +47,42 @@ from journal.types import NodeId
 from journal.witness import check_mark, is_mark
 
 _PACKED_KEPT_MAX = 4
-"""Accepts whose bytes are kept for the other peers; one to each is on its way at about the same time."""
+"""Encoded Accepts cached for reuse, since the same Accept goes to all peers at about the same time."""
 MD_REACHED = "synod-reached"
-"""Metadata: how far who says it knows the storage of the other one to have come (``storage.old_copies``)."""
+"""Metadata key for the receiver's storage positions as known to the sender (``storage.old_copies``)."""
 CALLERS_MAX = 64
-"""Callers that are answered, members or not; far more than there may be members."""
+"""Cap on the calling nodes, members or not, that get a stream back; far above the membership limit."""
 
 
 class Registry(Protocol):
-    """Who knows the incarnations: the node."""
+    """The record of peers' incarnations and storage positions, implemented by the node."""
 
     @property
     def incarnation(self) -> bytes:
-        """This node's own."""
+        """This node's incarnation."""
         ...
 
     @property
     def member_endpoint(self) -> str:
-        """Where this node is reached, if it is a member; else empty."""
+        """This node's endpoint if it is a member, otherwise empty."""
         ...
 
     def admit_peer(
         self, peer: NodeId, incarnation: bytes, reply: Callable[[NodeId | JournalError], None]
     ) -> None:
-        """Call ``reply`` when ``peer`` is durably known by this incarnation. Raises ``WrongCluster``."""
+        """Call ``reply`` once the incarnation of ``peer`` is durably recorded. Raises ``WrongCluster``."""
         ...
 
     def peer_refused(self, peer: NodeId, error: JournalError | None) -> None:
-        """``peer`` does not take this node's stream, or (None) takes it again."""
+        """Report that ``peer`` rejected this node's stream with ``error``, or accepted it if that is None."""
         ...
 
     def known_of(self, peer: NodeId) -> tuple[Reached, ...]:
-        """Return how far the storage of ``peer`` is known to have come."""
+        """Return the last known storage positions of ``peer``."""
         ...
 
     def told_of_itself(self, by: NodeId, told: Sequence[Reached]) -> None:
-        """``by`` knows so much of this node: it keeps still from now on where it does not hold that."""
+        """Check the positions that ``by`` knows for this node, and go silent if its storage lacks them."""
         ...
 
 
@@ -103,15 +103,15 @@ class GrpcTransport:
         access: Access | None = None,
         mark: str = "",
     ) -> None:
-        """``access``: by which identity peers are called; None: they are called plain."""
+        """``access`` holds the credentials for calling peers; None means plaintext."""
         self.cluster = cluster
         self.access = access
         self._mark = mark
         self._node = node
         self._window = window_slots_max
         self._queue_bytes_max = queue_bytes_max
-        # A parcel in parts is put together again in memory: never more than this. The largest
-        # message is a Promise for a full window, and the leader's own limits keep that below.
+        # Limit on a parcel that is reassembled from parts in memory. The largest message is
+        # a Promise for a full window, and the leader's own limits keep that below this.
         self._parcel_bytes_max = 4 * queue_bytes_max
         self._log = log
         self._deliver: Callable[[Envelope], None] | None = None
@@ -121,9 +121,9 @@ class GrpcTransport:
         self._members: frozenset[NodeId] | None = None
         self._endpoints: dict[NodeId, str] = {}
         self._callers: dict[NodeId, str] = {}
-        """Who has a stream to this node, and where it says it is reached. It is answered, be it a member or
-        not as far as is known here: a node that was away while all others were replaced knows none of those
-        that lead now."""
+        """The advertised endpoints of the nodes with a stream to this one. Each gets a stream back even if
+        it is not a known member: a node that was disconnected while all others were replaced knows none of
+        the current members."""
         self._links: dict[NodeId, Link] = {}
         self._incoming: dict[NodeId, Incoming] = {}
         self._invited: dict[str, Incoming] = {}
@@ -134,7 +134,7 @@ class GrpcTransport:
     # -- the node's side ----------------------------------------------------------------
 
     def identify(self, registry: Registry) -> None:
-        """Let ``registry`` judge who the peers are. Before ``start``; without it, anybody's word is taken."""
+        """Have ``registry`` verify peers. Call before ``start``; without it, any incarnation is accepted."""
         self._registry = registry
 
     def start(self, deliver: Callable[[Envelope], None], hung_up: Callable[[NodeId], None]) -> None:
@@ -150,7 +150,7 @@ class GrpcTransport:
             link.flush()
 
     def set_peers(self, endpoints: Mapping[NodeId, str]) -> None:
-        # Who becomes a member is to be recorded, and who leaves is to be told: both open a new stream.
+        # Make added and removed members reconnect: admission records the former and notifies the latter.
         members = frozenset(endpoints)
         if self._members is not None:
             for node in self._incoming.keys() & (members ^ self._members):
@@ -160,24 +160,24 @@ class GrpcTransport:
         self._follow()
 
     def _follow(self) -> None:
-        """Have a link to each member, and to each caller.
+        """Maintain a link to each member and to each node that has a stream to this one.
 
-        Who moves may be at the address that the members have by now, or still where it calls from, and
-        calls itself by the old one until it has learned of its move: both are places to find it at.
+        A node that is moving may be at its new address in the membership, or still at the old one, which it
+        advertises until it learns of the move. Both addresses are tried.
         """
-        wanted: dict[NodeId, tuple[str, ...]] = {}
-        for known in (self._endpoints, self._callers):
-            for node, endpoint in known.items():
-                places = wanted.get(node, ())
-                if node != self._node and endpoint not in places:
-                    wanted[node] = (*places, endpoint)
+        desired: dict[NodeId, tuple[str, ...]] = {}
+        for endpoints in (self._endpoints, self._callers):
+            for node, endpoint in endpoints.items():
+                addresses = desired.get(node, ())
+                if node != self._node and endpoint not in addresses:
+                    desired[node] = (*addresses, endpoint)
         for node, link in list(self._links.items()):
-            if not link.may_stay(wanted.get(node, ())):
+            if not link.may_stay(desired.get(node, ())):
                 del self._links[node]
                 link.close()
         if self._closed:
             return
-        for node, places in wanted.items():
+        for node, addresses in desired.items():
             if node not in self._links:
                 metadata = (
                     (methods.MD_PROTOCOL, methods.PEER_PROTOCOL),
@@ -187,26 +187,26 @@ class GrpcTransport:
                     (methods.MD_WINDOW, str(self._window)),
                     *self.own_incarnation,
                 )
-                log = self._log.bind(peer=node, endpoint=places[0])
+                log = self._log.bind(peer=node, endpoint=addresses[0])
                 self._links[node] = Link(
-                    self, node, places, metadata, queue_bytes_max=self._queue_bytes_max, log=log
+                    self, node, addresses, metadata, queue_bytes_max=self._queue_bytes_max, log=log
                 )
 
     def links(self) -> dict[NodeId, LinkStatus]:
-        """Return how the streams to the peers are, for those who watch the node."""
+        """Return the status of the stream to each peer, for monitoring."""
         return {node: link.status() for node, link in self._links.items()}
 
     def pulse(self, node: NodeId) -> Pulse:
-        """Return the pulse of a peer, which outlives its streams."""
+        """Return a peer's ping state, which outlives its streams."""
         pulse = self._pulses.get(node)
         if pulse is None:
             pulse = self._pulses[node] = Pulse()
         return pulse
 
     def packed(self, message: Message) -> bytes:
-        """Return ``message`` as the bytes of an envelope. An Accept goes to all peers: it is packed once."""
-        for known, packed in self._packed:
-            if known is message:
+        """Return ``message`` as the bytes of an envelope. An Accept goes to all peers, so it is cached."""
+        for cached, packed in self._packed:
+            if cached is message:
                 return packed
         packed = pack_message(message).SerializeToString()
         if type(message) is Accept:
@@ -214,7 +214,7 @@ class GrpcTransport:
         return packed
 
     async def aclose(self) -> None:
-        """Close all streams, both ways. From the asyncio side. Idempotent."""
+        """Close all streams in both directions. Must be called from asyncio. Idempotent."""
         self._closed = True
         for node in self._incoming:
             self._end_incoming(node, "the node is stopping")
@@ -228,11 +228,11 @@ class GrpcTransport:
     def _end_incoming(self, node: NodeId, reason: str) -> None:
         self._incoming[node].end(Unavailable(reason))
 
-    # -- who is who ----------------------------------------------------------------------
+    # -- peer identity -------------------------------------------------------------------
 
     @property
     def own_incarnation(self) -> tuple[tuple[str, str], ...]:
-        """The metadata by which this node says which one it is, and of which history."""
+        """The metadata with this node's incarnation and the mark of its history."""
         mark = ((methods.MD_MARK, self._mark),) if self._mark else ()
         if self._registry is None:
             return mark
@@ -240,23 +240,23 @@ class GrpcTransport:
 
     @property
     def own_endpoint(self) -> tuple[tuple[str, str], ...]:
-        """The metadata by which this node says where it is reached; it may change while a link waits."""
+        """The metadata that advertises this node's endpoint, which may change while a link reconnects."""
         endpoint = self._registry.member_endpoint if self._registry is not None else ""
         return ((methods.MD_ENDPOINT, endpoint),) if endpoint else ()
 
     def known_of(self, peer: NodeId) -> tuple[tuple[str, str], ...]:
-        """The metadata by which this node says what it knows of ``peer``."""
+        """Return the metadata with the last known storage positions of ``peer``."""
         known = self._registry.known_of(peer) if self._registry is not None else ()
         return ((MD_REACHED, pack_reached(known)),) if known else ()
 
     async def admit(self, peer: NodeId, metadata: Mapping[str, str | bytes]) -> None:
-        """Return when ``peer`` is known, durably, as the one that it says it is, and this node has looked
-        whether it holds what ``peer`` knows of it.
+        """Verify and durably record the incarnation of ``peer``, and check this node's storage against the
+        positions that ``peer`` knows for it.
 
-        Raises ``Disowned`` or ``WrongCluster`` with the reason where it is not, and ``Unavailable``
-        where this node stops.
+        Raises ``Disowned`` or ``WrongCluster`` if the peer is rejected, and ``Unavailable`` if this node
+        stops.
         """
-        # First: what a node of another history knows of this one's number must not disown it.
+        # Check the history first: a node of another history must not get this one disowned by its positions.
         mark = str(metadata.get(methods.MD_MARK, ""))
         if mark and not is_mark(mark):
             raise WrongCluster(f"{methods.MD_MARK}: {mark[:40]!r} is not the mark of a history")
@@ -288,11 +288,11 @@ class GrpcTransport:
             raise result
 
     def is_revoked(self, peer: Caller) -> bool:
-        """Whether the certificate that a peer has shown was revoked."""
+        """Return whether the peer's certificate has been revoked."""
         return self._is_revoked(peer)
 
     def refused(self, peer: NodeId, error: JournalError | None) -> None:
-        """A link was refused by ``peer``, or (None) accepted."""
+        """Report that ``peer`` rejected a link with ``error``, or accepted it if that is None."""
         if self._registry is not None:
             self._registry.peer_refused(peer, error)
 
@@ -301,14 +301,14 @@ class GrpcTransport:
     def exclude(self, is_revoked: Callable[[Caller], bool]) -> None:
         """End the streams to peers whose certificates were revoked, and write to no new one.
 
-        All that a node sends to a peer goes by these streams: commits, snapshots and repairs.
+        These streams carry everything that a node sends to a peer: commits, snapshots and repairs.
         """
         self._is_revoked = is_revoked
         for link in self._links.values():
             link.end_if_revoked()
 
     def check(self, metadata: Mapping[str, str | bytes], caller: Caller = NOBODY) -> NodeId:
-        """Return who opens a stream. Raises ``WrongCluster`` with the reason for a refusal."""
+        """Validate a new stream's metadata and return its sender. Raises ``WrongCluster`` to reject it."""
         for key, expected, what in (
             (methods.MD_PROTOCOL, methods.PEER_PROTOCOL, "peer protocol"),
             (methods.MD_CLUSTER, self.cluster, "cluster"),
@@ -329,9 +329,9 @@ class GrpcTransport:
 
     @contextmanager
     def incoming(self, sender: NodeId, endpoint: str = "") -> Iterator[Incoming]:
-        """Yield what takes a peer's stream, for as long as that lasts.
+        """Yield the receiver for a peer's stream, replacing any older stream from that peer.
 
-        ``endpoint``: where the peer says it is reached; while its stream lasts it can be answered there.
+        ``endpoint`` is the peer's advertised address, to which a link is kept while the stream lasts.
         """
         if sender in self._incoming:
             self._end_incoming(sender, f"node {sender} has opened a newer stream")
@@ -353,7 +353,7 @@ class GrpcTransport:
                     self._follow()
 
     def invited(self, invitation: str) -> Callable[[Call], None] | None:
-        """Return what takes the stream of a peer that was invited to the direct port; None: nobody was."""
+        """Return the receiver for a stream invited to the direct port; None if the invitation is unknown."""
         incoming = self._invited.get(invitation)
         return incoming.follow if incoming is not None else None
 
@@ -366,7 +366,7 @@ class GrpcTransport:
 
     def _deliver_parcel(self, sender: NodeId, parcel: px.Parcel) -> None:
         deliver = self._deliver
-        if deliver is None:  # not started yet: lost, as on any network
+        if deliver is None:  # not started yet; drop it, as any network may
             return
         for packed in parcel.envelopes:
             try:

@@ -1,1 +1,1 @@
-"""What a node serves, at both of its ports."""
+"""A node's gRPC server, on both its main port and its direct port."""

@@ -1,9 +1,9 @@
-"""How many connections a node's own server keeps, and who still gets in when that many are open.
+"""The server's connection limit, and admission of further connections once it is reached.
 
-A connection past the limit is not closed at once: nobody knows yet whether it is a peer's, and its client
-would not learn why. It waits in a small overflow pool, where newer ones push it out. Its first call moves it
-to the place of an idle connection, or to one reserved for peers or operators; failing that, the call is
-refused by the limit's name. So leaked connections lock nobody out, and busy ones lock out only other clients.
+A connection over the limit is not closed at once: it may be a peer's, and its client would not learn why. It
+waits in a small overflow pool, from which newer ones evict it. On its first call it replaces an idle
+connection, or takes capacity reserved for peers or operators; failing that, the call is rejected with the
+limit's name. So leaked connections lock nobody out, and busy ones lock out only other clients.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from journal.security.identity import Role
 
 LIMIT = "direct_connections_max"
 CLIENTS_SHARE = 0.4
-"""Of the process's budget of connections (``journal.open_files``)."""
+"""Clients' fraction of the process's connection budget (``journal.open_files``)."""
 OVERFLOW_MAX, OVERFLOW_SHARE = 128, 1 / 16
 PEERS_MAX, PEERS_SHARE = 64, 1 / 16
 OPERATORS_MAX, OPERATORS_SHARE = 64, 1 / 32
 
 
 class Connections:
-    """The connections of authenticated clients and peers; without TLS, of everybody."""
+    """Connection pools for authenticated clients and peers; without TLS, for all callers."""
 
     def __init__(self, clients_max: int) -> None:
         self._clients = ConnectionPool(partial(allowed, clients_max, CLIENTS_SHARE), _evict, _is_idle)
@@ -35,7 +35,7 @@ class Connections:
 
     @property
     def clients_max(self) -> int:
-        """The limit in effect: the configured one, or less where open files are few."""
+        """The effective limit: the configured one, or less if the open-file limit is low."""
         return self._clients.capacity()
 
     def opened(self, connection: Connection) -> bool:
@@ -49,7 +49,7 @@ class Connections:
             pool.discard(connection)
 
     def admit(self, call: Call, *, is_of_peers: bool) -> bool:
-        """Find a place for the connection of a call that begins, unless it has one. False: there is none."""
+        """Move a new call's connection out of the overflow pool if needed. Return False if no pool fits."""
         connection = cast(Connection, call.connection)
         if connection not in self.overflow:
             self._clients.touch(connection)

@@ -1,6 +1,6 @@
-"""Another system's API at a node's ports: its gRPC methods, and HTTP/1.1 beside HTTP/2.
+"""Support for another system's API (a *dialect*, such as etcd's) on a node's ports, over gRPC and HTTP/1.1.
 
-The listener lets a connection in as any other, and hands it over here if its first bytes are HTTP/1's.
+The listener admits a connection as usual, and hands it over to this module if its first bytes are HTTP/1.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from journal.security.policy import Caller
 
 CONNECTIONS_MAX, CONNECTIONS_SHARE = 512, 3 / 16
 STRANGERS_MAX, STRANGERS_SHARE = 64, 1 / 64
-"""Callers without an identity where one is needed have places of their own, and may send next to nothing."""
+"""Unauthenticated callers have a separate connection pool, and may send only small requests."""
 BODIES_BYTES_MAX = 64 * 1024 * 1024
 _UNREAD_BYTES = 64 * 1024
 _ARRIVALS_MAX = 1_024
@@ -29,20 +29,20 @@ _ARRIVALS_MAX = 1_024
 class Served(NamedTuple):
     method: Method
     handler: Callable[..., Awaitable[Any]]
-    """A ``Handler``, or a ``DuplexHandler`` if the client streams. It has each request judged itself."""
+    """A ``Handler``, or a ``DuplexHandler`` if the client streams. It must authorize each request itself."""
 
 
 class Dialect(Protocol):
     body_bytes_max: int
 
     def serving(self, path: str, metadata: Mapping[str, str]) -> Served | None:
-        """Return what serves a gRPC call; None: it is not of this API. Raises ``CallFailed`` to refuse it."""
+        """Return a gRPC call's handler, or None if it is not of this API. Raises ``CallFailed`` to reject."""
 
     async def respond(self, request: Request) -> Reply:
-        """Serve a request of HTTP/1.1, on trio."""
+        """Serve an HTTP/1.1 request. Runs on trio."""
 
     def oversized(self, head: Request, why: str) -> Reply:
-        """Return the reply to one whose body is over ``body_bytes_max``."""
+        """Return the response to a request whose body exceeds ``body_bytes_max``."""
 
 
 class Http1:
@@ -51,7 +51,7 @@ class Http1:
     def __init__(self, dialect: Dialect, log: FilteringBoundLogger) -> None:
         self.dialect = dialect
         self.refusal: Callable[[Caller], str] = lambda _caller: ""
-        """Why nothing is done for a caller. It is asked for each request."""
+        """Returns the reason to reject a caller, or an empty string. Called for each request."""
         self.connections: set[Bridged] = set()
         limits = Limits(
             connections_max=CONNECTIONS_MAX,
@@ -60,12 +60,12 @@ class Http1:
             bodies_bytes_max=BODIES_BYTES_MAX,
         )
         self._server = HttpServer(self._respond, log, limits, oversized=dialect.oversized)
-        few = replace(Limits(), connections_max=STRANGERS_MAX, files_share=STRANGERS_SHARE)
-        self._for_strangers = HttpServer(self._respond, log, few)
+        stranger_limits = replace(Limits(), connections_max=STRANGERS_MAX, files_share=STRANGERS_SHARE)
+        self._for_strangers = HttpServer(self._respond, log, stranger_limits)
         self._arrive, self._arrivals = trio.open_memory_channel[tuple[HttpServer, Bridged]](_ARRIVALS_MAX)
 
     def take(self, connection: Bridged, *, is_stranger: bool) -> None:
-        """From asyncio's side."""
+        """Queue a connection to be served on trio. Called from asyncio."""
         try:
             self._arrive.send_nowait((self._for_strangers if is_stranger else self._server, connection))
         except trio.WouldBlock:
@@ -90,7 +90,7 @@ class Http1:
 
 
 class Bridged(asyncio.Protocol, trio.abc.Stream):
-    """A connection of asyncio's as a stream of trio's. Both run in one thread (``journal.rpc.bridge``)."""
+    """Adapts an asyncio connection to a trio stream. Both run in one thread (``journal.rpc.bridge``)."""
 
     def __init__(self, transport: asyncio.Transport, caller: Caller, trusted_until: float) -> None:
         self.caller = caller
@@ -99,7 +99,7 @@ class Bridged(asyncio.Protocol, trio.abc.Stream):
         self._unread = bytearray()
         self._is_paused = self._is_lost = False
         self._readable, self._writable = trio.Event(), trio.Event()
-        transport.set_write_buffer_limits(high=0)  # so a send ends when the kernel has all of it
+        transport.set_write_buffer_limits(high=0)  # so a send completes once the kernel has all the data
         transport.set_protocol(self)
 
     def abort(self) -> None:
@@ -150,5 +150,5 @@ class Bridged(asyncio.Protocol, trio.abc.Stream):
 
     async def aclose(self) -> None:
         self._transport.close()
-        if self._transport.get_write_buffer_size():  # nobody reads it
+        if self._transport.get_write_buffer_size():  # the client is not reading
             self.abort()

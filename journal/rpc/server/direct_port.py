@@ -1,7 +1,7 @@
-"""A node's listener: which handler serves which call, and what all connections may take together.
+"""Dispatch of calls to their handlers, and the resource limits shared by all connections.
 
-It serves the main port and the direct port alike. Offers come and go without a task or a future of their own:
-a client's batch goes to the node at once, and what the node answers in one turn goes out together.
+The main port and the direct port are served alike. Offers need no task or future of their own: a client's
+batch goes straight to the node, and the responses from one turn of the node are sent together.
 """
 
 from __future__ import annotations
@@ -40,36 +40,36 @@ from journal.security.policy import Caller
 RETRY_AFTER_MS = 50
 CONNECT_AFTER_MS = 500
 REQUEST_S = 60.0
-"""A request that has not come as a whole after so long, or twice that at most, is given up."""
+"""A request that is still incomplete after this long (at most twice this) is aborted."""
 _LOOKS = 64
-"""What waits to be read is added up each time that so many parts of what may wait have come."""
+"""Unread responses are summed whenever 1/N of ``direct_unread_bytes_max`` has been added."""
 
 Handler = Callable[[Any, Caller], Awaitable[Message]]
-"""Of a call with one message and one reply."""
+"""Handler of a unary call."""
 StreamHandler = Callable[[Any, Writer], Awaitable[None]]
-"""Of a call that is answered by a stream."""
+"""Handler of a server-streaming call."""
 DuplexHandler = Callable[[Conversation], Awaitable[None]]
-"""Of a call whose request is a stream as well."""
+"""Handler of a bidirectional streaming call."""
 
 _NOT_FOUND, _FAILED_PRECONDITION, _UNIMPLEMENTED, _INTERNAL = 5, 9, 12, 13
 _BACKLOG = 1_024
 _ACCEPTS_MAX, _ACCEPTS_SHARE = 100, 1 / 128
-"""Connections accepted in one turn of the loop. Each holds a file for some turns before any limit sees it."""
+"""Accepts per loop iteration. Each holds a descriptor for a few iterations before any limit counts it."""
 _ANY = ("", "0.0.0.0", "::")
 
 
 class _Route(NamedTuple):
-    """What becomes of calls with certain headers."""
+    """The handling of calls that have a given set of headers."""
 
     serve: Callable[[Call, bytes], None] | None = None
-    """Begins to serve a call whose request is one message."""
+    """Starts serving a call whose request is a single message."""
     begin: Callable[[Call], None] | None = None
-    """What is done as soon as the headers are there: the call is refused, or its request is a stream."""
+    """Runs as soon as the headers arrive, to reject the call or to start reading a request stream."""
     is_of_peers: bool = False
     is_for_operators: bool = False
-    """It is short, and served also on a connection past the limit."""
+    """The call is short, and is served even on a connection over the limit."""
     has_priority: bool = False
-    """It is served up to twice the limit of calls."""
+    """The call is admitted until twice the call limit is reached."""
 
 
 def _refused(status: int, text: str, *trailers: tuple[str, str]) -> _Route:
@@ -77,15 +77,16 @@ def _refused(status: int, text: str, *trailers: tuple[str, str]) -> _Route:
 
 
 def _has_priority(call: Call) -> bool:
-    """Whatever else clients ask for, they keep their leases, and nodes reach each other."""
-    who = call.caller.identity
+    """Return whether a call is a lease renewal or a peer's stream, which client load must not crowd out."""
+    identity = call.caller.identity
     return bool(
-        call.route.has_priority or (call.route.is_of_peers and (who is None or who.role is Role.NODE))
+        call.route.has_priority
+        or (call.route.is_of_peers and (identity is None or identity.role is Role.NODE))
     )
 
 
 class Listener:
-    """Serves the ports of one node. ``Acceptor`` to its connections."""
+    """Serves the ports of one node, as the ``Acceptor`` of their connections."""
 
     def __init__(
         self,
@@ -101,9 +102,9 @@ class Listener:
         door: Door | None = None,
         http1: Http1 | None = None,
     ) -> None:
-        """``handlers``: of the unary methods, but for SubmitOnce. ``health``: the serving status of a
-        service, None for one that is not known. ``door``: None: all who come are heard, and plain.
-        ``http1``: with the dialect that is served beside the journal's own API, if any."""
+        """``handlers``: the unary methods, except SubmitOnce. ``health``: returns a service's serving
+        status, or None if it is unknown. ``door``: None admits every caller, in plaintext.
+        ``http1``: holds the dialect served in addition to the journal's own API, if any."""
         self._edge = edge
         self._submissions = submissions
         self._routes = {
@@ -130,32 +131,32 @@ class Listener:
         self._counted = Connections(edge.limits.connections_max)
         self._servers: list[asyncio.Server] = []
         self._connections: set[Connection] = set()
-        self._plain: set[Connection] = set()  # those of them that are served without TLS
+        self._plain: set[Connection] = set()  # those served without TLS
         edge.unsent_bytes = self._unsent_bytes
-        self._calls: set[Call] = set()  # that the node works on, also where nobody waits any more
-        self._waiting = 0  # calls that somebody waits for
+        self._calls: set[Call] = set()  # in progress, including those that the client has abandoned
+        self._waiting = 0  # calls that a client is waiting for
         self._is_closing = False
         self._expiry: asyncio.TimerHandle | None = None
         self._held_bytes = 0
         self._stream_bytes = 0
-        self._unseen_bytes = 0  # that may wait to be read since it was last looked
+        self._unseen_bytes = 0  # response bytes added since the unread total was last computed
         self._answers: list[tuple[Call, Answer]] = []
         self._unpacker = Unpacker(edge.loop, request_bytes_max)
         self.streams_max = edge.limits.streams_per_connection_max
         self.request_bytes_max = request_bytes_max
 
     async def listen(self, host: str, port: int) -> int:
-        """Serve a port; return its number. Raises ``OSError``."""
+        """Listen on a port and return its number. Raises ``OSError``."""
         loop = self._edge.loop
         accepts = allowed(_ACCEPTS_MAX, _ACCEPTS_SHARE)
-        if host in _ANY and socket.has_dualstack_ipv6():  # as gRPC does: both families at one port
+        if host in _ANY and socket.has_dualstack_ipv6():  # like grpcio: IPv4 and IPv6 on one port
             both = socket.create_server(("", port), family=socket.AF_INET6, dualstack_ipv6=True)
             server = await loop.create_server(self._accepted, sock=both, backlog=accepts)
         else:
             server = await loop.create_server(
                 self._accepted, host or None, port, backlog=accepts, reuse_address=True
             )
-        # asyncio uses one number for its accepts and for the kernel's queue, which costs no files.
+        # asyncio uses ``backlog`` for accepts per iteration and for the kernel's queue, which costs no fds.
         for listening in server.sockets:
             with listening.dup() as same:
                 same.listen(_BACKLOG)
@@ -170,7 +171,7 @@ class Listener:
         return connection if self._door is None else Entering(self._door, connection)
 
     async def aclose(self) -> None:
-        """End all calls with ``Unavailable``, and all connections. Idempotent."""
+        """Fail all calls with ``Unavailable`` and close all connections. Idempotent."""
         servers, self._servers = self._servers, []
         if not servers:
             return
@@ -180,15 +181,15 @@ class Listener:
         for listening in [listening for server in servers for listening in server.sockets]:
             self._edge.loop.remove_reader(listening.fileno())
         for _turn in range(4):
-            # Who was accepted just now is refused by ``opened``. asyncio's server, once closed, would
-            # leave their sockets open.
+            # Let ``opened`` reject connections that were just accepted. Once closed, asyncio's server
+            # would leak their sockets.
             await asyncio.sleep(0)
         for server in servers:
             server.close()
         if self._door is not None:
             self._door.close()
         self._answer()
-        self._edge.close()  # streams let out what is answered, and end themselves
+        self._edge.close()  # streams flush their responses and then end
         streams = [call.work for call in self._calls if call.is_paced and call.work is not None]
         if streams:
             await asyncio.wait(streams, timeout=LAST_WORDS_S)
@@ -212,32 +213,34 @@ class Listener:
                 connection.leave(f"the certificate of {connection.caller} expires: reconnect with a new one")
             elif is_rotated and connection.caller.is_secret:
                 connection.leave("the CA was rotated: reconnect with a certificate from the new one")
-        self._end_http1(lambda each: each.trusted_until < soon or (is_rotated and each.caller.is_secret))
+        self._end_http1(
+            lambda bridged: bridged.trusted_until < soon or (is_rotated and bridged.caller.is_secret)
+        )
         self._strangers.end_old()
         self._expiry = self._edge.loop.call_later(REQUEST_S, self._expire)
 
     @property
     def plain_callers(self) -> int:
-        """How many connections there are that are plain, and heard."""
+        """The number of admitted plaintext connections."""
         by_http2 = len(self._plain)
         if self._http1 is None:
             return by_http2
-        callers = [each.caller for each in self._http1.connections]
+        callers = [bridged.caller for bridged in self._http1.connections]
         return by_http2 + sum(not (caller.is_secret or self._http1.refusal(caller)) for caller in callers)
 
     def disconnect(self, chosen: Callable[[Caller], bool], error: JournalError) -> None:
-        """End the connections of some callers, and their calls with ``error``."""
+        """Close the connections of the callers that match ``chosen``, failing their calls with ``error``."""
         for connection in list(self._connections):
-            # Nothing is done for a stranger with a certificate, and it has yet to be told why.
+            # A connection that is already refused gets no service, and stays open to receive the reason.
             if chosen(connection.caller) and connection not in self._strangers:
                 connection.dismiss(status_of(error).value[0], str(error), trailers(error, taken_in=True))
-        self._end_http1(lambda each: chosen(each.caller))
+        self._end_http1(lambda bridged: chosen(bridged.caller))
 
     def _end_http1(self, chosen: Callable[[Bridged], bool]) -> None:
         for connection in list(filter(chosen, self._http1.connections if self._http1 else ())):
             connection.abort()
 
-    # -- what connections ask of it ---------------------------------------------------------------
+    # -- callbacks from connections ---------------------------------------------------------------
 
     def opened(self, connection: Connection) -> bool:
         if self._is_closing:
@@ -276,17 +279,17 @@ class Listener:
 
     def begun(self, call: Call) -> None:
         self._waiting += 1
-        most = self._edge.limits.direct_calls_max
+        limit = self._edge.limits.direct_calls_max
         begin = call.route.begin
         if refusal := self._strangers.refusal(call):
-            # A node of an earlier version knows by this error that it is not to come again at once.
+            # Nodes of earlier versions take this error as the signal not to reconnect at once.
             self._fail(call, (WrongCluster if call.route.is_of_peers else PermissionDenied)(refusal))
         elif self._counted.overflow and not self._has_place(call):
             self._fail(call, Overloaded(LIMIT, self._counted.clients_max, CONNECT_AFTER_MS))
-        elif (self._waiting > most or len(self._calls) >= most) and not (
-            _has_priority(call) and self._waiting <= 2 * most
+        elif (self._waiting > limit or len(self._calls) >= limit) and not (
+            _has_priority(call) and self._waiting <= 2 * limit
         ):
-            self._fail(call, Overloaded("direct_calls_max", most, RETRY_AFTER_MS))
+            self._fail(call, Overloaded("direct_calls_max", limit, RETRY_AFTER_MS))
         elif begin is not None:
             begin(call)
 
@@ -305,9 +308,9 @@ class Listener:
             return _Route(begin=partial(self._fail, error=error))
         encoding = metadata.get("grpc-encoding", PLAIN)
         if encoding not in ENCODINGS:
-            known = ",".join(ENCODINGS)
-            why = f"this port does not support grpc-encoding {encoding!r}, only {known}"
-            return _refused(_UNIMPLEMENTED, why, ("grpc-accept-encoding", known))
+            supported = ",".join(ENCODINGS)
+            why = f"this port does not support grpc-encoding {encoding!r}, only {supported}"
+            return _refused(_UNIMPLEMENTED, why, ("grpc-accept-encoding", supported))
         if path == methods.EXCHANGE.path:
             return self._route_of_peer(metadata)
         return self._routes.get(path) or self._route_of_dialect(path, metadata)
@@ -360,35 +363,35 @@ class Listener:
 
     def hold(self, call: Call, more: int) -> None:
         self._held_bytes += more
-        most = self._edge.limits.direct_request_bytes_max
-        if more > 0 and self._held_bytes > most:
-            self._fail(call, Overloaded("direct_request_bytes_max", most, RETRY_AFTER_MS))
+        limit = self._edge.limits.direct_request_bytes_max
+        if more > 0 and self._held_bytes > limit:
+            self._fail(call, Overloaded("direct_request_bytes_max", limit, RETRY_AFTER_MS))
         elif self._strangers.is_too_large(call):
             self._fail(call, PermissionDenied(f"{call.caller} may not send a request this large"))
 
     def unread(self, more: int) -> None:
-        """Hang up on who reads least, where too much waits to be read on all connections together."""
-        most = self._edge.limits.direct_unread_bytes_max
+        """Disconnect the slowest reader if unread responses on all connections exceed the limit."""
+        limit = self._edge.limits.direct_unread_bytes_max
         self._unseen_bytes += more
-        if self._unseen_bytes < most // _LOOKS:
+        if self._unseen_bytes < limit // _LOOKS:
             return
         self._unseen_bytes = 0
         waiting = {connection: connection.unread_bytes for connection in self._connections}
-        if waiting and sum(waiting.values()) > most:
+        if waiting and sum(waiting.values()) > limit:
             self._edge.counters.limits_hit["direct_unread_bytes_max"] += 1
             max(waiting, key=lambda connection: waiting[connection]).abort()
 
     def _unsent_bytes(self) -> int:
-        on_their_way = (each.unread_bytes + each.unflushed_bytes for each in self._connections)
-        return self._stream_bytes + sum(on_their_way)
+        unsent = (connection.unread_bytes + connection.unflushed_bytes for connection in self._connections)
+        return self._stream_bytes + sum(unsent)
 
     def stream_waits(self, more: int) -> None:
-        """Fail the largest of who has most, as long as too much waits for its reader on all connections."""
+        """While stream buffers exceed the limit, fail the largest stream of the connection with the most."""
         self._stream_bytes += more
-        most = self._edge.limits.direct_stream_bytes_max
-        while more > 0 and self._stream_bytes > most:
+        limit = self._edge.limits.direct_stream_bytes_max
+        while more > 0 and self._stream_bytes > limit:
             call = max(self._connections, key=lambda connection: connection.stream_bytes).largest_stream()
-            self._fail(call, Overloaded("direct_stream_bytes_max", most, RETRY_AFTER_MS))
+            self._fail(call, Overloaded("direct_stream_bytes_max", limit, RETRY_AFTER_MS))
             call.leave()
 
     # -- calls ------------------------------------------------------------------------------------
@@ -397,13 +400,13 @@ class Listener:
         request = self._request(methods.SUBMIT_ONCE, call, message)
 
         def reply(answer: Answer, _weight: int) -> None:
-            # The node is in the middle of its turn: the answers of all of it go out when that is over.
+            # The node is in mid-turn. Send all of the turn's responses together once it ends.
             if not self._answers:
                 self._edge.loop.call_soon(self._answer)
             self._answers.append((call, answer))
 
         self._submissions.take(request, reply, call.caller)
-        self._calls.add(call)  # it is answered after this turn at the earliest
+        self._calls.add(call)  # the response is sent after this turn at the earliest
 
     def _answer(self) -> None:
         answers, self._answers = self._answers, []
@@ -438,7 +441,7 @@ class Listener:
         self._edge.node.renew(lease, reply, call.caller)
 
     def _request(self, method: Method, call: Call, message: bytes) -> Any:
-        """Return a request that may be served. Raises ``InvalidRequest``, ``PermissionDenied``."""
+        """Decode and authorize a request. Raises ``InvalidRequest``, ``PermissionDenied``."""
         request = decoded(method.decode_request(message))
         self._edge.check_allowed(call.caller, method, request)
         return request

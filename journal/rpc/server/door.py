@@ -1,12 +1,12 @@
-"""Who comes in at a node's ports, and how: plain or by TLS, as the first byte says.
+"""Admission of connections to a node's ports. The first byte selects plaintext or TLS.
 
-Whoever has connected and is not known yet costs the node little. It has a few seconds; there are only so many
-of them, and the one that has taken longest makes room for the next; and of all their handshakes, which are
-computed here, each turn of the loop does one step. The newest caller begins first: if more come than the node
-can serve, a queue would make each of them wait until it has given up.
+A connection that is not yet authenticated costs the node little. It has a few seconds; the number of such
+connections is capped, and the oldest is dropped for a new one; and each loop iteration runs only one step of
+one TLS handshake. New handshakes start last in, first out: under overload, a FIFO queue would make every
+caller wait until it has timed out.
 
-A fleet's clients announce that they can wait. Only they are paced (``pacing``), so they neither fill the
-entrance nor stand in line before a peer, whatever its release.
+Fleet clients announce that their handshake can be deferred. Only they are paced (``pacing``), so they neither
+use up the cap nor queue ahead of a peer, whatever its release.
 """
 
 from __future__ import annotations
@@ -33,18 +33,18 @@ from journal.security.credentials import CredentialsUnusable, Tls, caller_of
 from journal.security.policy import Caller
 
 ENTRY_S = 5.0
-"""Within so long whoever has connected must have said something, and have ended an unpaced handshake."""
+"""Time limit for a new connection to send its first byte and to finish an unpaced handshake."""
 ENTERING_MAX, ENTERING_SHARE = 512, 1 / 8
-"""How many may be about that at a time."""
+"""Cap on connections in that phase."""
 REFUSALS_LOGGED_MAX, REFUSALS_LOGGED_S = 60, 60.0
-"""So many lines, each about another host, are written in so many seconds about who is refused."""
+"""Rate limit for logging refused callers: lines per interval, each about a different host."""
 
 _HANDSHAKE = 0x16
-"""The first byte of whoever speaks TLS, and of nobody who speaks HTTP/2."""
+"""The first byte of a TLS connection. HTTP/2 never starts with it."""
 
 
 class Door:
-    """Of one node, for all its ports."""
+    """Admission control and handshake scheduling for all ports of one node."""
 
     def __init__(
         self,
@@ -71,12 +71,12 @@ class Door:
         self._logged_since = 0.0
 
     def refusal(self, caller: Caller) -> str:
-        """Return why nothing that a caller asks for is done; empty: it is heard."""
-        who, cluster = caller.identity, self._access.credentials.identity.cluster
-        if who is not None and who.cluster != cluster:
-            return f"{who.short} belongs to cluster {who.cluster}, but this node to {cluster}"
-        if who is not None and self._is_revoked(caller):
-            return f"the certificate of {who.short} was revoked"
+        """Return the reason to reject all of a caller's requests, or an empty string to admit it."""
+        identity, cluster = caller.identity, self._access.credentials.identity.cluster
+        if identity is not None and identity.cluster != cluster:
+            return f"{identity.short} belongs to cluster {identity.cluster}, but this node to {cluster}"
+        if identity is not None and self._is_revoked(caller):
+            return f"the certificate of {identity.short} was revoked"
         if caller.is_secret or self._access.may_be_plain(host_of(caller.address)):
             return ""
         tls = self._access.tls
@@ -84,7 +84,7 @@ class Door:
         return f"this node accepts {whom} (--tls {tls}): call it with an identity"
 
     def context(self) -> ssl.SSLContext:
-        """Return what to speak TLS by: of the newest certificate that is of any use."""
+        """Return the TLS context for the newest usable certificate."""
         try:
             self._context = self._access.credentials.server_context()
             self._trouble = ""
@@ -95,12 +95,12 @@ class Door:
         return self._context
 
     def has_dropped_authority(self) -> bool:
-        """Whether an authority counts no more that did when this was last asked."""
+        """Return whether a CA has been removed from the trusted set since the last call."""
         before, self._authorities = self._authorities, set(self.context().get_ca_certs(binary_form=True))
         return not before <= self._authorities
 
     def log_refusal(self, caller: Caller, why: str) -> None:
-        """Say who is refused, but not again and again."""
+        """Audit a refused caller, and log it subject to the rate limit."""
         self._edge.audit.write("refused", caller, what="connect", why=why)
         now, address = time.monotonic(), caller.address
         if now - self._logged_since > REFUSALS_LOGGED_S:
@@ -111,10 +111,10 @@ class Door:
             self._logged.add(host)
             self._log.warning("caller.refused", address=address, reason=why)
 
-    # -- who is entering --------------------------------------------------------------------------
+    # -- pending connections ----------------------------------------------------------------------
 
     def enter(self, entering: Entering) -> None:
-        """Count somebody in, who is not known yet."""
+        """Register a new connection, dropping the oldest pending one if the cap is reached."""
         if len(self._entering) >= allowed(ENTERING_MAX, ENTERING_SHARE):
             self._counters.limits_hit["entering_max"] += 1
             next(iter(self._entering)).give_up()
@@ -129,24 +129,24 @@ class Door:
         return delay_s
 
     def left(self, entering: Entering, *, is_authenticated: bool) -> None:
-        """It is known, or has gone."""
+        """Unregister a pending connection that has been admitted or closed."""
         self._entering.pop(entering, None)
         self._pacing.finished(entering, time.monotonic(), is_authenticated=is_authenticated)
 
     def close(self) -> None:
-        """Nobody comes in any more."""
+        """Abort all pending connections and their handshakes."""
         for entering in list(self._entering):
             entering.give_up()
         for queue in self._queues:
             queue.clear()
 
     def turn(self, step: Callable[[], None], *, is_first: bool) -> None:
-        """Have a step of a handshake done, in a turn of the loop in which no other one is."""
+        """Queue a handshake step. At most one runs per loop iteration."""
         (self._first_steps if is_first else self._steps).append(step)
         self._go_on()
 
     def paced_turn(self, entering: Entering, step: Callable[[], None]) -> None:
-        """As ``turn``, for an admitted handshake. These are few, so they are served in order."""
+        """Like ``turn``, for a handshake admitted by pacing. These are few, so they are served in order."""
 
         def answer() -> None:
             step()
@@ -161,7 +161,7 @@ class Door:
             asyncio.get_running_loop().call_soon(self._next)
 
     def _next(self) -> None:
-        """Do one step. The queues take turns, so none starves another."""
+        """Run one step. The queues are served round-robin, so none starves."""
         self._is_due = False
         for queue in tuple(self._queues):
             self._queues.rotate(-1)
@@ -173,10 +173,10 @@ class Door:
 
 
 class Entering(asyncio.Protocol):
-    """The connection of somebody who is not known yet."""
+    """A new connection, until its first byte has arrived and any TLS handshake has finished."""
 
     def __init__(self, door: Door, speaker: Connection) -> None:
-        """``speaker`` takes over once it is."""
+        """``speaker`` is the HTTP/2 protocol that then takes over."""
         self._door = door
         self._speaker = speaker
         self._transport: asyncio.Transport | None = None

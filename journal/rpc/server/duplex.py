@@ -1,9 +1,9 @@
-"""One bidirectional stream: many requests in flight, replies as they come, bounded memory.
+"""A bidirectional stream with pipelined requests, out-of-order responses and bounded memory.
 
-Used by Submit and LeaseKeepAlive. Reader and writer are tasks of their own, because a
-client may stop reading while it goes on writing. What waits is bounded: while too much of
-a stream is in flight or unread by its client, the reader does not read, and the port's
-flow control carries that back to the client.
+Used by Submit and LeaseKeepAlive. Reader and writer are separate tasks, because a client
+may stop reading while it keeps writing. While too many of a stream's requests are in flight
+or too many responses are unread, the reader pauses, and HTTP/2 flow control applies
+backpressure to the client.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from journal.rpc.server.edge import Conversation, Edge
 Reply = TypeVar("Reply")
 
 _LAST_WORDS_S = 0.5
-"""How long a stream may take to hand out its last replies when the node stops."""
+"""Time allowed for a stream to flush its last responses when the node stops."""
 
 
 class Duplex(Generic[Reply]):
-    """Runs one stream. ``take`` starts on a request and later calls ``reply`` once for it."""
+    """Runs one stream. ``take`` starts processing a request and later calls ``reply`` once for it."""
 
     def __init__(
         self,
@@ -37,8 +37,8 @@ class Duplex(Generic[Reply]):
         message_weight_max: int,
     ) -> None:
         """``take(request, reply)`` must not raise; ``reply(item, weight)`` may be called at once or
-        any time later, even when the stream is gone. ``pack`` makes one message of items that
-        weigh up to ``message_weight_max`` together, or of one item."""
+        later, even after the stream has closed. ``pack`` builds one message from items whose total
+        weight is at most ``message_weight_max``, or from a single heavier item."""
         self._edge = edge
         self._context = context
         self._take = take
@@ -46,15 +46,15 @@ class Duplex(Generic[Reply]):
         self._message_weight_max = message_weight_max
         self._inflight = 0
         self._ready: deque[tuple[Reply, int]] = deque()
-        self._weight = 0  # of what is in _ready
-        self._ending = False  # what is in flight or ready is the last
+        self._weight = 0  # total weight of _ready
+        self._ending = False  # no more requests will be read
         self._closed = False
         self._failure: JournalError | None = None
         self._wake_writer = asyncio.Event()
         self._wake_reader = asyncio.Event()
 
     async def run(self) -> None:
-        """Serve the stream until the client ends it, or raise what ends it otherwise."""
+        """Serve the stream until the client closes it, or raise the error that ends it."""
         self._edge.opened_stream()
         try:
             await self.run_uncounted()
@@ -62,7 +62,7 @@ class Duplex(Generic[Reply]):
             self._edge.closed_stream()
 
     async def run_uncounted(self) -> None:
-        """The same for a stream that has a limit of its own, in place of ``submit_streams_max``."""
+        """Like ``run``, for a stream that has its own limit instead of ``submit_streams_max``."""
         try:
             await self._edge.accept(self._context)
             await self._run()
@@ -81,7 +81,7 @@ class Duplex(Generic[Reply]):
                 self._end()
                 await asyncio.wait({writer, edge.closing}, return_when=asyncio.FIRST_COMPLETED)
             if not writer.done():
-                # The node has stopped, so everything in flight has its answer: let those out.
+                # The node has stopped, so every request in flight has its response. Flush them.
                 reader.cancel()
                 self._inflight = 0
                 self._end()
@@ -121,9 +121,9 @@ class Duplex(Generic[Reply]):
         self._weight += weight
         edge = self._edge
         edge.unsent_offers += weight
-        most = edge.limits.unsent_offers_max
-        if edge.unsent_offers > most and self._weight > most // edge.streams:
-            self._failure = Overloaded("unsent_offers_max", most, 1_000)
+        limit = edge.limits.unsent_offers_max
+        if edge.unsent_offers > limit and self._weight > limit // edge.streams:
+            self._failure = Overloaded("unsent_offers_max", limit, 1_000)
         self._wake_writer.set()
 
     async def _write(self) -> None:
@@ -152,7 +152,7 @@ class Duplex(Generic[Reply]):
 
 
 async def _ended(*tasks: asyncio.Task[None]) -> None:
-    """Cancel tasks, wait for their end, and take their errors so that nobody else misses them."""
+    """Cancel tasks, wait for them, and retrieve their exceptions so that asyncio does not log them."""
     for task in tasks:
         task.cancel()
     await asyncio.wait(tasks)

@@ -1,11 +1,11 @@
-"""What all of a node's gRPC handlers share: the node, the limits, errors, and the way down.
+"""State shared by all of a node's gRPC handlers: the node, limits, error counters and the shutdown signal.
 
 Handlers are asyncio coroutines in the node's own thread (guest mode), so they call the
 node's methods directly and its callbacks resolve asyncio futures directly.
 
-A handler raises ``journal.errors`` and nothing else on purpose; the listener turns them into
-the call's status and trailing metadata. Everything else that a handler raises is a bug of
-this project: it is logged with its traceback and the caller sees INTERNAL.
+A handler deliberately raises only ``journal.errors``, which the dispatcher converts to the
+call's status and trailing metadata. Any other exception is a bug: it is logged with its
+traceback and the caller sees INTERNAL.
 """
 
 from __future__ import annotations
@@ -45,27 +45,27 @@ CONNECTIONS_MAX = 10_000
 
 T = TypeVar("T")
 Guard = Callable[[Caller, Method, Any], None]
-"""Judges a request, decoded, before it is served. Raises ``PermissionDenied``."""
+"""Authorizes a decoded request before it is served. Raises ``PermissionDenied``."""
 
 
 class Writer(Protocol):
-    """Where the messages of a reply go that is a stream."""
+    """The sending side of a streamed response."""
 
     @property
     def caller(self) -> Caller:
-        """Who made the call."""
+        """The client that made the call."""
         ...
 
     async def write(self, message: Any, /) -> None:
-        """Send a message, or its bytes; return when there is room for the next one."""
+        """Send a message or its encoding; return when flow control allows the next one."""
         ...
 
 
 class Conversation(Writer, Protocol):
-    """A call whose request is a stream as well."""
+    """A bidirectional streaming call."""
 
     async def read(self) -> Any:
-        """Return the next message as it was decoded, ``grpc.aio.EOF`` at the end."""
+        """Return the next decoded message, or ``grpc.aio.EOF`` at the end of the stream."""
         ...
 
     async def send_initial_metadata(self, metadata: Any, /) -> None:
@@ -75,7 +75,7 @@ class Conversation(Writer, Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EdgeLimits:
-    """What the edge itself takes, beside the node's own ``Limits``."""
+    """Limits of the RPC server, in addition to the node's own ``Limits``."""
 
     streams_per_connection_max: int = 1_024
     """Calls that one TCP connection may have open, at either port; more wait at the client."""
@@ -87,17 +87,17 @@ class EdgeLimits:
     stream_unsent_offers_max: int = 65_536
     """The same limit, counted in unread verdicts."""
     unsent_offers_max: int = 1_000_000
-    """Verdicts that wait to be read on all streams together; past it the streams that hold
-    more than their share are ended."""
+    """Unread verdicts on all streams together. Above this, streams that hold more than
+    their share are failed."""
     reply_bytes_max: int = 256 * 1024
     """Replies that are ready together travel in one message of about this size."""
     get_bytes_max: int = 2 * 1024 * 1024
-    """Keys and values of one Get."""
+    """Total size of the keys and values in one Get."""
     grpc_connections_max: int = CONNECTIONS_MAX
-    """Another name of the next limit. If both are set, the lower applies."""
+    """Alias of ``direct_connections_max``. If both are set, the lower applies."""
     direct_connections_max: int = CONNECTIONS_MAX
     """Connections to the main port and the direct port together. A further one replaces an idle one; if all
-    are busy its calls are refused. Peers and operators have places of their own."""
+    are busy its calls are refused. Peers and operators have reserved capacity."""
     direct_calls_max: int = 49_152
     """Open calls on all those connections, including abandoned calls that the node still works on."""
     direct_request_bytes_max: int = 64 * 1024 * 1024
@@ -112,12 +112,12 @@ class EdgeLimits:
 
     @property
     def connections_max(self) -> int:
-        """The limit of connections: the one that was set, or the lower if both were."""
+        """The effective connection limit: whichever of the two settings is set, or the lower if both are."""
         named = {self.grpc_connections_max, self.direct_connections_max} - {CONNECTIONS_MAX}
         return min(named, default=CONNECTIONS_MAX)
 
     def validate(self) -> None:
-        """Raise ``ValueError`` where a limit is not positive."""
+        """Raise ``ValueError`` if a limit is not positive."""
         for field in fields(self):
             if getattr(self, field.name) <= 0:
                 raise ValueError(f"{field.name} must be positive, not {getattr(self, field.name)}")
@@ -131,14 +131,14 @@ _CONSISTENCIES = {
 
 
 def decoded(request: Any) -> Any:
-    """Return a request as it was decoded; raise what stands in its place (``Method.decode_request``)."""
+    """Return a decoded request, or raise the error that ``Method.decode_request`` returned instead."""
     if isinstance(request, InvalidRequest):
         raise request
     return request
 
 
 class Edge:
-    """One node's side of the edge."""
+    """The context shared by the RPC handlers of one node."""
 
     def __init__(self, node: Node, limits: EdgeLimits, log: FilteringBoundLogger) -> None:
         limits.validate()
@@ -147,23 +147,23 @@ class Edge:
         self.log = log
         self.loop = asyncio.get_running_loop()
         self.closing: asyncio.Future[None] = self.loop.create_future()
-        """Done when the streams are to end, because the node has stopped."""
+        """Resolved when the node has stopped and all streams must end."""
         self.counters: Counters = node.counters
         self.shares = ReaderShares(self.loop)
         self.streams = 0
         self.unsent_offers = 0
         self.unsent_bytes: Callable[[], int] = lambda: 0
-        """Of the replies and streams on all connections."""
+        """Returns the bytes of responses and stream messages buffered on all connections."""
         self.direct_port = 0
-        """Of this node; 0: it has none."""
+        """This node's direct port, or 0 if it has none."""
         self.audit = Audit(None)
         self.guard: Guard | None = None
-        """None: everybody may do everything."""
+        """The authorization check; None allows everything."""
 
     # -- calls ---------------------------------------------------------------------------
 
     def check_cluster_named(self, expected: str | bytes | None) -> None:
-        """Raise ``WrongCluster`` where the caller expects another cluster; None: it expects nothing."""
+        """Raise ``WrongCluster`` if the caller expects another cluster id. None matches any."""
         cluster = self.node.config.cluster
         if expected is not None and expected != cluster:
             raise WrongCluster(
@@ -171,16 +171,16 @@ class Edge:
             )
 
     def check_history(self, said: str | bytes | None) -> None:
-        """Raise ``WrongCluster`` where what the caller knows is of another history than this node's; None, or
-        nothing: it knows nothing. Raises ``InvalidRequest``."""
+        """Raise ``WrongCluster`` if the caller's witness (``journal.witness``) is from a history other than
+        this node's, or ``InvalidRequest`` if it is malformed. None or empty always passes."""
         if said:
             self.node.check_history(
                 read_witness(said if isinstance(said, str) else said.decode("utf-8", "replace"))
             )
 
     def check_allowed(self, caller: Caller, method: Method, request: Any) -> None:
-        """Have the guard judge a request. All that clients ask for passes here, each message of a
-        stream as well. Raises ``PermissionDenied`` and ``NotLeader``."""
+        """Authorize a request. Every client request passes through here, including each message
+        of a stream. Raises ``PermissionDenied`` and ``NotLeader``."""
         if self.guard is not None:
             self.guard(caller, method, request)
         if method.name in methods.WITH_DATA:
@@ -198,17 +198,17 @@ class Edge:
 
     @staticmethod
     async def read(context: Conversation) -> Any:
-        """Return the next message of a stream, None at its end. Raises ``InvalidRequest`` for
-        bytes that are no message."""
+        """Return the next message of a stream, or None at its end. Raises ``InvalidRequest`` if the
+        message cannot be decoded."""
         request = await context.read()
         return None if request is grpc.aio.EOF else decoded(request)
 
     async def accept(self, context: Conversation, more: tuple[tuple[str, str], ...] = ()) -> None:
-        """Tell a stream's client that it may write now; ``more``: what else its metadata says."""
+        """Send the initial metadata, extended by ``more``, which tells the client that it may write."""
         await context.send_initial_metadata(((methods.MD_NODE, str(self.node.config.node)), *more))
 
     def opened_stream(self) -> None:
-        """Count a stream in. Raises ``Overloaded``."""
+        """Count a new stream against ``submit_streams_max``. Raises ``Overloaded``."""
         if self.streams >= self.limits.submit_streams_max:
             raise Overloaded("submit_streams_max", self.limits.submit_streams_max, 1_000)
         self.streams += 1
@@ -228,7 +228,7 @@ class Edge:
     # -- the node's callbacks as futures ------------------------------------------------
 
     async def answer(self, ask: Callable[[Callable[[T | JournalError], None]], None]) -> T:
-        """Call ``ask`` with a callback and wait for what that is given; raise it if it is an error."""
+        """Call ``ask`` with a callback and await the callback's argument; raise it if it is an error."""
         answered: asyncio.Future[T | JournalError] = self.loop.create_future()
 
         def reply(result: T | JournalError) -> None:
@@ -242,7 +242,7 @@ class Edge:
         return result
 
     def read_in_share(self, steps_taken: int, step: Callable[[], T]) -> asyncio.Future[T]:
-        """Run the next step of a read of many keys, within the time that all such reads share."""
+        """Run the next step of a large read, within the time slice that all such reads share."""
 
         def checked() -> T:
             self.node.check_readable()  # it may have begun to install a snapshot
@@ -251,7 +251,7 @@ class Edge:
         return self.shares.scans.submit(-steps_taken, checked)
 
     async def barrier(self, consistency: pb.Consistency, at_least: int) -> None:
-        """Wait until ``node.space`` is as fresh as asked. Raises ``Unavailable``, ``Overloaded``."""
+        """Wait until ``node.space`` satisfies ``consistency``. Raises ``Unavailable``, ``Overloaded``."""
         self.counters.reads[_CONSISTENCIES.get(consistency, "unknown")] += 1
         if consistency == pb.CONSISTENCY_LOCAL:
             return

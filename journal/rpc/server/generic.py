@@ -1,4 +1,4 @@
-"""What tools ask that know any gRPC server, such as grpcurl and load balancers: health, and reflection."""
+"""The standard gRPC services used by generic tools such as grpcurl and load balancers: health, reflection."""
 
 from __future__ import annotations
 
@@ -38,11 +38,11 @@ SERVICES = (
     health.SERVICE_NAME,
     reflection.SERVICE_NAME,
 )
-"""What reflection says that a node has."""
+"""The services listed by reflection."""
 
 
 def reflecting(edge: Edge, services: Iterable[str]) -> Callable[[Conversation], Awaitable[None]]:
-    """Return what serves a stream of ``REFLECTION``."""
+    """Return the handler for ``REFLECTION`` streams."""
     servicer = reflection.aio.ReflectionServicer(services)
 
     async def reflect(conversation: Conversation) -> None:

@@ -1,13 +1,13 @@
-"""Who may do what: asked for every message that comes in, at either port, before it is served.
+"""Authorization of every incoming message, on either port, before it is served.
 
-Two kinds of rules:
+There are two kinds of rules:
 
-* Whose a client id is, and that who came by TLS and showed no certificate may only join. These always hold:
-  the journal's history names who offered what.
-* What each role may do: the policy says. Unless ``is_strict`` (``--roles enforce``) a refusal is only logged,
-  once for each kind, and what was asked for is served.
+* A caller may use only its own client ids, and a TLS caller without a certificate may only join. These are
+  always enforced, because the journal's history records who made each offer.
+* The policy defines each role's permissions. Unless ``is_strict`` is set (``--roles enforce``), a violation
+  is only logged, once per kind, and the request is served.
 
-Who comes plain, where plain is heard at all, may do everything but pass for an identity.
+A plaintext caller, if plaintext is allowed at all, may do anything except impersonate an identity.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ from journal.security.audit import Audit
 from journal.security.policy import Caller, Policy, may_be
 
 TO_STRANGERS: Final = frozenset((generic.HEALTH_CHECK, generic.HEALTH_WATCH, methods.TRUSTED, methods.JOIN))
-"""What who has no certificate may call by TLS."""
+"""The methods that a TLS caller without a certificate may call."""
 AUDITED: Final = frozenset(("TransferLeadership", "Compact", "ChangeMembers", "Open"))
-"""What matters later, and leaves no commit that says who did it."""
+"""Sensitive methods that are audited because they leave no commit that names the caller."""
 KINDS_MAX: Final = 1_000
-"""Of refusals that are remembered as logged; then no others are."""
+"""Cap on the distinct kinds of violation that are logged."""
 
 _FORWARDED: Final = {
     Kind.KEEP_ALIVE: methods.LEASE_KEEP_ALIVE,
@@ -40,16 +40,16 @@ _FORWARDED: Final = {
     Kind.CHANGE_MEMBERS: methods.CHANGE_MEMBERS,
     **dict.fromkeys(SUBMITS, methods.SUBMIT),
 }
-"""The method that each kind of forwarded call with a caller stands for."""
+"""The RPC method corresponding to each kind of forwarded call that carries a caller."""
 
 EVERYTHING: Final = (b"", b"")
 
 
 class Guard:
-    """Of one node, from when it is made. Raises ``PermissionDenied`` for what is refused."""
+    """A node's authorizer, which installs itself on construction. Raises ``PermissionDenied`` to refuse."""
 
     def __init__(self, edge: Edge, policy: Policy | None, audit: Audit, *, is_strict: bool = True) -> None:
-        """``policy``: None: whoever has an identity may do everything."""
+        """If ``policy`` is None, every caller with an identity may do everything."""
         self._node = edge.node
         self._keys_max = edge.node.config.limits.scan_keys_max
         self._policy = policy
@@ -69,7 +69,7 @@ class Guard:
                 )
         elif self._policy is not None:
             self._ask(caller, self._policy.may_call(caller, method.path))
-            if method is methods.SUBMIT:  # the hot path; ``check_offers`` judges what is in it
+            if method is methods.SUBMIT:  # the hot path; ``check_offers`` authorizes its offers
                 return
             for why in self._about(self._policy, caller, method, request):
                 self._ask(caller, why)
@@ -80,7 +80,7 @@ class Guard:
             self._audit.write("call", caller, what=method.name, **about)
 
     def check_offers(self, caller: Caller, client: bytes, offers: Sequence[Any]) -> None:
-        """Judge offers that are checked and raw (``journal.offers``)."""
+        """Authorize validated offers in raw form (``journal.offers``)."""
         why = may_be(caller, client)
         if why:
             self._refuse(caller, why)
@@ -88,7 +88,7 @@ class Guard:
             self._ask(caller, self._policy.may_offer(caller, offers, self._read))
 
     def _check_forwarded(self, call: Call) -> None:
-        """Judge a call that another node has taken, and has audited."""
+        """Authorize a call forwarded by another node, which has already audited it."""
         caller, method = call.caller, _FORWARDED.get(call.kind)
         if caller is None or caller.identity is None or method is None or self._policy is None:
             return
@@ -101,9 +101,9 @@ class Guard:
         return record.value if record is not None else None
 
     def _about(self, policy: Policy, caller: Caller, method: Method, request: Any) -> Iterator[str]:
-        """Yield what the policy says of each thing that a request is about."""
+        """Yield, for each resource that a request touches, the policy's objection or an empty string."""
         if method is methods.GET:
-            for key in request.keys[: self._keys_max]:  # one with more is refused as it is
+            for key in request.keys[: self._keys_max]:  # a request with more is rejected anyway
                 yield policy.may_read(caller, key, key + b"\0")
         elif method in (methods.SCAN, methods.SCAN_IN_PARTS):
             yield policy.may_read(caller, request.range.start, request.range.end)
@@ -114,7 +114,7 @@ class Guard:
             yield policy.may_read(caller, *EVERYTHING)
         elif method in (methods.LEASE_KEEP_ALIVE, methods.LEASE_RENEW):
             yield policy.may_hold(caller, request.lease)
-        elif method is methods.LEASE_INFO:  # whoever reads everything sees the keys of a lease anyhow
+        elif method is methods.LEASE_INFO:  # a caller that may read all keys can see a lease's keys anyway
             yield policy.may_hold(caller, request.lease) and policy.may_read(caller, *EVERYTHING)
         elif method is methods.OPEN:
             yield policy.may_open(caller, request.name, request.reason, self._read)
@@ -122,7 +122,7 @@ class Guard:
             yield may_be(caller, request.client) and policy.may_read(caller, *EVERYTHING)
 
     def _ask(self, caller: Caller, why: str) -> None:
-        """Refuse what the policy has something against, or log it."""
+        """Act on a policy objection ``why``, if any: refuse in strict mode, otherwise log it."""
         if not why:
             return
         if self._is_strict:

@@ -1,7 +1,7 @@
-"""gRPC's health service, which looks how the node is when somebody asks.
+"""gRPC's health service, with the status computed on demand.
 
-Its library keeps a status that is to be set whenever it changes. Looking for that all the time would wake a
-node that has nothing else to do, so there is somebody who looks only while a client watches.
+The library expects the status to be set whenever it changes. Constant polling would wake an idle node,
+so the polling task runs only while a client is watching.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ LOOK_S = 0.25
 
 
 class Health(health.aio.HealthServicer):  # type: ignore[misc]
-    """``status_of`` tells the serving status of each of ``services``."""
+    """Health servicer for ``services``; ``status_of`` returns the serving status of each."""
 
     def __init__(self, services: Sequence[str], status_of: Callable[[str], int | None]) -> None:
         super().__init__()

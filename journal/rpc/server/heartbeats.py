@@ -11,7 +11,7 @@ from journal.security.policy import Caller
 
 
 def exchange(heartbeats: Heartbeats, request: pb.StatusRequest, caller: Caller, reply: pb.NodeStatus) -> None:
-    """Note the request's heartbeat, or else add the list to the reply; and add this node's time."""
+    """Record the request's heartbeat or, if it has none, list the live processes. Add this node's time."""
     reply.time_ms = max(time.time_ns() // 1_000_000, 1)
     if request.HasField("heartbeat"):
         sent = request.heartbeat
@@ -21,7 +21,9 @@ def exchange(heartbeats: Heartbeats, request: pb.StatusRequest, caller: Caller, 
             )
             heartbeats.hear(heartbeat, time.monotonic())
         return
-    reply.processes.extend(pb.Heartbeat(**each._asdict()) for each in heartbeats.alive(time.monotonic()))
+    reply.processes.extend(
+        pb.Heartbeat(**process._asdict()) for process in heartbeats.alive(time.monotonic())
+    )
     reply.followed_by_older_clients.extend(heartbeats.followed_by_older_clients())
 
 

@@ -1,6 +1,6 @@
-"""Serves Identity: who has a token joins, who belongs here renews, and the authority is exchanged.
+"""The Identity service: joining with a token, certificate renewal and CA rotation.
 
-Every rule is in ``journal.security``; this reads the journal, offers to it, and answers.
+The rules are in ``journal.security``; this module reads the journal, submits offers and builds responses.
 """
 
 from __future__ import annotations
@@ -58,10 +58,10 @@ AWAITED_MANY, AWAITED_PAUSE_S = 20, 2.0
 
 
 class IdentityService:
-    """By the keys on this node's disk."""
+    """Issues certificates with the CA keys on this node's disk."""
 
     def __init__(self, edge: Edge, registrar: Registrar | None) -> None:
-        """``registrar``: None where the node has no identity itself."""
+        """``registrar`` is None if the node itself has no identity."""
         self._edge = edge
         self._node = edge.node
         self._signs = registrar
@@ -84,12 +84,12 @@ class IdentityService:
 
     async def trusted(self, request: pb.TrustedRequest, caller: Caller) -> pb.TrustedReply:
         who = caller.identity
-        if who is None:  # it is about to join, and there may be no majority yet
+        if who is None:  # the caller is about to join, and there may be no quorum yet
             return pb.TrustedReply(trusted=self._registrar.trusted(self._authorities()))
         if request.certificate:
             self._registrar.read(request.certificate, caller.serial)
             self._list(request.certificate)
-        # The caller forgets whom this answer does not name: so it must not come from a node that lags.
+        # The caller stops trusting any CA missing from this response, so it must not be a stale read.
         await self._edge.barrier(journal_pb2.CONSISTENCY_LINEARIZABLE, 0)
         await self._go_on()
         authorities = self._authorities()
@@ -104,14 +104,14 @@ class IdentityService:
         return reply
 
     def _list(self, certificate: bytes) -> None:
-        """Have a certificate entered in the journal, as soon as some node leads."""
+        """Queue a certificate to be recorded in the journal once there is a leader."""
         try:
             self._registrar.keyring.note_issued(certificate)
         except OSError as error:
             raise Unavailable(f"the certificate cannot be stored: {error}") from None
 
     def _is_due(self, who: Identity, serial: int, authorities: Authorities) -> bool:
-        """Whether a caller's certificate is by an old authority, or one that the journal does not know."""
+        """Return whether the caller must renew: its certificate is from an old CA or not in the journal."""
         is_node = who.role is Role.NODE
         if is_node and not authorities.are_exchanged:
             return False  # the journal knows its members anyway
@@ -136,16 +136,16 @@ class IdentityService:
     async def _join(self, request: pb.JoinRequest, caller: Caller) -> pb.Granted:
         if not caller.is_secret:
             raise PermissionDenied("joining requires TLS")
-        digest, asker = digest_of(request.secret), hashlib.sha256(request.public_key).hexdigest()
-        kept = self._registrar.keyring.token(digest)
-        if kept is not None:  # of `synod init`: there may be no majority yet to ask
-            self._check(kept, asker)
-            who = self._named(kept.name, kept.role)
-            self._check_not_revoked(who, kept)
-            certificate, issued = self._grant(who, request.public_key, kept, caller, above=0)
+        digest, key_digest = digest_of(request.secret), hashlib.sha256(request.public_key).hexdigest()
+        local_token = self._registrar.keyring.token(digest)
+        if local_token is not None:  # created by `synod init`; there may be no quorum yet
+            self._check(local_token, key_digest)
+            who = self._named(local_token.name, local_token.role)
+            self._check_not_revoked(who, local_token)
+            certificate, issued = self._grant(who, request.public_key, local_token, caller, above=0)
             if who.role is not Role.NODE:  # the journal knows its members anyway
                 self._list(certificate)
-            self._registrar.keyring.keep_token(digest, kept._replace(used_by=asker))
+            self._registrar.keyring.keep_token(digest, local_token._replace(used_by=key_digest))
             return self._granted("joined", caller, who, certificate, issued)
         await self._edge.barrier(journal_pb2.CONSISTENCY_LINEARIZABLE, 0)
         record = self._node.space.get(token_key(digest), None)
@@ -154,13 +154,15 @@ class IdentityService:
                 "secret", "matches no known join token; create one with `synod token create`"
             )
         token = read_token(record.value)
-        self._check(token, asker)
+        self._check(token, key_digest)
         who = self._named(token.name or request.name or os.urandom(4).hex(), token.role)
         self._check_not_revoked(who, token)
-        known = self._node.space.get(issued_key(who.short), None)
-        # A balancer's holds are under its name, so it keeps that across a restore. An agent's name opens its
-        # tasks' secrets, so the token must give it.
-        is_free = known is None or (who.role is Role.BALANCER and read_issued(known.value).before_restore)
+        existing = self._node.space.get(issued_key(who.short), None)
+        # A balancer's holds are stored under its name, so it may reuse the name after a restore. An agent's
+        # name grants access to its tasks' secrets, so the token must specify it.
+        is_free = existing is None or (
+            who.role is Role.BALANCER and read_issued(existing.value).before_restore
+        )
         if not is_free and not token.name:
             raise PermissionDenied(
                 f"{who.short} exists already. To reuse that identity, the token must name it: `synod token"
@@ -169,7 +171,7 @@ class IdentityService:
         certificate, issued = self._grant(who, request.public_key, token, caller, self._newest(who))
         await self._offer(
             f"{who.short} joins",
-            Put(token_key(digest), token._replace(name=who.name, used_by=asker).pack()),
+            Put(token_key(digest), token._replace(name=who.name, used_by=key_digest).pack()),
             self._noting(who, issued),
             expect=(
                 (token_key(digest), record.mod),
@@ -180,12 +182,12 @@ class IdentityService:
         return self._granted("joined", caller, who, certificate, issued)
 
     @staticmethod
-    def _check(token: Token, asker: str) -> None:
-        if why := token.why_not(asker, time.time()):
+    def _check(token: Token, key_digest: str) -> None:
+        if why := token.why_not(key_digest, time.time()):
             raise PermissionDenied(f"{why}. Create another with `synod token create {token.role}`")
 
     def _check_not_revoked(self, who: Identity, token: Token) -> None:
-        """Who has used a token may ask again, as an answer may be lost; but not to undo its revocation."""
+        """Allow a used token to be retried, as a response may be lost, but not to undo a revocation."""
         below = revoked_below(self._read(revoked_key(who.short)))
         issued = self._read(issued_key(who.short))
         if token.used_by and below > (read_issued(issued).serial if issued else 0):
@@ -200,7 +202,7 @@ class IdentityService:
     def _grant(
         self, who: Identity, public_key: bytes, token: Token, caller: Caller, above: int
     ) -> tuple[bytes, Issued]:
-        """Sign for who joins: for the hosts of its token, and the address by which it came."""
+        """Issue a joining caller's certificate, valid for its token's hosts and its source address."""
         address = caller.address.rpartition(":")[0].strip("[]")
         hosts = dict.fromkeys((*token.hosts, *LOOPBACK, *filter(None, [address])))
         return self._registrar.grant(who, public_key, hosts, self._authorities(), above)
@@ -220,22 +222,22 @@ class IdentityService:
         certificate, issued = self._registrar.grant(
             who, request.public_key, hosts, self._authorities(), above
         )
-        # An answer may be lost: it counts as having the new authority's word only once it has come by that.
+        # The response may be lost, so record the CA of the presented certificate, not that of the new one.
         noted = issued._replace(authority=authority)
         await self._offer(
             f"{who.short} renews",
             self._noting(who, noted),
             expect=(
                 self._as_it_is(revoked_key(who.short)),
-            ),  # or a revocation on its way would miss this one
+            ),  # otherwise a concurrent revocation would miss this certificate
         )
         await self._go_on()
         return self._granted("renewed", caller, who, certificate, issued)
 
     def _noting(self, who: Identity, issued: Issued) -> Put:
-        """Return what enters an identity's new certificate."""
-        known = self._read(issued_key(who.short))
-        earlier_s = read_issued(known).all_expire_s if known else 0
+        """Return the mutation that records an identity's new certificate."""
+        previous = self._read(issued_key(who.short))
+        earlier_s = read_issued(previous).all_expire_s if previous else 0
         return Put(issued_key(who.short), issued._replace(earlier_expires_s=earlier_s).pack())
 
     def _granted(
@@ -250,12 +252,12 @@ class IdentityService:
             reply.keys.CopyFrom(pb.NodeKeys(authorities=authorities, sealing=sealing))
         return reply
 
-    # -- exchanging the authority -----------------------------------------------------------------
+    # -- CA rotation ------------------------------------------------------------------------------
 
     async def rotate(self, request: pb.RotateRequest, caller: Caller) -> pb.RotateReply:
         own = self._node.config.node
         if not any(member.voter and member.node == own for member in self._node.newest_members):
-            # Nodes ask only voters for a new key, so it must be made on one.
+            # Nodes fetch a new CA key only from voters, so a voter must generate it.
             raise NotLeader(*self._node.leader_endpoint)
         await self._edge.barrier(journal_pb2.CONSISTENCY_LINEARIZABLE, 0)
         authorities = self._authorities()
@@ -272,14 +274,14 @@ class IdentityService:
         )
 
     def _may_begin(self, authorities: Authorities) -> bool:
-        """Whether no exchange is under way, or one whose key may be lost with the node that began it."""
+        """Return whether no rotation is in progress, or only one whose new key may be lost with its node."""
         if not authorities.are_exchanged:
             return True
         newest = fingerprint_of(authorities.trusted[-1].encode())
         return not authorities.signs and newest not in self._registrar.keyring.authorities()
 
     async def _begin(self, authorities: Authorities, caller: Caller) -> None:
-        """Make a new authority. Its key is on this disk before the journal tells of it."""
+        """Create a new CA. Its key is on this node's disk before the journal refers to it."""
         old = self._registrar.signer(Role.OPERATOR, authorities)
         new = Authority.new(self._node.config.cluster, before=old)
         self._registrar.keyring.take_in([new.pack()])
@@ -288,7 +290,7 @@ class IdentityService:
         self._edge.audit.write("rotation", caller, authority=new.fingerprint)
 
     async def _finish(self, authorities: Authorities) -> None:
-        """Revoke whoever has not renewed."""
+        """Revoke the identities that have not renewed."""
         late = self._waits_for(authorities)
         if not authorities.signs:
             raise ChangeRefused(f"the new CA cannot issue certificates yet: waiting for {', '.join(late)}")
@@ -300,27 +302,27 @@ class IdentityService:
             await self._offer("not renewed in time", *revoked)
 
     async def _go_on(self) -> None:
-        """Whoever asks the leader for anything here moves an exchange on."""
+        """On the leader, advance a rotation in progress, as a side effect of serving a call."""
         if self._leads and time.monotonic() >= self._goes_on_at:
             await self._take_steps()
 
     async def _take_steps(self) -> None:
-        """Take the next steps of an exchange that nobody is waited for any more."""
+        """Advance a rotation through every step that no longer waits for any identity."""
         while (authorities := self._authorities()).are_exchanged:
             if awaited := self._waits_for(authorities):
                 if (
                     len(awaited) > AWAITED_MANY
-                ):  # each of them will ask, and finding them reads all identities
+                ):  # each of them will call, and listing them reads all identities
                     self._goes_on_at = time.monotonic() + AWAITED_PAUSE_S
                 return
             try:
                 await self._put_authorities(following(authorities), "the next step of the rotation")
-            except (NotLeader, Unavailable):  # another call or node takes it: this caller is served anyway
+            except (NotLeader, Unavailable):  # another call or node will do it; serve this caller anyway
                 return
 
     async def _put_authorities(self, authorities: Authorities, label: str) -> None:
         await self._offer(label, Put(AUTHORITIES, authorities.pack()), expect=(self._as_it_is(AUTHORITIES),))
-        # A follower that lags gets the verdict all the same, and would report the step before.
+        # A lagging follower gets the verdict before it applies the offer, and would report the previous step.
         await self._edge.barrier(journal_pb2.CONSISTENCY_LINEARIZABLE, 0)
 
     def _waits_for(self, authorities: Authorities) -> list[str]:
@@ -345,7 +347,7 @@ class IdentityService:
         return self._registrar.in_force(read_authorities(self._read(AUTHORITIES)))
 
     def _as_it_is(self, key: bytes) -> tuple[bytes, int]:
-        """Return the condition that a key does not change meanwhile."""
+        """Return the precondition that a key is still unchanged."""
         record = self._node.space.get(key, None)
         return key, 0 if record is None else record.mod
 
@@ -362,19 +364,19 @@ class IdentityService:
         return None if record is None else record.value
 
     def _all(self, prefix: bytes) -> list[tuple[str, bytes]]:
-        """Return what is below a prefix, by the rest of the key."""
-        found: list[tuple[str, bytes]] = []
+        """Return all values under a prefix, each with its key minus the prefix."""
+        entries: list[tuple[str, bytes]] = []
         start: bytes | None
         start, end = prefix_range(prefix)
         while start is not None:
             page, start = self._node.space.page(start, end, None, _PAGE_KEYS, _PAGE_BYTES)
-            found += [(key.removeprefix(prefix).decode(), record.value) for key, record in page]
-        return found
+            entries += [(key.removeprefix(prefix).decode(), record.value) for key, record in page]
+        return entries
 
     async def _offer(
         self, label: str, *mutations: Mutation, expect: Sequence[tuple[bytes, int]] = ()
     ) -> None:
-        """Have it committed. Raises ``NotLeader``, and ``Unavailable`` where somebody else was faster."""
+        """Commit the mutations. Raises ``NotLeader``, or ``Unavailable`` on a conflicting update."""
         own = Identity(self._node.config.cluster, Role.NODE, str(self._node.config.node))
         offer = pack_offer(0, Offer(mutations=mutations, expect=tuple(expect), label=label))
         data = pack_batch(own.new_client(SystemRandom()), 0, self._node.space.revision, [offer])

@@ -1,9 +1,9 @@
-"""The pace at which a node admits a fleet's TLS handshakes. PURE.
+"""Admission control for the TLS handshakes of fleet clients. PURE.
 
-Only a window of them is under way at a time. It grows while handshakes are quick and shrinks while they are
-slow, whether the node, the network or the clients are the bottleneck. Every other client gets an appointment,
-which reserves nothing and only spreads the retries. Only authenticated handshakes are measured, so that
-strangers cannot lower the pace.
+A window bounds the handshakes in progress. It grows while handshakes are quick and shrinks while they are
+slow, whether the node, the network or the clients are the bottleneck. Other clients get a retry time, which
+reserves nothing and only spreads the retries. Only authenticated handshakes are measured, so that
+unauthenticated callers cannot shrink the window.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ HANDSHAKES_MAX, HANDSHAKES_SHARE = 32, 1 / 32
 """The share of open files is a part of ``door.ENTERING_SHARE``: the rest is for peers and other clients."""
 HANDSHAKES_MIN = 4
 QUICK_S = 0.5
-"""From the hello to the end of a handshake, which takes one round trip."""
+"""Threshold for a quick handshake, timed from the ClientHello to completion (one round trip)."""
 STALLED_FACTOR = 3
-"""A handshake that takes this many times the usual goes on, but gives up its place in the window."""
+"""A handshake that takes this many times the average continues, but no longer counts against the window."""
 DELAY_S_MIN = 0.1
 OVERBOOKING = 1.25
 SMOOTHING = 0.2
@@ -36,7 +36,7 @@ class Pacing:
         self._places: dict[Hashable, float] = {}
         """The clients in the window, each with the time of the node's first response; inf before that."""
         self._usual_s = QUICK_S / 2
-        """How long a handshake takes, as a moving average."""
+        """Moving average of the handshake duration."""
         self._booked_until = -inf
 
     def admit(self, client: Hashable, now: float) -> float:
@@ -44,7 +44,7 @@ class Pacing:
         self._drop_stalled(now)
         if len(self._places) >= self._window:
             return self._book(now)
-        if not self._places:  # the appointments were too far apart, or were not kept
+        if not self._places:  # the retry times were too far apart, or clients did not return
             self._booked_until = now
         self._admitted_at[client], self._places[client] = now, inf
         return 0.0
@@ -73,7 +73,7 @@ class Pacing:
         self._places = {client: since for client, since in self._places.items() if since > oldest}
 
     def _book(self, now: float) -> float:
-        """Return the delay until the next free appointment."""
+        """Assign the next free retry time and return the delay until then."""
         step_s = self._usual_s / self._window / OVERBOOKING
         delay_s = min(max(self._booked_until - now + step_s, DELAY_S_MIN), DEFERRAL_S_MAX)
         self._booked_until = now + delay_s

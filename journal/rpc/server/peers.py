@@ -1,4 +1,4 @@
-"""Exchange: the streams of this node's peers."""
+"""Server side of the Exchange RPC, which carries the streams from this node's peers."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ Metadata = tuple[tuple[str, str], ...]
 
 
 class Peers:
-    """Hands their streams to the transport."""
+    """Admits peers' streams and hands them to the transport."""
 
     def __init__(self, edge: Edge, transport: GrpcTransport) -> None:
         self._edge = edge
         self._transport = transport
 
     def invited(self, invitation: str) -> Callable[[Call], None] | None:
-        """Return what takes a stream that was invited to the direct port, by ``Call.accept``; None: nobody
-        sent this invitation."""
+        """Return the receiver (``Call.accept``) for a stream that was invited to the direct port, or None
+        if the invitation is unknown."""
         return self._transport.invited(invitation)
 
     async def serve(self, call: Call, metadata: Mapping[str, str]) -> None:
@@ -36,7 +36,7 @@ class Peers:
     async def _admitted(
         self, metadata: Mapping[str, str], caller: Caller
     ) -> AsyncIterator[tuple[Incoming, Metadata]]:
-        """Yield what takes a peer's stream, and what it is answered, once it is known who that is."""
+        """Verify the peer, then yield the receiver for its stream and the response metadata."""
         transport = self._transport
         self._edge.check_allowed(caller, methods.EXCHANGE, None)
         sender = transport.check(metadata, caller)
@@ -53,7 +53,7 @@ class Peers:
             )
 
     def _invitation(self, incoming: Incoming, caller: Caller) -> Metadata:
-        """The metadata by which a peer that calls by gRPC is invited to the direct port, if there is one."""
+        """Return the metadata that invites a plaintext peer to the direct port, if there is one."""
         port = self._edge.direct_port
         if not port or caller.is_secret:
             return ()

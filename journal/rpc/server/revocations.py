@@ -1,6 +1,6 @@
-"""Ends what a revoked identity has open, and this node's stream to it if it is a peer.
+"""Closes the connections of revoked identities, and this node's stream to a revoked peer.
 
-What it asks for anew is refused where it comes in (``door``).
+New connections are refused on admission (``door``).
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ from journal.security.policy import Caller
 from journal.security.records import REVOKED, is_revoked
 
 PAUSE_S = 0.1
-"""Between two looks at all connections: anybody who writes may cause one."""
+"""Minimum interval between scans of all connections, since any writer can trigger one."""
 
 Disconnect = Callable[[Callable[[Caller], bool], JournalError], None]
-"""Ends the connections of the callers that are chosen, with an error."""
+"""Closes the connections of the callers that match a predicate, with an error."""
 
 
 class Revocations:
-    """Of one node, from when it serves until it does not."""
+    """Enforces revocations on one node while it is serving."""
 
     def __init__(self, edge: Edge, transport: GrpcTransport, disconnect: Disconnect) -> None:
         self._edge = edge
@@ -41,7 +41,7 @@ class Revocations:
             self._due.cancel()
 
     def concern(self, caller: Caller) -> bool:
-        """Whether the certificate of a caller was revoked."""
+        """Return whether a caller's certificate has been revoked."""
         return caller.identity is not None and is_revoked(self._read, caller.identity, caller.serial)
 
     def _read(self, key: bytes) -> bytes | None:
@@ -59,5 +59,5 @@ class Revocations:
         if space.is_unchanged([prefix_range(REVOKED)], since):  # each renewal has a condition on such a key
             return
         self._transport.exclude(self.concern)
-        # Not PermissionDenied, which says that nothing was done: an offer may be on its way to a slot.
+        # Not PermissionDenied, which guarantees that nothing happened: an offer may already be in flight.
         self._disconnect(self.concern, Unavailable("the certificate of this connection was revoked"))

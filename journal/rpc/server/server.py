@@ -1,10 +1,10 @@
-"""A node's ports: which handler serves which method, and how they start and stop.
+"""A node's RPC server: registration of handlers, start-up and shutdown.
 
-The project's own HTTP/2 server (``direct_port``) serves both of its ports, with or without TLS.
+The built-in HTTP/2 server (``direct_port``) serves both ports, with or without TLS.
 
-Beside the journal's own services it serves ``grpc.health.v1`` and reflection, so that
-generic tools (grpcurl, load balancers) find their way. Health: ``""`` says that the node
-runs and answers local reads; the Journal service's own entry also needs a known leader.
+Besides the journal's own services it serves ``grpc.health.v1`` and reflection, for
+generic tools (grpcurl, load balancers). Health: ``""`` means that the node runs and
+serves local reads; the Journal service's entry also requires a known leader.
 """
 
 from __future__ import annotations
@@ -77,14 +77,14 @@ class Server:
         certificate_life: timedelta = LIFE,
         restored_from: str = "",
     ) -> None:
-        """``listen`` is ``host:port``; port 0 takes a free one, which ``port`` then tells. ``direct_listen``:
-        the same for the direct port (``rpc.direct``), which ``direct_port`` tells; empty: there is none.
-        ``access``: who is heard at both, and by which identity; None: all are, and speak plain.
-        ``vault``: the folder that has the keys of secrets; None: there is none.
-        ``certificate_life``: of the certificates that it signs, for who joins or renews.
-        ``restored_from``: the cluster from whose snapshot its folder was made, if it was.
+        """``listen`` is ``host:port``; port 0 picks a free one, available as ``port``. ``direct_listen``:
+        the same for the direct port, available as ``direct_port``; empty disables it.
+        ``access``: the node's credentials and TLS mode; None admits every caller, in plaintext.
+        ``vault``: the directory with the keys that encrypt secrets, if any.
+        ``certificate_life``: the validity period of certificates issued on join or renewal.
+        ``restored_from``: the cluster from whose snapshot the data directory was restored, if any.
 
-        From the asyncio side, like everything here.
+        Like all methods here, it must be called from asyncio.
         """
         self._node = node
         self._vault = vault
@@ -107,7 +107,7 @@ class Server:
         self.direct_port = 0
 
     def speak(self, dialect: Dialect) -> Callable[[], Awaitable[None]]:
-        """Serve another API as well, from ``start`` on. Return the task of trio that serves its HTTP/1.1."""
+        """Also serve another API, from ``start`` on. Return the trio task that serves its HTTP/1.1."""
         self._http1 = Http1(dialect, self._log)
         return self._http1.run
 
@@ -123,11 +123,11 @@ class Server:
         heartbeats = Heartbeats()
 
         async def status(request: pb.StatusRequest, caller: Caller) -> pb.NodeStatus:
-            said = await service.status(request, caller)
-            said.tls, said.plain_callers = self.tls, self.plain_callers
-            exchange(heartbeats, request, caller, said)
-            said.restored_from = self._restored_from
-            return said
+            reply = await service.status(request, caller)
+            reply.tls, reply.plain_callers = self.tls, self.plain_callers
+            exchange(heartbeats, request, caller, reply)
+            reply.restored_from = self._restored_from
+            return reply
 
         unary |= {methods.STATUS: status, methods.ADMIN_STATUS: status}
         streams: dict[Method, StreamHandler] = {
@@ -166,7 +166,7 @@ class Server:
         return Door(self._access, self.edge, self._revocations.concern)
 
     async def _serve(self, listen: str) -> int:
-        """Serve a port; return its number. Raises ``ListenFailed``."""
+        """Listen on a port and return its number. Raises ``ListenFailed``."""
         assert self._listener is not None
         try:
             return await self._listener.listen(*_check_listen(listen))
@@ -175,16 +175,16 @@ class Server:
 
     @property
     def tls(self) -> Tls:
-        """Who is heard."""
+        """The TLS mode, which determines whether plaintext callers are admitted."""
         return self._access.tls if self._access is not None else Tls.OFF
 
     @property
     def plain_callers(self) -> int:
-        """How many connections there are that TLS alone would end. Without TLS nobody counts them."""
+        """The number of connections that requiring TLS would break; 0 if TLS is not configured."""
         return self._listener.plain_callers if self._listener is not None and self._access is not None else 0
 
     def disconnect(self, chosen: Callable[[Caller], bool], error: JournalError) -> None:
-        """End the connections of some callers at once, and their calls with ``error``."""
+        """Close the connections of the callers that match ``chosen``, failing their calls with ``error``."""
         if self._listener is not None:
             self._listener.disconnect(chosen, error)
 
@@ -199,7 +199,7 @@ class Server:
     # -- health ---------------------------------------------------------------------------
 
     def _health_of(self, service: str) -> int | None:
-        """Return the serving status of a service, None for one that this node has not."""
+        """Return the serving status of a service, or None if it is unknown."""
         if not service:
             return int(_SERVING)
         if service not in (methods.JOURNAL, methods.ADMIN):
@@ -212,7 +212,7 @@ class Server:
 
 
 def _unary_handlers(service: Service, vault: VaultService) -> dict[Method, Handler]:
-    """Return what serves the unary methods, but for SubmitOnce, on either port."""
+    """Return the handlers of the unary methods, except SubmitOnce, for both ports."""
     return {
         methods.GET: service.get,
         methods.SCAN: service.scan,
@@ -241,10 +241,10 @@ def _check_listen(listen: str) -> tuple[str, int]:
     except ValueError as error:
         raise ListenFailed(f"cannot listen on {error}") from None
     try:
-        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+        addresses = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     except OSError as error:
         raise ListenFailed(f"cannot listen on {listen}: {error.strerror or error}") from None
-    family, kind, protocol, _name, address = found[0]
+    family, kind, protocol, _name, address = addresses[0]
     with socket.socket(family, kind, protocol) as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:

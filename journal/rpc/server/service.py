@@ -1,4 +1,4 @@
-"""The unary handlers: reads, leases, outcome, status, and what an operator does."""
+"""Handlers for reads, leases, offer outcomes, status and administration."""
 
 from __future__ import annotations
 
@@ -48,12 +48,12 @@ from journal.status import PeerStatus
 from journal.types import NodeId, Revision, Slot
 
 _FEW_KEYS = 16
-"""A Get of no more keys does not queue behind scans."""
+"""A Get with at most this many keys does not queue behind scans."""
 _SCAN_STEP_KEYS = 1_000
-"""A large page is read in steps, between which the node's loop may turn."""
+"""A large page is read in steps of this many keys, so that the node's loop can run in between."""
 _TURNS_BETWEEN_PARTS = 5
-"""How often it does between two parts of a scan: as often as an offer needs on its way through a node. So one
-that comes during a scan waits for one part, not for all of them."""
+"""Loop iterations to yield between two parts of a scan: as many as an offer needs to pass through a node. An
+offer that arrives during a scan thus waits for one part, not for all of them."""
 
 _OF_PEERS = [field.name for field in fields(PeerStatus)]
 _RANDOM = random.SystemRandom()
@@ -89,11 +89,11 @@ class Service:
     def _get(self, request: pb.GetRequest, at: Revision | None) -> pb.GetReply:
         revision = self._readable(at)
         records = []
-        room = self._edge.limits.get_bytes_max
+        bytes_left = self._edge.limits.get_bytes_max
         for key in request.keys:
             record = self._node.space.get(key, at)
-            room -= len(key) + (len(record.value) if record is not None else 0)
-            if room < 0:
+            bytes_left -= len(key) + (len(record.value) if record is not None else 0)
+            if bytes_left < 0:
                 raise InvalidRequest(
                     "keys",
                     f"the values are over get_bytes_max={self._edge.limits.get_bytes_max}: get fewer keys",
@@ -130,7 +130,7 @@ class Service:
                 if sending is not None:
                     await sending
                 sending = asyncio.ensure_future(writer.write(reply))
-                for _ in range(_TURNS_BETWEEN_PARTS):  # it begins, and goes on while the next part is read
+                for _ in range(_TURNS_BETWEEN_PARTS):  # the write starts, and overlaps with the next read
                     await asyncio.sleep(0)
         finally:
             if sending is not None:
@@ -145,19 +145,19 @@ class Service:
         return self._scan(request, at)
 
     def _scan(self, request: pb.ScanRequest, at: Revision | None) -> Iterator[_ScanPart]:
-        """Read a page in parts. The first fixes the revision, so a wait for it risks no compaction."""
+        """Read a page in parts. The first part picks the revision, so queueing for it risks no compaction."""
         limits, space = self._node.config.limits, self._node.space
         revision, end = self._readable(at), request.range.end
         keys = min(request.limit_keys or limits.scan_keys_max, limits.scan_keys_max)
-        room = min(request.limit_bytes or limits.scan_bytes_max, limits.scan_bytes_max)
+        bytes_left = min(request.limit_bytes or limits.scan_bytes_max, limits.scan_bytes_max)
         position: bytes | None = request.range.start
         while position is not None:
             step = min(keys, _SCAN_STEP_KEYS)
-            page, position = space.page(position, end, revision, step, room)
+            page, position = space.page(position, end, revision, step, bytes_left)
             size = page.size()
-            keys, room = keys - len(page), room - size
+            keys, bytes_left = keys - len(page), bytes_left - size
             self._edge.shares.scans.charge_sending(size)
-            is_last = position is None or keys <= 0 or room <= 0 or 0 < len(page) < step
+            is_last = position is None or keys <= 0 or bytes_left <= 0 or 0 < len(page) < step
             yield _ScanPart(revision, page, position, is_last)
 
     def _scan_reply(
@@ -174,14 +174,14 @@ class Service:
         return reply
 
     async def _fresh(self, at: Revision | None, consistency: pb.Consistency, at_least: int) -> None:
-        """Wait for the barrier; not for a past that this node already has: that never changes."""
+        """Wait for the read barrier, unless ``at`` is a revision that this node has: those are immutable."""
         if at is None or at > self._node.space.revision:
             await self._edge.barrier(consistency, at_least)
         else:
             self._edge.counters.reads["past"] += 1
 
     def _readable(self, at: Revision | None) -> Revision:
-        """Return the revision to read at. Raises where ``at`` cannot be read."""
+        """Return the revision to read at. Raises if ``at`` is in the future or compacted."""
         space = self._node.space
         if at is None:
             return Revision(space.revision)
@@ -227,7 +227,7 @@ class Service:
         raise Unavailable(str(verdict))
 
     async def _offer(self, mutation: Mutation, caller: Caller) -> Verdict:
-        """Offer for a caller, in its name if it has one."""
+        """Submit one mutation on a caller's behalf, under its identity if it has one."""
         client = caller.identity.new_client(_RANDOM) if caller.identity is not None else b""
         offer = pack_offer(0, Offer(mutations=(mutation,)))
         data = pack_batch(client, 0, self._node.space.revision, [offer])
@@ -278,7 +278,7 @@ class Service:
             self._edge, context, take, lambda items: items[0], message_weight_max=1
         ).run()
 
-    # -- status and operation ---------------------------------------------------------------
+    # -- status and administration ----------------------------------------------------------
 
     async def status(self, _request: pb.StatusRequest, _caller: Caller) -> pb.NodeStatus:
         status = self._node.status()
@@ -330,7 +330,7 @@ class Service:
         return admin_pb2.TransferLeadershipReply(leader=leader)
 
     async def compact(self, request: admin_pb2.CompactRequest, caller: Caller) -> admin_pb2.CompactReply:
-        if not request.revision:  # an empty message must not cost anybody their history
+        if not request.revision:  # an empty request must not discard history
             raise InvalidRequest("revision", "must be given, and above 0")
         revision = Revision(request.revision)
         _at: Revision = await self._edge.answer(
@@ -394,14 +394,14 @@ class Service:
 
 
 def _new_lease(caller: Caller) -> int:
-    """Draw an id; who has an identity finds its own in it."""
+    """Generate a random lease id, which encodes the caller's identity if it has one."""
     if caller.identity is not None:
         return caller.identity.new_lease(_RANDOM)
     return _RANDOM.getrandbits(LEASE_ID_BITS) | 1
 
 
 async def _over(sending: asyncio.Future[None]) -> None:
-    """Wait until it has ended, whichever way: the call may only be ended behind it."""
+    """Wait for a write to succeed or fail: the call must not be ended before that."""
     await asyncio.wait([sending])
     if not sending.cancelled():
         sending.exception()

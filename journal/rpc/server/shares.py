@@ -24,7 +24,7 @@ SCAN_SLICE_S: Final = 0.025
 CURRENT_BYTES_MAX: Final = 1024 * 1024
 """A reader with a larger backlog is catching up."""
 STEP_COST_S_MAX: Final = 0.25
-"""No step is charged more: the process may have been suspended in it."""
+"""Cap on the time charged for one step, since the process may have been suspended during it."""
 SEND_S_PER_BYTE: Final = 4e-9
 """An estimate for framing, encrypting and writing, which the connection does after the step."""
 
@@ -40,8 +40,8 @@ class Share:
 
     With ``pauses``, they also wait for as long as the slice took, and so get half of the time at most.
 
-    Slices alternate between two orders. Nearest to the present first, so that a reader that missed little
-    does not wait for a crowd that missed much; and first come, first served, so that none starves.
+    Slices alternate between two orders: smallest lag first, so that a reader that missed little does not
+    wait for many that missed much; and first come, first served, so that none starves.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, slice_s: float, *, pauses: bool) -> None:
@@ -56,7 +56,7 @@ class Share:
     def submit(self, position: float, work: Callable[[], T]) -> asyncio.Future[T]:
         """Run a step of the reader at revision ``position``: at once, if the slice has time left.
 
-        Cancelling the result withdraws the step.
+        Cancelling the returned future withdraws the step.
         """
         step = _Step(position, work, self._loop.create_future())
         if self._is_exhausted:
@@ -92,7 +92,7 @@ class Share:
             step.result.set_result(self.charge(step.work))
         except Exception as error:
             step.result.set_exception(error)
-            step.result.exception()  # or asyncio logs it, if the reader has left by then
+            step.result.exception()  # otherwise asyncio logs it if the reader has gone
 
     def _end_slice(self) -> None:
         # Even without a pause it is a timer, which runs after the callbacks of the next poll.

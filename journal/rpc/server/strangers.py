@@ -1,7 +1,7 @@
-"""Connections of who shows no identity where one is needed, or one that does not count here.
+"""Connections that lack a required certificate, or whose certificate is not valid in this cluster.
 
-They are told why nothing is done for them, or may join the cluster (by TLS, without a certificate): so much,
-and nothing that takes room from others.
+They may only receive the reason for their refusal, or join the cluster (over TLS, without a certificate).
+They have their own limits, so they take no capacity from other callers.
 """
 
 from __future__ import annotations
@@ -14,32 +14,32 @@ from journal.rpc.http2.call import Call, Carrier
 from journal.rpc.http2.server import Connection
 
 STRANGERS_MAX, STRANGERS_SHARE = 128, 1 / 16
-"""Their connections; whoever has been here longest makes room for the next."""
+"""Cap on these connections; the oldest is dropped for a new one."""
 STRANGER_S = 30.0
-"""How long each of them lasts at least, if it does not have to make room."""
+"""Minimum lifetime of such a connection, unless it is dropped for a new one."""
 STRANGER_CALLS_MAX = 8
-"""Calls that one of them may have open."""
+"""Open calls allowed on one such connection."""
 STRANGER_REQUEST_BYTES_MAX = 64 * 1024
 
 
 class _Stranger(NamedTuple):
     why: str
-    """Nothing is done for it; empty: it may join."""
+    """The reason to refuse all its calls; empty if it may join."""
     since: float
 
 
 class Strangers:
-    """See the module."""
+    """Tracks a node's unauthenticated connections and enforces their limits."""
 
     def __init__(self) -> None:
         self._found: dict[Carrier, _Stranger] = {}
 
     def opened(self, connection: Connection, why: str) -> None:
-        """``why``: nothing is done for it. Empty: it may join."""
+        """Track a connection. ``why`` is the reason to refuse all its calls; empty if it may join."""
         if len(self._found) >= allowed(STRANGERS_MAX, STRANGERS_SHARE):
-            longest = next(iter(self._found))
-            del self._found[longest]
-            cast(Connection, longest).abort()
+            oldest = next(iter(self._found))
+            del self._found[oldest]
+            cast(Connection, oldest).abort()
         self._found[connection] = _Stranger(why, time.monotonic())
 
     def __len__(self) -> int:
@@ -52,7 +52,7 @@ class Strangers:
         self._found.pop(connection, None)
 
     def refusal(self, call: Call) -> str:
-        """Return why a call that has begun is not served; empty: it is, or is no stranger's."""
+        """Return the reason to refuse a new call; empty if it is allowed or its connection is not tracked."""
         stranger = self._found.get(call.connection)
         if stranger is None:
             return ""
@@ -62,11 +62,11 @@ class Strangers:
         return f"{call.caller} may have {STRANGER_CALLS_MAX} calls open" if is_busy else ""
 
     def is_too_large(self, call: Call) -> bool:
-        """Whether more has come of a request than a stranger may ask for."""
+        """Return whether an unauthenticated caller's request has exceeded the size limit."""
         return call.held > STRANGER_REQUEST_BYTES_MAX and call.connection in self._found
 
     def end_old(self) -> None:
-        """End the connections that have lasted long enough."""
+        """Close the connections older than ``STRANGER_S``."""
         since = time.monotonic() - STRANGER_S
         for connection, stranger in list(self._found.items()):
             if stranger.since < since:

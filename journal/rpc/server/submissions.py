@@ -1,7 +1,7 @@
-"""Offers at the edge: the Submit stream and its unary form.
+"""Handlers that receive offers: the Submit stream and its unary form, SubmitOnce.
 
-Packed batches pass through untouched, and so do their verdicts, unless the client asked for
-the present values of the keys that it lost.
+Packed batches pass through untouched, and so do their verdicts, unless the client requested
+the current values of the keys that caused a rejection.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _RANDOM = SystemRandom()
 
 
 class Answer(NamedTuple):
-    """What became of one request, not yet a message."""
+    """The result of one request, before it is encoded."""
 
     id: int
     packed: bool
@@ -39,18 +39,20 @@ class Answer(NamedTuple):
 
 
 def _weight(result: list[Verdict] | JournalError, packed: bool, values: bool) -> int:
-    """Return about how much of a reply a result takes, where an accepted offer counts 1."""
+    """Estimate a result's size in a response, in units of one accepted offer."""
     if not isinstance(result, list):
         return 1
     if packed or Rejected not in map(type, result):
         return len(result)
-    # A typed receipt has its key and its winner's label twice: once more in its message.
-    size = sum(2 * (len(each.key) + len(each.label)) for each in result if isinstance(each, Rejected))
+    # A typed receipt contains its key and the winning offer's label twice: as fields and in its message.
+    size = sum(
+        2 * (len(verdict.key) + len(verdict.label)) for verdict in result if isinstance(verdict, Rejected)
+    )
     return len(result) + (size + values * _RECEIPT_VALUES_BYTES_MAX) // _BYTES_A_WEIGHT
 
 
 def _name(batch: pb.Batch, who: Identity) -> None:
-    """Give a batch without a client id one that is used only once, so that its commits say who made them."""
+    """Give an anonymous batch a single-use client id, so that its commits identify the caller."""
     batch.client, batch.acked, batch.base = who.new_client(_RANDOM), 0, 0
     for sequence, offer in enumerate(batch.offers):
         offer.sequence = sequence
@@ -77,7 +79,7 @@ class Submissions:
         await duplex.run()
 
     def take(self, request: pb.SubmitRequest, reply: Callable[[Answer, int], None], caller: Caller) -> None:
-        """Hand a request to the node; ``reply`` gets its answer and what that weighs, now or later."""
+        """Submit a request to the node; ``reply`` receives the result and its weight, now or later."""
         packed = request.HasField("packed")
         number, values = request.id, request.receipt_values
 
@@ -107,7 +109,7 @@ class Submissions:
         raise InvalidRequest("form", "must be packed or batch")
 
     def result(self, answer: Answer) -> pb.SubmitResult:
-        """Return an answer as its message."""
+        """Convert a result to its protobuf message."""
         result = answer.result
         if isinstance(result, JournalError):
             self._edge.refused(result)
@@ -120,13 +122,13 @@ class Submissions:
         return pb.SubmitResult(id=answer.id, verdicts=typed, history=history)
 
     def _with_values(self, verdicts: list[Verdict]) -> list[Verdict]:
-        """Put the present values into receipts, as long as they are small together."""
-        room = _RECEIPT_VALUES_BYTES_MAX
+        """Add the keys' current values to rejection receipts, up to a total size limit."""
+        bytes_left = _RECEIPT_VALUES_BYTES_MAX
         completed: list[Verdict] = []
         for verdict in verdicts:
             if isinstance(verdict, Rejected) and verdict.key:
-                value = self._value_of(verdict.key, room)
-                room -= len(value or b"")
+                value = self._value_of(verdict.key, bytes_left)
+                bytes_left -= len(value or b"")
                 completed.append(replace(verdict, value=value))
             else:
                 completed.append(verdict)

@@ -1,11 +1,11 @@
-"""Tails at the edge: read, filter, send, wait; a position and one message is all a tail holds.
+"""The Tail handler: read, filter, send, wait. A tail holds only a position and one message.
 
-A slow reader is simply read for less often (``journal.node.tails``). Tails that keep up all send
-the same thing at the same time, so the last few chunks are kept encoded for the others. All reading and
-encoding is done within a share of the loop (``shares``).
+A slow client simply causes fewer reads (``journal.node.tails``). Tails that keep up all send
+the same data at the same time, so the last few encoded chunks are cached. All reading and
+encoding is done within a time slice of the loop (``shares``).
 
-A tail over a few keys sleeps until something concerns it (``journal.node.watches``). What was
-committed meanwhile its reader is told together with that, or else when it is its turn.
+A filtered tail sleeps until a commit matches it (``journal.node.watches``). Its client learns of the
+revisions in between from that message, or from a progress message, which tails send round-robin.
 """
 
 from __future__ import annotations
@@ -37,21 +37,21 @@ if TYPE_CHECKING:
 PREFIXES_MAX = 1_000
 PROGRESS_MS_MIN = 100
 UNTOLD_S = 0.02
-"""So long a reader may wait to be told that what came was hidden from it by its filter, if it is alone."""
+"""Delay of the progress message for commits that a tail's filter hid, if there are few tails."""
 TOLD_PER_S = 2_000
-"""Messages that say only that there was nothing, to all readers together: with many of them each is told
-less often. They cost the node as much as others do."""
+"""Rate limit for progress messages over all tails, so with many tails each gets them less often. They cost
+the node as much as messages with commits."""
 SILENCE_S_MAX = 3.0
-"""So long a tail is silent at most, where its reader does not wish for more, however many there are: a reader
-that hears nothing takes the node for dead some time (``ClientConfig.tail_silence_max_s``)."""
+"""Longest gap between a tail's messages, however many tails exist, unless its client asks for a longer one. A
+client that receives nothing eventually considers the node dead (``ClientConfig.tail_silence_max_s``)."""
 QUEUED_SILENCE_S = 1.0
-"""How soon a queued tail sends its first empty message. Even a quiet client expects one within seconds."""
+"""Delay of a queued tail's first empty message. Even a quiet client expects one within seconds."""
 BEHIND_MIN, BEHIND_READ_BYTES = 100, 32 * 1024
-"""A quiet tail that is this many revisions behind skips to its own changes, and reads this much of each."""
+"""A quiet tail this many revisions behind skips to its own changes, and reads this many bytes per step."""
 _ENCODED_CHUNKS_MAX = 64
 _ENCODED_BYTES_MAX = 8 * 1024 * 1024
-"""Of all cached chunks. Large ones must fit: after any delay all tails need the same large chunk, and if each
-encoded it again, the next delay and the next chunk would be larger still."""
+"""Total size of the cached chunks. Large ones must fit: after any delay all tails need the same large chunk,
+and if each encoded it again, the next delay and the next chunk would be larger still."""
 _REUSE_BYTES_MIN = 64 * 1024
 """A cached chunk of this size is sent even if more has been committed since. Otherwise tails that are served
 in different slices would each end their chunks elsewhere, and share none."""
@@ -90,13 +90,13 @@ class Tails:
         self._edge = edge
         self._heartbeats = heartbeats or Heartbeats()
         self._encoded: OrderedDict[tuple[Revision, Interest, _Form], _Encoded] = OrderedDict()
-        """By their first revision."""
+        """Cache of encoded chunks, keyed by first revision, filter and form."""
         self._encoded_bytes = 0
         self._round = _Round(edge)
         edge.closing.add_done_callback(lambda _closing: self._round.ring_all())
 
     async def stream(self, request: pb.TailRequest, writer: Writer) -> None:
-        """Serve one tail until it is cancelled, or raise what ends it."""
+        """Serve one tail until it is cancelled or fails."""
         wanted = checked_interest(request)
         if request.in_parts and request.packed:
             raise InvalidRequest("in_parts", "cannot be combined with packed")
@@ -118,56 +118,56 @@ class Tails:
         if request.snapshot == pb.SNAPSHOT_MODE_FIRST:
             await edge.barrier(request.consistency, request.at_least)
             after = await self._snapshot(wanted, progress_s, writer)
-        bell = _Bell(edge.loop, after)
-        watch = node.tails.watch(wanted, bell.ring, after)
-        self._round.join(bell, is_quiet=request.quiet)
+        waiter = _Bell(edge.loop, after)
+        watch = node.tails.watch(wanted, waiter.ring, after)
+        self._round.join(waiter, is_quiet=request.quiet)
         try:
-            await self._follow(request, watch, bell, progress_s, writer)
+            await self._follow(request, watch, waiter, progress_s, writer)
         finally:
-            self._round.leave(bell)
+            self._round.leave(waiter)
             node.tails.unwatch(watch)
 
     async def _follow(
-        self, request: pb.TailRequest, watch: Watch, bell: _Bell, progress_s: float, writer: Writer
+        self, request: pb.TailRequest, watch: Watch, waiter: _Bell, progress_s: float, writer: Writer
     ) -> None:
-        """Send what concerns a tail as it comes, and say now and then that there was nothing."""
+        """Send matching commits as they arrive, and periodic progress messages in between."""
         edge, hub, space = self._edge, self._edge.node.tails, self._edge.node.space
         while not edge.closing.done():
             if watch.first is not None:
                 share = edge.shares.for_reader(hub, watch.first)
                 reading = share.submit(watch.first, partial(self._read, request, watch, share))
                 if not reading.done():
-                    empty = partial(self._covers, bell.told, bell.told)
+                    empty = partial(self._covers, waiter.told, waiter.told)
                     await self._await_share(reading, empty, progress_s, writer)
                 try:
                     read_to, pieces, _size = reading.result()
                 except RevisionCompacted:
                     if request.snapshot != pb.SNAPSHOT_MODE_IF_COMPACTED:
                         raise
-                    bell.told = await self._snapshot(watch.interest, progress_s, writer)
-                    hub.advance(watch, bell.told)
+                    waiter.told = await self._snapshot(watch.interest, progress_s, writer)
+                    hub.advance(watch, waiter.told)
                     watch.delivered()
                     continue
                 for last, body in pieces:
-                    message = self._covers(bell.told, last) + body
-                    self._round.told(bell, last)
+                    message = self._covers(waiter.told, last) + body
+                    self._round.told(waiter, last)
                     await writer.write(message)
-                if not pieces and bell.told < read_to and bell.has_waited:
-                    message = self._covers(bell.told, read_to)
-                    self._round.told(bell, read_to)
+                if not pieces and waiter.told < read_to and waiter.has_waited:
+                    message = self._covers(waiter.told, read_to)
+                    self._round.told(waiter, read_to)
                     await writer.write(message)
-                elif not pieces:  # it may go on for long: others have their turn
-                    bell.is_due = bell.is_due or bell.told < read_to
+                elif not pieces:  # nothing matched, and this may repeat for long: yield to other tasks
+                    waiter.is_due = waiter.is_due or waiter.told < read_to
                     await asyncio.sleep(0)
                 watch.delivered()
                 continue
             # Up to the present revision there is nothing more for this tail.
             edge.node.check_following()
-            if bell.is_due or not await bell.rung(self._round.patience_s(progress_s)):
+            if waiter.is_due or not await waiter.rung(self._round.patience_s(progress_s)):
                 if watch.first is not None:
                     continue
-                message = self._covers(bell.told, space.revision)
-                self._round.told(bell, space.revision)
+                message = self._covers(waiter.told, space.revision)
+                self._round.told(waiter, space.revision)
                 await writer.write(message)
         raise edge.stopping()
 
@@ -190,7 +190,7 @@ class Tails:
     async def _await_share(
         self, reading: asyncio.Future[Any], empty: Callable[[], bytes], progress_s: float, writer: Writer
     ) -> None:
-        """Wait for a queued read. Empty messages go on meanwhile, since a client leaves a silent node."""
+        """Wait for a queued read, sending empty messages so that the client does not time out."""
         timeout_s = min(progress_s, QUEUED_SILENCE_S)
         try:
             while not reading.done():
@@ -219,7 +219,7 @@ class Tails:
         return encoded
 
     async def _snapshot(self, wanted: Interest, progress_s: float, writer: Writer) -> Revision:
-        """Send the space as it is now, page by page from one pinned revision; return that."""
+        """Send a snapshot of the matching keys, page by page at the current revision, and return that."""
         revision = self._edge.node.tails.revision
         begin = True
 
@@ -234,7 +234,7 @@ class Tails:
             while position is not None:
                 scan = partial(self._scan, position, end, revision)
                 reading = self._edge.shares.catch_up.submit(revision, scan)
-                # An empty page: a progress message would say that the reader has all up to the revision.
+                # Keep alive with an empty page: a progress message would claim that the client is up to date.
                 await self._await_share(reading, lambda: message_of(pb.SnapshotPage()), progress_s, writer)
                 page, position = reading.result()
                 page.end = position is None and number == len(ranges) - 1
@@ -248,15 +248,15 @@ class Tails:
         return pb.SnapshotPage(records=[pack_record(key, record) for key, record in items]), following
 
     def _covers(self, told: Revision, last: Revision) -> bytes:
-        """Return a message that covers what follows ``told`` up to ``last``, but for its commits: behind it
-        they may be added (protobuf lets fields be put in a row)."""
+        """Encode the header of a message that covers the revisions in (``told``, ``last``]. Encoded commits
+        may be appended, since protobuf merges concatenated messages."""
         node = self._edge.node
         message = pb.TailMessage(first=told + 1, last=last, current=node.space.revision, history=node.history)
         return message.SerializeToString()
 
 
 def checked_interest(request: pb.TailRequest) -> Interest:
-    """Return what a tail is about. Raises ``InvalidRequest``."""
+    """Validate a tail's prefixes and keys and return its filter. Raises ``InvalidRequest``."""
     for name, named in (("prefixes", request.prefixes), ("keys", request.keys)):
         if len(named) > PREFIXES_MAX:
             raise InvalidRequest(name, f"{len(named)} is over PREFIXES_MAX={PREFIXES_MAX}")
@@ -275,9 +275,7 @@ def _encode(chunk: TailChunk, wanted: Interest, form: _Form, bytes_max: int) -> 
     size, is_all, packed = 0, not wanted, form is _Form.PACKED
     for commit in chunk.commits:
         changes = [change for change in commit.changes if is_all or wanted.covers(change.key)]
-        if (
-            not is_all and not changes
-        ):  # who wants everything is sent every commit, even one that changed nothing
+        if not is_all and not changes:  # an unfiltered tail gets every commit, even one that changed nothing
             continue
         weight = 64 + len(commit.label) + sum(map(_size, changes))
         if batch and size + weight > bytes_max:
@@ -300,13 +298,13 @@ def _size(change: Change) -> int:
 
 def _parts(changes: list[Change], bytes_max: int) -> list[list[Change]]:
     parts: list[list[Change]] = [[]]
-    room = bytes_max
+    bytes_left = bytes_max
     for change in changes:
-        if _size(change) > room and parts[-1]:
+        if _size(change) > bytes_left and parts[-1]:
             parts.append([])
-            room = bytes_max
+            bytes_left = bytes_max
         parts[-1].append(change)
-        room -= _size(change)
+        bytes_left -= _size(change)
     return parts
 
 
@@ -354,27 +352,27 @@ def pack_commits(batch: list[tuple[Commit, list[Change]]]) -> bytes:
 
 
 class _Bell:
-    """What one tail waits for: that something concerns it, that it is its turn to tell, or the end."""
+    """One tail's progress and wake-up signal: for a matching commit, a due progress message, or shutdown."""
 
     __slots__ = ("_loop", "_rung", "_told_at", "is_due", "told")
 
     def __init__(self, loop: asyncio.AbstractEventLoop, told: Revision) -> None:
         self.told = told
-        """Up to here its reader knows that it has everything."""
+        """The revision up to which the client knows that it has everything."""
         self.is_due = True
-        """Whether it is to say how far it is. A reader that has just come hears something at once."""
+        """True if a progress message is due. Initially true, so a new client gets a message at once."""
         self._loop = loop
         self._told_at = 0.0
         self._rung: asyncio.Future[bool] | None = None
 
     def tell(self, last: Revision) -> None:
-        """Its reader is told now that it has everything up to ``last``."""
+        """Record that a message covering the revisions up to ``last`` is being sent."""
         self.told, self.is_due = last, False
         self._told_at = self._loop.time()
 
     @property
     def has_waited(self) -> bool:
-        """Whether its reader was told nothing for ``UNTOLD_S``."""
+        """True if nothing has been sent to the client for ``UNTOLD_S``."""
         return self._loop.time() - self._told_at >= UNTOLD_S
 
     def ring(self) -> None:
@@ -382,7 +380,7 @@ class _Bell:
             self._rung.set_result(True)
 
     async def rung(self, patience_s: float) -> bool:
-        """Wait until it is rung; return False where it was not for ``patience_s``."""
+        """Wait for ``ring``; return False if the timeout expires first."""
         rung: asyncio.Future[bool] = self._loop.create_future()
         self._rung = rung
         timer = self._loop.call_later(patience_s, self._give_up)
@@ -398,15 +396,15 @@ class _Bell:
 
 
 class _Round:
-    """Goes round the tails and has those say so whose readers do not know how far the journal has come.
+    """Schedules progress messages, round-robin, for tails whose clients are behind the current revision.
 
-    Without it the reader of a few keys would not know that it has everything. It rests while all know.
+    Without them, the client of a filtered tail would not know that it is up to date. Idle while all are.
     """
 
     def __init__(self, edge: Edge) -> None:
         self._edge = edge
-        self._bells: OrderedDict[_Bell, None] = OrderedDict()  # whose reader was told last is last
-        self._quiet: dict[_Bell, None] = {}  # the round passes them by
+        self._bells: OrderedDict[_Bell, None] = OrderedDict()  # least recently notified first
+        self._quiet: dict[_Bell, None] = {}  # skipped by the round-robin
         self._has_begun = False
 
     def join(self, bell: _Bell, *, is_quiet: bool) -> None:
@@ -419,7 +417,7 @@ class _Round:
         del (self._quiet if bell in self._quiet else self._bells)[bell]
 
     def told(self, bell: _Bell, last: Revision) -> None:
-        """The reader is told now that it has everything up to ``last``."""
+        """Record a message covering revisions up to ``last``, and move the tail to the back of the queue."""
         bell.tell(last)
         if bell in self._bells:
             self._bells.move_to_end(bell)
@@ -429,11 +427,11 @@ class _Round:
             bell.ring()
 
     def patience_s(self, progress_s: float) -> float:
-        """How long an idle tail is silent: as its reader wishes, but for the share of each."""
+        """Return an idle tail's progress interval: the requested one, stretched to fit the rate limit."""
         return max(progress_s, min(SILENCE_S_MAX, len(self._bells) / TOLD_PER_S))
 
     def _rest(self) -> None:
-        """Go on soon after the next commit."""
+        """Sleep until shortly after the next commit."""
         hub = self._edge.node.tails
         hub.wait(hub.revision, self._soon)
 
@@ -447,7 +445,7 @@ class _Round:
             return
         for _ in range(min(len(self._bells), max(1, int(TOLD_PER_S * UNTOLD_S)))):
             bell = next(iter(self._bells))
-            if bell.told >= revision:  # and so do those behind it, or they have something to send
+            if bell.told >= revision:  # those behind it are up to date too, or have commits to send
                 self._rest()
                 return
             self._bells.move_to_end(bell)

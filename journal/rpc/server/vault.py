@@ -1,4 +1,4 @@
-"""Serves the vault: seals for whoever may call, and opens. Who may see what, the guard has judged before."""
+"""The Vault service: encrypts and decrypts secrets. The guard has already authorized each request."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from journal.security.vault import Vault
 
 
 class VaultService:
-    """By the keys in a node's identity folder; None: it has none."""
+    """Uses the keys in a node's identity directory ``folder``, which is None if the node has none."""
 
     def __init__(self, folder: Path | None, edge: Edge) -> None:
         self._edge = edge
@@ -33,7 +33,7 @@ class VaultService:
     async def keys(self, request: pb.KeysRequest, caller: Caller) -> pb.KeysReply:
         vault = self._opened()
         if request.add or request.use:
-            # Whatever --tls and --roles say: who chooses the key reads all future secrets.
+            # Enforced regardless of --tls and --roles: whoever chooses the key can read all future secrets.
             if caller.identity is None or caller.identity.role not in (Role.NODE, Role.OPERATOR):
                 why = f"{caller} may not change the sealing keys: that needs an operator's certificate"
                 self._edge.audit.write("refused", caller, why=why)
