@@ -1,6 +1,6 @@
 """The cluster under test and its clients: operations for the nemesis, and monitoring.
 
-An ``Arena`` tracks the injected faults (nodes that are down or paused, links that are cut), so that
+The ``Arena`` tracks the injected faults (nodes that are down or paused, links that are cut), so that
 it can report any other exit of a node as a bug. It polls every node's status twice a second, and writes
 the samples next to the history (``samples.jsonl``) for the report's timeline.
 """
@@ -467,19 +467,19 @@ class Arena:
         states: dict[str, Any] = {}
         for node in self.nodes:
             pid = running.get(f"node-{node}")
-            said = self.said.get(node)
+            status = self.said.get(node)
             if node in self.paused:
                 state = "paused"
             elif pid is None:
                 state = "down"
                 self._ended(node)
             else:
-                state = said.role if said else "unreachable"
+                state = status.role if status else "unreachable"
             states[str(node)] = {"state": state, "rss": _rss(pid)}
-            if said:
-                facts = {"ballot": said.ballot, "revision": said.revision, "applied": said.applied}
-                states[str(node)] |= facts | {"health": said.health}
-        newest = max((said.revision for said in self.said.values()), default=0)
+            if status:
+                facts = {"ballot": status.ballot, "revision": status.revision, "applied": status.applied}
+                states[str(node)] |= facts | {"health": status.health}
+        newest = max((status.revision for status in self.said.values()), default=0)
         if newest:
             self._revisions.append((time.monotonic(), newest))
         sample = {"event": "sample", "t": time.monotonic_ns(), "nodes": states}

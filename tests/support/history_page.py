@@ -1,4 +1,4 @@
-"""Checks a history with the checker that was written from the manual alone."""
+"""Checks a history with the independent checker written from docs/reference/history-format.md alone."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ Event = dict[str, Any]
 
 
 def the_page_is_enough(history: Path, folder: Path) -> None:
-    """Judge what ``make chaos`` recorded of real nodes, and the same with faults planted in it."""
+    """Assert that a history recorded by ``make chaos`` passes, and fails with each injected anomaly."""
     judge = Judge([history])
     assert not judge.wrong
     assert judge.judged["reads"] > 100
@@ -28,7 +28,7 @@ def the_page_is_enough(history: Path, folder: Path) -> None:
 
 
 def a_stale_read(events: list[Event]) -> None:
-    """The last linearizable get answers as the first one did."""
+    """The last linearizable get returns revision 1."""
     gets = [
         event
         for event in events
@@ -39,12 +39,12 @@ def a_stale_read(events: list[Event]) -> None:
 
 
 def a_lost_offer(events: list[Event]) -> None:
-    """An offer is acknowledged that is not where it should be."""
+    """An offer is acknowledged at a revision at which it was not committed."""
     next(event for event in events if "accepted" in event)["accepted"] += 1
 
 
 def a_condition_that_did_not_hold(events: list[Event]) -> None:
-    """An accepted offer had expected another revision."""
+    """An offer was accepted although its ``expect`` condition did not hold."""
     accepted = {(event["client"], event["op"]) for event in events if "accepted" in event}
     offers = (event for event in events if event.get("expect") and (event["client"], event["op"]) in accepted)
     next(offers)["expect"][0][1] += 1

@@ -1,8 +1,8 @@
-"""Real nodes, real client processes, real signals; and the check of what all of them saw.
+"""Fixture for fault injection on real node and client processes, ending in a check of the recorded history.
 
-A test says what happens to which node; it never sleeps: after each act it waits until the
-clients have had so many more offers acknowledged, within a deadline. In the end every node is
-brought back, each node's whole history is collected, and the checker judges the recordings.
+A test scripts its faults and never sleeps: after each step it waits, with a deadline, until the
+clients have had a number of further offers acknowledged. At the end every node is restarted,
+each node's full tail is recorded, and the checker verifies the history.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ from tests.support.waiting import until
 
 READY_TIMEOUT_S = 30.0
 FAST = ("--election-timeout-ms", "500", "--heartbeat-interval-ms", "50")
-"""A test waits for many elections."""
+"""Short timeouts, because a test waits for many elections."""
 END_TIMEOUT_S = 60.0
-"""For what only ends: on a busy machine it may take its time, and nothing is proven by hurry."""
+"""A generous timeout for shutdown steps: a busy machine can slow them, and their speed is not under test."""
 
 
 class ClientProcess:
@@ -53,9 +53,9 @@ class ClientProcess:
             with self.file.open("rb") as file:
                 file.seek(self._counted)
                 new = file.read()
-            whole = new[: new.rfind(b"\n") + 1]
-            self._counted += len(whole)
-            self._accepted += whole.count(b'"accepted":')
+            complete_lines = new[: new.rfind(b"\n") + 1]
+            self._counted += len(complete_lines)
+            self._accepted += complete_lines.count(b'"accepted":')
         return self._accepted
 
     def kill(self) -> None:
@@ -64,7 +64,7 @@ class ClientProcess:
         self._log.close()
 
     def stop(self, timeout_s: float) -> None:
-        """Let it end what it has begun. Its exit code says whether the client library misbehaved."""
+        """Stop the process gracefully. A nonzero exit code points to a client library bug."""
         if self.process.poll() is None:
             self.process.terminate()
             self.process.wait(timeout_s)
@@ -74,12 +74,12 @@ class ClientProcess:
 
 
 class Chaos:
-    """A cluster, its clients, and the recording of what they went through."""
+    """A cluster, its client processes, and their recorded history."""
 
     def __init__(
         self, folder: Path, nodes: int, cluster: LocalCluster | None = None, tls: str = "require"
     ) -> None:
-        """``cluster``: one that is planned and was not started yet. The test acts as its operator."""
+        """Start ``cluster``, which must not be running yet, or a new one. The test acts as its operator."""
         self.folder = folder
         self.cluster = cluster or LocalCluster.create(
             folder / "cluster", nodes=nodes, node_args=FAST, tls=tls
@@ -101,7 +101,7 @@ class Chaos:
         self.recorder.note(text)
 
     def leader(self) -> int:
-        """Return the present leader; waits for one."""
+        """Wait for a leader and return it."""
         return until(self.cluster.leader, "a leader")
 
     def follower(self) -> int:
@@ -131,27 +131,27 @@ class Chaos:
         return sum(client.accepted() for client in self.clients)
 
     def progress(self, offers: int = 40) -> None:
-        """Wait until ``offers`` more offers are acknowledged: the journal works, whatever is down."""
-        began = self.accepted()
+        """Wait until ``offers`` more offers are acknowledged, which shows that the journal is available."""
+        baseline = self.accepted()
 
         def has_progressed() -> bool:
             for client in self.clients:
                 if client not in self.killed_clients:
                     assert client.process.poll() is None, f"client {client.file.stem} ended by itself"
-            return self.accepted() >= began + offers
+            return self.accepted() >= baseline + offers
 
         until(has_progressed, f"{offers} more offers are acknowledged")
 
     def kill_client(self, client: ClientProcess) -> None:
-        """SIGKILL a client process: the outcome of what it had in flight is unknown."""
+        """SIGKILL a client process, which leaves its operations in flight indeterminate."""
         self.note(f"SIGKILL to client {client.file.stem}")
         client.kill()
         self.killed_clients.append(client)
 
     def finish(self, *, after: int = 0) -> Report:
-        """End the load, bring everything back, collect every node's history, and judge.
+        """Stop the clients, restart any stopped nodes, record every node's tail, and check the history.
 
-        ``after``: history up to here is compacted; the clients' own tails cover it.
+        ``after`` is the compaction revision; the clients' own tails cover the revisions up to it.
         """
         for client in self.clients:
             if client not in self.killed_clients:
@@ -186,14 +186,14 @@ class Chaos:
 
 @pytest.fixture
 def chaos(tmp_path: Path) -> Iterator[Callable[..., Chaos]]:
-    """Start clusters that end with the test."""
-    made: list[Chaos] = []
+    """Yield a factory for clusters that are killed when the test ends."""
+    runs: list[Chaos] = []
 
     def make(nodes: int, tls: str = "require") -> Chaos:
-        found = Chaos(tmp_path, nodes, tls=tls)
-        made.append(found)
-        return found
+        new_run = Chaos(tmp_path, nodes, tls=tls)
+        runs.append(new_run)
+        return new_run
 
     yield make
-    for one in made:
-        one.clean_up()
+    for run in runs:
+        run.clean_up()

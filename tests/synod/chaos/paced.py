@@ -1,4 +1,4 @@
-"""``python -m synod.chaos`` with slower clients, and the same faults however busy the machine is."""
+"""``python -m synod.chaos`` with slower clients and a fixed set of faults, independent of machine load."""
 
 import runpy
 import sys
@@ -23,9 +23,11 @@ def rounds(*arguments):
 
 
 def has_each_rejection(folder):
-    """The test wants each of these judged, and slow clients seldom conflict."""
+    """Return whether each required type of rejection has occurred; slow clients rarely conflict."""
     recorded = "".join(file.read_text() for file in folder.glob("*.jsonl"))
-    return all(f'"rejected":{{"reason":"{it}"' in recorded for it in ("read", "expect", "bounds", "set"))
+    return all(
+        f'"rejected":{{"reason":"{reason}"' in recorded for reason in ("read", "expect", "bounds", "set")
+    )
 
 
 def enclosed(command):

@@ -1,7 +1,7 @@
-"""A small checker of recorded histories, written from ``docs/reference/history-format.md`` and nothing else.
+"""A second, minimal history checker, written only from ``docs/reference/history-format.md``.
 
-It shows that the page is enough: it imports nothing of the project. ``judge(paths)`` returns what is
-wrong, ``judge_keys`` what is wrong with the keys of the load, both in words. It is simple, not fast.
+It shows that the document is sufficient, so it imports nothing from the project. ``Judge(paths).wrong`` lists
+a history's anomalies, and ``judge_keys`` the violated workload invariants. It is simple rather than fast.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ import msgpack
 
 Event = dict[str, Any]
 Failure = tuple[str, str, int]
-"""Reason, key and revision, as a receipt has them."""
+"""The reason, key and revision of a rejection."""
 
 NEVER = (0, 0, 0, 0, None)
 
 
 class Space:
-    """Every version of every key, as (mod, create, version, lease, value); value None: deleted."""
+    """Every version of every key, as (mod, create, version, lease, value). A deletion has the value None."""
 
     def __init__(self, base: Event) -> None:
         self.keys: dict[str, list[tuple[int, int, int, int, str | None]]] = {
@@ -45,9 +45,9 @@ class Space:
         return sorted(key for key in self.keys if start <= key and (not end or key < end))
 
     def granted(self, lease: int, at: int) -> int:
-        """Return the revision that granted a lease; 0: it does not exist."""
-        known = [(revision, exists) for revision, exists in self.leases.get(lease, []) if revision <= at]
-        return known[-1][0] if known and known[-1][1] else 0
+        """Return the revision that granted a lease, or 0 if the lease does not exist at ``at``."""
+        events = [(revision, exists) for revision, exists in self.leases.get(lease, []) if revision <= at]
+        return events[-1][0] if events and events[-1][1] else 0
 
     def fold(self, revision: int, changes: list[list[Any]], made: Trial | None) -> None:
         for key, value, lease in changes:
@@ -62,7 +62,7 @@ class Space:
 
 
 class Trial:
-    """What the mutations of one offer make of the space of a revision."""
+    """The result of applying one offer's mutations to the key space at a revision."""
 
     def __init__(self, space: Space, at: int, mutations: list[Event]) -> None:
         self.space, self.at = space, at
@@ -144,7 +144,7 @@ def unpacked(value: str | None) -> Any:
 
 
 def failures(space: Space, at: int, offer: Event) -> Iterator[Failure]:
-    """Yield why an offer cannot be accepted just after revision ``at``."""
+    """Yield every reason why an offer cannot be accepted just after revision ``at``."""
     read_at = offer.get("at", 0)
     if (offer.get("reads") or offer.get("ranges")) and read_at > at:
         yield "future", "", at
@@ -163,21 +163,21 @@ def failures(space: Space, at: int, offer: Event) -> Iterator[Failure]:
 
 
 class Seen:
-    """The highest revision that anybody (or one session) had seen before a time."""
+    """The highest revision observed before a given time, by all clients or by one session."""
 
     def __init__(self, operations: Iterable[Event]) -> None:
-        found = []
+        observations = []
         for o in operations:
-            found += [(m["t"], m["last"]) for m in o["messages"]]
+            observations += [(m["t"], m["last"]) for m in o["messages"]]
             answer = o["answer"]
             revision = answer.get(
                 "accepted", answer.get("revision", answer.get("rejected", {}).get("revision"))
             )
             if revision is not None:
-                found.append((answer["t"], revision))
+                observations.append((answer["t"], revision))
         self.times: list[int] = []
         self.highest: list[int] = []
-        for time, revision in sorted(found):
+        for time, revision in sorted(observations):
             self.times.append(time)
             self.highest.append(max(revision, self.highest[-1] if self.highest else 0))
 
@@ -233,7 +233,7 @@ class Judge:
                 self.wrong.append(f"slot {e['slot']}: the chains differ")
 
     def _history(self) -> dict[int, list[Any]]:
-        """Return what the unfiltered tails deliver, by revision."""
+        """Check the tails, and return the commits of the unfiltered ones by revision."""
         history: dict[int, list[Any]] = {}
         ends = []
         tails = [o for o in self.operations if o["kind"] == "tail"]
@@ -341,7 +341,7 @@ class Judge:
             return bool(o["at"] > claim[2])
         first = window[0]
         if claim[0] in ("read", "range"):
-            first = min(first, claim[2])  # it stays true, and may name any of these
+            first = min(first, claim[2])  # the conflict is permanent, so it may name an earlier write
         elif claim[0] == "expect":
             first = min(first, dict(o["expect"])[claim[1]] or first)
         return any(claim in failures(self.space, at, o) for at in range(first, window[-1] + 1))
@@ -370,7 +370,7 @@ class Judge:
                 self.wrong.append(f"{o['client']}/{o['op']}: the scan at {answer['revision']} is wrong")
 
     def _is_fresh(self, o: Event, revision: int) -> bool:
-        """Judge the revision of a read; return whether its content can be judged."""
+        """Check that a read is not stale; return whether its contents can be checked too."""
         self._count("reads")
         if o["client"] not in self.sessions:
             self.sessions[o["client"]] = Seen(p for p in self.operations if p["client"] == o["client"])
@@ -395,7 +395,7 @@ class Judge:
 
 
 def judge_keys(history: Iterable[list[Any]]) -> list[str]:
-    """Judge what the keys of the load mean, after each commit of a history that begins empty."""
+    """Check the workloads' invariants after each commit of a history that starts with an empty key space."""
     space: dict[str, str] = {}
     wrong: list[str] = []
     once: set[str] = set()

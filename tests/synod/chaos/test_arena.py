@@ -1,4 +1,4 @@
-"""What a run does about slow machines and paused clients."""
+"""Tests of how a chaos run handles deadlines, overloaded machines and paused clients."""
 
 from __future__ import annotations
 
@@ -46,7 +46,9 @@ def word(arena, *of_history):
 
 
 @pytest.mark.parametrize(("failures", "result"), [(3, "PASSED"), (10**6, "FAILED")])
-async def test_the_last_promotion_is_tried_again(autojump_clock, arena, monkeypatch, failures, result):
+async def test_final_promotion_is_retried_until_its_deadline(
+    autojump_clock, arena, monkeypatch, failures, result
+):
     async def grow():
         nonlocal failures
         if (failures := failures - 1) >= 0:
@@ -60,7 +62,7 @@ async def test_the_last_promotion_is_tried_again(autojump_clock, arena, monkeypa
     assert word(arena) == result
 
 
-async def test_a_node_that_was_added_can_come_back_without_its_folder(arena, monkeypatch):
+async def test_added_node_is_marked_to_rejoin_if_it_loses_its_directory(arena, monkeypatch):
     for call in ("ensure", "promote"):
         monkeypatch.setattr(arenas, call, AsyncMock())
     arena.cluster.__class__, arena.network, arena.start = arenas.ChaosCluster, Mock(), AsyncMock()
@@ -69,7 +71,7 @@ async def test_a_node_that_was_added_can_come_back_without_its_folder(arena, mon
     assert arena.cluster.plans()[-1].created
 
 
-def test_a_busy_machine_excuses_a_missed_deadline_and_nothing_else(arena, monkeypatch):
+def test_overloaded_machine_excuses_only_missed_deadlines(arena, monkeypatch):
     load(monkeypatch, 15)
     arena.failed(ExceptionGroup("", [NoProgress("0 offers")]))
     assert word(arena) == "INCONCLUSIVE"
@@ -78,7 +80,7 @@ def test_a_busy_machine_excuses_a_missed_deadline_and_nothing_else(arena, monkey
     assert word(arena) == "FAILED"
 
 
-async def test_compaction_spares_what_a_paused_client_has_not_read(arena, process, monkeypatch):
+async def test_compaction_keeps_revisions_that_a_paused_client_has_not_read(arena, process, monkeypatch):
     @asynccontextmanager
     async def journal():
         async def compact(_revision):
@@ -103,7 +105,7 @@ async def test_compaction_spares_what_a_paused_client_has_not_read(arena, proces
 
 @pytest.mark.parametrize("kind", ["hung-disk", "thin-links"])
 @pytest.mark.parametrize(("offers_max", "result"), [(128, "FAILED"), (10**6, "PASSED")])
-async def test_commits_must_go_on_while_a_fault_lasts(
+async def test_run_fails_if_commits_stall_during_a_fault_with_a_healthy_majority(
     autojump_clock, arena, monkeypatch, kind, offers_max, result
 ):
     load(monkeypatch, 1)

@@ -1,9 +1,9 @@
-"""Bad input to real nodes under load: each piece gets its error, and harms nobody.
+"""Invalid input to real nodes under load: each request gets an error, and other clients are unaffected.
 
-What each error says exactly is tested with the code that says it (``tests/journal/rpc``,
-``tests/journal/client``, ``tests/journal/space``). Here it is the whole: three nodes that serve clients
-meanwhile go on serving them, none ends or restarts, none logs a traceback, and the recorded history still
-holds.
+The exact error messages are tested with the code that raises them (``tests/journal/rpc``,
+``tests/journal/client``, ``tests/journal/space``). This is the end-to-end test: three nodes keep
+serving their clients, none exits or restarts, none logs a traceback, and the recorded history passes
+the checker.
 """
 
 from __future__ import annotations
@@ -39,13 +39,13 @@ pytestmark = pytest.mark.slow
 Chaos = Any  # tests/synod/chaos/conftest.py
 
 HTTP2 = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-# Not those that change something: a few bytes may well be a valid request, and an empty one is.
+# Administrative methods are left out: a few random bytes may be a valid request, and an empty one is.
 METHODS = ("Submit", "SubmitOnce", "Get", "Scan", "Tail", "LeaseKeepAlive", "Outcome", "NoSuchMethod")
 
 
 @pytest.mark.timeout(240)
-def test_bad_input_gets_its_error_and_harms_nothing(chaos: Callable[..., Chaos]) -> None:
-    c = chaos(3, tls="off")  # or the garbage would get no further than the handshake
+def test_invalid_input_is_rejected_without_disturbing_other_clients(chaos: Callable[..., Chaos]) -> None:
+    c = chaos(3, tls="off")  # with TLS, the garbage would get no further than the handshake
     c.start_client("ann")
     c.progress(30)
     running = c.cluster.running()
@@ -65,14 +65,14 @@ def test_bad_input_gets_its_error_and_harms_nothing(chaos: Callable[..., Chaos])
 
 
 def _throw_bytes(endpoint: str, rng: random.Random) -> None:
-    """Random bytes at the port: alone, after a valid preface, and on connections that just stay."""
+    """Send random bytes: alone, after a valid HTTP/2 preface, and on connections that are left open."""
     host, _, port = endpoint.rpartition(":")
     held = []
     for number in range(24):
         connection = socket.create_connection((host, int(port)), timeout=5)
         prefix = HTTP2 if number % 2 else b""
         held.append(connection)
-        with contextlib.suppress(ConnectionError):  # the node may hang up: as it should
+        with contextlib.suppress(ConnectionError):  # the node is right to close the connection
             connection.sendall(prefix + rng.randbytes(rng.choice([1, 9, 100, 5000])))
             if number % 3:
                 connection.shutdown(socket.SHUT_WR)
@@ -83,7 +83,7 @@ def _throw_bytes(endpoint: str, rng: random.Random) -> None:
 
 
 def _throw_garbage_at_methods(endpoint: str, rng: random.Random) -> None:
-    """Valid gRPC, but what it carries is no message of ours."""
+    """Send well-formed gRPC calls whose payloads are random bytes."""
     with grpc.insecure_channel(endpoint) as channel:
         for service in ("synod.journal.v1.Journal", "synod.paxos.v1.Peer", "synod.admin.v1.Admin", "no.Such"):
             for method in METHODS if "Journal" in service else ("Exchange", "Chain", "NoSuchMethod"):
@@ -118,7 +118,7 @@ BAD_BATCHES: list[tuple[bytes, str]] = [
 
 
 async def _bad_requests(c: Chaos) -> int:
-    """Everything that a connection can be asked wrongly; returns the compaction revision."""
+    """Send each type of invalid request and check its error; return the compaction revision."""
     connector = GrpcConnector(cluster=c.cluster.cluster_id)
     leader = await trio.to_thread.run_sync(c.leader)
     for node in c.cluster.nodes:

@@ -1,9 +1,9 @@
-"""The history checker catches every fault that is planted for it, and nothing else.
+"""The history checker detects every injected anomaly, and accepts valid histories.
 
-A small journal that is right by construction (one list, one lock, the naive model)
-serves random clients on a made-up clock; each test then spoils its recording in one
-way and names the rule that must notice. The recordings go through the file format,
-so the recorder and the loader are tested with them.
+A small journal that is correct by construction (one list, serial execution, the reference
+model) serves random clients on a fake clock. Each test then corrupts the history in one
+way and names the rule that must detect it. The histories go through the file format,
+so the recorder and the loader are tested too.
 """
 
 from __future__ import annotations
@@ -37,12 +37,12 @@ MS = 1_000_000
 Event = dict[str, Any]
 
 
-# -- a journal that is right by construction --------------------------------------
+# -- a journal that is correct by construction ------------------------------------
 
 
 @dataclass
 class Perfect:
-    """Applies offers one at a time to the naive model, and remembers commits as a tail gives them."""
+    """Applies offers serially to the reference model, and stores the commits in the format of a tail."""
 
     model: Model = field(default_factory=Model)
     commits: list[list[Any]] = field(default_factory=list)
@@ -74,7 +74,7 @@ class Perfect:
         self._commit(effects, "", 0, f"lease {lease} expired")
 
     def move_on(self) -> None:
-        """What a leader offers to get above the clients that are forgotten."""
+        """Make the leader's empty commit, which raises the revision above the floor of evicted clients."""
         self._commit(Effects(), "", 0, "above the forgotten clients")
 
 
@@ -120,7 +120,7 @@ def record(seed: int, steps: int = 220) -> list[Event]:
         events.append({"event": event, "t": now, **more})
 
     def do(client: str, op: int, kind: str, asked: dict[str, Any]) -> dict[str, Any] | None:
-        """Serve one operation at this moment; None: its answer is lost."""
+        """Execute one operation now and return its completion. Some offers lose their response."""
         if kind == "offer":
             offer = _asked(kind, asked)
             assert isinstance(offer, OfferAsked)
@@ -130,7 +130,7 @@ def record(seed: int, steps: int = 220) -> list[Event]:
         revision = journal.model.revision
         state = journal.model.at(revision)
         if kind == "get":
-            records = [list(found) if (found := state.get(key)) else None for key in asked["keys"]]
+            records = [list(stored) if (stored := state.get(key)) else None for key in asked["keys"]]
             return {"revision": revision, "records": records}
         items = [[key, list(record)] for key, record in state.scan(asked["start"], asked["end"])]
         return {"revision": revision, "items": items}
@@ -202,7 +202,7 @@ def judged(events: list[Event], folder: Path) -> Report:
     return check(load(paths))
 
 
-# -- reading the recording -----------------------------------------------------------
+# -- helpers for reading and editing a history ---------------------------------------
 
 
 def messages(events: list[Event], client: str) -> list[Event]:
@@ -214,13 +214,13 @@ def commits_of(events: list[Event], client: str) -> list[list[Any]]:
 
 
 def pairs(events: list[Event], answer: str) -> list[tuple[Event, Event]]:
-    """Return (invoke, complete) of the operations whose answer has the word ``answer``, in time."""
+    """Return the (invoke, complete) events of operations whose completion has the field ``answer``."""
     asked = {(e["client"], e["op"]): e for e in events if e["event"] == "invoke"}
     return [(asked[(e["client"], e["op"])], e) for e in events if e["event"] == "complete" and answer in e]
 
 
 def everywhere(events: list[Event], change: Callable[[list[list[Any]]], None]) -> None:
-    """Change the commits of all unfiltered tails alike: the journal itself is wrong, not one node.
+    """Apply one change to all unfiltered tails, so that the journal as a whole is wrong, not one node.
 
     The commits are put into one message from revision 1 to the last, renumbered densely.
     """
@@ -240,7 +240,7 @@ def without(events: list[Event], client: str) -> None:
     events[:] = [event for event in events if event.get("client") != client]
 
 
-# -- the faults ----------------------------------------------------------------------
+# -- the injected anomalies ----------------------------------------------------------
 
 
 def dropped_from_one_tail(events: list[Event]) -> None:
@@ -317,7 +317,7 @@ def invented_without_client(events: list[Event]) -> None:
 
 
 def invented_by_no_leader(events: list[Event]) -> None:
-    """What the leader offers by itself, but for leases, changes nothing."""
+    """The leader's own commits, other than lease expiries, must be empty; this one is not."""
     floor = [0, "", 0, "above the forgotten clients", [["k1", "x", 0]], 0]
     everywhere(events, lambda commits: commits.append(floor))
 
@@ -344,7 +344,7 @@ def carries_another_id(events: list[Event]) -> None:
 
 
 def real_time_inversion(events: list[Event]) -> None:
-    """Two offers that did not overlap stand the other way round."""
+    """Two offers that did not overlap in time are committed in the opposite order."""
     free = [pair for pair in pairs(events, "accepted") if not pair[0].get("reads") and pair[0]["op"]]
     early, late = next(
         (a, b)
@@ -362,7 +362,7 @@ def real_time_inversion(events: list[Event]) -> None:
 
 
 def accepted_before_it_was_invoked(events: list[Event]) -> None:
-    """Its revision had been read by somebody before the offer was made."""
+    """An offer's revision was observed before the offer was invoked."""
     asked, done = pairs(events, "accepted")[10]
     late = max(event.get("t", 0) for event in events) + MS
     events.remove(asked)
@@ -372,7 +372,7 @@ def accepted_before_it_was_invoked(events: list[Event]) -> None:
 
 
 def accepted_against_its_reads(events: list[Event]) -> None:
-    """A read key was modified after ``at``, and the offer went through."""
+    """An offer was accepted although a key that it read was modified after ``at``."""
     asked = next(a for a, d in pairs(events, "accepted") if a.get("reads") and a["at"] >= 8)
     changed = [c for c in commits_of(events, "tail1") if any(k == "capacity" for k, *_ in c[4])]
     asked["reads"] = [*asked["reads"], "capacity"]
@@ -390,13 +390,13 @@ def accepted_against_its_expectation(events: list[Event]) -> None:
 
 
 def oversubscribed(events: list[Event]) -> None:
-    """Two claims that cannot both fit were both accepted, and the sum was written."""
+    """An ``adjust`` was accepted although its result is out of bounds."""
     asked = next(a for a, _ in pairs(events, "accepted") if "adjust" in a["mutations"][0])
     asked["mutations"][0]["deltas"]["cpu"] -= 20
 
 
 def wrong_sum(events: list[Event]) -> None:
-    """An adjust was lost: the result is what it would be without the other."""
+    """The committed result of an ``adjust`` is not the previous value plus the delta."""
 
     def change(commits: list[list[Any]]) -> None:
         commit = next(c for c in commits if c[0] > 5 and any(k == "capacity" for k, *_ in c[4]))
@@ -421,7 +421,7 @@ def wrong_receipt(events: list[Event]) -> None:
 
 
 def rejected_without_reason(events: list[Event]) -> None:
-    """It would have fitted at every moment that it can have been tried."""
+    """An offer was rejected although it was within bounds at every revision of its window."""
     done = next(d for a, d in pairs(events, "rejected") if d["rejected"]["reason"] == "bounds")
     asked = next(e for e in events if e["event"] == "invoke" and e["op"] == done["op"])
     asked["mutations"] = [{"adjust": "capacity", "deltas": {"cpu": 0}}]
@@ -433,7 +433,7 @@ def wrong_winner(events: list[Event]) -> None:
 
 
 def stale_read(events: list[Event]) -> None:
-    """A linearizable read returns an older state, which it once was, exactly."""
+    """A linearizable read returns a consistent but outdated state."""
     asked, done = next(
         (a, d) for a, d in reversed(pairs(events, "records")) if a["consistency"] == "linearizable"
     )
@@ -455,13 +455,13 @@ def backwards_read(events: list[Event]) -> None:
 
 
 def dirty_read(events: list[Event]) -> None:
-    """A value that was never there."""
+    """A read returns a value that was never committed."""
     done = next(d for a, d in pairs(events, "records") if d["records"][1])
     done["records"][1][4] = encode({"cpu": -1})
 
 
 def read_of_another_revision(events: list[Event]) -> None:
-    """The content is of another revision than the one the reply names."""
+    """A scan's contents do not match the revision in its response."""
     _, done = next(
         (a, d) for a, d in pairs(events, "items") if any(record[1] > 1 for _, record in d["items"])
     )
@@ -511,7 +511,7 @@ def forgotten_outcome(events: list[Event]) -> None:
 
 
 def expired_too_early(events: list[Event]) -> None:
-    """Seen to be expired while the term of an answered keep-alive was still running."""
+    """A lease's expiry is observed within the TTL of an acknowledged keep-alive."""
     pairs(events, "ttl_ms")[0][1]["ttl_ms"] = 1000
 
 
@@ -585,7 +585,7 @@ FAULTS: list[tuple[Callable[[list[Event]], None], Rule]] = [
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", in_ci(1, [1, 2, 3]))
 @pytest.mark.parametrize(("fault", "rule"), FAULTS, ids=[f"{f.__name__}-{r.name}" for f, r in FAULTS])
-def test_planted_fault_is_caught(
+def test_injected_anomaly_is_detected_by_its_rule(
     fault: Callable[[list[Event]], None], rule: Rule, seed: int, tmp_path: Path
 ) -> None:
     events = record(seed)
@@ -595,19 +595,19 @@ def test_planted_fault_is_caught(
     assert "VIOLATED" in str(report)
 
 
-def test_every_rule_has_a_planted_fault() -> None:
+def test_every_rule_has_an_injected_anomaly() -> None:
     assert {rule for _, rule in FAULTS} == set(Rule)
 
 
-def test_lease_that_ends_before_the_term_of_its_grant_is_caught(tmp_path: Path) -> None:
+def test_lease_expiry_within_the_ttl_of_its_grant_is_detected(tmp_path: Path) -> None:
     events = next(events for seed in range(9) if "accepted" in (events := record(seed))[2])
     granted_for_less(events)
     assert Rule.LEASE_TERM in judged(events, tmp_path).rules()
 
 
-def test_history_that_begins_later_is_judged_from_its_base_on(tmp_path: Path) -> None:
-    """Recorded from a revision on, with what the space held there: a correct one passes, also with
-    offers on keys from before; and a base that is wrong is noticed."""
+def test_history_with_a_base_is_checked_from_that_revision(tmp_path: Path) -> None:
+    """A valid history that starts from a base state passes, even with offers on keys that predate it.
+    An incorrect base is detected."""
     events = since(record(3), 15)
     report = judged(events, tmp_path)
     assert report.ok, str(report)
@@ -622,13 +622,13 @@ def test_history_that_begins_later_is_judged_from_its_base_on(tmp_path: Path) ->
     report = judged(events, tmp_path)
     assert report.ok, str(report)
     assert report.counts["reads not judged"] == 1
-    held = next(event for event in events if event["event"] == "base")
-    held["items"] = [[key, [*record[:4], "wrong"]] for key, record in held["items"]]
+    base = next(event for event in events if event["event"] == "base")
+    base["items"] = [[key, [*record[:4], "wrong"]] for key, record in base["items"]]
     assert not judged(events, tmp_path).ok
 
 
 def since(events: list[Event], revision: int) -> list[Event]:
-    """Return what a recording would hold that began when ``revision`` was the last one."""
+    """Return the events that a recording started at ``revision`` would contain."""
     model = Model()
     for commit in commits_of(events, "tail1")[:revision]:
         changes = {change[0]: Change(*change) for change in commit[4]}
@@ -648,7 +648,7 @@ def since(events: list[Event], revision: int) -> list[Event]:
             message["first"] = max(message["first"], revision + 1)
             if message["last"] <= revision:
                 kept.remove(message)
-    kept[0]["foreign_any"] = True  # what was under way at the base
+    kept[0]["foreign_any"] = True  # offers in flight at the base commit without being recorded
     kept.insert(1, {"event": "base", "t": began, "revision": revision, "items": items})
     return kept
 
@@ -662,7 +662,7 @@ def test_correct_history_passes(seed: int, tmp_path_factory: pytest.TempPathFact
     assert report.counts["rejected"] > 0
 
 
-def test_report_names_the_first_violation_and_who_was_involved(tmp_path: Path) -> None:
+def test_report_shows_the_first_violation_with_its_operations_and_faults(tmp_path: Path) -> None:
     events = record(1)
     asked, done = pairs(events, "accepted")[8]
     events.insert(1, {"event": "note", "t": 2, "text": "SIGKILL to node 1"})
@@ -684,7 +684,7 @@ def test_unknown_outcome_may_be_committed_or_not(tmp_path: Path) -> None:
 
 
 def test_killed_client_leaves_an_unknown_outcome(tmp_path: Path) -> None:
-    """No completion, and a torn last line: what SIGKILL leaves."""
+    """SIGKILL leaves an operation without a completion, and a torn last line."""
     events = record(3)
     _, done = pairs(events, "accepted")[-1]
     events.remove(done)
@@ -695,7 +695,7 @@ def test_killed_client_leaves_an_unknown_outcome(tmp_path: Path) -> None:
     assert check(load([tmp_path / "one.jsonl", tmp_path / "two.jsonl"])).ok
 
 
-def test_foreign_clients_are_let_through_only_if_expected(tmp_path: Path) -> None:
+def test_commits_of_unrecorded_clients_pass_only_with_foreign_any(tmp_path: Path) -> None:
     events = record(1)
     invented_commit(events)
     assert not judged(events, tmp_path).ok
@@ -714,12 +714,12 @@ def test_foreign_clients_are_let_through_only_if_expected(tmp_path: Path) -> Non
         ([], "no final tail"),
     ],
 )
-def test_unreadable_history_is_refused_not_passed(events: list[Event], why: str, tmp_path: Path) -> None:
+def test_malformed_history_raises_instead_of_passing(events: list[Event], why: str, tmp_path: Path) -> None:
     with pytest.raises(HistoryInvalid, match=why):
         judged(events, tmp_path)
 
 
-def test_missing_stretch_of_the_tails_is_refused_not_passed(tmp_path: Path) -> None:
+def test_revisions_covered_by_no_tail_raise_instead_of_passing(tmp_path: Path) -> None:
     events = record(1)
     for node in (1, 2):
         del events[events.index(messages(events, f"tail{node}")[0])]
@@ -727,7 +727,7 @@ def test_missing_stretch_of_the_tails_is_refused_not_passed(tmp_path: Path) -> N
         judged(events, tmp_path)
 
 
-def test_two_offers_with_one_label_are_refused(tmp_path: Path) -> None:
+def test_duplicate_offer_labels_make_the_history_invalid(tmp_path: Path) -> None:
     events = record(1)
     first, second = pairs(events, "accepted")[3:5]
     second[0]["label"] = first[0]["label"]
@@ -754,7 +754,7 @@ def test_recorder_writes_what_the_loader_reads(tmp_path: Path) -> None:
     assert main([str(tmp_path / "h.jsonl")]) == 0
 
 
-def test_command_line_tells_a_violation_from_a_bad_file(
+def test_exit_code_distinguishes_a_violation_from_an_invalid_file(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     events = record(1)
@@ -769,8 +769,8 @@ def test_command_line_tells_a_violation_from_a_bad_file(
     assert main([]) == 64
 
 
-def test_judge_does_not_use_what_it_judges() -> None:
-    """Only the recording client, its load and its kinds of load may import the journal."""
+def test_checker_does_not_import_the_journal() -> None:
+    """Only the recording client and the workloads may import ``journal``."""
     for path in sorted(Path(synod.history.__file__).parent.glob("*.py")):
         if path.name in ("client.py", "load.py", "kinds.py", "etcd.py"):
             continue
@@ -781,13 +781,13 @@ def test_judge_does_not_use_what_it_judges() -> None:
             assert not [name for name in names if name.split(".")[0] == "journal"], path.name
 
 
-def test_empty_history_object_has_nothing_to_judge_by() -> None:
+def test_empty_history_is_invalid() -> None:
     with pytest.raises(HistoryInvalid):
         check(History())
 
 
 @pytest.mark.parametrize("changes", [[], [["etcd/a", "b", 0]]])
-def test_a_node_may_make_an_empty_revision_for_clients_of_etcd(tmp_path, changes):
+def test_clientless_etcd_commit_is_valid_only_if_empty(tmp_path, changes):
     events = [event for event in record(1, steps=0) if event.get("client") in (None, "tail1")]
     messages(events, "tail1")[-1].update(first=1, last=1, commits=[[1, "", 0, ETCD_LABEL, changes, 0]])
     events[0]["foreign_any"] = False
@@ -799,7 +799,7 @@ def test_a_node_may_make_an_empty_revision_for_clients_of_etcd(tmp_path, changes
     ("revision", "value", "is_right"),
     [(1, retention.DEFAULTS, True), (1, b"7", False), (2, retention.DEFAULTS, False)],
 )
-def test_a_leader_may_begin_the_history_with_the_default_retention(tmp_path, revision, value, is_right):
+def test_default_retention_commit_is_valid_only_unchanged_at_revision_1(tmp_path, revision, value, is_right):
     commits = [[1, "", 0, "above the forgotten clients", [], 0]][: revision - 1]
     commits.append([revision, "", 0, DEFAULTS_LABEL, [[retention.KEY.decode(), value.decode(), 0]], 0])
     events = [event for event in record(1, steps=0) if event.get("client") in (None, "tail1")]

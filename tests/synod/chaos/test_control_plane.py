@@ -1,5 +1,5 @@
-"""The control plane under harm, with real processes: a short run of ``python -m synod.chaos.control``,
-and its judges shown to catch what is planted for them."""
+"""Fault injection on the control plane: a short run of ``python -m synod.chaos.control`` with real
+processes, and tests that its checkers detect injected anomalies."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def has_seen_enough(report: Report) -> bool:
     ("agents", "schedulers", "harm_s"),
     in_ci(1, [(len(control.ZONES), 2, 10), (kills.AGENTS, kills.SCHEDULERS, 25)]),
 )
-def test_nothing_that_is_killed_is_noticed_by_the_tasks(
+def test_tasks_are_unaffected_by_kills_of_control_plane_processes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, agents: int, schedulers: int, harm_s: float
 ) -> None:
     for module in (control, kills):
@@ -44,7 +44,7 @@ def test_nothing_that_is_killed_is_noticed_by_the_tasks(
     try:
         chaos.start()
         chaos.run(harm_s)
-        while not has_seen_enough(chaos.report):  # a busy machine does less in that time
+        while not has_seen_enough(chaos.report):  # a busy machine injects fewer faults in that time
             chaos.run(harm_s / 2)
         report = chaos.judge()
     finally:
@@ -55,12 +55,12 @@ def test_nothing_that_is_killed_is_noticed_by_the_tasks(
     assert report.started >= 2 * WEB_TASKS
 
 
-# -- planted ----------------------------------------------------------------------------------
+# -- injected anomalies -----------------------------------------------------------------------
 
 
 @pytest.fixture
 def told() -> Iterator[Sequence[Commit]]:
-    """A history of a service ``web`` in cluster ``default``, which is as it should be."""
+    """A valid history of the service ``web`` in the cluster ``default``."""
     yield history(ServiceWorld(0, cluster="default"))
 
 
@@ -74,34 +74,34 @@ def history(here: ServiceWorld) -> Sequence[Commit]:
     return here.history
 
 
-def test_a_history_as_it_should_be_passes(told: Sequence[Commit]) -> None:
+def test_valid_service_history_passes(told: Sequence[Commit]) -> None:
     check_history(told)
 
 
-def test_a_task_that_ended_by_itself_is_found() -> None:
-    here = ServiceWorld(0, cluster="default")
-    history(here)
-    here.report(here.running()[0].id, LastStatus.STOPPED)
+def test_unexpected_task_exit_is_detected() -> None:
+    world = ServiceWorld(0, cluster="default")
+    history(world)
+    world.report(world.running()[0].id, LastStatus.STOPPED)
     with pytest.raises(Broken, match=r"\d healthy tasks of web, the minimum is 6"):
-        check_history(here.history)
+        check_history(world.history)
 
 
-def test_an_abandoned_task_is_found_as_stopped_by_a_fault() -> None:
-    here = ServiceWorld(0, cluster="default")
-    here.add_instance("i0")
-    here.create("worker", desired=1)
-    here.run_until(lambda: here.steady("worker"), 30)
-    here.add_instance("i1")  # where nobody is connected, nobody's tasks are abandoned
-    here.disconnect("i0")
-    here.run(60)
-    here.connect("i0")
-    here.run(60)
+def test_abandoned_task_is_reported_as_stopped_by_a_fault() -> None:
+    world = ServiceWorld(0, cluster="default")
+    world.add_instance("i0")
+    world.create("worker", desired=1)
+    world.run_until(lambda: world.steady("worker"), 30)
+    world.add_instance("i1")  # tasks are abandoned only while some agent is connected
+    world.disconnect("i0")
+    world.run(60)
+    world.connect("i0")
+    world.run(60)
     with pytest.raises(Broken, match="was stopped by a fault: Container instance i0 is gone"):
-        check_history(here.history)
+        check_history(world.history)
 
 
-def test_one_capacity_claimed_twice_is_found(told: Sequence[Commit]) -> None:
-    """A history from which the claims of one placement were taken out."""
+def test_placement_that_claims_no_capacity_is_detected(told: Sequence[Commit]) -> None:
+    """Remove the capacity update from one placement's commit."""
     spoiled = []
     first = itertools.count()
     for commit in told:
@@ -113,61 +113,61 @@ def test_one_capacity_claimed_twice_is_found(told: Sequence[Commit]) -> None:
         check_history(spoiled)
 
 
-def test_more_tasks_than_the_maximum_are_found() -> None:
-    here = ServiceWorld(0, cluster="default")
+def test_service_above_its_maximum_task_count_is_detected() -> None:
+    world = ServiceWorld(0, cluster="default")
     for number in range(3):
-        here.add_instance(f"i{number}", cpu=5000, memory=5000)
-    here.create("web", desired=2 * WEB_TASKS + 1)
-    here.run_until(here.steady, 30)
+        world.add_instance(f"i{number}", cpu=5000, memory=5000)
+    world.create("web", desired=2 * WEB_TASKS + 1)
+    world.run_until(world.steady, 30)
     with pytest.raises(Broken, match="13 tasks of web, the maximum is 12"):
-        check_history(here.history)
+        check_history(world.history)
 
 
 def moving(seed: int = 0) -> tuple[ServiceWorld, dict[str, str]]:
     """Return a world in which ``worker`` has just begun to move to a second zone, and its moves."""
-    here = ServiceWorld(seed, cluster="default", copies=2)
-    here.checks.remove(within_bounds)  # which allows no more tasks of the primary than are desired
-    here.add_instance("a", zone="a", cpu=2000, memory=2000)
-    here.create("worker", desired=4, availability_zone_rebalancing="ENABLED")
-    here.run_until(lambda: here.steady("worker"), 60)
-    here.add_instance("b", zone="b")
-    here.run_until(lambda: here.steps[-1].rollout.moves, 120)
-    return here, dict(here.steps[-1].rollout.moves)
+    world = ServiceWorld(seed, cluster="default", copies=2)
+    world.checks.remove(within_bounds)  # it forbids surplus tasks in the primary deployment
+    world.add_instance("a", zone="a", cpu=2000, memory=2000)
+    world.create("worker", desired=4, availability_zone_rebalancing="ENABLED")
+    world.run_until(lambda: world.steady("worker"), 60)
+    world.add_instance("b", zone="b")
+    world.run_until(lambda: world.steps[-1].rollout.moves, 120)
+    return world, dict(world.steps[-1].rollout.moves)
 
 
 def test_moves_between_zones_pass_and_are_counted() -> None:
-    here, _ = moving()
-    here.run(60)
-    assert check_history(here.history) == 2
+    world, _ = moving()
+    world.run(60)
+    assert check_history(world.history) == 2
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", in_ci(1, range(12)))
-def test_a_move_passes_whatever_the_chaos_does_meanwhile(seed: int) -> None:
-    (here, _), rng = moving(seed), random.Random(seed)
+def test_zone_move_passes_despite_concurrent_updates_and_disconnects(seed: int) -> None:
+    (world, _), rng = moving(seed), random.Random(seed)
     for _ in range(4):
-        here.disconnect(away := rng.choice("ab"))
-        change = rng.choice([{}, {"definition": here.define()}, {"desired": rng.randint(1, 6)}])
-        here.update("worker", **change)
-        here.run(rng.uniform(0, 4))
-        here.connect(away)
-        here.run(rng.choice([0, 1, 5, 35]))
-    here.run(60)
-    check_history(here.history)
+        world.disconnect(away := rng.choice("ab"))
+        change = rng.choice([{}, {"definition": world.define()}, {"desired": rng.randint(1, 6)}])
+        world.update("worker", **change)
+        world.run(rng.uniform(0, 4))
+        world.connect(away)
+        world.run(rng.choice([0, 1, 5, 35]))
+    world.run(60)
+    check_history(world.history)
 
 
 @pytest.mark.parametrize(
     ("is_named", "problem"), [(True, "before its successor"), (False, "no move names it")]
 )
-def test_a_wrong_stop_for_rebalancing_is_found(is_named: bool, problem: str) -> None:
-    here, moves = moving()
-    task = next(it for it in here.running("worker") if (it.id in moves.values()) == is_named)
-    here.must(stopping(task, StopCode.SERVICE_SCHEDULER_INITIATED, REASON, here.now))
+def test_unjustified_stop_for_rebalancing_is_detected(is_named: bool, problem: str) -> None:
+    world, moves = moving()
+    task = next(view for view in world.running("worker") if (view.id in moves.values()) == is_named)
+    world.must(stopping(task, StopCode.SERVICE_SCHEDULER_INITIATED, REASON, world.now))
     with pytest.raises(Broken, match=problem):
-        check_history(here.history)
+        check_history(world.history)
 
 
-def test_a_move_that_evens_nothing_out_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_zone_move_that_does_not_improve_balance_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     def wrong_zone(service, _pool):
         only_a = PlacementConstraint(type=ConstraintType.MEMBER_OF, expression=f"attribute:{ZONE} == a")
         return replace(service, placement_constraints=(only_a,))
@@ -178,7 +178,7 @@ def test_a_move_that_evens_nothing_out_is_found(monkeypatch: pytest.MonkeyPatch)
         check_history(moving()[0].history)
 
 
-def test_a_request_that_went_astray_or_hung_is_found() -> None:
+def test_misrouted_or_hung_request_is_detected() -> None:
     good = Outcome(Route("127.0.0.1", 80, "web"), 0.0, 1.0, "web t1", "")
     check_requests([good])
     with pytest.raises(Broken, match="for web was answered by worker t2"):

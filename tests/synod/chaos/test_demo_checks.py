@@ -1,4 +1,4 @@
-"""The demo's own checks say no where a promise is broken. (``make demo`` shows that they say yes.)"""
+"""The demo's checks fail when a guarantee is violated. (``make demo`` covers the passing case.)"""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def differs_elsewhere(tails: Tails) -> None:
     tails[3][0] = _commit(1, "client/7")
 
 
-def test_acknowledged_placements_are_found(demo: Any) -> None:
+def test_placement_check_passes_if_all_nodes_have_the_acknowledged_commits(demo: Any) -> None:
     demo.seen.placed = {"t1": 2, "t2": 3}
     demo._check_acknowledged(_tails(), Report(History()))
     assert demo.show()
@@ -87,7 +87,9 @@ def test_acknowledged_placements_are_found(demo: Any) -> None:
         differs_elsewhere,
     ],
 )
-def test_broken_placements_are_not(demo: Any, fault: Callable[[Tails], None]) -> None:
+def test_placement_check_fails_on_lost_duplicated_or_divergent_commits(
+    demo: Any, fault: Callable[[Tails], None]
+) -> None:
     demo.seen.placed = {"t1": 2, "t2": 3}
     tails = _tails()
     fault(tails)
@@ -95,20 +97,20 @@ def test_broken_placements_are_not(demo: Any, fault: Callable[[Tails], None]) ->
     assert not demo.show()
 
 
-def test_a_lost_transaction_of_the_client_is_not(demo: Any) -> None:
+def test_check_fails_if_an_acknowledged_transaction_is_lost(demo: Any) -> None:
     report = Report(History(), [Violation(1, Rule.LOST, "acknowledged at revision 9", ())])
     demo._check_acknowledged(_tails(), report)
     assert not demo.show()
     assert demo.findings[0].result == "acknowledged at revision 9"
 
 
-def test_time_without_an_acknowledged_offer_is_the_longest_after_the_kill(demo: Any) -> None:
+def test_downtime_is_the_longest_gap_between_acknowledgements_after_the_kill(demo: Any) -> None:
     second = 10**9
     demo.seen.acknowledged_at = [0, 9 * second, 10 * second, 12 * second, 13 * second]
     assert demo.seen.silence_s(after=10 * second) == 2.0
 
 
-async def test_without_haproxy_it_says_what_to_install(
+async def test_demo_without_haproxy_reports_what_to_install(
     script: ModuleType, demo: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PATH", "")
@@ -119,7 +121,9 @@ async def test_without_haproxy_it_says_what_to_install(
 
 
 @pytest.mark.parametrize("began", [1.0, 4.5, 7.0])
-def test_only_a_request_in_flight_at_the_loss_may_fail(script: ModuleType, demo: Any, began: float) -> None:
+def test_only_a_request_in_flight_during_the_failure_may_fail(
+    script: ModuleType, demo: Any, began: float
+) -> None:
     demo.ecs = None
     part = script.TrafficPart(demo)
     part.loss = (5.0, 5.1)

@@ -1,4 +1,4 @@
-"""The recording of a node's history survives a dropped connection, and nothing worse."""
+"""Recording a node's tail resumes after a dropped connection, for a limited number of attempts."""
 
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
@@ -11,7 +11,7 @@ from synod.history.client import TAIL_ATTEMPTS, record_tail
 
 
 class Dropping:
-    """Sends one revision on each connection."""
+    """A fake connection whose tails deliver one revision and then fail."""
 
     @asynccontextmanager
     async def tail(self, after, _prefixes):
@@ -26,7 +26,7 @@ class Dropping:
             await stream.aclose()
 
 
-async def test_a_dropped_tail_goes_on_where_it_was():
+async def test_dropped_tail_resumes_at_its_position_until_attempts_run_out():
     recorder = Mock()
     await record_tail(Dropping(), recorder, "end", upto=TAIL_ATTEMPTS)
     assert [call.args[2] for call in recorder.message.call_args_list] == list(range(1, TAIL_ATTEMPTS + 1))

@@ -1,4 +1,4 @@
-"""Found by the first chaos run: an accepted offer that changes nothing must still be in every tail."""
+"""An accepted offer that changes nothing must still appear in every unfiltered tail."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from journal.types import Revision, Slot
 
 
 def _chunk() -> TailChunk:
-    """Revision 2 deletes what is absent: it is accepted, and changes nothing."""
+    """Return three commits. Revision 2 deletes an absent key, so it is accepted and has no changes."""
     changes = [(Change(b"a/x", b"1", 0),), (), (Change(b"b/x", None, 0),)]
     commits = [
         Commit(Revision(number), Slot(7), 0, b"client", number, "", changed)
@@ -28,5 +28,5 @@ def test_unfiltered_tail_has_a_commit_for_every_revision() -> None:
     assert _sent(()) == (3, [1, 2, 3])
 
 
-def test_filtered_tail_leaves_it_out_and_still_covers_its_revision() -> None:
+def test_filtered_tail_omits_an_empty_commit_but_covers_its_revision() -> None:
     assert _sent((b"a/",)) == (3, [1])

@@ -17,6 +17,6 @@ PHASE = "import pathlib, sys, synod.chaos.engines as it; it.run(pathlib.Path(sys
 def test_a_service_survives_an_engine_that_hangs_and_one_that_dies(
     tmp_path: Path, pytestconfig: pytest.Config
 ) -> None:
-    init = ["sh", "-c", '"$@"; exit $?', "init"]  # it collects the orphans of a killed engine
+    init = ["sh", "-c", '"$@"; exit $?', "init"]  # PID 1 reaps the orphans of a killed engine
     command = enclosed([*init, sys.executable, "-u", "-c", PHASE, str(tmp_path)])
     subprocess.run(command, cwd=pytestconfig.rootpath, check=True)

@@ -1,4 +1,4 @@
-"""Found by a long run: a lease that expires while the end is recorded is no gap in the other nodes' tails."""
+"""A lease that expires while the final tails are recorded must not look like a gap in other nodes' tails."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from synod.history.client import record_tail
 
 
 class Node:
-    """A node whose tail comes in these messages."""
+    """A fake node whose tail delivers one message for each (first, last) range."""
 
     def __init__(self, *ranges: tuple[int, int]) -> None:
         self._ranges = ranges
@@ -42,9 +42,9 @@ async def test_final_tails_end_at_one_revision_for_all_nodes(tmp_path: Path) -> 
         await record_tail(cast(Connection, node), recorder, f"end-{number}", upto=5, final=True)
     recorder.close()
     history = load([tmp_path / "h.jsonl"])
-    told = [
-        [commit.revision for message in each.messages for commit in message.commits]
-        for each in history.operations
+    delivered = [
+        [commit.revision for message in operation.messages for commit in message.commits]
+        for operation in history.operations
     ]
-    assert told == [[1, 2, 3, 4, 5]] * 3
-    assert [each.messages[-1].last for each in history.operations] == [5, 5, 5]
+    assert delivered == [[1, 2, 3, 4, 5]] * 3
+    assert [operation.messages[-1].last for operation in history.operations] == [5, 5, 5]

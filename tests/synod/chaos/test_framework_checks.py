@@ -1,4 +1,4 @@
-"""The checks of holds and Mesos frameworks accept a right history, and find what is planted in it."""
+"""The checkers for holds and Mesos frameworks accept a valid history and detect injected anomalies."""
 
 import pytest
 
@@ -15,7 +15,7 @@ from tests.synod.chaos.test_job_checks import edited, parsed
 
 @pytest.fixture(scope="module")
 def commits():
-    """Of the real scheduler. One framework's offers expire, and another is removed while it has tasks."""
+    """Commits of the real scheduler: one framework's offers expire, another is removed with live tasks."""
     world = MesosWorld(2, 2)
     world.script = lambda task: (5 if task.id == "f-0" else 1000, 0)
     working = world.framework("f", wanted=2)
@@ -27,7 +27,7 @@ def commits():
     return world.commits
 
 
-def test_a_right_history_passes(commits):
+def test_valid_framework_history_passes(commits):
     history = FrameworkHistory(C).fold(timed(commits))
     assert (history.violations, history.leftovers()) == ([], [])
     assert (history.placed, history.acknowledged, history.removed) == ({"f-0", "f-1"}, {"f-0"}, {"f"})
@@ -53,24 +53,24 @@ def keeping(change):
         (b"/status/", keeping({"lastStatus": "RUNNING"}), "task/m"),
     ],
 )
-def test_a_wrong_history_does_not(commits, part, edit, found):
+def test_corrupted_framework_history_is_detected(commits, part, edit, found):
     history = FrameworkHistory(C).fold(timed(edited(commits, part, edit)))
     assert found in "\n".join([*history.violations, *history.leftovers()])
 
 
-def test_a_task_that_takes_more_than_its_offer_is_found(commits):
+def test_task_larger_than_its_resource_offer_is_detected(commits):
     assert Placements().fold(parsed(edited(commits, b"/task/", keeping({"cpu": 4096})))).violations
 
 
 def held(claimant, *later):
-    """Judge a hold that a scheduler takes at 0 for 60 s. ``later``: commits as (time, client, changes)."""
+    """Check a history with a 60 s hold taken at time 0, then ``later`` commits as (time, client, changes)."""
     hold = {"claimant": claimant, "takenAt": 0, "heldUntil": 60}
     steps = [(0, "master", {"subscription/f": {}}), (0, "scheduler", {"hold/m/h": hold}), *later]
     commits = []
     for revision, (now, client, records) in enumerate(steps, start=1):
         changes = [
-            Change(f"cluster/default/{key}", None if it is None else encode(it), 0)
-            for key, it in records.items()
+            Change(f"cluster/default/{key}", None if record is None else encode(record), 0)
+            for key, record in records.items()
         ]
         commits.append((now, Commit(revision, client, revision, "", tuple(changes), revision)))
     return FrameworkHistory().fold(commits)
@@ -81,29 +81,29 @@ def busy(client, first, last):
 
 
 @pytest.mark.parametrize("claimant", ["framework/f", "job/j/step"])
-def test_a_hold_is_late_only_while_a_leader_and_a_scheduler_work(claimant):
+def test_hold_is_overdue_only_while_a_leader_and_a_scheduler_are_running(claimant):
     release = (200, "scheduler", {"hold/m/h": None})
     assert not held(claimant, *busy("scheduler", 1, 70), release).violations, "no leader"
     assert not held(claimant, *busy("scheduler", 1, 70), *busy("agent", 71, 200)).violations, "no scheduler"
-    (found,) = held(claimant, *busy("agent", 1, 199), release).violations
-    assert "has outlived its limit" in found
+    (violation,) = held(claimant, *busy("agent", 1, 199), release).violations
+    assert "has outlived its limit" in violation
 
 
-def test_an_offer_that_is_prolonged_is_found():
+def test_extended_resource_offer_is_detected():
     again = {"claimant": "framework/f", "takenAt": 50, "heldUntil": 110}
-    (found,) = held("framework/f", (50, "scheduler", {"hold/m/h": again})).violations
-    assert "is prolonged" in found
+    (violation,) = held("framework/f", (50, "scheduler", {"hold/m/h": again})).violations
+    assert "is prolonged" in violation
 
 
-def test_only_a_subscription_at_another_master_is_a_move():
+def test_only_resubscribing_at_another_master_counts_as_a_move():
     steps = ("f", "one"), ("g", "two"), ("f", "one"), ("f", "two")
     assert moves({"what": "subscribed", "framework": name, "at": at} for name, at in steps) == 1
 
 
-def test_an_offer_that_stays_for_a_dead_framework_is_found():
+def test_resource_offer_that_outlives_its_subscription_is_detected():
     later = (1, "master", {"subscription/f": None}), *busy("scheduler", 2, 30)
-    (found,) = held("framework/f", *later).violations
-    assert "has outlived its framework's subscription" in found
+    (violation,) = held("framework/f", *later).violations
+    assert "has outlived its framework's subscription" in violation
     assert not held("job/j/step", *later).violations
 
 
@@ -112,8 +112,8 @@ LAUNCH, WRITTEN = {"what": "launch", "task": TASK}, [f"begin {TASK}", f"done {TA
 
 
 def update(state, uuid="u", reason="", message=""):
-    said = {"state": f"TASK_{state}", "uuid": uuid, "reason": reason, "message": message}
-    return {"what": "update", "task": TASK, **said}
+    fields = {"state": f"TASK_{state}", "uuid": uuid, "reason": reason, "message": message}
+    return {"what": "update", "task": TASK, **fields}
 
 
 @pytest.mark.parametrize(
@@ -137,27 +137,27 @@ def update(state, uuid="u", reason="", message=""):
         ([update("FAILED")], WRITTEN, "ended by a fault"),
     ],
 )
-def test_what_a_framework_heard_is_compared_with_the_history_and_the_tasks(heard, written, found):
+def test_status_updates_are_checked_against_the_history_and_task_logs(heard, written, found):
     history = FrameworkHistory(placed={TASK}, acknowledged={TASK})
-    said = "".join(problems(history, [LAUNCH, *heard], written))
-    assert found in said and bool(said) == bool(found)
+    reported = "".join(problems(history, [LAUNCH, *heard], written))
+    assert found in reported and bool(reported) == bool(found)
 
 
-def test_a_preempted_task_may_have_any_end(commits):
+def test_preempted_task_may_have_any_terminal_state(commits):
     stopped = edited(commits, b"/task/", keeping({"stoppedReason": "Preempted for a job"}))
     assert FrameworkHistory(C).fold(timed(stopped)).preempted == {"f-0", "f-1"}
     history = FrameworkHistory(placed={TASK}, preempted={TASK})
     assert not list(problems(history, [LAUNCH, update("KILLED")], WRITTEN))
 
 
-def test_a_task_whose_end_never_comes_is_found():
+def test_task_without_a_terminal_update_is_detected():
     assert unended([LAUNCH, update("RUNNING")]) == [TASK]
     assert unended([LAUNCH, update("FINISHED", "", message=REPEATED)]) == [TASK]
     assert not unended([LAUNCH, update("LOST", "", message="Reconciliation: Task is unknown")])
     assert not unended([LAUNCH, update("FINISHED")])
 
 
-def test_a_task_that_ended_with_its_machine_must_be_reported_as_lost():
+def test_task_killed_by_a_machine_fault_must_be_reported_as_lost():
     history = FrameworkHistory(placed={TASK})
     assert not any(problems(history, [LAUNCH, update("LOST")], WRITTEN, {TASK}))
     assert any(problems(history, [LAUNCH, update("FAILED")], WRITTEN, {TASK}))

@@ -1,4 +1,4 @@
-"""Full and damaged disks under real nodes: small file systems of their own, real LevelDB."""
+"""Full and corrupted disks under real nodes, with real LevelDB on small dedicated file systems."""
 
 from __future__ import annotations
 
@@ -39,14 +39,14 @@ PATIENT = ClientConfig(timeout_s=DEADLINE_S)
 
 
 class Nodes:
-    """Nodes as processes."""
+    """A cluster of node processes."""
 
     def __init__(self, folder: Path, reserve_mib: int, *options: str, count: int = 3) -> None:
         self.folder = folder
         self.options = options
         self.program = ["-m", "synod"]
         self.reserve_mib = reserve_mib
-        with ExitStack() as probes:  # held together, so that no two are the same
+        with ExitStack() as probes:  # keep all sockets open at once, so that the ports differ
             sockets = [probes.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
             self.endpoints = {n: f"127.0.0.1:{s.getsockname()[1]}" for n, s in enumerate(sockets, 1)}
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
@@ -132,7 +132,7 @@ def test_the_others_go_on_without_a_full_leader_and_it_catches_up(tmp: Path) -> 
 
 
 @pytest.mark.long
-def test_a_node_that_is_full_of_compacted_history_frees_itself(tmp: Path) -> None:
+def test_node_full_of_compacted_history_reclaims_its_space(tmp: Path) -> None:
     with (
         small_disk(tmp / "node-2", 96),
         started(tmp, reserve_mib=24) as nodes,
@@ -140,14 +140,14 @@ def test_a_node_that_is_full_of_compacted_history_frees_itself(tmp: Path) -> Non
     ):
         while "disk.resting" not in nodes.log(2):
             churn(journal, 8)
-        churn(journal, 64)  # more than it can store, even if a merge gives some room back
+        churn(journal, 64)  # more than it can store, even if a LevelDB compaction frees some space
         journal.compact(journal.revision())
         until(lambda: free_mib(tmp / "node-2") > 36, "the space is back")
         until(lambda: len(chains(journal)) == 1, "node 2 has caught up")
         assert "snapshot.installed" in nodes.log(2)
 
 
-def test_a_full_disk_of_a_needed_node_refuses_offers_until_there_is_space(tmp: Path) -> None:
+def test_offers_are_refused_while_a_node_needed_for_quorum_has_a_full_disk(tmp: Path) -> None:
     with ExitStack() as stack:
         grow = stack.enter_context(small_disk(tmp / "node-2", 72))
         nodes = stack.enter_context(started(tmp, reserve_mib=44, count=2))
@@ -157,14 +157,14 @@ def test_a_full_disk_of_a_needed_node_refuses_offers_until_there_is_space(tmp: P
                 fill(journal, lambda: False)
             assert refused.value.node == 2
             assert "full" in health(journal, nodes.endpoints[2])
-            # Reads and deletes go on, also of offers that travel with one that is refused.
+            # Reads and deletes still work, even in a batch with an offer that is refused.
             assert journal.get(b"first") is not None
             journal.delete(b"first")
             assert journal.get(b"first") is None
             with pytest.raises(SpaceFull):
                 journal.offer(Offer(mutations=(Put(b"small", b""),)))
             journal.compact(journal.seen)
-            # Space comes back, and nobody needs to be told.
+            # Once there is space again, the node recovers without operator action.
             grow(400)
             until(
                 lambda: (
@@ -178,7 +178,7 @@ def test_a_full_disk_of_a_needed_node_refuses_offers_until_there_is_space(tmp: P
 
 
 @pytest.mark.long
-def test_compaction_gives_the_space_back_when_nothing_else_can_be_written(tmp: Path) -> None:
+def test_compaction_reclaims_space_when_all_disks_are_full(tmp: Path) -> None:
     with ExitStack() as stack:
         for node in (1, 2, 3):
             stack.enter_context(small_disk(tmp / f"node-{node}", 96))
@@ -196,11 +196,11 @@ def test_compaction_gives_the_space_back_when_nothing_else_can_be_written(tmp: P
 
 @pytest.mark.long
 def test_a_bounded_history_never_fills_the_smallest_disk(tmp: Path) -> None:
-    """The leader's own disk is large: only the follower can tell when to compact."""
+    """The leader's disk is large, so only the follower's disk can trigger compaction."""
     with small_disk(tmp / "node-2", 96), started(tmp, "--bound-history", reserve_mib=24) as nodes:
         with connect(list(nodes.endpoints.values()), config=PATIENT) as journal:
             journal.transfer_leadership(1)
-            churn(journal, 240)  # more than the disk, in log and history
+            churn(journal, 240)  # log and history together exceed the disk
             status = journal.statuses()[nodes.endpoints[1]]
             assert isinstance(status, NodeStatus) and 0 < status.compacted < status.revision
             until(lambda: free_mib(tmp / "node-2") > 55, "history and garbage take their shares")
@@ -208,8 +208,8 @@ def test_a_bounded_history_never_fills_the_smallest_disk(tmp: Path) -> None:
 
 
 @pytest.mark.parametrize("is_bounded", in_ci(1, [True, False]))
-def test_data_that_fills_the_disk_can_be_deleted_at_once(tmp: Path, is_bounded: bool) -> None:
-    """The deleted values become history, for which there is no room."""
+def test_data_that_fills_the_disk_can_be_deleted_in_one_offer(tmp: Path, is_bounded: bool) -> None:
+    """The deleted values become history, for which there is no free space."""
     disk = tmp / "node-1"
     with small_disk(disk, 256), started(tmp, reserve_mib=8, count=1) as nodes:
         with connect(list(nodes.endpoints.values()), config=PATIENT) as journal:
@@ -224,7 +224,7 @@ def test_data_that_fills_the_disk_can_be_deleted_at_once(tmp: Path, is_bounded: 
             assert not journal.scan(b"bulk/", b"bulk0").items
             if not is_bounded:
                 journal.compact(journal.revision())
-            # How much the other program got depends on whether the node had lent its ballast to a merge.
+            # The filler file's size depends on whether the node had released its ballast for a compaction.
             others_mib = (disk / "rubbish").stat().st_size >> 20
             until(lambda: free_mib(disk) + others_mib > 157 + 40, "the space is back")
             until(lambda: is_taken(journal, b"again"), "offers are taken again")
@@ -234,7 +234,7 @@ def test_data_that_fills_the_disk_can_be_deleted_at_once(tmp: Path, is_bounded: 
 
 
 @pytest.mark.parametrize("is_down", in_ci(1, [True, False]))
-def test_a_disk_that_others_fill_to_the_last_byte(tmp: Path, is_down: bool) -> None:
+def test_node_recovers_when_another_program_fills_its_disk_completely(tmp: Path, is_down: bool) -> None:
     """The node's log file is on that disk too."""
     disk = tmp / "disk"
     with small_disk(disk, 256), started(disk, reserve_mib=8, count=1) as nodes:
@@ -259,7 +259,7 @@ def test_a_disk_that_others_fill_to_the_last_byte(tmp: Path, is_down: bool) -> N
         assert nodes.processes[1].poll() is None
 
 
-def test_a_node_without_any_space_waits_for_some_and_the_others_go_on(tmp: Path) -> None:
+def test_node_started_on_a_full_disk_waits_for_space_while_the_others_commit(tmp: Path) -> None:
     with (
         small_disk(tmp / "node-2", 16),
         started(tmp, reserve_mib=1) as nodes,
@@ -298,7 +298,7 @@ def test_a_snapshot_fits_a_small_disk_and_leaves_no_garbage(tmp: Path, data_mib:
             until(partial(is_taken, journal, b"later"), "the others go on")
             journal.delete(b"later")
         journal.compact(journal.revision())
-        for other in (1, 3):  # what they have queued for node 2 would spare it the snapshot
+        for other in (1, 3):  # drop their send queues, from which node 2 could catch up without a snapshot
             nodes.terminate(other)
             nodes.start(other)
         journal.compact(journal.put(b"last", b""))
@@ -320,7 +320,7 @@ synod.cli.main()
 """
 
 
-def test_a_node_reopens_its_folder_to_shorten_the_manifest(tmp: Path) -> None:
+def test_node_reopens_its_storage_to_shrink_the_leveldb_manifest(tmp: Path) -> None:
     nodes = Nodes(tmp, 4, count=1)
     nodes.program = ["-c", SHORT_MANIFEST]
     with ExitStack() as stack:
@@ -335,7 +335,7 @@ def test_a_node_reopens_its_folder_to_shorten_the_manifest(tmp: Path) -> None:
         assert journal.get(b"first") is not None and nodes.processes[1].poll() is None
 
 
-def test_damaged_records_of_a_real_folder_are_repaired_and_folded_anew(tmp: Path) -> None:
+def test_corrupt_records_are_repaired_and_the_key_space_is_rebuilt(tmp: Path) -> None:
     with (
         started(tmp, reserve_mib=1) as nodes,
         connect(list(nodes.endpoints.values()), config=PATIENT) as journal,
@@ -355,27 +355,27 @@ def test_damaged_records_of_a_real_folder_are_repaired_and_folded_anew(tmp: Path
 
 
 def spoil(folder: Path) -> None:
-    """Flip a bit of an entry, and of a key's record."""
+    """Flip one bit in a log entry and one in a key's record."""
     storage = LevelDBStorage(folder, create=False)
     entries = [key for key, _value in storage.iterate(ACCEPTED, family_end(ACCEPTED))]
     keys = [key for key, _value in storage.iterate(CURRENT, family_end(CURRENT))]
     writes = []
     for key in (entries[-1], keys[len(keys) // 2]):
-        sealed = bytearray(storage.get(key) or b"")
-        sealed[-1] ^= 1
-        writes.append((key, bytes(sealed)))
+        stored = bytearray(storage.get(key) or b"")
+        stored[-1] ^= 1
+        writes.append((key, bytes(stored)))
     storage.write_now(writes, sync=True)
     storage.close()
 
 
 def damages(folder: Path) -> list[str]:
-    """Return what a look at all records of a folder finds."""
+    """Scrub all records in a data directory and return the errors."""
     storage = LevelDBStorage(folder, create=False)
-    scrub, found = Scrub(storage), []
+    scrub, errors = Scrub(storage), []
     while not scrub.passes:
-        found += scrub.step(1_000)
+        errors += scrub.step(1_000)
     storage.close()
-    return [str(error) for error in found]
+    return [str(error) for error in errors]
 
 
 def chains(journal: SyncJournal) -> set[object]:

@@ -1,6 +1,6 @@
-"""docs/reference/history-format.md is enough to write a checker from.
+"""docs/reference/history-format.md is sufficient for writing an independent checker.
 
-``the_page_is_enough`` shows it on a recorded run of real nodes, which ``test_run.py`` has.
+``test_run.py`` shows this by calling ``the_page_is_enough`` on a history recorded from real nodes.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from pathlib import Path
 from tests.synod.chaos import small_checker
 
 
-def test_it_knows_nothing_of_the_project() -> None:
+def test_small_checker_imports_nothing_from_the_project() -> None:
     tree = ast.parse(Path(small_checker.__file__).read_text())
     imported = {node.module for node in ast.walk(tree) if isinstance(node, ast.ImportFrom)}
     imported |= {name.name for node in ast.walk(tree) if isinstance(node, ast.Import) for name in node.names}

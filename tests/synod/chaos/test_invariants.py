@@ -1,4 +1,4 @@
-"""What must hold of each client kind's keys: each planted fault is found, a correct run is not."""
+"""The checker of workload invariants accepts a valid history and detects each injected anomaly."""
 
 from __future__ import annotations
 
@@ -55,9 +55,9 @@ def fold(written: list[Written]) -> Invariants:
 
 
 def test_correct_history_passes() -> None:
-    found = fold(correct())
-    assert found.violations == []
-    assert found.judged >= 9
+    invariants = fold(correct())
+    assert invariants.violations == []
+    assert invariants.judged >= 9
 
 
 def money_lost(written: list[Written]) -> None:
@@ -145,7 +145,7 @@ def counted_to_the_same(written: list[Written]) -> None:
         (counted_to_the_same, "two have counted to 1"),
     ],
 )
-def test_planted_fault_is_found(fault: Callable[[list[Written]], Any], words: str) -> None:
+def test_injected_invariant_violation_is_detected(fault: Callable[[list[Written]], Any], words: str) -> None:
     written = correct()
     fault(written)
     violations = fold(written).violations

@@ -1,4 +1,4 @@
-"""The checks of jobs and quotas accept a right history, and find what is planted in it."""
+"""The checkers for jobs and quotas accept a valid history and detect injected anomalies."""
 
 import msgpack
 import pytest
@@ -24,23 +24,23 @@ def commits():
 
 
 def parsed(commits):
-    return [parse_commit(commit_json(each)) for each in commits]
+    return [parse_commit(commit_json(commit)) for commit in commits]
 
 
 def edited(commits, part, edit):
-    """Return the history with ``edit`` applied to records whose keys have this part; None drops one."""
+    """Apply ``edit`` to each record whose key contains ``part``; drop the change if it returns None."""
 
     def changes(commit):
-        for each in commit.changes:
-            if part not in each.key:
-                yield each
-            elif (record := edit(each.value and msgpack.unpackb(each.value))) is not None:
-                yield each._replace(value=msgpack.packb(record))
+        for change in commit.changes:
+            if part not in change.key:
+                yield change
+            elif (record := edit(change.value and msgpack.unpackb(change.value))) is not None:
+                yield change._replace(value=msgpack.packb(record))
 
     return [commit._replace(changes=tuple(changes(commit))) for commit in commits]
 
 
-def test_a_right_history_passes(commits):
+def test_valid_job_history_passes(commits):
     assert not JobHistory(C).fold(parsed(commits)).violations
     assert not Placements().fold(parsed(commits)).violations
 
@@ -58,11 +58,11 @@ def test_a_right_history_passes(commits):
         (b"attempt/", lambda it: {**it, "outcome": "SUCCEEDED"}, "again after it had succeeded"),
     ],
 )
-def test_a_wrong_history_does_not(commits, part, edit, found):
+def test_corrupted_job_history_is_detected(commits, part, edit, found):
     assert found in "\n".join(JobHistory(C).fold(parsed(edited(commits, part, edit))).violations)
 
 
-def test_room_that_is_taken_without_a_hold_is_found(commits):
+def test_capacity_reserved_without_a_hold_is_detected(commits):
     assert Placements().fold(parsed(edited(commits, b"/hold/", lambda _: None))).violations
 
 
@@ -79,7 +79,7 @@ RIGHT = ["begin j array 0 1", "done j array 0 1", "begin j join 0 1", "done j jo
         ([RIGHT[0], RIGHT[2], RIGHT[1], RIGHT[3]], "before its dependencies"),
     ],
 )
-def test_outcomes_are_compared_with_what_the_tasks_wrote(lines, found):
+def test_attempt_outcomes_are_checked_against_task_logs(lines, found):
     history = JobHistory(outcomes={("j", step, 0, 1): "SUCCEEDED" for step in ("array", "join")})
-    said = "".join(problems(history, lines))
-    assert found in said and bool(said) == bool(found)
+    reported = "".join(problems(history, lines))
+    assert found in reported and bool(reported) == bool(found)

@@ -1,4 +1,4 @@
-"""``synod up --chaos``: harm that a cluster must bear without a pause, judged while it goes."""
+"""``synod up --chaos``: faults that keep a majority up, with the history checked after each episode."""
 
 from __future__ import annotations
 
@@ -33,9 +33,7 @@ SHORT_EPISODES = "import synod.chaos.live as live, synod.cli; live.EPISODE_ROUND
 @pytest.mark.parametrize(
     ("program", "episodes"), in_ci(1, [(["-c", SHORT_EPISODES], 1), (["-m", "synod"], 2)])
 )
-def test_up_chaos_shows_a_verdict_of_each_episode_and_ends_with_ctrl_c(
-    tmp_path: Path, program, episodes
-) -> None:
+def test_up_chaos_prints_each_episode_result_and_exits_on_ctrl_c(tmp_path: Path, program, episodes) -> None:
     command = [sys.executable, *program, "up", "--chaos", "--seed", "1", "--agents", "0"]
     command += ["--dir", str(tmp_path / "c"), "--base-port", str(free_ports(4)[0])]
     up = subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
@@ -62,7 +60,7 @@ def test_up_chaos_shows_a_verdict_of_each_episode_and_ends_with_ctrl_c(
     assert not LocalCluster.load(tmp_path / "c").running()
 
 
-def test_clients_end_with_the_process_that_started_them(tmp_path: Path) -> None:
+def test_client_processes_exit_with_their_parent(tmp_path: Path) -> None:
     program = (
         "import sys, pathlib; from synod.chaos.clients import ClientProcess\n"
         "client = ClientProcess(pathlib.Path(sys.argv[1]), 'c', ['mixed'], endpoints=sys.argv[2:], "
@@ -83,7 +81,7 @@ def test_clients_end_with_the_process_that_started_them(tmp_path: Path) -> None:
     assert not wait_ended([client], Children(), BOUND_S)
 
 
-def test_up_chaos_in_the_background_is_misuse(tmp_path: Path) -> None:
+def test_up_chaos_with_detach_is_a_usage_error(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "synod", "up", "--chaos", "--detach", "--dir", str(tmp_path / "c")]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=BOUND_S, check=False)
     assert done.returncode == 64
@@ -92,17 +90,23 @@ def test_up_chaos_in_the_background_is_misuse(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("nodes", [3, 5])
-def test_a_majority_is_never_down(nodes: int) -> None:
-    drawn = [each for each in islice(rounds(1, nodes, MILD), 200) if lives._is_mild(each, nodes)]
+def test_mild_schedule_never_takes_a_majority_down(nodes: int) -> None:
+    drawn = [
+        fault_round
+        for fault_round in islice(rounds(1, nodes, MILD), 200)
+        if lives._is_mild(fault_round, nodes)
+    ]
     assert len(drawn) > 80
-    assert {fault.kind for each in drawn for fault in each.faults} == set(MILD)
-    for each in drawn:
-        down = sum(len(fault.ranks) for fault in each.faults if fault.kind in ("kill", "pause"))
+    assert {fault.kind for fault_round in drawn for fault in fault_round.faults} == set(MILD)
+    for fault_round in drawn:
+        down = sum(len(fault.ranks) for fault in fault_round.faults if fault.kind in ("kill", "pause"))
         assert down <= (nodes - 1) // 2
-        assert not (len(each.faults) > 1 and any(f.kind == "rolling-restart" for f in each.faults))
+        assert not (
+            len(fault_round.faults) > 1 and any(f.kind == "rolling-restart" for f in fault_round.faults)
+        )
 
 
-def test_first_wrong_episode_ends_it_and_keeps_its_history(
+def test_first_failed_episode_stops_the_run_and_keeps_its_history(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     verdicts = [Verdict("fine"), Verdict("bad", ["a commit was lost"])]
@@ -113,15 +117,15 @@ def test_first_wrong_episode_ends_it_and_keeps_its_history(
 
     monkeypatch.setattr(lives, "_episode", episode)
     cluster = LocalCluster.create(tmp_path / "c", nodes=3)
-    said: list[str] = []
+    output: list[str] = []
     with pytest.raises(Violated, match=r"episode 2 \(seed 9\): a commit was lost"):
-        harm(cluster, 9, tell=said.append, is_tty=False)
-    assert [line.partition(":")[0] for line in said] == ["episode 1", "episode 2"]
-    assert "VIOLATED: a commit was lost" in said[1]
-    assert [each.name for each in (cluster.folder / "chaos").iterdir()] == ["0002"]
+        harm(cluster, 9, tell=output.append, is_tty=False)
+    assert [line.partition(":")[0] for line in output] == ["episode 1", "episode 2"]
+    assert "VIOLATED: a commit was lost" in output[1]
+    assert [path.name for path in (cluster.folder / "chaos").iterdir()] == ["0002"]
 
 
-def test_live_table_tells_the_verdicts() -> None:
+def test_live_display_shows_episode_results() -> None:
     live = Live(seed=4, episodes=[(1, Verdict("")), (2, Verdict("", ["lost"]))])
     console = Console(width=120, record=True, file=(Path("/dev/null")).open("w"))  # noqa: SIM115
     console.print(lives._screen(live))

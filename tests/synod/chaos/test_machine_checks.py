@@ -1,4 +1,4 @@
-"""The checks of machines' faults excuse what cannot be helped, and find what is planted beside it."""
+"""The checkers for machine faults allow unavoidable damage, and detect injected anomalies beyond it."""
 
 import itertools
 import random
@@ -44,7 +44,7 @@ def rebooted():
     return world, Outage(Fault.REBOOT, task.instance, world.now - 1, world.now + 1)
 
 
-def test_a_task_may_end_only_with_its_own_machine_and_at_that_time():
+def test_task_stop_is_excused_only_by_an_outage_of_its_machine_at_that_time():
     world, outage = rebooted()
     check_history(world.history, [outage])
     for other in ({"instance": "another"}, {"began": world.now + 0.5}, {"ended": world.now - 0.5}):
@@ -52,14 +52,14 @@ def test_a_task_may_end_only_with_its_own_machine_and_at_that_time():
             check_history(world.history, [outage._replace(**other)])
 
 
-def test_an_update_may_not_take_a_further_task_during_an_outage():
+def test_update_may_not_stop_another_task_during_an_outage():
     world, outage = rebooted()
     world.must(stopping(world.running()[0], StopCode.SERVICE_SCHEDULER_INITIATED, REASONS[0], world.now))
     with pytest.raises(Broken, match="4 healthy tasks of web"):
         check_history(world.history, [outage])
 
 
-def test_a_service_that_has_not_come_back_is_found():
+def test_service_that_has_not_recovered_is_detected():
     world, _ = rebooted()
     assert not is_whole(world.truth)
     world.run(30)
@@ -85,7 +85,7 @@ def excusing(task):
         (StopCode.ESSENTIAL_CONTAINER_EXITED, "DiskPressureError: a neighbour of the greedy task", set()),
     ],
 )
-def test_which_faults_excuse_an_end_that_an_agent_reports(task, code, reason, faults):
+def test_stop_reported_by_an_agent_is_excused_only_by_matching_faults(task, code, reason, faults):
     status = TaskStatus(last_status=LastStatus.STOPPED, stop_code=code, stopped_reason=reason, stopped_at=150)
     for created_at, expected in ((105, faults), (115, faults - {Fault.FULL_DISK})):
         placed = At(replace(task.task, created_at=created_at), 1)
@@ -101,7 +101,7 @@ def test_which_faults_excuse_an_end_that_an_agent_reports(task, code, reason, fa
         ("Task failed ELB health checks", 101, set()),
     ],
 )
-def test_which_faults_excuse_a_stop_by_a_scheduler(task, reason, after_s, faults):
+def test_stop_by_a_scheduler_is_excused_only_by_matching_faults(task, reason, after_s, faults):
     record = replace(task.task, stopped_reason=reason, stopping_at=100 + after_s)
     assert excusing(replace(task, desired=At(record, 1))) == faults
 
@@ -110,7 +110,7 @@ CUT = Outage(Fault.POWER_CUT, "i0", 100.0, 200.0, connections=1)
 HUNG = Outcome(Route("127.0.0.1", 80, "web"), 99.9, 114.9, "", "TimeoutError")
 
 
-def test_a_cut_connection_excuses_one_request():
+def test_each_cut_connection_excuses_one_failed_request():
     assert lost_requests([HUNG, HUNG._replace(began=100.1)], [CUT]) == {HUNG}
 
 
@@ -123,7 +123,7 @@ def test_a_cut_connection_excuses_one_request():
         (HUNG._replace(began=101 + KEEPALIVE_S, ended=150.0), Fault.POWER_CUT),
     ],
 )
-def test_no_other_request_is_excused(outcome, fault):
+def test_failed_request_unrelated_to_a_cut_connection_is_not_excused(outcome, fault):
     assert not lost_requests([outcome], [CUT._replace(fault=fault)])
 
 
@@ -142,7 +142,7 @@ def test_no_other_request_is_excused(outcome, fault):
         (Fault.EXCEEDED_CLAIM, ["SUCCEEDED"], "DiskPressureError: ", False),
     ],
 )
-def test_what_must_become_of_the_jobs_on_a_harmed_machine(fault, outcomes, greedy_reason, is_right):
+def test_probe_job_outcomes_must_match_the_machine_fault(fault, outcomes, greedy_reason, is_right):
     history = JobHistory(
         outcomes={("witness-0", "witness", 0, number): outcome for number, outcome in enumerate(outcomes, 1)},
         attempts={("greedy-0", "greedy", 0, 1): {"stoppedReason": greedy_reason}},
@@ -161,17 +161,17 @@ def test_what_must_become_of_the_jobs_on_a_harmed_machine(fault, outcomes, greed
         (0, {"outcome": "LOST", "task": "other"}, False),
     ],
 )
-def test_an_attempt_that_is_used_up_or_lost_for_nothing_is_found(index, attempt, is_right):
+def test_unexplained_failed_or_lost_attempt_is_detected(index, attempt, is_right):
     history = JobHistory(attempts={("j", "array", index, 1): attempt})
     assert any(unplanned_ends(history, {"casualty"}, ())) != is_right
 
 
-def test_only_a_greedy_job_may_fail():
+def test_only_the_disk_filling_job_may_fail():
     history = JobHistory(states={"greedy-0": "FAILED", "j": "FAILED"})
     assert list(job_problems(history, [], {"greedy-0"})) == ["job j is FAILED"]
 
 
-def test_a_write_that_is_refused_is_found():
+def test_write_refused_during_a_machine_fault_is_detected():
     async def refuse(_key, _value):
         raise JournalError("no space")
 
@@ -179,12 +179,12 @@ def test_a_write_that_is_refused_is_found():
         trio.run(require_write, SimpleNamespace(put=refuse), "full disk")
 
 
-def test_the_first_round_has_every_fault_on_a_server():
+def test_first_round_injects_every_fault_on_a_machine_with_a_node():
     first = dict(itertools.islice(schedule(random.Random(0), [1], [1, 2, 3]), len(Fault)))
     assert first == dict.fromkeys(Fault, 1)
 
 
-def test_without_root_it_says_what_is_left_out_and_goes_on(monkeypatch, capsys, tmp_path):
+def test_run_without_root_lists_the_skipped_faults_and_continues(monkeypatch, capsys, tmp_path):
     def start(chaos):
         raise LocalClusterError(type(chaos.cluster).__name__)
 

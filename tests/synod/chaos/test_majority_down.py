@@ -1,4 +1,4 @@
-"""With a majority down, offers are refused or time out, say so clearly, and go on when it is back."""
+"""Without a majority, offers fail or time out with a clear error; they succeed again once it is back."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ Chaos = Any  # tests/synod/chaos/conftest.py
 
 
 @pytest.mark.timeout(240)
-def test_majority_down_is_a_clear_error_and_passes(chaos: Callable[[int], Chaos]) -> None:
+def test_loss_of_majority_gives_a_clear_error_and_the_cluster_recovers(chaos: Callable[[int], Chaos]) -> None:
     c = chaos(3)
     trio.run(_majority, c)
     c.finish()
@@ -42,13 +42,13 @@ async def _majority(c: Chaos) -> None:
             failed = trio.Event()
 
             async def impatient() -> None:
-                """Its outcome can only be settled once there is a majority again."""
+                """Time out an offer. Its outcome can be resolved only once there is a majority again."""
                 outcome = await client.offer(Offer((Put(b"b", b"1"),)), timeout_s=3.0, on_answer=failed.set)
                 assert isinstance(outcome, OfferUnknown | Unavailable), outcome
                 assert len(str(outcome)) > 20, "an error must say something"
 
             async def patient() -> None:
-                """An offer made while there is no majority, with time enough: it succeeds in the end."""
+                """Submit an offer with a long timeout while there is no majority: it eventually succeeds."""
                 outcome = await client.offer(Offer((Put(b"c", b"1"),)), timeout_s=60.0)
                 assert isinstance(outcome, int), outcome
                 assert outcome > accepted

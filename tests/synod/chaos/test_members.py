@@ -1,4 +1,4 @@
-"""The members of real clusters change under load; the whole recorded history is then judged."""
+"""Membership changes on real clusters under load, followed by a check of the recorded history."""
 
 from __future__ import annotations
 
@@ -20,21 +20,21 @@ WAIT_S = 30.0
 
 
 def member(c: Chaos, *arguments: str, alone: bool = False) -> Done:
-    """Run ``synod member`` as an operator does; ``alone``: as a process."""
+    """Run ``synod member`` as an operator would; with ``alone``, in a separate process."""
     c.note(f"synod member {' '.join(arguments)}")
     how = synod_alone if alone else synod
     return how("member", *arguments, "--dir", str(c.cluster.folder))
 
 
 def says(c: Chaos, node: int, text: str) -> bool:
-    """Whether a node's health has ``text`` in it."""
-    said = view(c, node).said
-    return said is not None and text in said.health
+    """Return whether a node's health message contains ``text``."""
+    status = view(c, node).said
+    return status is not None and text in status.health
 
 
 @pytest.mark.long
 @pytest.mark.timeout(240)
-def test_growing_to_five_and_shrinking_to_three_under_load_the_leader_included(
+def test_cluster_grows_to_five_and_shrinks_to_three_under_load_removing_the_leader(
     chaos: Callable[[int], Chaos],
 ) -> None:
     c = chaos(3)
@@ -43,12 +43,12 @@ def test_growing_to_five_and_shrinking_to_three_under_load_the_leader_included(
     c.progress()
 
     c.note("two nodes join")
-    c.cluster.plan_joiner()  # as if a growth had been interrupted: it is taken up again
+    c.cluster.plan_joiner()  # simulate an interrupted addition, which ``grow`` must resume
     assert c.cluster.grow(5) == [4, 5]
     c.progress()
     until(lambda: voters(c) == {1, 2, 3, 4, 5}, "five vote")
     c.kill(c.follower())
-    c.kill(c.follower())  # five bear the loss of two
+    c.kill(c.follower())  # five voters tolerate two failures
     c.progress()
     c.restart(*c.cluster.nodes)
     c.progress()
@@ -61,12 +61,12 @@ def test_growing_to_five_and_shrinking_to_three_under_load_the_leader_included(
     again = member(c, "remove", str(leader))
     assert (again.code, again.out) == (0, f"node {leader} was already removed\n")
 
-    one = next(node for node in c.cluster.nodes if node <= 3)
-    assert member(c, "remove", str(one)).code == 0
+    original = next(node for node in c.cluster.nodes if node <= 3)
+    assert member(c, "remove", str(original)).code == 0
     c.progress()
-    until(lambda: voters(c) == {1, 2, 3, 4, 5} - {leader, one}, "three vote")
-    # Three bear the loss of one: not of the last that the clients were told of, for it takes them up to
-    # ten seconds to learn of others (tests/journal/client/test_learned_members.py).
+    until(lambda: voters(c) == {1, 2, 3, 4, 5} - {leader, original}, "three vote")
+    # Three voters tolerate one failure. Spare the last node that the clients were configured with, since
+    # they take up to ten seconds to discover the others (tests/journal/client/test_learned_members.py).
     c.kill(next(node for node in c.cluster.nodes if node > 3 and node != c.leader()))
     c.progress()
     c.finish()
@@ -120,7 +120,7 @@ def test_a_node_that_lost_its_folder_is_refused_and_replaced(chaos: Callable[[in
 
 
 @pytest.mark.timeout(240)
-def test_a_learner_serves_without_a_vote_and_no_step_loses_the_majority(
+def test_learner_serves_reads_without_voting_and_unsafe_removal_is_refused(
     chaos: Callable[[int], Chaos],
 ) -> None:
     c = chaos(3)
@@ -140,14 +140,14 @@ def test_a_learner_serves_without_a_vote_and_no_step_loses_the_majority(
     assert synod("get", "key", "--endpoints", endpoint).out == "value"
     assert synod("tail", "--after", "0", "--limit", "1", "--endpoints", endpoint).code == 0
     listed = member(c, "list", "--json").json["members"]
-    assert [(each["node"], each["voter"]) for each in listed] == [(1, True), (2, True), (3, True), (4, False)]
+    assert [(row["node"], row["voter"]) for row in listed] == [(1, True), (2, True), (3, True), (4, False)]
     shown = synod("status", "--json", *here).json["nodes"]
     assert [node["member"] for node in shown] == ["voter", "voter", "voter", "learner"]
 
     leader = c.leader()
     down, up = {1, 2, 3} - {leader}
     c.kill(down)
-    refused = member(c, "remove", str(up))  # at once: who died a moment ago is not counted on
+    refused = member(c, "remove", str(up))  # immediately: a node that just died must not count as live
     assert refused.code == 2
     assert "the majority would be lost: of the voters" in refused.err
     c.kill(up)

@@ -1,7 +1,7 @@
-"""The checker's model and the journal's fold were written apart: here they must agree.
+"""Differential test of the checker's reference model against the journal's independently written fold.
 
-Random offers are folded by ``journal.space`` slot by slot, several a slot; what came out is
-recorded as a client would see it, and judged. A wrong model would call the fold wrong.
+``journal.space`` folds random offers, several per slot. The results are recorded as a client would see
+them, and checked. A bug in the model would show up as a false violation.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Nodes are killed, paused and brought back under load; the whole recorded history is then judged."""
+"""Nodes are killed, paused and restarted under load, followed by a check of the recorded history."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_three_nodes_under_kills_and_pauses(chaos: Callable[[int], Chaos]) -> No
     c.progress()
 
     leader = c.leader()
-    c.pause(leader)  # it still believes that it leads when it wakes
+    c.pause(leader)  # it still considers itself the leader when it resumes
     c.progress()
     c.resume(leader)
     c.progress()
@@ -60,7 +60,7 @@ def test_three_nodes_under_kills_and_pauses(chaos: Callable[[int], Chaos]) -> No
 
 @pytest.mark.timeout(240)
 @pytest.mark.long
-def test_five_nodes_lose_two_at_a_time(chaos: Callable[[int], Chaos]) -> None:
+def test_five_nodes_tolerate_two_failures_at_a_time(chaos: Callable[[int], Chaos]) -> None:
     c = chaos(5)
     c.start_client("ann")
     c.start_client("bob", clients=1)
@@ -87,8 +87,8 @@ def test_five_nodes_lose_two_at_a_time(chaos: Callable[[int], Chaos]) -> None:
 @pytest.mark.long
 @pytest.mark.timeout(240)
 @pytest.mark.unforked
-def test_whole_cluster_is_killed_at_once(chaos: Callable[[int], Chaos]) -> None:
-    """As a loss of power would, but for the disks' caches. Nothing acknowledged is lost."""
+def test_killing_all_nodes_at_once_loses_no_acknowledged_offer(chaos: Callable[[int], Chaos]) -> None:
+    """This is like a power loss, except that unsynced writes survive in the page cache."""
     c = chaos(3)
     c.start_client("ann", clients=3)
     c.progress(150)

@@ -1,4 +1,4 @@
-"""The cluster's promises, judged from commits: each planted fault is found, a correct run is not."""
+"""The placement checker accepts a valid history and detects each injected anomaly."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from synod.history.model import encode
 from synod.history.placements import Placements
 
 Written = dict[str, Any]
-"""Key below ``cluster/default/`` to record; None deletes."""
+"""One commit: records by key, relative to ``cluster/default/``. None deletes the key."""
 
 
 def _capacity(cpu: int, ports: tuple[int, ...] = ()) -> dict[str, Any]:
@@ -24,7 +24,7 @@ def _task(cpu: int, ports: tuple[int, ...] = ()) -> dict[str, Any]:
 
 
 def correct() -> list[Written]:
-    """Two instances; tasks are placed, one stops and gives back what it held, and is forgotten."""
+    """Return a valid history: tasks run on two instances; one stops, frees its claim and is deleted."""
     resources = [{"name": "CPU", "integerValue": 10}, {"name": "MEMORY", "integerValue": 100}]
     return [
         {"instance/i": {"registeredResources": resources}, "capacity/i": _capacity(10)},
@@ -56,10 +56,10 @@ def fold(written: list[Written]) -> Placements:
 
 
 def test_correct_history_passes() -> None:
-    found = fold(correct())
-    assert found.violations == []
-    assert found.placed == {"a": 3, "b": 4, "c": 7, "d": 9}
-    assert found.claims_max == 3
+    placements = fold(correct())
+    assert placements.violations == []
+    assert placements.placed == {"a": 3, "b": 4, "c": 7, "d": 9}
+    assert placements.claims_max == 3
 
 
 def oversubscribed(written: list[Written]) -> None:
@@ -102,7 +102,7 @@ def port_given_out_twice(written: list[Written]) -> None:
         (port_given_out_twice, "revision 4: instance i: ports [80] taken, [80, 80] claimed"),
     ],
 )
-def test_planted_fault_is_found(fault: Callable[[list[Written]], None], words: str) -> None:
+def test_injected_placement_anomaly_is_detected(fault: Callable[[list[Written]], None], words: str) -> None:
     written = correct()
     fault(written)
     violations = fold(written).violations

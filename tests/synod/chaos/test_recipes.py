@@ -1,4 +1,4 @@
-"""Recipes while nodes die and clients are cut off, on virtual time; judged from the commits alone."""
+"""Locks, queues and counters under node kills and client partitions, on virtual time, checked by commits."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ ROUNDS = 3
 
 
 async def work(cluster: Cluster, wire: Wire, recorder: Recorder, number: int) -> None:
-    """One client of the kind ``recipes``; some of its offers give up early."""
+    """Run one client of the ``recipes`` workload; some of its offers time out early."""
     rng = random.Random(number)
     async with connect(cluster.endpoints, connector=LocalConnector(wire, "test"), rng=rng) as journal:
         client = RecordingClient(journal, recorder, f"w{number}", lambda: rng.choice([0.002, 5.0, 5.0]))
@@ -36,7 +36,7 @@ async def work(cluster: Cluster, wire: Wire, recorder: Recorder, number: int) ->
 
 
 async def harm(cluster: Cluster, wires: list[Wire], rng: random.Random) -> None:
-    """Kill who leads, and cut clients off for longer than their leases last."""
+    """Repeatedly kill the leader, and partition clients for up to longer than their lease TTLs."""
     for _ in range(ROUNDS):
         wire = rng.choice(wires)
         wire.is_cut = True
@@ -75,14 +75,14 @@ async def judged(folder: Path, seed: int) -> Invariants:
 
 
 @pytest.mark.slow
-async def test_nothing_is_held_done_or_counted_twice(autojump_clock, tmp_path: Path) -> None:
-    found = await judged(tmp_path, 1)
-    assert found.violations == []
-    assert found.judged > 100
+async def test_lock_queue_and_counter_invariants_hold_under_faults(autojump_clock, tmp_path: Path) -> None:
+    invariants = await judged(tmp_path, 1)
+    assert invariants.violations == []
+    assert invariants.judged > 100
 
 
 @pytest.mark.slow
-async def test_without_fences_the_judge_sees_former_holders(
+async def test_checker_detects_stale_lock_holders_when_fencing_is_disabled(
     autojump_clock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def unfenced(_held: Held, *mutations: Mutation, label: str = "") -> Offer:
@@ -91,5 +91,5 @@ async def test_without_fences_the_judge_sees_former_holders(
     monkeypatch.setattr(Held, "fenced", unfenced)
     for name in ("_enqueue", "_work", "_count"):
         monkeypatch.setattr(Recipes, name, Recipes._guarded)
-    found = await judged(tmp_path, 0)
-    assert any("of the lock wrote after holder" in violation for violation in found.violations)
+    invariants = await judged(tmp_path, 0)
+    assert any("of the lock wrote after holder" in violation for violation in invariants.violations)

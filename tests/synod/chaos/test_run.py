@@ -1,4 +1,4 @@
-"""The chaos run itself: its short form against real nodes, and each of its parts."""
+"""Tests of ``python -m synod.chaos``: a short run against real nodes, and each of its components."""
 
 from __future__ import annotations
 
@@ -34,15 +34,15 @@ SHORT_MINUTES = 0.5
 PACED_MINUTES = 4
 """Only a deadline: the run ends after the rounds of ``paced``."""
 SHORT_SEED = 839819
-"""Draws a failing disk while a client is paused, a node that is put back from an old copy, a loss of power of
-all nodes, and links that lose packets."""
+"""This seed yields a disk error during a client pause, a node restored from a stale copy, a power loss on
+all nodes, and lossy links."""
 PLAINTEXT_SEED = 1
-"""Cuts off the leader and kills a node, both in the first round."""
+"""This seed partitions the leader and kills a node, both in the first round."""
 BOUND_S = 30.0
 
 
 def enclosed_python(program: str) -> subprocess.CompletedProcess[str]:
-    """Run a program in an enclosure of its own, within a time."""
+    """Run a Python program in a new namespace sandbox, with a timeout."""
     return subprocess.run(
         enclosed([sys.executable, "-c", program]),
         cwd=ROOT,
@@ -54,13 +54,13 @@ def enclosed_python(program: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-# -- the whole ------------------------------------------------------------------------
+# -- end to end -----------------------------------------------------------------------
 
 
 def run_passes(
     folder: Path, kinds: str, minutes: float, seed: int, *options: str, is_paced: bool = False
 ) -> None:
-    """Where this machine has no network namespaces it fails, with the words of ``require``."""
+    """Assert that a chaos run passes. Without network namespaces it fails with the error of ``require``."""
     python, *arguments = recipe("chaos")  # the README's command; the options below override its own
     assert set(arguments[-1].removeprefix("--kinds=").split(",")) <= set(BY_NAME)
     if is_paced:
@@ -91,7 +91,7 @@ def test_a_plaintext_cluster_survives_a_kill_and_a_partition(tmp_path: Path) -> 
 @pytest.mark.slow
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize("is_paced", in_ci(1, [True, False]))
-def test_short_run_on_real_nodes_holds_every_promise(tmp_path: Path, is_paced: bool) -> None:
+def test_short_run_on_real_nodes_passes_every_check(tmp_path: Path, is_paced: bool) -> None:
     folder = tmp_path / "run"
     kinds = ",".join(kind.name for kind in KINDS if not kind.alone)
     run_passes(folder, kinds, PACED_MINUTES if is_paced else SHORT_MINUTES, SHORT_SEED, is_paced=is_paced)
@@ -128,7 +128,7 @@ def test_schedule_is_the_same_for_the_same_seed(nodes: int) -> None:
     assert one != list(islice(rounds(8, nodes, names), 60))
 
 
-def test_schedule_does_not_hang_on_the_hash_seed() -> None:
+def test_schedule_does_not_depend_on_the_hash_seed() -> None:
     program = (
         "from itertools import islice\nfrom synod.chaos.schedule import *\n"
         "print(*islice(rounds(3, 5, set(BY_NAME)), 30), sep='\\n')"
@@ -147,49 +147,55 @@ def test_schedule_does_not_hang_on_the_hash_seed() -> None:
     assert len(printed) == 1
 
 
-def test_each_kind_comes_once_before_any_comes_again() -> None:
-    drawn = [each.faults[0].kind for each in islice(rounds(5, 3, list(BY_NAME)), 2 * len(KINDS))]
+def test_each_fault_kind_is_used_once_before_any_repeats() -> None:
+    drawn = [
+        fault_round.faults[0].kind for fault_round in islice(rounds(5, 3, list(BY_NAME)), 2 * len(KINDS))
+    ]
     assert sorted(drawn[: len(KINDS)]) == sorted(drawn[len(KINDS) :]) == sorted(BY_NAME)
 
 
-def test_faults_name_nodes_that_exist_and_last_within_their_bounds() -> None:
+def test_faults_target_existing_nodes_and_stay_within_their_duration_bounds() -> None:
     for nodes in (3, 5, 7):
-        for each in islice(rounds(1, nodes, list(BY_NAME)), 300):
-            for fault in each.faults:
+        for fault_round in islice(rounds(1, nodes, list(BY_NAME)), 300):
+            for fault in fault_round.faults:
                 low, high = BY_NAME[fault.kind].seconds
                 assert low <= fault.for_s <= high
                 assert set(fault.ranks) <= set(range(nodes))
                 assert len(set(fault.ranks)) == len(fault.ranks) > 0
                 if BY_NAME[fault.kind].alone:
-                    assert each.faults == (fault,)
+                    assert fault_round.faults == (fault,)
                 if fault.kind in ("split", "hung-disk"):
                     assert len(fault.ranks) <= (nodes - 1) // 2
                 if fault.kind == "kill-majority":
                     assert len(fault.ranks) > nodes // 2
 
 
-def test_the_leader_is_hit_more_often_than_by_chance() -> None:
-    hit = [LEADER in fault.ranks for each in islice(rounds(1, 5, ["kill"]), 400) for fault in each.faults]
+def test_faults_are_biased_toward_the_leader() -> None:
+    hit = [
+        LEADER in fault.ranks
+        for fault_round in islice(rounds(1, 5, ["kill"]), 400)
+        for fault in fault_round.faults
+    ]
     assert sum(hit) / len(hit) > 0.4
 
 
-def test_every_kind_that_is_drawn_can_be_done() -> None:
+def test_injectors_match_the_schedule_and_mild_faults_need_no_namespaces() -> None:
     assert set(faults.INJECTORS) <= set(BY_NAME)
     assert set(MILD) <= set(faults.INJECTORS)
     assert not [name for name in MILD if BY_NAME[name].network]
 
 
-# -- the enclosure ------------------------------------------------------------------------
+# -- the sandbox --------------------------------------------------------------------------
 
 
-def test_machine_without_the_commands_is_told_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_error_for_missing_commands_names_the_packages_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("synod.chaos.network.COMMANDS", {"no-such-command": "iproute2"})
     with pytest.raises(ChaosImpossible, match=r"chaos needs iproute2; .* apt-get install iproute2"):
         require()
 
 
 @pytest.mark.system
-def test_machine_that_forbids_namespaces_is_told_why(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_error_for_forbidden_namespaces_gives_the_reason(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("synod.chaos.network.PROBE", "echo 'not here' >&2; false")
     with pytest.raises(ChaosImpossible, match=r"run it as root.*\n.*not here"):
         require()
@@ -228,7 +234,7 @@ print("healed", heard_by(1), heard_by(2))
 
 
 @pytest.mark.system
-def test_cuts_stop_exactly_what_they_name() -> None:
+def test_network_cuts_block_exactly_the_given_directed_links() -> None:
     done = enclosed_python(CUTS)
     assert done.returncode == 0, done.stderr
     assert done.stdout.splitlines() == [
@@ -240,7 +246,7 @@ def test_cuts_stop_exactly_what_they_name() -> None:
 
 
 @pytest.mark.system
-def test_everything_ends_when_the_run_is_killed_and_nothing_was_visible_outside() -> None:
+def test_sandbox_is_invisible_to_the_host_and_dies_with_the_run() -> None:
     program = (
         "import subprocess, sys; from synod.chaos.network import *\n"
         "Network([1]).make()\n"
@@ -304,26 +310,26 @@ def test_wall_clock_moves_and_the_monotonic_one_does_not(tmp_path: Path) -> None
     assert done.stdout.split() == ["-60", "True", "1440"]
 
 
-def test_kinds_that_need_fuse_are_left_out_where_there_is_none(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fuse_faults_are_skipped_without_fuse_unless_required(monkeypatch: pytest.MonkeyPatch) -> None:
     def missing() -> str:
         raise FuseMissing("no /dev/fuse")
 
     monkeypatch.setattr("synod.chaos.run.python", missing)
-    wanted = Options(60.0, 1, 3, Path("/nowhere"), ("kill", "power-loss"))
+    options = Options(60.0, 1, 3, Path("/nowhere"), ("kill", "power-loss"))
     left_out = (["power-loss"], "no /dev/fuse")
-    assert with_or_without_fuse(wanted) == (replace(wanted, kinds=("kill",)), left_out)
-    for impossible in (replace(wanted, fuse="yes"), replace(wanted, kinds=("power-loss",))):
+    assert with_or_without_fuse(options) == (replace(options, kinds=("kill",)), left_out)
+    for impossible in (replace(options, fuse="yes"), replace(options, kinds=("power-loss",))):
         with pytest.raises(FuseMissing):
             with_or_without_fuse(impossible)
-    without = replace(wanted, kinds=("kill",))
+    without = replace(options, kinds=("kill",))
     assert with_or_without_fuse(without) == (without, None)
 
 
-# -- the verdict and the page --------------------------------------------------------------
+# -- the result and the report page --------------------------------------------------------
 
 
 def events() -> list[dict[str, Any]]:
-    """A small run: two offers, one fault, two nodes, the end."""
+    """Return a small history: two offers, one fault and a final tail."""
     commit = [1, "aa", 1, "c/1", [["k", "v", 0]], 1]
     ms = 1_000_000
     tail = {"client": "end", "op": 1}
@@ -374,7 +380,7 @@ def test_timeline_counts_what_was_recorded() -> None:
     assert [(s.what, s.begin, s.end) for s in timeline.states["3"]] == [("follower", 1.6, 2.6)]
 
 
-def test_timeline_says_how_long_harm_silenced_the_journal_and_what_each_kind_of_client_got() -> None:
+def test_timeline_reports_downtime_per_fault_and_outcomes_per_workload() -> None:
     more = events()
     for number, (asked_ms, answered_ms) in enumerate([(700, 900), (1000, 1700)], 10):
         more.append({"event": "invoke", "client": "c-tail", "op": number, "t": asked_ms * 10**6} | OFFER)
@@ -391,7 +397,7 @@ def test_timeline_says_how_long_harm_silenced_the_journal_and_what_each_kind_of_
 
 
 @pytest.mark.parametrize("good", [True, False])
-def test_page_needs_nothing_else_and_escapes_what_it_shows(good: bool) -> None:
+def test_report_page_is_self_contained_and_escapes_html(good: bool) -> None:
     about = {"ok": good, "seed": 5, "nodes": 3, "rounds": 1, "again": "make chaos SEED=5", "counts": {}}
     about |= {"problems": [] if good else ["node <2> ended"], "verdict": "all holds"}
     about |= {"rules": {"nothing <acknowledged> is lost": 0 if good else 3}}
@@ -410,7 +416,7 @@ def test_page_needs_nothing_else_and_escapes_what_it_shows(good: bool) -> None:
     assert "NaN" not in html
 
 
-def test_page_of_a_run_without_any_operation_says_so() -> None:
+def test_report_page_of_an_empty_run_says_nothing_was_recorded() -> None:
     about = {"ok": False, "seed": 5, "nodes": 3, "rounds": 0, "again": "", "counts": {}}
     assert "Nothing was recorded" in page(about | {"problems": ["x"], "verdict": ""}, draw([], []))
 
@@ -421,7 +427,7 @@ def _judged(folder: Path, lines: list[dict[str, Any]], problems: tuple[str, ...]
     return judge([file], problems)
 
 
-def test_verdict_is_good_only_if_nothing_at_all_was_wrong(tmp_path: Path) -> None:
+def test_run_passes_only_without_problems_violations_or_an_invalid_history(tmp_path: Path) -> None:
     assert _judged(tmp_path, events()).ok
     assert not _judged(tmp_path, events(), ("node 2 ended by itself",)).ok
     lost = events()
@@ -447,7 +453,7 @@ def test_verdict_is_good_only_if_nothing_at_all_was_wrong(tmp_path: Path) -> Non
         (["--minutes", "0"], "between 0.1 and 600"),
     ],
 )
-def test_wrong_arguments_are_named(
+def test_invalid_arguments_give_a_specific_error(
     arguments: list[str], words: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with pytest.raises(SystemExit):
@@ -456,7 +462,7 @@ def test_wrong_arguments_are_named(
 
 
 @pytest.mark.system
-def test_folder_with_something_in_it_is_left_alone(
+def test_nonempty_output_directory_is_refused_and_left_untouched(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "mine").write_text("keep")
