@@ -408,28 +408,24 @@ async def _members(arena: Arena, fault: Fault, nodes: list[int]) -> None:
 
 async def _wipe(arena: Arena, fault: Fault, nodes: list[int]) -> None:
     """Delete a node's directory and restart it. It must rejoin automatically under a new member id."""
-    candidates = [node for node in [*nodes, *arena.nodes] if node in arena.said and node != arena.joining]
-    if not candidates or candidates[0] in arena.paused:
+    live = [node for node in [*nodes, *arena.nodes] if node in arena.said and node != arena.joining]
+    if not live or live[0] in arena.paused:
         return
-    with arena.fault(
-        fault.kind, f"node {candidates[0]} loses its directory, and is restarted", candidates[:1]
-    ):
-        await arena.wipe(candidates[0])
+    with arena.fault(fault.kind, f"node {live[0]} loses its directory, and is restarted", live[:1]):
+        await arena.wipe(live[0])
         await trio.sleep(fault.for_s)
 
 
 async def _put_back(arena: Arena, fault: Fault, nodes: list[int]) -> None:
     """Restore a node's directory from a copy a few seconds old. It must detect that and rejoin unaided."""
-    candidates = [node for node in [*nodes, *arena.nodes] if node in arena.said and node != arena.joining]
-    if not candidates or candidates[0] in arena.paused or candidates[0] in arena.down:
+    live = [node for node in [*nodes, *arena.nodes] if node in arena.said and node != arena.joining]
+    if not live or live[0] in arena.paused or live[0] in arena.down:
         return
-    with arena.fault(
-        fault.kind, f"node {candidates[0]} is restored from a copy of its directory", candidates[:1]
-    ):
-        copy = await arena.copy(candidates[0])
+    with arena.fault(fault.kind, f"node {live[0]} is restored from a copy of its directory", live[:1]):
+        copy = await arena.copy(live[0])
         await trio.sleep(fault.for_s)
-        if candidates[0] in arena.said:
-            await arena.restore(candidates[0], copy)
+        if live[0] in arena.said:
+            await arena.restore(live[0], copy)
 
 
 INJECTORS: dict[str, Callable[[Arena, Fault, list[int]], Awaitable[None]]] = {

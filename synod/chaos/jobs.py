@@ -38,8 +38,7 @@ SCRIPT = (
     " case $SYNOD_TASK_COUNT/$SYNOD_TASK_INDEX in ?/*) sleep 1;; */40) sleep 3;; esac;"
     ' [ "$SYNOD_TASK_INDEX$SYNOD_ATTEMPT" != 11 ] || exit 1; echo "done $me" >> {file}'
 )
-"""The first attempt of task index 1 fails. A large array's tasks are short, except one that outlasts its
-relay."""
+"""Task 1 fails its first attempt. A large array's tasks are short, except one that outlasts its relay."""
 
 
 class JobLoad(Background):

@@ -54,12 +54,10 @@ def judge(files: Sequence[Path], problems: Sequence[str] = ()) -> Verdict:
     if not report.ok:
         verdict.problems.append(verdict.text)
     space = {key: record.value for key, record in history.base.items}
-    invariants = Invariants(space).fold(c for c in report.commits if c.revision > history.base.revision)
-    verdict.counts["invariants"] = invariants.judged
-    verdict.rules[INVARIANTS] = len(invariants.violations)
-    verdict.problems.extend(invariants.violations[:SHOWN_MAX])
-    if invariants.violations:
-        verdict.text += (
-            f"\ninvariants: VIOLATED: {invariants.violations[0]} (of {len(invariants.violations)})"
-        )
+    checker = Invariants(space).fold(c for c in report.commits if c.revision > history.base.revision)
+    verdict.counts["invariants"] = checker.judged
+    verdict.rules[INVARIANTS] = len(checker.violations)
+    verdict.problems.extend(checker.violations[:SHOWN_MAX])
+    if checker.violations:
+        verdict.text += f"\ninvariants: VIOLATED: {checker.violations[0]} (of {len(checker.violations)})"
     return verdict

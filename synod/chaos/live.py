@@ -90,16 +90,14 @@ async def _harm(cluster: LocalCluster, seed: int, tell: Callable[[str], None], i
         if is_tty:
             nursery.start_soon(_show, live)
         for number in itertools.count(1):
-            episode_folder = folder / f"{number:04}"
-            verdict = await _episode(cluster, live, episode_folder, number, schedule, tell, is_tty)
+            path = folder / f"{number:04}"
+            verdict = await _episode(cluster, live, path, number, schedule, tell, is_tty)
             live.episodes.append((number, verdict))
             if not is_tty:
                 tell(f"episode {number}: {_words(verdict)}")
             if not verdict.ok:
-                raise Violated(
-                    f"episode {number} (seed {seed}): {verdict.problems[0]}\n  history: {episode_folder}"
-                )
-            shutil.rmtree(episode_folder, ignore_errors=True)
+                raise Violated(f"episode {number} (seed {seed}): {verdict.problems[0]}\n  history: {path}")
+            shutil.rmtree(path, ignore_errors=True)
 
 
 def _is_mild(fault_round: Round, nodes: int) -> bool:

@@ -47,12 +47,10 @@ def moving_services(state: ClusterState) -> list[str]:
 
 def check_requests(outcomes: Sequence[Outcome]) -> None:
     """Raise ``Broken`` unless every request was answered in time by a task of its own service."""
-    for outcome in outcomes:
-        if outcome.is_astray:
-            raise Broken(f"a request for {outcome.route.service} was answered by {outcome.answer}")
-    if failures := Counter(
-        f"{outcome.route.service}: {outcome.failure}" for outcome in outcomes if outcome.failure
-    ):
+    for sent in outcomes:
+        if sent.is_astray:
+            raise Broken(f"a request for {sent.route.service} was answered by {sent.answer}")
+    if failures := Counter(f"{sent.route.service}: {sent.failure}" for sent in outcomes if sent.failure):
         raise Broken(f"{failures.total()} of {len(outcomes)} requests failed or hung: {dict(failures)}")
 
 

@@ -43,9 +43,7 @@ def wait_served(routes: Sequence[Route]) -> None:
     """Wait until every route responds; ``expose`` does not wait for a balancer that is still starting."""
     load = Load(routes, RATE_PER_CLIENT)
     try:
-        if silent := poll(
-            lambda: set(routes) - {sent.route for sent in load.outcomes if sent.answer}, EXPOSE_S
-        ):
+        if silent := poll(lambda: set(routes) - {out.route for out in load.outcomes if out.answer}, EXPOSE_S):
             raise RuntimeError(f"no response within {EXPOSE_S:g} s: {min(silent)}")
     finally:
         load.stop()

@@ -36,15 +36,13 @@ class ZoneMoves:
     def _problems(self, state: ClusterState, view: ServiceView) -> Iterator[str]:
         before, self._moves[view.name] = self._moves.get(view.name, {}), view.rollout.moves
         tasks = state.service_tasks(self._cluster, view.name)
-        desired = [replica for replica in tasks if replica.task.desired_status == "RUNNING"]
+        desired = [peer for peer in tasks if peer.task.desired_status == "RUNNING"]
         if begun := {new: old for new, old in view.rollout.moves.items() if new not in before}:
-            was = Counter(_zone(state, replica) for replica in desired if replica.id not in begun)
-            will_be = Counter(
-                _zone(state, replica) for replica in desired if replica.id not in begun.values()
-            )
+            was = Counter(_zone(state, peer) for peer in desired if peer.id not in begun)
+            will_be = Counter(_zone(state, peer) for peer in desired if peer.id not in begun.values())
             if will_be.total() != was.total() or _unevenness(will_be) >= _unevenness(was):
                 yield f"moves from {dict(was)} to {dict(will_be)}, which is no more even"
-        running = {replica.id for replica in desired if replica.last_status == "RUNNING"}
+        running = {peer.id for peer in desired if peer.last_status == "RUNNING"}
         successors = {old: new for new, old in before.items()}
         for task in tasks:
             if task.id in self.moved or not (task.task.stopped_reason or "").startswith(REASON):

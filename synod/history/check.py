@@ -557,11 +557,9 @@ class _Check:
     def _chains(self) -> None:
         by_slot: dict[int, tuple[int, str]] = {}
         for chain in self.history.chains:
-            node, first_chain = by_slot.setdefault(chain.slot, (chain.node, chain.chain))
-            if first_chain != chain.chain:
-                text = (
-                    f"slot {chain.slot}: node {node} has {first_chain}, node {chain.node} has {chain.chain}"
-                )
+            node, digest = by_slot.setdefault(chain.slot, (chain.node, chain.chain))
+            if digest != chain.chain:
+                text = f"slot {chain.slot}: node {node} has {digest}, node {chain.node} has {chain.chain}"
                 self.violated(chain.time, Rule.CHAINS, text)
         self.report.counts["chains"] = len(self.history.chains)
 

@@ -269,9 +269,7 @@ class RecordingClient:
         asked: dict[str, Any] = {} if node is None else {"endpoint": node.endpoint, "timeout_s": timeout_s}
         with self._operation(self.name, "keep_alive", lease=lease, **asked) as complete:
             try:
-                if lease % 2 and isinstance(
-                    node, CanRenew
-                ):  # the agents' renewal; the same guarantee applies
+                if lease % 2 and isinstance(node, CanRenew):  # as agents renew; the same guarantee applies
                     ttl_ms, _generation = await node.lease_renew(lease)
                 else:
                     ttl_ms = await (node.lease_keep_alive if node else self.journal.keep_alive)(lease)

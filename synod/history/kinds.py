@@ -121,12 +121,9 @@ class Bank(Kind):
         records = await self._get([source, target], self._consistency())
         if not records or records[0] is None or records[1] is None:
             return
-        source_balance, target_balance = int(records[0].value), int(records[1].value)
-        amount = self.rng.randint(0, min(source_balance, 20))
-        puts = (
-            Put(source, b"%d" % (source_balance - amount)),
-            Put(target, b"%d" % (target_balance + amount)),
-        )
+        balance, other = int(records[0].value), int(records[1].value)
+        amount = self.rng.randint(0, min(balance, 20))
+        puts = (Put(source, b"%d" % (balance - amount)), Put(target, b"%d" % (other + amount)))
         if self.rng.random() < 0.5:
             await self.client.offer(Offer(puts, reads=(source, target), at=self.seen))
         else:

@@ -38,12 +38,9 @@ def python() -> str:
     if shutil.which("fusermount3") is None:
         raise FuseMissing("the FUSE disk needs fusermount3; on Debian, as root: apt-get install fuse3")
     for name in PYTHONS:
-        interpreter = shutil.which(name)
-        if (
-            interpreter
-            and subprocess.run([interpreter, "-c", "import pyfuse3"], capture_output=True).returncode == 0
-        ):
-            return interpreter
+        path = shutil.which(name)
+        if path and subprocess.run([path, "-c", "import pyfuse3"], capture_output=True).returncode == 0:
+            return path
     raise FuseMissing(
         "the FUSE disk needs pyfuse3 for the system's Python;"
         " on Debian, as root: apt-get install python3-pyfuse3"

@@ -26,7 +26,7 @@ class Executor:
         self._file = file
         self._agent = Peer([os.environ["MESOS_AGENT_ENDPOINT"]], None)
         self._ids = {
-            name: value(os.environ[f"MESOS_{name.upper()}"]) for name in ("framework_id", "executor_id")
+            id_: value(os.environ[f"MESOS_{id_.upper()}"]) for id_ in ("framework_id", "executor_id")
         }
         self._lock = threading.Lock()
         self._live: set[str] = set()

@@ -61,9 +61,7 @@ class FrameworkLoad:
             self.spawn(name)
 
     def spawn(self, name: str) -> None:
-        masters = ",".join(
-            endpoint for master in MASTERS for endpoint in dialect_endpoints(self._cluster, master)
-        )
+        masters = ",".join(url for master in MASTERS for url in dialect_endpoints(self._cluster, master))
         command = [sys.executable, "-m", "synod.chaos.mesos.framework", masters, str(self._notes_file(name))]
         if self._cluster.scheme == "https" and (identity := self._cluster.identity()):
             command += "--tls", str(identity / TRUSTED), str(identity / OWN)
@@ -131,9 +129,7 @@ class FrameworkLoad:
             first = held(feed.state)
             with trio.move_on_after(OFFER_S + LATE_S):
                 await feed.until(lambda state: not first & held(state))
-            late = [
-                f"offer {'.'.join(offer_id)} has outlived its limit" for offer_id in first & held(feed.state)
-            ]
+            late = [f"offer {'.'.join(key)} has outlived its limit" for key in first & held(feed.state)]
         return late if first else [f"framework {HOARDER} gets no offers"]
 
     async def _change(self, decide: Callable[[ClusterState], Offer | None]) -> None:
@@ -146,9 +142,7 @@ class FrameworkLoad:
 
         def remove(state: ClusterState) -> Offer | None:
             names = state.records(Kind.FRAMEWORK, DEFAULT_CLUSTER)
-            parts = [
-                offer for name in names if (offer := tear_down(state, DEFAULT_CLUSTER, name, time.time()))
-            ]
+            parts = [part for name in names if (part := tear_down(state, DEFAULT_CLUSTER, name, time.time()))]
             return offers.together(*parts) if parts else None
 
         def is_clear(state: ClusterState) -> bool:

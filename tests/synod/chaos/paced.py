@@ -25,9 +25,7 @@ def rounds(*arguments):
 def has_each_rejection(folder):
     """Return whether each required type of rejection has occurred; slow clients rarely conflict."""
     recorded = "".join(file.read_text() for file in folder.glob("*.jsonl"))
-    return all(
-        f'"rejected":{{"reason":"{reason}"' in recorded for reason in ("read", "expect", "bounds", "set")
-    )
+    return all(f'"rejected":{{"reason":"{why}"' in recorded for why in ("read", "expect", "bounds", "set"))
 
 
 def enclosed(command):

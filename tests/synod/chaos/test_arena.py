@@ -46,9 +46,7 @@ def word(arena, *of_history):
 
 
 @pytest.mark.parametrize(("failures", "result"), [(3, "PASSED"), (10**6, "FAILED")])
-async def test_final_promotion_is_retried_until_its_deadline(
-    autojump_clock, arena, monkeypatch, failures, result
-):
+async def test_last_promotion_is_retried(autojump_clock, arena, monkeypatch, failures, result):
     async def grow():
         nonlocal failures
         if (failures := failures - 1) >= 0:

@@ -87,9 +87,7 @@ def test_placement_check_passes_if_all_nodes_have_the_acknowledged_commits(demo:
         differs_elsewhere,
     ],
 )
-def test_placement_check_fails_on_lost_duplicated_or_divergent_commits(
-    demo: Any, fault: Callable[[Tails], None]
-) -> None:
+def test_wrong_placement_commits_fail_the_check(demo: Any, fault: Callable[[Tails], None]) -> None:
     demo.seen.placed = {"t1": 2, "t2": 3}
     tails = _tails()
     fault(tails)

@@ -91,19 +91,13 @@ def test_up_chaos_with_detach_is_a_usage_error(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_mild_schedule_never_takes_a_majority_down(nodes: int) -> None:
-    drawn = [
-        fault_round
-        for fault_round in islice(rounds(1, nodes, MILD), 200)
-        if lives._is_mild(fault_round, nodes)
-    ]
+    drawn = [step for step in islice(rounds(1, nodes, MILD), 200) if lives._is_mild(step, nodes)]
     assert len(drawn) > 80
-    assert {fault.kind for fault_round in drawn for fault in fault_round.faults} == set(MILD)
-    for fault_round in drawn:
-        down = sum(len(fault.ranks) for fault in fault_round.faults if fault.kind in ("kill", "pause"))
+    assert {fault.kind for step in drawn for fault in step.faults} == set(MILD)
+    for step in drawn:
+        down = sum(len(fault.ranks) for fault in step.faults if fault.kind in ("kill", "pause"))
         assert down <= (nodes - 1) // 2
-        assert not (
-            len(fault_round.faults) > 1 and any(f.kind == "rolling-restart" for f in fault_round.faults)
-        )
+        assert not (len(step.faults) > 1 and any(f.kind == "rolling-restart" for f in step.faults))
 
 
 def test_first_failed_episode_stops_the_run_and_keeps_its_history(

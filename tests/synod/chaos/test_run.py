@@ -148,22 +148,20 @@ def test_schedule_does_not_depend_on_the_hash_seed() -> None:
 
 
 def test_each_fault_kind_is_used_once_before_any_repeats() -> None:
-    drawn = [
-        fault_round.faults[0].kind for fault_round in islice(rounds(5, 3, list(BY_NAME)), 2 * len(KINDS))
-    ]
+    drawn = [step.faults[0].kind for step in islice(rounds(5, 3, list(BY_NAME)), 2 * len(KINDS))]
     assert sorted(drawn[: len(KINDS)]) == sorted(drawn[len(KINDS) :]) == sorted(BY_NAME)
 
 
 def test_faults_target_existing_nodes_and_stay_within_their_duration_bounds() -> None:
     for nodes in (3, 5, 7):
-        for fault_round in islice(rounds(1, nodes, list(BY_NAME)), 300):
-            for fault in fault_round.faults:
+        for step in islice(rounds(1, nodes, list(BY_NAME)), 300):
+            for fault in step.faults:
                 low, high = BY_NAME[fault.kind].seconds
                 assert low <= fault.for_s <= high
                 assert set(fault.ranks) <= set(range(nodes))
                 assert len(set(fault.ranks)) == len(fault.ranks) > 0
                 if BY_NAME[fault.kind].alone:
-                    assert fault_round.faults == (fault,)
+                    assert step.faults == (fault,)
                 if fault.kind in ("split", "hung-disk"):
                     assert len(fault.ranks) <= (nodes - 1) // 2
                 if fault.kind == "kill-majority":
@@ -171,11 +169,7 @@ def test_faults_target_existing_nodes_and_stay_within_their_duration_bounds() ->
 
 
 def test_faults_are_biased_toward_the_leader() -> None:
-    hit = [
-        LEADER in fault.ranks
-        for fault_round in islice(rounds(1, 5, ["kill"]), 400)
-        for fault in fault_round.faults
-    ]
+    hit = [LEADER in fault.ranks for step in islice(rounds(1, 5, ["kill"]), 400) for fault in step.faults]
     assert sum(hit) / len(hit) > 0.4
 
 
