@@ -57,15 +57,13 @@ class JobHistory:
             begun = [
                 parts[-1] for parts, value in ours if parts[2] == "task" and parts[-1] not in self._placed
             ]
-            problems = [
-                problem
-                for parts, value in ours
-                for problem in self._change(parts, decode(value) if value else None)
+            errors = [
+                p for parts, value in ours for p in self._change(parts, decode(value) if value else None)
             ]
-            problems += self._judge_followers(begun)
+            errors += self._judge_followers(begun)
             if any(parts[2] in ("share", "quota", "charge", "task", "status") for parts, _ in ours):
-                problems += self._judge_quotas()
-            self.violations += (f"revision {commit.revision}: {text}" for text in problems)
+                errors += self._judge_quotas()
+            self.violations += (f"revision {commit.revision}: {text}" for text in errors)
         return self
 
     def _of(self, kind: str) -> dict[str, Any]:
@@ -80,9 +78,7 @@ class JobHistory:
             self.states[parts[3]] = state = record.get("state", "WAITING")
             if state not in ("WAITING", "RUNNING"):
                 yield from (
-                    f"{task} has no outcome, but its job has ended"
-                    for task in self._open
-                    if task[0] == parts[3]
+                    f"{key} has no outcome, but its job has ended" for key in self._open if key[0] == parts[3]
                 )
         elif parts[2] in ("share", "quota", "charge", "task", "status"):
             if record is None:

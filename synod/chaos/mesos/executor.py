@@ -25,9 +25,7 @@ class Executor:
     def __init__(self, file: Path) -> None:
         self._file = file
         self._agent = Peer([os.environ["MESOS_AGENT_ENDPOINT"]], None)
-        self._ids = {
-            id_: value(os.environ[f"MESOS_{id_.upper()}"]) for id_ in ("framework_id", "executor_id")
-        }
+        self._ids = {k: value(os.environ[f"MESOS_{k.upper()}"]) for k in ("framework_id", "executor_id")}
         self._lock = threading.Lock()
         self._live: set[str] = set()
         self._tasks: dict[str, Json] = {}

@@ -111,17 +111,15 @@ class Framework:
                 self._call("KILL", task_id=value(task))
 
     def _answer(self, offer: Json) -> None:
-        offered = {resource["name"]: resource for resource in offer["resources"]}
+        has = {resource["name"]: resource for resource in offer["resources"]}
         needs = {"cpus": 2 * CPUS, "mem": 2 * MEM}  # with an executor
-        fits = "ports" in offered and all(
-            name in offered and offered[name]["scalar"]["value"] >= needs[name] for name in needs
-        )
+        fits = "ports" in has and all(k in has and has[k]["scalar"]["value"] >= needs[k] for k in needs)
         response = {"offer_ids": [offer["id"]], "filters": {"refuse_seconds": 2}}
         if not fits or len(self._open) >= OPEN_MAX or self._notes.with_name(ENOUGH).exists():
             self._call("DECLINE", **response)
             return
         task = f"{self._info['name']}-{self._launched}-{KINDS[self._launched % len(KINDS)]}"
-        port = offered["ports"]["ranges"]["range"][0]["begin"]
+        port = has["ports"]["ranges"]["range"][0]["begin"]
         ports = {"name": "ports", "type": "RANGES", "ranges": {"range": [{"begin": port, "end": port}]}}
         info = {"name": task, "task_id": value(task), "agent_id": offer["agent_id"], **self._program(task)}
         info["resources"] = [*scalars(cpus=CPUS, mem=MEM), ports]

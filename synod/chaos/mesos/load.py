@@ -147,11 +147,7 @@ class FrameworkLoad:
 
         def is_clear(state: ClusterState) -> bool:
             instances = state.instance_ids(DEFAULT_CLUSTER)
-            holds = (
-                entry.record
-                for instance in instances
-                for entry in state.holds_on(DEFAULT_CLUSTER, instance).values()
-            )
+            holds = (at.record for id_ in instances for at in state.holds_on(DEFAULT_CLUSTER, id_).values())
             is_held = any(hold.claimant.startswith(FRAMEWORK) for hold in holds)
             return not is_held and not state.records(Kind.FRAMEWORK, DEFAULT_CLUSTER)
 

@@ -119,9 +119,7 @@ async def test_demo_without_haproxy_reports_what_to_install(
 
 
 @pytest.mark.parametrize("began", [1.0, 4.5, 7.0])
-def test_only_a_request_in_flight_during_the_failure_may_fail(
-    script: ModuleType, demo: Any, began: float
-) -> None:
+def test_only_in_flight_requests_may_fail(script: ModuleType, demo: Any, began: float) -> None:
     demo.ecs = None
     part = script.TrafficPart(demo)
     part.loss = (5.0, 5.1)
