@@ -1,4 +1,4 @@
-"""A cluster of real processes, for what only gRPC and processes can show."""
+"""A cluster of real processes, for tests that need gRPC or separate processes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from synod.local import LocalCluster
 
 @pytest.fixture(scope="package")
 def processes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    """Three nodes, shared by the tests of this folder: each keeps to keys of its own."""
+    """Three nodes, shared by the tests in this directory; each test uses its own keys."""
     fast = ("--election-timeout-ms", "300", "--heartbeat-interval-ms", "50")
     cluster = LocalCluster.create(tmp_path_factory.mktemp("client"), nodes=3, node_args=fast)
     cluster.start()

@@ -1,9 +1,9 @@
-"""A tiny journal in memory, and nodes of it that misbehave on demand.
+"""An in-memory journal, and fake nodes with injectable faults.
 
-``FakeJournal`` is one truth without consensus: a deliberately plain fold with the same
-promises as the real one (exactly once by id, expiry by base), which also counts by itself how
-often each id took effect. ``FakeNode`` is a node of it that may lead or not, lag, be down, be
-silent, or lie. ``Faults`` decides what happens to each message, from a seed or by script.
+``FakeJournal`` is a single shared state without consensus: a deliberately simple fold with the real
+one's guarantees (exactly once by id, expiry by base), which also counts independently how often each
+id took effect. A ``FakeNode`` can be leader or follower, lag, be down, hang, or return wrong data.
+``Faults`` decides what happens to each message, from a seed or a script.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ class _Session:
 
 
 class FakeJournal:
-    """The history, the space at every revision, and the sessions."""
+    """The commit history, the key space at every revision, and the client sessions."""
 
     def __init__(self) -> None:
         self.commits: list[Commit] = []
@@ -83,7 +83,7 @@ class FakeJournal:
         self.leases: dict[int, int] = {}  # id -> ttl_ms
         self.compacted = Revision(0)
         self.applied: Counter[tuple[bytes, int]] = Counter()
-        """How often each offer id took effect: counted apart from the sessions."""
+        """How often each offer id took effect, counted independently of the sessions."""
         self.submissions: list[RawBatch] = []
         self._moved = trio.Event()
 
@@ -95,7 +95,7 @@ class FakeJournal:
         await self._moved.wait()
 
     def forget(self, client: bytes) -> None:
-        """Forget a client, as the real fold does with the longest idle one."""
+        """Evict a client's session, as the real fold does with the one that has been idle longest."""
         self.sessions.pop(client, None)
         self.forgotten_floor = self.revision + 1
 
@@ -235,15 +235,15 @@ class FakeJournal:
 
 
 class Fate(Enum):
-    """What happens to one submit message."""
+    """The fault, if any, to inject into one submit message."""
 
     WELL = auto()
     REQUEST_LOST = auto()  # never arrives, and the connection breaks
     REPLY_LOST = auto()  # takes effect, and the connection breaks
-    SILENT_REQUEST = auto()  # never arrives, and nobody says so
-    SILENT_REPLY = auto()  # takes effect, and nobody says so
-    LATE = auto()  # the connection breaks, and it arrives much later all the same
-    TWICE = auto()  # arrives, and a copy much later
+    SILENT_REQUEST = auto()  # never arrives, and the call hangs
+    SILENT_REPLY = auto()  # takes effect, and the call hangs
+    LATE = auto()  # the connection breaks, but the request arrives much later
+    TWICE = auto()  # arrives, and a duplicate arrives much later
     OVERLOADED = auto()
 
 
@@ -252,7 +252,7 @@ BAD = tuple(fate for fate in Fate if fate is not Fate.WELL)
 
 @dataclass
 class Faults:
-    """Decides on the fate of messages: by ``script`` first, then at random."""
+    """Chooses each message's fault: from ``script`` first, then at random."""
 
     rng: random.Random = field(default_factory=lambda: random.Random(0))
     rate: float = 0.0
@@ -267,7 +267,7 @@ class Faults:
 
 
 class FakeNode:
-    """One node: what it knows of the journal, and how it is."""
+    """One node's view of the journal, and its fault settings."""
 
     def __init__(self, endpoint: str, journal: FakeJournal) -> None:
         self.endpoint = endpoint
@@ -277,10 +277,10 @@ class FakeNode:
         self.up = True
         self.silent = False
         self.stalls = False
-        """It leads, but its disk does not: submits are not answered, all else is."""
+        """Simulates a stalled disk on the leader: submits hang, and other calls succeed."""
         self.answers_after_s = 0.0
-        """So much later than it decides."""
-        self.frozen_at: Revision | None = None  # cut off: it stands there and does not know it
+        """The delay between applying a submit and responding."""
+        self.frozen_at: Revision | None = None  # partitioned: stuck at this revision without knowing it
         self.cluster = "c"
         self.limits = Limits()
         self.submits = 0
@@ -288,7 +288,7 @@ class FakeNode:
         self.arrival = 0.0
         self.tails = 0
         self.knows_keys = True
-        """Whether its tails know of single keys."""
+        """False simulates an older release, whose tails cannot filter by single keys."""
         self.spoil_tail: Callable[[TailMessage], Sequence[TailMessage]] | None = None
         self.spoil_read: Callable[[Revision], int] = lambda revision: revision
 
@@ -298,7 +298,7 @@ class FakeNode:
 
 
 class FakeCluster:
-    """Some nodes of one journal, and the connector to them."""
+    """The fake nodes of one journal; also serves as the client's connector."""
 
     def __init__(self, nodes: int = 3, faults: Faults | None = None) -> None:
         self.journal = FakeJournal()
@@ -313,7 +313,7 @@ class FakeCluster:
         return list(self.nodes)
 
     def lead(self, endpoint: str | None, *, hints: bool = True) -> None:
-        """Make ``endpoint`` the leader; None: nobody leads."""
+        """Make ``endpoint`` the leader; None: no leader."""
         for node in self.nodes.values():
             node.leads = node.endpoint == endpoint
             node.hint = endpoint if hints else None
@@ -331,7 +331,7 @@ class FakeCluster:
 
 
 class FakeConnection:
-    """Implements the port over a fake node."""
+    """Implements ``Connection`` for a fake node."""
 
     def __init__(self, cluster: FakeCluster, node: FakeNode) -> None:
         self._cluster = cluster
@@ -346,7 +346,7 @@ class FakeConnection:
     async def _travel(self) -> None:
         node = self._node
         node.calls += 1
-        # In the order of the calls, however trio shuffles the tasks that wait.
+        # Calls arrive in the order of sending, however trio schedules the waiting tasks.
         node.arrival = max(node.arrival + 1e-7, trio.current_time() + LATENCY_S)
         await trio.sleep_until(node.arrival)
         if self._closed:
@@ -561,7 +561,7 @@ class FakeConnection:
 
 @asynccontextmanager
 async def client(cluster: FakeCluster, seed: int = 1, **settings: Any) -> AsyncIterator[Journal]:
-    """A client of ``cluster``, whose late messages travel until the end of the block."""
+    """Open a client of ``cluster``. Delayed messages are delivered until the block ends."""
     async with trio.open_nursery() as nursery:
         cluster.nursery = nursery
         async with connect(

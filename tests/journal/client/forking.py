@@ -58,7 +58,7 @@ in_child(own)
 in_child(own_under_trio)
 
 
-# Open under trio, in another thread.
+# A trio client is open in another thread.
 async def stay_open():
     async with client.connect(ENDPOINTS) as journal:
         await journal.revision()
@@ -99,7 +99,7 @@ with recipes.lock(journal, PREFIX + b"lock", ttl_s=200) as held, journal.tail(ke
     in_child(own)
     in_child(journal.close)
     if not (pid := os.fork()):
-        sys.exit(0)  # through the ends of both blocks, and of the interpreter
+        sys.exit(0)  # unwinds both ``with`` blocks, then runs the interpreter's exit handlers
     assert os.waitpid(pid, 0)[1] == 0
 
     commits = [next(tail.commits()) for _ in range(4)]
@@ -124,7 +124,7 @@ async def busy(_journal):
     with lock:
         is_holding.set()
         while not trio.lowlevel.current_statistics().run_sync_soon_queue_size and not has_forked.is_set():
-            pass  # until it is asked to stand still
+            pass  # until the fork handler asks this thread to pause
 
 
 os.register_at_fork(after_in_parent=has_forked.set)

@@ -1,4 +1,4 @@
-"""What only asyncio has: its cancellation reaches the client, and the client's reaches its tasks."""
+"""asyncio-specific behaviour: cancellation propagates between asyncio tasks and the client, both ways."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ async def cancelled(task):
 
 
 @on_asyncio
-async def test_a_cancelled_call_is_cancelled_underneath(way, cluster):
+async def test_cancelling_a_call_cancels_it_in_the_client_thread(way, cluster):
     begun, ended = threading.Event(), threading.Event()
 
     async def forever(_journal):
@@ -80,7 +80,7 @@ async def test_a_message_that_arrives_for_a_cancelled_wait_is_not_lost(way, clus
 
 
 @on_asyncio
-async def test_a_wait_for_a_lock_that_is_cancelled_leaves_the_line(way, cluster):
+async def test_cancelled_lock_waiter_leaves_the_line(way, cluster):
     async def wait():
         async with recipes.lock(journal, b"job"):
             raise AssertionError
@@ -111,7 +111,7 @@ async def test_a_lock_that_is_granted_to_a_cancelled_wait_is_released(way, clust
 
 
 @on_asyncio
-async def test_a_loss_cancels_any_wait_of_the_block_and_leaves_the_task_uncancelled(way, cluster):
+async def test_lease_loss_interrupts_any_await_in_the_block_without_cancelling_the_task(way, cluster):
     async with opened(cluster) as journal:
         with pytest.raises(LeaseLost):
             async with recipes.lock(journal, b"job") as held:
@@ -127,7 +127,7 @@ async def test_a_loss_cancels_any_wait_of_the_block_and_leaves_the_task_uncancel
 
 
 @on_asyncio
-async def test_a_cancellation_from_outside_is_not_taken_for_the_loss(way, cluster):
+async def test_external_cancellation_is_not_reported_as_lease_loss(way, cluster):
     async def hold():
         async with recipes.lock(journal, b"job") as held:
             try:
@@ -143,7 +143,7 @@ async def test_a_cancellation_from_outside_is_not_taken_for_the_loss(way, cluste
 
 
 @on_asyncio
-async def test_a_consumer_that_is_cancelled_leaves_its_item(way, cluster):
+async def test_cancelled_consumer_leaves_its_item_in_the_queue(way, cluster):
     async with opened(cluster) as journal:
         await recipes.enqueue(journal, b"jobs", b"1")
         with pytest.raises(TimeoutError):
@@ -154,7 +154,7 @@ async def test_a_consumer_that_is_cancelled_leaves_its_item(way, cluster):
             assert job.value == b"1"
 
 
-def test_a_client_needs_no_loop_and_outlives_one(cluster):
+def test_client_opens_without_an_event_loop_and_works_across_loops(cluster):
     async def many():
         return await asyncio.gather(*(journal.offer(Offer((Put(b"a", b""),))) for _ in range(50)))
 

@@ -1,4 +1,4 @@
-"""A gRPC client with default settings, at any of three real nodes."""
+"""A generated gRPC client with default settings works against any of three real nodes."""
 
 import re
 import sys
@@ -23,7 +23,7 @@ ROOT = Path(__file__).parents[3]
 
 @pytest.fixture(scope="module")
 def processes(tmp_path_factory):
-    """A busy machine must cause no election: these calls are not repeated."""
+    """A long election timeout, so that a busy machine causes no election: these calls are not retried."""
     calm = "--election-timeout-ms", "2500"
     cluster = LocalCluster.create(tmp_path_factory.mktemp("plain"), nodes=3, node_args=calm)
     cluster.start()
@@ -66,7 +66,7 @@ def put(key, lease=0):
 
 
 @pytest.mark.usefixtures("generated")
-def test_the_manuals_first_client_counts_exactly_through_a_kill_of_the_leader(processes, capsys):
+def test_tutorial_client_commits_exactly_once_across_a_leader_kill(processes, capsys):
     code = re.search(
         r"```python\n(.*?)```", (ROOT / "docs/tutorials/any-language.md").read_text(), re.DOTALL
     )[1]
@@ -84,7 +84,7 @@ def test_the_manuals_first_client_counts_exactly_through_a_kill_of_the_leader(pr
         assert msgpack.unpackb(journal.get(b"plain/count").value) == {"n": 20}
 
 
-def test_a_used_id_is_an_error_and_a_repeat_is_not(stub):
+def test_retry_is_deduplicated_but_reusing_an_id_for_another_offer_fails(stub):
     first = submit(stub, put(b"plain/first"), client=b"forgetful")
     assert submit(stub, put(b"plain/first"), client=b"forgetful") == first
     with pytest.raises(grpc.RpcError, match=r"INVALID_ARGUMENT(?s:.*)used 0 for another offer"):
@@ -98,7 +98,7 @@ def test_a_command_that_knows_one_follower_writes_through_it(follower, monkeypat
     assert isinstance(once.offer(Offer((Put(b"plain/once", b"1"),))), int) and asked == {follower}
 
 
-def test_a_large_lease_and_its_end_come_in_parts(stub):
+def test_keys_of_a_large_lease_are_paged_and_its_revocation_is_tailed_in_parts(stub):
     lease = stub.LeaseGrant(pb.LeaseGrantRequest(ttl_ms=600_000)).lease
     keys = [b"plain/%04000d" % number for number in range(1100)]
     for start in range(0, len(keys), 220):
@@ -126,7 +126,7 @@ def test_a_large_lease_and_its_end_come_in_parts(stub):
     assert sorted(change.key for change in changes) == keys
 
 
-def test_large_receipts_are_not_gathered_into_one_reply(stub):
+def test_large_receipts_are_split_across_replies(stub):
     expect = [pb.Expect(key=b"plain/%04000d" % 0, revision=1)]
     batch = pb.Batch(offers=[pb.Offer(expect=expect, mutations=[put(b"plain/never")])] * 100)
     replies = stub.Submit(iter([pb.SubmitRequest(id=number, batch=batch) for number in range(12)]))

@@ -1,4 +1,4 @@
-"""A client whose opening is cancelled leaves nothing open. Found by the simulator."""
+"""Cancelling ``connect`` while it opens leaks nothing."""
 
 from __future__ import annotations
 

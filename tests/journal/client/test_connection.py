@@ -1,4 +1,4 @@
-"""The contract of the port: the fake, the local and the gRPC connection keep it alike."""
+"""Contract tests of ``Connection``, run against the fake, local and gRPC implementations."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from .fake import FakeCluster
 
 
 class World:
-    """A leader to talk to, another node, and keys that no other test uses."""
+    """Connections to the leader and a follower, and a key prefix that no other test uses."""
 
     _numbers: Iterator[int] = itertools.count(1)
 
@@ -89,7 +89,7 @@ def real(kind: str, request: pytest.FixtureRequest) -> LocalCluster | None:
 
 @pytest.fixture
 def clock(kind: str) -> MockClock | None:
-    """Virtual time, but for real processes."""
+    """Virtual time, except with real processes."""
     return None if kind == "grpc" else MockClock(autojump_threshold=0)
 
 
@@ -172,25 +172,25 @@ async def test_tail(kind: str, clock: object, real: LocalCluster) -> None:
         verdicts = await w.submit(*[w.put(b"%02d" % i) for i in range(8)])
         after = Revision(verdicts[0] - 1)  # type: ignore[operator]
         for connection, prefixes in ((w.leader, []), (w.follower, [w.prefix + b"03"])):
-            found = []
+            revisions = []
             position = after
             async with connection.tail(after, prefixes, progress_interval_s=0.1) as messages:
                 async for message in messages:
                     assert message.first == position + 1
                     assert message.last >= position
                     position = message.last
-                    found += [commit.revision for commit in message.commits]
+                    revisions += [commit.revision for commit in message.commits]
                     if position >= verdicts[-1]:  # type: ignore[operator]
                         break
                 message = await anext(messages)
                 assert message.current >= message.last
-            assert found[:8] == (verdicts if not prefixes else verdicts[3:4])
+            assert revisions[:8] == (verdicts if not prefixes else verdicts[3:4])
         with pytest.raises(RevisionInFuture):
             async with w.leader.tail(Revision(10**9), []) as messages:
                 await anext(messages)
 
 
-async def test_an_idle_tail_speaks_at_once(kind: str, clock: object, real: LocalCluster) -> None:
+async def test_idle_tail_sends_progress_messages(kind: str, clock: object, real: LocalCluster) -> None:
     async with world(kind, real) as w:
         await w.submit(w.put(b"a"))
         revision = (await w.leader.get([], at=None, consistency=LINEARIZABLE)).revision
@@ -246,5 +246,5 @@ async def test_closing(kind: str, clock: object, real: LocalCluster) -> None:
 def test_a_program_that_only_connects_does_not_load_the_node() -> None:
     program = "import sys, journal.client, journal.rpc.client.connection; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
-    rooms = {name.split(".")[1] for name in done.stdout.split() if name.startswith("journal.")}
-    assert not rooms & {"node", "intake", "repair", "snapshots", "space", "storage", "program"}
+    packages = {name.split(".")[1] for name in done.stdout.split() if name.startswith("journal.")}
+    assert not packages & {"node", "intake", "repair", "snapshots", "space", "storage", "program"}

@@ -19,7 +19,7 @@ PAGE = ROOT / "docs/tutorials/write-a-client.md"
 TEXT = PAGE.read_text()
 
 
-def test_links_lead_somewhere() -> None:
+def test_link_targets_exist() -> None:
     for target in re.findall(r"\]\(([^)#]+)\)", TEXT):
         assert (PAGE.parent / target).exists(), target
 
@@ -36,7 +36,7 @@ def test_methods_that_are_named_exist() -> None:
         assert all(hasattr(journal.client, part.strip()) for part in name.split(","))
 
 
-def test_numbers_are_the_real_ones() -> None:
+def test_documented_defaults_match_the_config() -> None:
     config = ClientConfig()
     assert (config.backoff_min_s, config.backoff_max_s) == (0.01, 0.25)
     assert config.message_offers_max == 4_096

@@ -1,4 +1,4 @@
-"""Addresses as people write them: taken for what is meant, or refused before anything is tried."""
+"""Endpoint parsing: common spellings are normalized, and all else is rejected before connecting."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ from journal.errors import InvalidRequest
         ["a:1, b:2", "a:1"],
     ],
 )
-def test_what_is_plainly_meant_is_taken(text: str | list[str]) -> None:
+def test_common_separators_and_schemes_are_accepted(text: str | list[str]) -> None:
     assert parse_endpoints(text) == ("a:1", "b:2")
 
 
 @pytest.mark.parametrize(
     "endpoint", ["[::1]:7401", "[fe80::1%eth0]:1", "node-1.example:65535", "10.0.0.1:7401"]
 )
-def test_what_is_host_and_port_stays_as_it_is(endpoint: str) -> None:
+def test_valid_host_and_port_is_unchanged(endpoint: str) -> None:
     assert parse_endpoints(f"http://{endpoint}") == (endpoint,)
     assert is_endpoint(endpoint)
 
@@ -59,7 +59,7 @@ def test_what_is_host_and_port_stays_as_it_is(endpoint: str) -> None:
         "unix:/run/synod",
     ],
 )
-def test_everything_else_is_refused_with_the_form(text: str) -> None:
+def test_invalid_endpoint_is_rejected_with_the_expected_format(text: str) -> None:
     with pytest.raises(InvalidRequest) as refused:
         parse_endpoints(["a:1", text])
     assert refused.value.where == "endpoints[1]"
@@ -69,16 +69,19 @@ def test_everything_else_is_refused_with_the_form(text: str) -> None:
 
 @pytest.mark.slow
 @given(st.text(alphabet="a1:[]/.%,; \n=@") | st.text())
-def test_any_text_is_taken_or_refused(text: str) -> None:
+def test_arbitrary_text_parses_to_valid_endpoints_or_raises_invalid_request(text: str) -> None:
     try:
-        found = parse_endpoints(text)
+        endpoints = parse_endpoints(text)
     except InvalidRequest:
         return
-    assert all(is_endpoint(one) and parse_endpoint(one) == one for one in found)
-    assert all(0 < host_port(one)[1] < 65_536 and host_port(one)[0] == host_of(one) for one in found)
+    assert all(is_endpoint(endpoint) and parse_endpoint(endpoint) == endpoint for endpoint in endpoints)
+    assert all(
+        0 < host_port(endpoint)[1] < 65_536 and host_port(endpoint)[0] == host_of(endpoint)
+        for endpoint in endpoints
+    )
 
 
-def test_what_is_listened_at_may_be_any_port() -> None:
+def test_listen_address_requires_a_host_and_allows_port_zero() -> None:
     assert host_port("[::]:0") == ("::", 0)
     with pytest.raises(ValueError, match="'8400' must be host:port"):
         host_port("8400")

@@ -1,4 +1,4 @@
-"""The examples: short, runnable, and saying what they are meant to say."""
+"""The example programs are short, run, and print the expected output."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ SAID = {
 }
 
 
-def test_every_example_is_known() -> None:
+def test_every_example_has_expected_output() -> None:
     assert {path.name for path in FOLDER.glob("*.py")} == set(SAID)
 
 

@@ -1,4 +1,4 @@
-"""Clients in forked processes: inherited, opened there, and closed before."""
+"""Clients in forked processes: inherited from the parent, opened in the child, or closed before the fork."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from synod.local import LocalCluster
 
 
 def forks(cluster: LocalCluster) -> None:
-    # By name, too: resolving it takes a thread of trio's, which a child does not have.
+    # Use a host name: resolving it needs a trio worker thread, which a child does not inherit.
     endpoints = ",".join(cluster.endpoints).replace("127.0.0.1", "localhost")
     command = [sys.executable, "-P", Path(__file__).with_name("forking.py"), endpoints, "fork/"]
     with cluster.as_operator():
@@ -22,12 +22,12 @@ def forks(cluster: LocalCluster) -> None:
 
 
 @pytest.mark.long
-def test_in_plaintext(processes: LocalCluster) -> None:
+def test_forking_with_plaintext(processes: LocalCluster) -> None:
     forks(processes)
 
 
 @pytest.mark.slow
-def test_by_tls(tmp_path: Path) -> None:
+def test_forking_with_tls(tmp_path: Path) -> None:
     cluster = LocalCluster.create(tmp_path, nodes=1, tls="require")
     cluster.start()
     try:

@@ -1,4 +1,4 @@
-"""Concurrent gets share calls, and nothing else: each has its own answer, error, time and end."""
+"""Concurrent gets share requests, but each has its own result, error, timeout and cancellation."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ CALL_S = 1.0
 
 
 class Node:
-    """Answers each call after a second; what a key holds is when its call was sent."""
+    """Responds to each call after a second. Each value records when its call was sent."""
 
     def __init__(self) -> None:
         self.calls: list[tuple[bytes, ...]] = []
@@ -49,7 +49,7 @@ class Node:
 
 
 class Readers:
-    """Tasks that read, and what each got."""
+    """Reader tasks and their results."""
 
     def __init__(self, node: Node, nursery: trio.Nursery) -> None:
         self.gather = Gather(node.get_many)
@@ -71,7 +71,7 @@ class Readers:
         self.ended[key] = trio.current_time()
 
     async def start(self, *keys: bytes, timeout_s: float | None = None) -> None:
-        """Let readers begin one after the other."""
+        """Start one reader per key, in order."""
         for key in keys:
             self.nursery.start_soon(self.read, key, LINEARIZABLE, timeout_s)
             await trio.testing.wait_all_tasks_blocked()
@@ -81,7 +81,7 @@ def names(count: int, prefix: str = "k") -> list[bytes]:
     return [b"%s%d" % (prefix.encode(), n) for n in range(count)]
 
 
-async def test_gets_that_wait_go_together_and_each_gets_its_own_record(autojump_clock: object) -> None:
+async def test_queued_gets_are_batched_and_each_gets_its_own_record(autojump_clock: object) -> None:
     node, count = Node(), 3 * CALL_KEYS_MAX
     began = trio.current_time()
     async with trio.open_nursery() as nursery:
@@ -97,7 +97,7 @@ async def test_gets_that_wait_go_together_and_each_gets_its_own_record(autojump_
     assert trio.current_time() - began <= 2 * CALL_S + 0.1
 
 
-async def test_a_get_times_out_in_a_call_that_another_carries(autojump_clock):
+async def test_get_times_out_while_in_another_callers_batch(autojump_clock):
     async with trio.open_nursery() as nursery:
         readers = Readers(Node(), nursery)
         await readers.start(*names(2 * CALLS_INFLIGHT_MAX))
@@ -106,8 +106,8 @@ async def test_a_get_times_out_in_a_call_that_another_carries(autojump_clock):
     assert len(readers.values) == 2 * CALLS_INFLIGHT_MAX
 
 
-async def test_a_get_never_rides_in_a_call_that_was_sent_before_it(autojump_clock: object) -> None:
-    """Else it would miss an offer that was answered in between."""
+async def test_get_never_joins_a_request_that_was_sent_before_it_started(autojump_clock: object) -> None:
+    """Otherwise it could miss an offer that was acknowledged in between."""
     node = Node()
     async with trio.open_nursery() as nursery:
         readers = Readers(node, nursery)
@@ -119,7 +119,7 @@ async def test_a_get_never_rides_in_a_call_that_was_sent_before_it(autojump_cloc
         assert float(readers.values[key].split()[-1]) >= round(began + 0.13 * number) - 0.5
 
 
-async def test_one_consistency_does_not_answer_for_another(autojump_clock: object) -> None:
+async def test_different_consistency_levels_are_not_batched_together(autojump_clock: object) -> None:
     node = Node()
     async with trio.open_nursery() as nursery:
         readers = Readers(node, nursery)
@@ -130,7 +130,7 @@ async def test_one_consistency_does_not_answer_for_another(autojump_clock: objec
         assert (b"local",) in node.calls and (b"later",) in node.calls
 
 
-async def test_an_error_is_only_for_those_who_caused_it(autojump_clock: object) -> None:
+async def test_batch_error_fails_only_the_get_that_caused_it(autojump_clock: object) -> None:
     node = Node()
     node.refused = {b"w3"}
     async with trio.open_nursery() as nursery:
@@ -141,14 +141,14 @@ async def test_an_error_is_only_for_those_who_caused_it(autojump_clock: object) 
     assert len(readers.values) == CALLS_INFLIGHT_MAX + 7
 
 
-async def test_a_key_that_is_no_bytes_fails_its_own_get_alone(autojump_clock: object) -> None:
+async def test_non_bytes_key_fails_only_its_own_get(autojump_clock: object) -> None:
     async with trio.open_nursery() as nursery:
         readers = Readers(Node(), nursery)
         await readers.start(*names(CALLS_INFLIGHT_MAX), b"carrier", "text", b"other")
     assert list(readers.errors) == ["text"] and isinstance(readers.errors["text"], TypeError)
 
 
-async def test_a_carrier_without_time_left_takes_none_from_the_others(autojump_clock: object) -> None:
+async def test_timeout_of_the_batch_sender_does_not_fail_the_other_gets(autojump_clock: object) -> None:
     node = Node()
     async with trio.open_nursery() as nursery:
         readers = Readers(node, nursery)
@@ -164,7 +164,7 @@ async def test_a_carrier_without_time_left_takes_none_from_the_others(autojump_c
     assert b"long" in readers.values
 
 
-async def test_whoever_is_cancelled_leaves_nobody_waiting(autojump_clock: object) -> None:
+async def test_cancelled_gets_do_not_strand_other_waiters(autojump_clock: object) -> None:
     node = Node()
     async with trio.open_nursery() as nursery:
         readers = Readers(node, nursery)
@@ -175,20 +175,19 @@ async def test_whoever_is_cancelled_leaves_nobody_waiting(autojump_clock: object
                 scopes.append(scope)
                 await readers.read(key)
 
-        for key in names(CALLS_INFLIGHT_MAX + 6):  # carriers, the next carrier, and those it will carry
+        for key in names(CALLS_INFLIGHT_MAX + 6):  # the senders, the next sender, and its batch
             nursery.start_soon(cancellable, key)
             await trio.testing.wait_all_tasks_blocked()
         await readers.start(*names(10, "stays"))
         for scope in scopes[::2]:
             scope.cancel()
-        await trio.sleep(1.2 * CALL_S)  # one of them carries the others now
+        await trio.sleep(1.2 * CALL_S)  # one of them is now sending the others' batch
         for scope in scopes:
             scope.cancel()
     assert len([key for key in readers.values if key.startswith(b"stays")]) == 10
     assert not readers.errors
     began = trio.current_time()
-    assert (
-        await readers.gather.get(b"again", LINEARIZABLE, None) is not None
-    )  # no call is thought to be on its way
+    # No request is still counted as in flight.
+    assert await readers.gather.get(b"again", LINEARIZABLE, None) is not None
     assert trio.current_time() - began == pytest.approx(CALL_S)
     assert [(lane.calls, list(lane.waiting)) for lane in readers.gather._lanes.values()] == [(0, []), (0, [])]

@@ -1,4 +1,4 @@
-"""What one client asks of three real nodes may take long. It moves no leader, and others are served."""
+"""An expensive offer on three real nodes causes no leader change, and other clients are still served."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def ballots(cluster: LocalCluster) -> set[str]:
     return {view.said.ballot if view.said else view.why for view in cluster.status(timeout_s=10)}
 
 
-def test_an_offer_that_takes_long_deposes_no_leader(cluster: LocalCluster) -> None:
+def test_expensive_offer_causes_no_leader_change(cluster: LocalCluster) -> None:
     async def main() -> None:
         async with connect(cluster.endpoints) as journal, connect(cluster.endpoints) as other:
             for first in range(0, len(KEYS), 500):

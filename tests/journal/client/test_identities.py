@@ -1,4 +1,4 @@
-"""Programs with an identity: what they make is theirs, and a node that sends them on loses them nothing."""
+"""Clients with a TLS identity: ownership of commits and leases, GOAWAY handling, and settings."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.support.journal.direct_port import listener_of
 
 
 @pytest.mark.slow
-def test_what_a_program_makes_is_its_identitys(tmp_path, monkeypatch):
+def test_commits_and_leases_are_owned_by_the_clients_identity(tmp_path, monkeypatch):
     authority = Authority.new(CLUSTER)
     node = made(tmp_path / "node", authority, "node", "1")
     agent = made(tmp_path / "agent", authority)
@@ -69,43 +69,43 @@ def test_what_a_program_makes_is_its_identitys(tmp_path, monkeypatch):
     run()
 
 
-def test_a_node_that_sends_its_clients_on_loses_and_doubles_nothing(tmp_path):
+def test_repeated_goaway_neither_loses_nor_duplicates_offers(tmp_path):
     authority = Authority.new(CLUSTER)
     node = made(tmp_path / "node", authority, "node", "1")
     agent = made(tmp_path / "agent", authority)
-    writers, each = 10, 40
+    writers, per_writer = 10, 40
 
     @guest
     async def run():
         async with served(access=Access(node, Tls.REQUIRE)) as here:
             endpoint = here.endpoint
             listener = listener_of(here.server)
-            sent_on = 0
+            goaways = 0
 
-            async def send_on():
-                nonlocal sent_on
+            async def send_goaways():
+                nonlocal goaways
                 while True:
                     await trio.sleep(0.01)
                     for connection in list(listener._connections):
                         if connection._last_stream > 3:
-                            sent_on += 1
+                            goaways += 1
                             last = connection._last_stream
                             connection._write(frames.goaway(last, frames.Code.NO_ERROR, "a new certificate"))
 
             async with connect(endpoint, identity=agent) as journal, trio.open_nursery() as nursery:
-                nursery.start_soon(send_on)
+                nursery.start_soon(send_goaways)
 
                 async def write(writer):
-                    for number in range(each):
+                    for number in range(per_writer):
                         key = b"%d/%d" % (writer, number)
                         await journal.offer(Offer((Put(key, b""),)))
 
                 async with trio.open_nursery() as writing:
                     for writer in range(writers):
                         writing.start_soon(write, writer)
-                assert sent_on > 3
+                assert goaways > 3
                 reply = await journal.scan(b"", b"")
-                assert len(reply.items) == writers * each == reply.revision
+                assert len(reply.items) == writers * per_writer == reply.revision
                 assert {record.version for _key, record in reply.items} == {1}
                 nursery.cancel_scope.cancel()
 

@@ -1,8 +1,8 @@
-"""The client is cancelled, or paused, at every step of its tasks: each guarantee holds all the same.
+"""The client's guarantees hold if it is cancelled or paused at any scheduling step of its tasks.
 
-A scenario runs on virtual time, from a seed (``SEED``), once for every step of its tasks. Before that step
-either the call that the program waits for is cancelled, or the clock jumps as it does for a stopped process.
-The nodes are passive, so only the client stands still.
+A scenario runs on virtual time, from a seed (``SEED``), once for every step of its tasks. Before that step,
+either the application's current call is cancelled, or the clock jumps as it does for a stopped process.
+The fake nodes are passive, so only the client is paused.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from .fake import FakeCluster, FakeConnection, Fate, client
 SEED = int(os.environ.get("SEED") or 1)
 TTL_S = 9.0
 CANCEL, SHORT, LONG = 0.0, 0.6 * TTL_S, 60.0
-"""A short pause outlasts a tail's silence and a try's timeout, but no lease; a long one outlasts all."""
+"""A short pause exceeds the tail and attempt timeouts but not the lease TTL; a long one exceeds all."""
 
 
 class Harm(trio.abc.Instrument):
@@ -45,21 +45,21 @@ class Harm(trio.abc.Instrument):
             trio.lowlevel.current_clock().jump(self.pause_s)
 
     def call(self):
-        """Return the scope for something that the program does."""
+        """Return a cancel scope for one application call."""
         if self.pause_s:
             return trio.CancelScope()
         self.scope = trio.CancelScope()
         return self.scope
 
     async def again(self, function, *arguments):
-        """Return the result of a call that is made again when it was cancelled."""
+        """Call ``function``, retrying whenever it is cancelled, and return its result."""
         while True:
             with self.call():
                 return await function(*arguments)
 
 
 class Nodes(FakeCluster):
-    """Their leases expire, and others write to them."""
+    """A fake cluster with lease expiry and writes by another client."""
 
     def __init__(self):
         super().__init__()
@@ -107,7 +107,7 @@ class Expiring(FakeConnection):
     async def lease_keep_alive(self, lease):
         ttl_ms = await super().lease_keep_alive(lease)
         self._cluster.ends_at[lease] = trio.current_time() + TTL_S
-        await trio.sleep(0.001)  # the response's way
+        await trio.sleep(0.001)  # the response's latency
         return ttl_ms
 
 
@@ -166,32 +166,32 @@ async def tail_with_snapshots(nodes, journal, harm):
 
 
 async def offers(nodes, journal, harm):
-    """Each is committed at most once, and its caller is told the truth. A cancellation harms no other."""
+    """Each offer commits at most once, its reported outcome is true, and cancelling it affects no other."""
     nodes.faults.script = [Fate.WELL, Fate.REPLY_LOST, Fate.REQUEST_LOST]
-    told = {}
+    outcomes = {}
 
     async def put(key, scope):
         with scope:
             try:
-                told[key] = await journal.put(key, b"")
+                outcomes[key] = await journal.put(key, b"")
             except OfferUnknown as unknown:
-                told[key] = await journal.outcome(unknown.id)
+                outcomes[key] = await journal.outcome(unknown.id)
             except Unavailable:
-                told[key] = None
+                outcomes[key] = None
 
     for round_ in range(2):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(put, b"%d cancelled" % round_, harm.call())
             nursery.start_soon(put, b"%d beside" % round_, trio.CancelScope())
-        assert harm.pause_s == LONG or told[b"%d beside" % round_]
+        assert harm.pause_s == LONG or outcomes[b"%d beside" % round_]
     await trio.sleep(5)
     assert journal._submitter.acked == 5, "every offer is settled"
     assert set(nodes.journal.applied.values()) <= {1}
-    assert told == {key: nodes.journal.modified(key) or None for key in told}
+    assert outcomes == {key: nodes.journal.modified(key) or None for key in outcomes}
 
 
 async def lease(nodes, journal, harm):
-    """It is alive while it is sure, outlives a short pause, and its keys go with its block."""
+    """A lease is alive while it is sure, survives a short pause, and is revoked when its block ends."""
     held = None
     with harm.call(), suppress(*(LeaseLost, OfferUnknown, Unavailable) if harm.pause_s == LONG else ()):
         async with journal.lease(TTL_S) as held:
@@ -206,7 +206,7 @@ async def lease(nodes, journal, harm):
 
 
 async def lock(nodes, journal, harm):
-    """Whoever is sure of it holds it; who lost it is told; who gave up is in nobody's way."""
+    """A sure holder really has the lock, a loss is raised, and a cancelled waiter leaves no key behind."""
 
     async def work(scope):
         with scope, suppress(*(LeaseLost, OfferUnknown, Unavailable) if harm.pause_s == LONG else ()):
@@ -245,13 +245,13 @@ async def feed(nodes, journal, harm):
     nodes.commit(*clusters([[1]])[0][0])
     nodes.nursery.start_soon(nodes.write, clusters([[2], [3, 4], [5]]))
     async with follow(journal) as followed:
-        told = []
-        followed.listener = lambda commit: told.append(commit.revision)
+        notified = []
+        followed.listener = lambda commit: notified.append(commit.revision)
         began = followed.state.revision
         for revision in range(1, 6):
             state = await harm.again(followed.reached, revision)
             assert len(state.clusters) == state.revision >= revision
-        assert told == list(range(began + 1, 6))
+        assert notified == list(range(began + 1, 6))
 
 
 async def shared_feed(nodes, journal, harm):
@@ -306,7 +306,7 @@ def run(scenario, step, pause_s):
     "pause_s", in_ci(1, [CANCEL, SHORT, LONG]), ids=["cancel", "short pause", "long pause"]
 )
 @pytest.mark.parametrize("scenario", SCENARIOS)
-def test_at_every_step(scenario, pause_s):
+def test_guarantees_hold_when_interrupted_at_every_step(scenario, pause_s):
     steps = next(step for step in itertools.count() if not run(scenario, step, pause_s))
     assert steps > 20
 
@@ -315,7 +315,7 @@ def test_at_every_step(scenario, pause_s):
 async def test_a_lease_is_renewed_at_once_after_a_pause_that_it_has_survived(
     autojump_clock, monkeypatch, late
 ):
-    """The pause comes between a response and the client's reading it."""
+    """The process pauses after a response arrives, and before the client reads it."""
     call = getattr(Expiring, late)
 
     async def pausing(*arguments):
@@ -329,7 +329,9 @@ async def test_a_lease_is_renewed_at_once_after_a_pause_that_it_has_survived(
         await trio.sleep(3 * TTL_S)
 
 
-async def test_a_lease_that_expires_before_its_place_is_taken_is_lost(autojump_clock, monkeypatch):
+async def test_recipe_raises_lease_lost_if_the_lease_expires_before_it_joins_the_line(
+    autojump_clock, monkeypatch
+):
     async def never(_lease, _cancel_on_loss):
         nodes.journal.leases.clear()
 
@@ -341,7 +343,7 @@ async def test_a_lease_that_expires_before_its_place_is_taken_is_lost(autojump_c
                     raise AssertionError
 
 
-async def test_a_holder_that_never_waits_is_told_at_the_end_that_it_was_paused(autojump_clock):
+async def test_paused_holder_that_never_awaits_gets_lease_lost_on_exit(autojump_clock):
     async with client(nodes := Nodes()) as journal:
         with pytest.raises(LeaseLost, match="no node renewed it"):
             async with recipes.lock(journal, b"job", ttl_s=TTL_S):

@@ -1,4 +1,4 @@
-"""A client that outlives the nodes it was given: it learns who came after them."""
+"""Member discovery: a client keeps working after all of its configured nodes are replaced."""
 
 from __future__ import annotations
 
@@ -23,8 +23,7 @@ WITHIN_S = 20.0
 
 @asynccontextmanager
 async def exchanged() -> AsyncIterator[tuple[Cluster, Journal]]:
-    """Three nodes and a client of them; they grow to five, and then two further ones take the place of the
-    original three, which are gone for good."""
+    """Start three nodes and a client, then add three new nodes, and remove and kill the original three."""
     async with running(3) as cluster:
         connector = LocalConnector(ByEndpoint(cluster))
         config = ClientConfig(timeout_s=WITHIN_S, members_interval_s=5.0)
@@ -48,7 +47,9 @@ async def exchanged() -> AsyncIterator[tuple[Cluster, Journal]]:
 
 
 @pytest.mark.slow
-async def test_it_goes_on_when_all_that_it_was_given_are_gone(autojump_clock: MockClock) -> None:
+async def test_client_keeps_working_after_all_configured_nodes_are_replaced(
+    autojump_clock: MockClock,
+) -> None:
     async with exchanged() as (cluster, journal):
         assert set(cluster.nodes) == {4, 5, 6}
         await journal.put(b"after", b"2")
@@ -61,18 +62,18 @@ async def test_it_goes_on_when_all_that_it_was_given_are_gone(autojump_clock: Mo
 
 
 @pytest.mark.long
-async def test_planted_a_client_that_does_not_learn_is_lost(
+async def test_planted_client_without_member_discovery_becomes_unavailable(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Router, "learn_members", lambda *_arguments: None)
     async with exchanged() as (_cluster, journal):
-        journal._router._confirmed = False  # nor was it redirected
+        journal._router._confirmed = False  # also discard the leader learned from redirects
         journal._router._leader = endpoint_of(1)
         with pytest.raises(Unavailable):
             await journal.get(b"before")
 
 
-async def test_an_older_list_of_members_is_not_believed() -> None:
+async def test_stale_member_list_is_ignored() -> None:
     import random
 
     router = Router(["a:1", "b:2"], LocalConnector({}), ClientConfig(), random.Random(1))

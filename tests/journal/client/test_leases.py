@@ -1,4 +1,4 @@
-"""Leases: kept alive, known to be lost only when they are, and given back."""
+"""Client leases: keep-alives, loss detection without false positives, and revocation."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ async def test_a_lease_is_kept_alive_and_revoked_at_the_end(autojump_clock: obje
     assert not lease.is_lost
 
 
-async def test_a_lease_may_be_left_to_its_own_end(autojump_clock: object) -> None:
+async def test_lease_is_not_revoked_with_revoke_false(autojump_clock: object) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal:
         async with journal.lease(3.0, revoke=False):
@@ -35,7 +35,7 @@ async def test_a_lease_may_be_left_to_its_own_end(autojump_clock: object) -> Non
         assert len(cluster.journal.leases) == 1
 
 
-async def test_a_lost_lease_cancels_the_body_and_says_so(autojump_clock: object) -> None:
+async def test_lease_loss_cancels_the_body_and_raises_lease_lost(autojump_clock: object) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal:
         with pytest.raises(LeaseLost):
@@ -48,14 +48,14 @@ async def test_a_lost_lease_cancels_the_body_and_says_so(autojump_clock: object)
         assert trio.current_time() < 5
 
 
-async def test_a_lost_lease_may_just_be_told(autojump_clock: object) -> None:
+async def test_lease_loss_only_sets_the_event_without_cancel_on_loss(autojump_clock: object) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal, journal.lease(3.0, cancel_on_loss=False) as lease:
         del cluster.journal.leases[lease.id]
         await lease.lost.wait()
 
 
-async def test_who_waits_to_hold_a_lease_surely_is_told_that_it_is_lost(autojump_clock: object) -> None:
+async def test_hold_surely_raises_if_the_lease_is_lost_while_waiting(autojump_clock: object) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal, journal.lease(3.0, cancel_on_loss=False) as lease:
         for node in cluster.nodes.values():
@@ -69,7 +69,7 @@ async def test_who_waits_to_hold_a_lease_surely_is_told_that_it_is_lost(autojump
             await lease.hold_surely()
 
 
-async def test_what_must_not_go_on_in_doubt_is_cancelled_before_the_lease_can_end(
+async def test_hold_surely_cancels_the_body_before_the_lease_can_expire(
     autojump_clock: object,
 ) -> None:
     cluster = FakeCluster()
@@ -86,7 +86,7 @@ async def test_what_must_not_go_on_in_doubt_is_cancelled_before_the_lease_can_en
         assert trio.current_time() <= began + 3 + CLOSE_TIMEOUT_S
 
 
-async def test_a_journal_that_is_away_makes_a_lease_unsure_not_lost(autojump_clock: object) -> None:
+async def test_unreachable_journal_makes_a_lease_unsure_but_not_lost(autojump_clock: object) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal, journal.lease(3.0) as lease:
         for node in cluster.nodes.values():
@@ -112,7 +112,7 @@ async def test_a_lease_outlives_a_change_of_leader(autojump_clock: object) -> No
             assert lease.sure
 
 
-async def test_an_exception_of_the_body_is_the_bodys(autojump_clock: object) -> None:
+async def test_exception_in_the_body_propagates_and_the_lease_is_revoked(autojump_clock: object) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal:
         with pytest.raises(KeyError):
@@ -121,7 +121,7 @@ async def test_an_exception_of_the_body_is_the_bodys(autojump_clock: object) -> 
         assert cluster.journal.leases == {}
 
 
-async def test_leaving_does_not_hang_while_the_journal_is_away(autojump_clock: object) -> None:
+async def test_exit_does_not_hang_while_the_journal_is_unreachable(autojump_clock: object) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal:
         async with journal.lease(3.0):
@@ -130,14 +130,14 @@ async def test_leaving_does_not_hang_while_the_journal_is_away(autojump_clock: o
         assert trio.current_time() < 5
 
 
-async def test_terms_are_checked(autojump_clock: object) -> None:
+async def test_ttl_below_the_minimum_is_rejected(autojump_clock: object) -> None:
     async with client(FakeCluster()) as journal:
         with pytest.raises(InvalidRequest, match="ttl_s"):
             async with journal.lease(0.1):
                 pass
 
 
-async def test_anybodys_lease_can_be_kept_alive(autojump_clock: object) -> None:
+async def test_keep_alive_renews_another_clients_lease(autojump_clock: object) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal:
         cluster.journal.leases[7] = 1500
@@ -147,9 +147,8 @@ async def test_anybodys_lease_can_be_kept_alive(autojump_clock: object) -> None:
             await journal.keep_alive(8)
 
 
-async def test_offers_that_wait_for_a_slow_disk_keep_no_lease_from_being_kept(autojump_clock: object) -> None:
-    """Found by the simulator: an offer that was not answered was taken for a search for the leader, and the
-    keep-alives waited until it had timed out."""
+async def test_offers_stalled_on_a_slow_disk_do_not_block_keep_alives(autojump_clock: object) -> None:
+    """A stalled offer counts as the probe for the leader. Keep-alives must not wait until it times out."""
     cluster = FakeCluster()
     async with client(cluster) as journal, journal.lease(1.0) as lease, trio.open_nursery() as nursery:
         for node in cluster.nodes.values():
@@ -166,9 +165,9 @@ async def test_offers_that_wait_for_a_slow_disk_keep_no_lease_from_being_kept(au
             assert lease.sure, trio.current_time()
 
 
-async def test_a_lease_is_kept_alive_though_its_grant_is_not_answered_yet(autojump_clock: object) -> None:
-    """Found by the simulator: an offer that travelled with the grant waited for a slow disk, the verdicts
-    came together, and when they came the lease had expired."""
+async def test_lease_is_kept_alive_while_its_grant_awaits_a_verdict(autojump_clock: object) -> None:
+    """The grant's verdict may be delayed beyond the TTL by another offer in the same message that waits for
+    a slow disk."""
     cluster = FakeCluster()
     for node in cluster.nodes.values():
         node.answers_after_s = 4.0
@@ -179,7 +178,7 @@ async def test_a_lease_is_kept_alive_though_its_grant_is_not_answered_yet(autoju
         assert lease.sure
 
 
-async def test_a_lease_is_not_sure_once_a_faster_clock_may_have_ended_it(autojump_clock: object) -> None:
+async def test_sure_period_allows_for_a_leader_clock_ten_percent_faster(autojump_clock: object) -> None:
     async with client(FakeCluster()) as journal, journal.lease(11.0) as lease:
         for _ in range(100):  # after the grant, and after renewals
             assert lease.sure and (lease.sure_until - trio.current_time()) * 1.1 <= lease.ttl_s

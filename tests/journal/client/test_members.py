@@ -1,4 +1,4 @@
-"""A client changes the members: it finds the leader, waits for its turn, and knows when it is done."""
+"""Membership changes through the client: leader discovery, retries, and reporting of the outcome."""
 
 from __future__ import annotations
 
@@ -30,13 +30,13 @@ async def client(cluster: Cluster) -> AsyncIterator[Journal]:
         yield journal
 
 
-async def test_members_come_and_go_and_the_leader_too(autojump_clock: MockClock) -> None:
+async def test_add_and_promote_a_learner_then_remove_the_leader(autojump_clock: MockClock) -> None:
     async with running(3) as cluster, client(cluster) as journal:
         await cluster.join(4)
         added = await journal.change_members(AddLearner(NodeId(4), endpoint_of(4)))
         assert [member for member in added if not member.voter] == [(4, endpoint_of(4), False)]
         await cluster.until(lambda: cluster.nodes[4].status().leader)
-        # One after the other without a pause: each waits until the one before rules.
+        # No pause between the changes: each waits until the previous one has taken effect.
         await journal.change_members(Promote(NodeId(4)))
         leader = (await cluster.leader()).config.node
         after = await journal.change_members(Remove(leader))
@@ -47,7 +47,7 @@ async def test_members_come_and_go_and_the_leader_too(autojump_clock: MockClock)
                 await trio.sleep(0.1)
 
 
-async def test_refusals_come_at_once(autojump_clock: MockClock) -> None:
+async def test_unsafe_and_invalid_changes_are_refused_immediately(autojump_clock: MockClock) -> None:
     async with running(3) as cluster, client(cluster) as journal:
         leader = await cluster.leader()
         down, up = (node for node in (1, 2, 3) if node != leader.config.node)
@@ -65,21 +65,21 @@ async def test_refusals_come_at_once(autojump_clock: MockClock) -> None:
         assert trio.current_time() - began < 5
 
 
-async def test_a_learner_is_waited_for_until_it_has_caught_up_or_not_at_all(
+async def test_promote_waits_for_the_learner_to_catch_up_within_its_timeout(
     autojump_clock: MockClock,
 ) -> None:
     async with running(3) as cluster, client(cluster) as journal:
         await journal.change_members(AddLearner(NodeId(4), endpoint_of(4)))
-        said: list[str] = []
+        progress: list[str] = []
         began = trio.current_time()
         with pytest.raises(ChangeRefused):
-            await promote(journal, 4, endpoint_of(4), 0, said.append)
-        assert not said and trio.current_time() - began < 5
+            await promote(journal, 4, endpoint_of(4), 0, progress.append)
+        assert not progress and trio.current_time() - began < 5
         with pytest.raises(NotCaughtUp, match="within 3 s"):
-            await promote(journal, 4, endpoint_of(4), 3, said.append)
-        assert "is it running?" in said[-1]
+            await promote(journal, 4, endpoint_of(4), 3, progress.append)
+        assert "is it running?" in progress[-1]
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(promote, journal, 4, endpoint_of(4), 60, said.append)
+            nursery.start_soon(promote, journal, 4, endpoint_of(4), 60, progress.append)
             await trio.sleep(2)
             await cluster.join(4)
         leader = await cluster.leader()
@@ -130,7 +130,7 @@ async def test_a_deposed_leader_names_the_slot_of_its_change(autojump_clock: Moc
         assert isinstance(results[0], Unfinished) and results[0].slot == leader.space.applied + 1
 
 
-async def test_a_change_whose_answer_was_lost_is_found_to_be_made(
+async def test_change_with_a_lost_response_is_confirmed_from_the_member_list(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lost: list[MemberChange] = []
@@ -152,7 +152,7 @@ async def test_a_change_whose_answer_was_lost_is_found_to_be_made(
             await journal.change_members(change)
 
 
-async def test_without_a_leader_it_says_so(autojump_clock: MockClock) -> None:
+async def test_member_calls_time_out_without_a_leader(autojump_clock: MockClock) -> None:
     async with running(3) as cluster, client(cluster) as journal:
         await cluster.leader()
         for number in (1, 2):
@@ -164,7 +164,7 @@ async def test_without_a_leader_it_says_so(autojump_clock: MockClock) -> None:
             await journal.change_members(Remove(NodeId(1)), timeout_s=4)
 
 
-def test_what_is_made() -> None:
+def test_member_list_shows_whether_a_change_was_applied() -> None:
     members = (NodeMember(NodeId(1), "a:1", True), NodeMember(NodeId(2), "b:1", False))
     assert is_made(AddLearner(NodeId(2), "b:1"), members)
     assert not is_made(AddLearner(NodeId(2), "c:1"), members)
@@ -178,7 +178,7 @@ def test_what_is_made() -> None:
 
 
 @pytest.mark.parametrize("failure", [NotSent, Unavailable])
-async def test_a_closed_client_says_not_sent_only_if_nothing_was(failure: type[Unavailable]) -> None:
+async def test_closed_client_raises_not_sent_only_if_no_attempt_was_sent(failure: type[Unavailable]) -> None:
     router = Mock(config=ClientConfig(), closed=True, at_leader=AsyncMock(side_effect=failure("closed")))
     with pytest.raises(Unavailable) as raised:
         await change_members(router, Remove(NodeId(1)), None)

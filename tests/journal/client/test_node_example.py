@@ -1,4 +1,4 @@
-"""The example client in Node, while a leader is killed: what it wrote is there exactly once."""
+"""The Node.js example client commits each offer exactly once, even if the leader is killed."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ FOLDER = ROOT / "scripts" / "examples" / "node"
 @pytest.fixture
 def example(processes: LocalCluster) -> Iterator[subprocess.Popen[str]]:
     assert shutil.which("node") and (FOLDER / "node_modules").exists(), "`make setup-tests` installs both"
-    # It begins at the first. A follower would forward its offers, and itself send them again to a new leader.
+    # It starts at the first endpoint, so put the leader there: a forwarding follower would do the retries.
     leader = processes.endpoint(processes.leader())
     endpoints = sorted(processes.endpoints, key=lambda endpoint: endpoint != leader)
     command = ["node", str(FOLDER / "exactly_once.js"), ",".join(endpoints)]
@@ -42,7 +42,7 @@ def example(processes: LocalCluster) -> Iterator[subprocess.Popen[str]]:
 
 
 def accepted(example: subprocess.Popen[str]) -> int:
-    """Wait until the example says how far it is."""
+    """Read the example's next progress line, and return its count of accepted offers."""
     assert example.stdout is not None and example.stderr is not None
     line = example.stdout.readline()
     assert line, example.stderr.read()
@@ -61,35 +61,35 @@ def test_no_offer_is_lost_or_doubled_when_the_leader_is_killed(
         while accepted(example) < before + 300:
             pass
         example.send_signal(signal.SIGINT)
-        said, errors = example.communicate(timeout=60)
+        output, errors = example.communicate(timeout=60)
     finally:
         processes.start_node(leader)
         processes.wait_ready(30.0)
-    assert (example.returncode, errors) == (0, ""), said
-    assert "each exactly once: true" in said
-    resent = int(said.splitlines()[-1].split()[6])
+    assert (example.returncode, errors) == (0, ""), output
+    assert "each exactly once: true" in output
+    resent = int(output.splitlines()[-1].split()[6])
     assert resent > 0, "the leader was killed under its hands"
 
 
-def test_its_page_names_it_and_links_to_what_exists() -> None:
+def test_tutorial_links_to_the_example_and_all_link_targets_exist() -> None:
     page = ROOT / "docs/tutorials/any-language.md"
     targets = {(page.parent / target).resolve() for target in re.findall(r"\]\(([^)#]+)\)", page.read_text())}
     assert set(FOLDER.glob("*.js")) <= targets
     assert [target for target in targets if not target.exists()] == []
 
 
-def test_it_is_short() -> None:
+def test_example_is_short() -> None:
     for path in FOLDER.glob("*.js"):
         assert len(path.read_text().splitlines()) <= 270, path.name
 
 
-def test_its_packages_are_pinned_by_hash_and_come_from_wherever_npm_is_told() -> None:
+def test_lock_file_pins_hashes_and_names_no_registry() -> None:
     lock = (FOLDER / "package-lock.json").read_text()
     assert lock.count('"integrity"') == lock.count('"node_modules/')
     assert "://" not in lock
 
 
-def test_with_an_identity_it_speaks_tls_and_offers_in_its_name(tmp_path: Path) -> None:
+def test_example_with_an_identity_uses_tls_and_owns_its_commits(tmp_path: Path) -> None:
     authority = Authority.new(CLUSTER)
     node = made(tmp_path / "node", authority, "node", "1")
     made(tmp_path / "ci", authority, "operator", "ci")

@@ -1,4 +1,4 @@
-"""The client without trio, opened, interrupted, closed and forgotten as in a notebook."""
+"""The synchronous client as used in a notebook: opened without ``with``, interrupted, or never closed."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def test_a_client_is_opened_and_closed_without_a_block(cluster: FakeCluster) -> 
     journal.close()
 
 
-def test_a_client_that_is_forgotten_ends(cluster: FakeCluster) -> None:
+def test_unreferenced_client_stops_its_thread(cluster: FakeCluster) -> None:
     journal = connect(cluster.endpoints, connector=cluster)
     with journal.tail(0) as tail:
         journal.put(b"a", b"1")
@@ -61,7 +61,7 @@ def test_a_client_that_is_forgotten_ends(cluster: FakeCluster) -> None:
 
 
 @pytest.mark.slow
-def test_an_interpreter_that_forgot_its_clients_ends_quietly(processes: LocalCluster) -> None:
+def test_interpreter_exits_cleanly_with_unclosed_clients(processes: LocalCluster) -> None:
     program = """if True:
         import sys
         from journal.sync import connect
@@ -78,8 +78,8 @@ def test_an_interpreter_that_forgot_its_clients_ends_quietly(processes: LocalClu
         assert journal.get(b"notebook/held") is None, "its lease was given back"
 
 
-def test_what_is_interrupted_here_is_cancelled_there(journal: SyncJournal) -> None:
-    """Else a cell of a notebook that was interrupted would go on, and take what the next one waits for."""
+def test_keyboard_interrupt_cancels_the_wait_in_the_client_thread(journal: SyncJournal) -> None:
+    """Otherwise an interrupted notebook cell would keep reading, and consume the next cell's message."""
     main = threading.main_thread().ident
     assert main is not None
 

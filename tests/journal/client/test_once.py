@@ -1,4 +1,4 @@
-"""A client for one question or offer: against nodes that answer, refuse, fall silent or are not there."""
+"""The one-shot client ``Once``, against nodes that respond, refuse, hang or are down."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def put(key: bytes, value: bytes = b"x", *, expect: int | None = None) -> Offer:
 
 
 def test_offers_and_reads_at_any_node(cluster: LocalCluster) -> None:
-    """A follower names the leader, which is asked next."""
+    """A follower redirects to the leader, which is tried next."""
     revisions = []
     for endpoint in cluster.endpoints:
         client = Once([endpoint], cluster=cluster.cluster_id)
@@ -66,7 +66,7 @@ def test_offers_and_reads_at_any_node(cluster: LocalCluster) -> None:
     assert revisions == sorted(set(revisions))
 
 
-def test_refusals_are_told_at_once(cluster: LocalCluster) -> None:
+def test_rejections_and_errors_are_reported_immediately(cluster: LocalCluster) -> None:
     client = Once(cluster.endpoints)
     first = client.offer(put(b"b", expect=0))
     rejected = client.offer(put(b"b", expect=0))
@@ -80,7 +80,7 @@ def test_refusals_are_told_at_once(cluster: LocalCluster) -> None:
     assert isinstance(refused, WrongCluster)
 
 
-def test_a_killed_leader_is_waited_out(cluster: LocalCluster) -> None:
+def test_calls_are_retried_through_a_leader_failover(cluster: LocalCluster) -> None:
     leader = cluster.leader()
     assert leader is not None
     cluster.kill(f"node-{leader}")
@@ -89,8 +89,8 @@ def test_a_killed_leader_is_waited_out(cluster: LocalCluster) -> None:
         assert isinstance(client.offer(put(b"c", b"survived")), int)
         [record] = client.get_many([b"c"]).records
         assert record is not None and (record.value, record.version) == (b"survived", 1)
-        said = statuses(cluster.endpoints, cluster.cluster_id, 30)
-        assert sum(isinstance(one, str) and "refused" in one for one in said.values()) == 1
+        by_endpoint = statuses(cluster.endpoints, cluster.cluster_id, 30)
+        assert sum(isinstance(status, str) and "refused" in status for status in by_endpoint.values()) == 1
     finally:
         cluster.start()
         cluster.wait_ready(READY_S)
@@ -98,7 +98,7 @@ def test_a_killed_leader_is_waited_out(cluster: LocalCluster) -> None:
 
 @contextmanager
 def between(there: str, harm: Callable[[int, bytes], bytes | None]) -> Iterator[str]:
-    """A way to a node that lets ``harm`` change what comes back, of each connection; None ends it."""
+    """Run a TCP proxy to a node. ``harm`` may alter each connection's responses, or close it with None."""
     host, _, port = there.rpartition(":")
     with socket.create_server(("127.0.0.1", 0)) as server:
         server.settimeout(30)
@@ -136,24 +136,24 @@ def pump(source: socket.socket, to: socket.socket) -> None:
 
 
 def has_message(data: bytes) -> bool:
-    """Whether there is a DATA frame among HTTP/2's frames."""
-    at = 0
-    while at + 9 <= len(data):
-        length = int.from_bytes(data[at : at + 3], "big")
-        if length and data[at + 3] == 0:
+    """Return whether these HTTP/2 frames include a non-empty DATA frame."""
+    offset = 0
+    while offset + 9 <= len(data):
+        length = int.from_bytes(data[offset : offset + 3], "big")
+        if length and data[offset + 3] == 0:
             return True
-        at += 9 + length
+        offset += 9 + length
     return False
 
 
 def test_an_offer_whose_answer_is_lost_is_committed_once(cluster: LocalCluster) -> None:
-    """Its conditions hold only once: a second offer in the place of the first would be rejected."""
+    """Its condition holds only once, so a retry under a new id would be rejected."""
     leader = cluster.leader()
     assert leader is not None
     lost: list[int] = []
 
     def lose_first_verdict(number: int, data: bytes) -> bytes | None:
-        # The first connection asks for the present revision, the second one brings the offer.
+        # The first connection reads the current revision; the second carries the offer.
         if number == 2 and has_message(data):
             lost.append(number)
             return None
@@ -167,7 +167,7 @@ def test_an_offer_whose_answer_is_lost_is_committed_once(cluster: LocalCluster) 
     assert record is not None and (record.mod, record.version) == (revision, 1)
 
 
-def test_what_never_answers_ends_in_time(cluster: LocalCluster) -> None:
+def test_calls_time_out_if_no_node_responds(cluster: LocalCluster) -> None:
     nobody = Once(["127.0.0.1:1"], timeout_s=0.2)
     with pytest.raises(Unavailable, match=r"no answer within 0.2 s; .*127.0.0.1:1: Connection refused"):
         nobody.get_many([b"a"])
@@ -184,7 +184,7 @@ def test_what_never_answers_ends_in_time(cluster: LocalCluster) -> None:
     assert isinstance(unknown, OfferUnknown) and isinstance(unknown, JournalError)
 
 
-def test_what_answers_there_may_be_no_node() -> None:
+def test_status_reports_an_endpoint_that_speaks_only_http1() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
 
         def serve() -> None:

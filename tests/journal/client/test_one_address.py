@@ -1,4 +1,4 @@
-"""A client that reaches one address, and perhaps no node by its own."""
+"""A client behind a load balancer, which may be unable to reach any node directly."""
 
 from contextlib import asynccontextmanager
 from functools import partial
@@ -25,7 +25,7 @@ BALANCER = "balancer:7401"
 
 
 class Silent:
-    """An address behind a firewall that drops."""
+    """A connection to an address behind a firewall that drops packets."""
 
     def __getattr__(self, _name):
         return self._wait
@@ -70,7 +70,7 @@ async def behind_balancer(*, at_leader=False):
             yield cluster, routes, journal
 
 
-async def test_no_call_waits_for_a_leader_that_is_out_of_reach(autojump_clock):
+async def test_calls_are_forwarded_without_delay_if_the_leader_is_unreachable(autojump_clock):
     async with behind_balancer() as (cluster, _routes, journal):
         leader = cluster.leader_now().config.node
         for _ in range(30):
@@ -84,7 +84,7 @@ async def test_no_call_waits_for_a_leader_that_is_out_of_reach(autojump_clock):
 
 
 @pytest.mark.parametrize("at_leader", [long(False), True])
-async def test_a_short_lease_outlasts_a_handover_and_the_death_of_a_node(autojump_clock, at_leader):
+async def test_short_lease_survives_a_leadership_transfer_and_a_node_crash(autojump_clock, at_leader):
     async with behind_balancer(at_leader=at_leader) as (cluster, routes, journal), journal.lease(3) as lease:
         await lease.hold_surely()
         await trio.sleep(5)
@@ -100,7 +100,7 @@ async def test_a_short_lease_outlasts_a_handover_and_the_death_of_a_node(autojum
             await journal.put(b"a", b"1", lease=lease.id)
 
 
-async def test_it_moves_to_the_leader_once_that_can_be_reached_and_back_when_not(autojump_clock):
+async def test_client_uses_the_leader_directly_only_while_it_is_reachable(autojump_clock):
     async def forwards():
         await journal.put(b"a", b"1")
         before = follower.counters.calls_forwarded
@@ -145,7 +145,7 @@ class Sticky(Routes):
 
 @asynccontextmanager
 async def stuck_at_follower(**settings):
-    """The client's first connection leads to the node that is yielded, and further ones to another."""
+    """Route the client's first connection to the yielded follower, and later ones to another node."""
     async with running(3, **settings) as cluster:
         routes = Sticky(cluster, first := (await cluster.leader()).config.node % 3 + 1)
         async with connect([BALANCER], connector=routes) as journal:
@@ -156,7 +156,7 @@ async def stuck_at_follower(**settings):
 
 
 @pytest.mark.parametrize(("is_unplugged", "seconds"), [(True, 25), long(False, 60), long(True, 60)])
-async def test_it_leaves_a_bad_node_that_its_connection_to_the_balancer_leads_to(
+async def test_client_reconnects_through_the_balancer_to_leave_a_bad_node(
     autojump_clock, is_unplugged, seconds
 ):
     async with stuck_at_follower() as (cluster, routes, journal, bad), journal.lease(10) as lease:
@@ -169,7 +169,7 @@ async def test_it_leaves_a_bad_node_that_its_connection_to_the_balancer_leads_to
         assert routes.made in (2, 3) and len(routes.opened) == 1  # a late renewal opens a spare
 
 
-async def test_it_leaves_a_node_that_is_cut_off_before_its_first_call(autojump_clock):
+async def test_client_leaves_a_node_that_was_partitioned_before_its_first_call(autojump_clock):
     async with stuck_at_follower() as (cluster, _routes, journal, bad):
         cluster.isolate(cluster.nodes[bad])
         await trio.sleep(5)
@@ -177,7 +177,7 @@ async def test_it_leaves_a_node_that_is_cut_off_before_its_first_call(autojump_c
 
 
 @pytest.mark.parametrize("reads", [False, True])
-async def test_it_leaves_a_node_whose_disk_is_full(autojump_clock, reads):
+async def test_client_leaves_a_node_whose_disk_is_full(autojump_clock, reads):
     async with stuck_at_follower(limits=SMALL) as (cluster, _routes, journal, full):
         await journal.put(b"a", b"1")
         await trio.sleep(5)
@@ -189,7 +189,7 @@ async def test_it_leaves_a_node_whose_disk_is_full(autojump_clock, reads):
         assert health(methods.JOURNAL) != health("")
 
 
-async def test_it_does_not_storm_the_balancer_while_no_node_can_help(autojump_clock):
+async def test_reconnects_to_the_balancer_are_rate_limited_while_all_nodes_are_down(autojump_clock):
     async with stuck_at_follower() as (cluster, routes, journal, _first):
         await journal.put(b"a", b"1")
         for node in list(cluster.nodes):
@@ -203,7 +203,7 @@ async def test_it_does_not_storm_the_balancer_while_no_node_can_help(autojump_cl
 
 
 @pytest.mark.parametrize("recipe", ["take", "semaphore"])
-async def test_single_tries_at_once_get_all_that_is_free(autojump_clock, recipe):
+async def test_concurrent_nonblocking_attempts_claim_everything_that_is_free(autojump_clock, recipe):
     async def try_once():
         began = trio.current_time()
         try:
@@ -223,7 +223,7 @@ async def test_single_tries_at_once_get_all_that_is_free(autojump_clock, recipe)
     assert sorted(outcomes) == ["held"] * 3 + ["refused"] * 2
 
 
-async def test_a_key_that_is_no_bytes_is_refused_and_the_client_lives_on(autojump_clock):
+async def test_non_bytes_key_is_rejected_and_the_client_stays_usable(autojump_clock):
     async with behind_balancer() as (_cluster, _routes, journal):
         for wrong in (
             journal.tail(0, ["a"]),
@@ -237,7 +237,7 @@ async def test_a_key_that_is_no_bytes_is_refused_and_the_client_lives_on(autojum
         assert await journal.put(b"a", b"1")
 
 
-async def test_a_word_for_a_consistency_and_a_bare_mutation_are_refused(autojump_clock):
+async def test_string_consistency_and_bare_mutation_are_rejected(autojump_clock):
     async with behind_balancer() as (_cluster, _routes, journal):
         for read, arguments in ((journal.get, [b"a"]), (journal.scan, [b"a", b"b"]), (journal.revision, [])):
             with pytest.raises(InvalidRequest, match=r"expected LINEARIZABLE, LOCAL .* not 'local'"):
@@ -258,4 +258,4 @@ async def test_a_timeout_of_zero_tries_once(autojump_clock):
             with pytest.raises(recipes.NotInTime):
                 await recipes.wait_for(journal, b"absent", timeout_s=0)
             assert trio.current_time() < began + 1
-            await trio.sleep(30)  # the holders' own watches are no tries
+            await trio.sleep(30)  # the holders' own watches must not inherit the zero timeout

@@ -1,4 +1,4 @@
-"""Another cluster comes to be behind the same addresses: nobody who followed the old one mixes the two."""
+"""Cluster pinning: if another cluster appears at the same addresses, no client mixes the two histories."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from tests.support.journal.timers import timers as timers
 
 
 class Addresses(Mapping[str, Node]):
-    """Whoever is at the addresses now."""
+    """A switchable mapping from endpoints to the nodes that are currently there."""
 
     def __init__(self, there: Cluster) -> None:
         self.there: Mapping[str, Node] = ByEndpoint(there)
@@ -44,7 +44,7 @@ class Addresses(Mapping[str, Node]):
 
 @asynccontextmanager
 async def two(**other: Any) -> AsyncIterator[tuple[Cluster, Cluster, Addresses, Journal]]:
-    """Yield a cluster, another one, where clients find the first, and a client of it."""
+    """Yield two clusters, the address mapping (initially to the first), and a client of the first."""
     async with running(3) as old, running(3, **other) as new:
         addresses = Addresses(old)
         for cluster in (old, new):
@@ -54,7 +54,7 @@ async def two(**other: Any) -> AsyncIterator[tuple[Cluster, Cluster, Addresses, 
 
 
 async def meet(cluster: Cluster) -> None:
-    """Let its nodes know each other, as a transport does."""
+    """Admit the cluster's nodes to each other, as the peer transport would."""
     for node in cluster.nodes.values():
         for other in cluster.nodes.values():
             if other is not node:
@@ -77,18 +77,20 @@ OTHERS: dict[str, tuple[dict[str, Any], str]] = {
 
 
 @pytest.mark.parametrize("other", OTHERS)
-async def test_whoever_followed_the_old_cluster_ends_and_says_why(autojump_clock: object, other: str) -> None:
+async def test_all_client_operations_fail_after_the_cluster_is_replaced(
+    autojump_clock: object, other: str
+) -> None:
     settings, why = OTHERS[other]
     async with two(**settings) as (_old, new, addresses, journal):
         for number in range(3):
             await journal.put(b"cfg/%d" % number, b"old")
         async with client(addresses, new.endpoints, seed=2) as of_new:
             addresses.there = ByEndpoint(new)
-            for number in range(9):  # it is further than the old one, so no revision tells them apart
+            for number in range(9):  # put it ahead of the old one, so that revision checks cannot notice
                 await of_new.put(b"cfg/%d" % number, b"new")
 
             addresses.there = ByEndpoint(_old)
-            told: list[Commit] = []
+            commits: list[Commit] = []
             async with journal.replica(b"cfg/") as replica, journal.tail(1) as tail:
                 assert replica.get(b"cfg/0") is not None
                 lease_lost = trio.Event()
@@ -115,20 +117,20 @@ async def test_whoever_followed_the_old_cluster_ends_and_says_why(autojump_clock
                                 await call()
                         with pytest.raises(WrongCluster, match=why):
                             while True:
-                                told += (await tail.__anext__()).commits
-                        values = {change.value for commit in told for change in commit.changes}
+                                commits += (await tail.__anext__()).commits
+                        values = {change.value for commit in commits for change in commit.changes}
                         assert b"new" not in values
                         with pytest.raises(WrongCluster, match="restart the program"):
                             replica.get(b"cfg/0")
                         with pytest.raises(WrongCluster):
                             list(replica.scan())
                         await lease_lost.wait()
-            found = await of_new.scan(b"", b"")
-            assert {record.value for _key, record in found.items} == {b"new"}
+            reply = await of_new.scan(b"", b"")
+            assert {record.value for _key, record in reply.items} == {b"new"}
 
 
-async def test_an_open_offer_is_not_decided_a_second_time(autojump_clock: object) -> None:
-    """Its node took it in and went; the other cluster has never heard of it, and would accept it."""
+async def test_offer_in_flight_is_not_retried_on_the_replacement_cluster(autojump_clock: object) -> None:
+    """The old leader received it and vanished. The new cluster cannot deduplicate it, and would accept it."""
     async with two(name="restored") as (old, new, addresses, journal):
         await journal.put(b"a", b"")
         leader = await old.leader()
@@ -147,10 +149,10 @@ async def test_an_open_offer_is_not_decided_a_second_time(autojump_clock: object
 
 
 @pytest.mark.slow
-async def test_one_node_of_another_cluster_is_left_alone_as_long_as_others_answer(
+async def test_node_of_another_cluster_is_skipped_while_other_nodes_respond(
     autojump_clock: object,
 ) -> None:
-    """An address may be given to somebody else: a cluster was replaced where nobody is left of it."""
+    """An address may be reassigned. The cluster counts as replaced only if none of its nodes responds."""
     async with two(name="restored") as (old, new, addresses, journal):
         await journal.put(b"a", b"")
         await journal.get(b"a")
@@ -174,7 +176,7 @@ async def test_one_node_of_another_cluster_is_left_alone_as_long_as_others_answe
                     pass
 
 
-async def test_what_was_kept_is_checked_when_it_comes_back(autojump_clock: object) -> None:
+async def test_saved_history_id_is_checked_on_reconnect(autojump_clock: object) -> None:
     async with two(made=2) as (old, new, addresses, journal):
         revision = await journal.put(b"a", b"")
         kept = journal.history
@@ -192,7 +194,7 @@ async def test_what_was_kept_is_checked_when_it_comes_back(autojump_clock: objec
 async def test_without_the_pin_two_histories_are_mixed(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The planted bug: what the tests above are about is there without the pin."""
+    """Planted bug: without the pin, the mixing that the tests above rule out does occur."""
     monkeypatch.setattr(Pin, "meet", lambda *_said: None)
     async with two(name="restored") as (_old, new, addresses, journal):
         await journal.put(b"old", b"")
@@ -210,7 +212,7 @@ async def test_without_the_pin_two_histories_are_mixed(
 
 
 def test_a_command_offers_to_one_history_only(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What had no answer is sent again, but not to be decided by whoever is at the address by then."""
+    """A retry after a lost response names the history, so that another cluster at the address refuses it."""
     sent: list[tuple[str, object]] = []
 
     def ask(_endpoint: str, method: Method, _request: object, metadata: object, _try_s: float) -> Any:
@@ -223,5 +225,5 @@ def test_a_command_offers_to_one_history_only(monkeypatch: pytest.MonkeyPatch) -
 
     monkeypatch.setattr("journal.once.ask", ask)
     assert isinstance(Once(["a:1"]).offer(Offer((Put(b"k", b""),))), OfferUnknown)
-    said = (("synod-cluster", "prod"), ("synod-history", "prod/1.01020304"))
-    assert sent == [("Get", ()), ("SubmitOnce", said), ("SubmitOnce", said)]
+    pinned = (("synod-cluster", "prod"), ("synod-history", "prod/1.01020304"))
+    assert sent == [("Get", ()), ("SubmitOnce", pinned), ("SubmitOnce", pinned)]

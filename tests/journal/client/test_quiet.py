@@ -1,4 +1,4 @@
-"""Quiet clients on three whole nodes, on virtual time."""
+"""Quiet (low-traffic) clients against three in-process nodes, on virtual time."""
 
 import time
 from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
@@ -36,7 +36,7 @@ pytestmark = pytest.mark.slow
 
 @asynccontextmanager
 async def fleet(count, *, at=None):
-    """Yield the nodes, and for each client its lease and a replica. ``at`` picks the node that all know."""
+    """Yield the nodes, and each client's lease and replica. ``at`` names the only node that clients know."""
     async with forwarded() as world, AsyncExitStack() as stack:
         nodes, clients = world.cluster.nodes, []
         for node in nodes.values():
@@ -49,7 +49,7 @@ async def fleet(count, *, at=None):
             lease = await stack.enter_async_context(journal.lease(10, revoke=False))
             clients.append((lease, await stack.enter_async_context(journal.replica(b"a"))))
         await trio.sleep(5)
-        if at is None:  # a client that met a lagging follower stays at the leader until its next look
+        if at is None:  # a client that met a lagging follower stays at the leader until its next poll
             await world.cluster.until(lambda: not world.leader.tails.open, config.members_interval_s)
         yield world, clients
         await stack.aclose()
@@ -125,7 +125,7 @@ async def test_with_nodes_of_an_earlier_release_the_leader_renews_and_a_stuck_ho
         assert all_have(clients, b"a")
 
 
-async def test_each_lease_of_a_batch_has_its_own_answer_and_an_unrenewed_one_expires(autojump_clock):
+async def test_each_lease_in_a_batch_gets_its_own_result_and_an_unrenewed_one_expires(autojump_clock):
     async with forwarded() as world:
         await world.offer(*(Offer((LeaseGrant(lease, 10_000 + lease),)) for lease in (1, 2, 3)))
         await trio.sleep(8)
@@ -137,7 +137,7 @@ async def test_each_lease_of_a_batch_has_its_own_answer_and_an_unrenewed_one_exp
         assert len(world.sent) == 1 and set(world.leader.space.leases) == {1, 2}
 
 
-async def test_a_leader_that_no_majority_confirms_promises_no_term(autojump_clock):
+async def test_leader_renews_no_lease_until_a_quorum_confirms_its_leadership(autojump_clock):
     async with forwarded() as world:
         await world.offer(Offer((LeaseGrant(1, 2_000),)))
         world.lose(HeartbeatReply)
@@ -149,7 +149,7 @@ async def test_a_leader_that_no_majority_confirms_promises_no_term(autojump_cloc
 
 
 async def test_renewals_are_bounded_and_all_are_answered(autojump_clock, monkeypatch):
-    monkeypatch.setattr(forwarding, "CALLS_MAX", 0)  # as if offers had taken all
+    monkeypatch.setattr(forwarding, "CALLS_MAX", 0)  # as if offers had used up all forwarding capacity
     monkeypatch.setattr(renewals, "WAITING_MAX", 1)
     async with forwarded() as world:
         await submit(world.leader, Offer((LeaseGrant(1, 60_000),)))
@@ -163,7 +163,9 @@ async def test_renewals_are_bounded_and_all_are_answered(autojump_clock, monkeyp
         assert type(await world.result(results)) is Unavailable
 
 
-async def test_one_of_thousands_asks_seldom_but_hears_of_new_members_and_cas(autojump_clock, monkeypatch):
+async def test_client_in_a_large_fleet_polls_rarely_but_learns_of_new_members_and_cas(
+    autojump_clock, monkeypatch
+):
     async def look(*_arguments, **_options):
         looks.append(trio.current_time())
 
@@ -191,7 +193,7 @@ async def test_one_of_thousands_asks_seldom_but_hears_of_new_members_and_cas(aut
         nursery.cancel_scope.cancel()
 
 
-async def test_while_a_lease_runs_out_former_members_are_passed_over(autojump_clock):
+async def test_former_members_are_skipped_while_a_lease_is_running_out(autojump_clock):
     router = Router(["old1", "old2"], LocalConnector({}, "test"), ClientConfig(is_quiet=True), Random(1))
     router.learn_members(1, ["new1", "new2"])
     router.heard("new1")
@@ -220,7 +222,7 @@ async def test_only_quiet_clients_count_as_the_fleet(autojump_clock):
         assert lease._router.fleet.size == 2
 
 
-async def test_one_of_thousands_calls_seldom_while_all_nodes_are_down(autojump_clock):
+async def test_client_in_a_large_fleet_retries_rarely_while_all_nodes_are_down(autojump_clock):
     async with fleet(1) as (world, [(lease, _)]):
         router = lease._router
         lease.release()
@@ -261,7 +263,7 @@ async def test_calls_that_wait_for_one_connection_share_its_failure(autojump_clo
         (0, [NotSent], 0),
     ],
 )
-async def test_a_fleet_backs_off_for_a_third_of_a_term_at_most(autojump_clock, size, errors, window_s):
+async def test_fleet_backoff_is_at_most_a_third_of_the_lease_ttl(autojump_clock, size, errors, window_s):
     router = Router(["a", "b"], LocalConnector({}, "test"), ClientConfig(is_quiet=True), Random(1))
     router.fleet.size, router.fleet.is_known = size, bool(size)
     for error in errors * 10:
@@ -280,7 +282,7 @@ async def test_a_fleet_backs_off_for_a_third_of_a_term_at_most(autojump_clock, s
     assert router.fleet.window_s() == size / 200
 
 
-async def test_a_node_that_is_down_is_told_from_one_that_does_not_answer(monkeypatch):
+async def test_refused_connection_is_distinguished_from_a_handshake_timeout(monkeypatch):
     monkeypatch.setattr("journal.rpc.client.secure.OPEN_S", 1)
     with trio.socket.socket() as port:
         await port.bind(("127.0.0.1", 0))
@@ -294,7 +296,7 @@ async def test_a_node_that_is_down_is_told_from_one_that_does_not_answer(monkeyp
 
 
 @pytest.mark.parametrize("size", [0, 5_000])
-async def test_one_of_thousands_stays_with_a_slow_node(autojump_clock, size):
+async def test_client_in_a_large_fleet_stays_with_a_slow_node(autojump_clock, size):
     async def slow(_connection):
         await trio.sleep(20)
 

@@ -1,4 +1,4 @@
-"""Whether the journal is there: said once each way, and asked for only where nothing else shows it."""
+"""The reachability monitor logs each transition once, and probes only if there is no other traffic."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def events(logs: list[EventDict]) -> list[str]:
     return [log["event"] for log in logs]
 
 
-async def test_it_says_once_that_the_journal_is_away_and_once_that_it_is_back(
+async def test_outage_and_recovery_are_each_logged_once(
     autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
     cluster = FakeCluster()
@@ -52,7 +52,9 @@ async def test_it_says_once_that_the_journal_is_away_and_once_that_it_is_back(
             assert logs[-1]["log_level"] == "warning"
 
 
-async def test_who_uses_the_journal_need_not_ask(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_monitor_does_not_probe_while_the_client_has_traffic(
+    autojump_clock: MockClock, nursery: trio.Nursery
+) -> None:
     cluster = FakeCluster()
 
     def reads() -> int:
@@ -71,7 +73,7 @@ async def test_who_uses_the_journal_need_not_ask(autojump_clock: MockClock, nurs
         assert 7 <= reads() - before <= 10
 
 
-async def test_an_election_is_no_absence(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_election_is_not_logged_as_an_outage(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal:
         with capture_logs() as logs:
@@ -79,7 +81,7 @@ async def test_an_election_is_no_absence(autojump_clock: MockClock, nursery: tri
             for _ in range(3):
                 await trio.sleep(20)
                 for node in cluster.nodes.values():
-                    node.frozen_at = Revision(0)  # nobody confirms a read
+                    node.frozen_at = Revision(0)  # no leader confirms reads
                 await trio.sleep(PATIENCE_S / 2)
                 for node in cluster.nodes.values():
                     node.frozen_at = None

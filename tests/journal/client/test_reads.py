@@ -1,4 +1,4 @@
-"""Reads: from any node, at one revision, never backwards."""
+"""Reads: failover between nodes, a single revision per read, and monotonicity."""
 
 from __future__ import annotations
 
@@ -30,7 +30,9 @@ async def test_get_returns_the_record_or_none(autojump_clock: object) -> None:
         assert [found and found.value for found in reply.records] == [None, b"2"]
 
 
-async def test_the_past_can_be_read_and_has_two_ends(autojump_clock: object) -> None:
+async def test_historical_reads_are_bounded_by_compaction_and_the_current_revision(
+    autojump_clock: object,
+) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal:
         for i in range(1, 10):
@@ -47,10 +49,10 @@ async def test_the_past_can_be_read_and_has_two_ends(autojump_clock: object) -> 
             await journal.compact(600)
 
 
-async def test_a_node_that_has_not_got_to_a_known_revision_is_not_the_last_word(
+async def test_historical_read_fails_over_from_a_node_that_lags_behind_a_seen_revision(
     autojump_clock: object,
 ) -> None:
-    """The client has seen revision 5; a cut-off node that calls 5 the future is behind."""
+    """The client has seen revision 5, so a partitioned node that lacks it is merely behind."""
     cluster = FakeCluster()
     async with client(cluster) as journal:
         for i in range(1, 6):
@@ -93,7 +95,7 @@ async def test_planted_without_the_check_a_read_goes_backwards(
         assert (await journal.get_many([b"a"], consistency=LOCAL)).revision == 4
 
 
-async def test_a_local_read_of_a_new_client_takes_what_the_node_has(autojump_clock: object) -> None:
+async def test_local_read_by_a_new_client_accepts_the_nodes_revision(autojump_clock: object) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal:
         for i in range(1, 6):
@@ -106,7 +108,7 @@ async def test_a_local_read_of_a_new_client_takes_what_the_node_has(autojump_clo
             await newcomer.get_many([b"a"], timeout_s=20)
 
 
-async def test_a_scan_is_of_one_revision_while_others_write(autojump_clock: object) -> None:
+async def test_scan_reads_one_revision_despite_concurrent_writes(autojump_clock: object) -> None:
     cluster = FakeCluster()
     for node in cluster.nodes.values():
         node.limits = Limits(scan_keys_max=7)
@@ -144,7 +146,7 @@ async def test_a_scan_is_of_one_revision_while_others_write(autojump_clock: obje
     ],
     ids=["fast", "thin", "thinner", "distant", "thin from the third page"],
 )
-async def test_pages_are_as_large_as_the_link_carries_in_time(
+async def test_page_size_adapts_to_the_link_speed(
     autojump_clock, monkeypatch, latency_s, bytes_per_s, asks_max, timeouts
 ):
     scan, asked, answered = FakeConnection.scan, [], []
@@ -171,16 +173,16 @@ async def test_pages_of_a_scan_may_come_from_several_nodes(autojump_clock: objec
     async with client(cluster) as journal:
         for i in range(12):
             await journal.put(b"k%02d" % i, b"")
-        found = []
+        keys = []
         async for page in journal.scan_pages(b"", b""):
-            found += [key for key, _record in page.items]
+            keys += [key for key, _record in page.items]
             for node in cluster.nodes.values():
-                node.up = not node.up if len(found) > 2 else node.endpoint != "n1:1"
+                node.up = not node.up if len(keys) > 2 else node.endpoint != "n1:1"
             cluster.nodes["n2:1"].up = True
-        assert found == [b"k%02d" % i for i in range(12)]
+        assert keys == [b"k%02d" % i for i in range(12)]
 
 
-async def test_reads_go_on_while_one_node_runs(autojump_clock: object) -> None:
+async def test_reads_succeed_while_one_node_is_up(autojump_clock: object) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal:
         await journal.put(b"a", b"")
@@ -191,7 +193,7 @@ async def test_reads_go_on_while_one_node_runs(autojump_clock: object) -> None:
         assert trio.current_time() < 7, "a dead node is not asked again and again"
 
 
-async def test_no_node_at_all(autojump_clock: object) -> None:
+async def test_read_times_out_with_paced_retries_if_all_nodes_are_down(autojump_clock: object) -> None:
     cluster = FakeCluster()
     for node in cluster.nodes.values():
         node.up = False
@@ -207,7 +209,7 @@ async def test_no_node_at_all(autojump_clock: object) -> None:
         assert all(isinstance(status, Unavailable) for status in statuses.values())
 
 
-async def test_a_node_that_says_nothing_is_named(autojump_clock: object) -> None:
+async def test_timeout_error_names_the_unresponsive_node(autojump_clock: object) -> None:
     cluster = FakeCluster()
     for node in cluster.nodes.values():
         node.silent = True
@@ -216,7 +218,7 @@ async def test_a_node_that_says_nothing_is_named(autojump_clock: object) -> None
             await journal.get(b"a", timeout_s=0.5)
 
 
-async def test_a_closed_client_says_so_at_once(autojump_clock: object) -> None:
+async def test_closed_client_fails_calls_immediately(autojump_clock: object) -> None:
     async with client(FakeCluster()) as journal:
         pass
     for call in (
@@ -268,6 +270,6 @@ def test_settings_are_checked(setting: str, value: Any) -> None:
         connect(["n1:1"], connector=FakeCluster(), config=ClientConfig(**{setting: value}))
 
 
-def test_levels_have_names() -> None:
+def test_consistency_exposes_its_level_and_revision() -> None:
     assert LINEARIZABLE.level is Level.LINEARIZABLE
     assert at_least(7).revision == 7

@@ -1,4 +1,4 @@
-"""Recipes on real nodes in one thread, on virtual time: fair, fenced, and rid of the dead."""
+"""Recipes against in-process nodes, on virtual time: fairness, fencing, and cleanup after dead clients."""
 
 from __future__ import annotations
 
@@ -30,8 +30,10 @@ from .wire import Wire
 async def client(cluster: Cluster, seed: int = 1, wire: Wire | None = None) -> AsyncIterator[Journal]:
     connector = LocalConnector(wire or ByEndpoint(cluster), "test")
     config = ClientConfig(tail_silence_max_s=3.0)
-    async with connect(cluster.endpoints, connector=connector, config=config, rng=random.Random(seed)) as it:
-        yield it
+    async with connect(
+        cluster.endpoints, connector=connector, config=config, rng=random.Random(seed)
+    ) as journal:
+        yield journal
 
 
 @asynccontextmanager
@@ -46,7 +48,7 @@ async def two() -> AsyncIterator[tuple[Journal, Journal, Wire]]:
 # -- locks ---------------------------------------------------------------------------------
 
 
-async def test_a_lock_is_had_in_the_order_of_arrival_by_one_at_a_time(autojump_clock) -> None:
+async def test_lock_is_exclusive_and_granted_in_fifo_order(autojump_clock) -> None:
     order: list[int] = []
     tokens: list[int] = []
     inside = 0
@@ -71,7 +73,7 @@ async def test_a_lock_is_had_in_the_order_of_arrival_by_one_at_a_time(autojump_c
     assert tokens == sorted(tokens)
 
 
-async def test_who_waits_wakes_only_for_the_one_before_it(autojump_clock) -> None:
+async def test_lock_waiter_wakes_only_when_its_predecessor_leaves(autojump_clock) -> None:
     async with running(1) as cluster, client(cluster) as journal, trio.open_nursery() as nursery:
         scans: list[bytes] = []
         scan = journal.scan
@@ -94,7 +96,7 @@ async def test_who_waits_wakes_only_for_the_one_before_it(autojump_clock) -> Non
     assert len(scans) == 21, "and once more when its turn came"
 
 
-async def test_one_who_gives_up_waiting_lets_the_others_move_up(autojump_clock) -> None:
+async def test_lock_waiter_that_times_out_leaves_the_line(autojump_clock) -> None:
     async with running(1) as cluster, client(cluster) as journal, trio.open_nursery() as nursery:
         entered = trio.Event()
 
@@ -141,12 +143,12 @@ async def test_a_holder_that_is_cut_off_is_cancelled_before_the_next_one_has_the
     assert events == ["cancelled", "next"]
 
 
-async def test_what_a_former_holder_offers_late_is_refused(autojump_clock) -> None:
+async def test_fenced_offer_from_a_former_holder_is_rejected(autojump_clock) -> None:
     async with two() as (one, other, _wire):
         with pytest.raises(LeaseLost):
             async with recipes.lock(one, b"job") as old:
-                with trio.CancelScope(shield=True):  # like a process that stands still
-                    await other.delete(old.key)  # as its lease's end would
+                with trio.CancelScope(shield=True):  # like a paused process
+                    await other.delete(old.key)  # as the expiry of its lease would
                     async with recipes.lock(other, b"job") as new:
                         assert new.revision > old.revision
                         with pytest.raises(OfferRejected, match="does not exist"):
@@ -156,7 +158,7 @@ async def test_what_a_former_holder_offers_late_is_refused(autojump_clock) -> No
         assert record is not None and record.value == b"new"
 
 
-async def test_a_waiter_whose_place_is_gone_is_told(autojump_clock) -> None:
+async def test_lock_waiter_gets_lease_lost_if_its_key_is_deleted(autojump_clock) -> None:
     async def wait(journal: Journal) -> None:
         with pytest.raises(LeaseLost):
             async with recipes.lock(journal, b"job"):
@@ -175,7 +177,7 @@ async def test_a_waiter_whose_place_is_gone_is_told(autojump_clock) -> None:
                 await journal.delete(key)
 
 
-async def test_who_leads_can_be_followed(autojump_clock) -> None:
+async def test_leader_returns_each_successive_election_winner(autojump_clock) -> None:
     async with running(1) as cluster, client(cluster) as journal, trio.open_nursery() as nursery:
         seen: list[bytes] = []
 
@@ -196,7 +198,7 @@ async def test_who_leads_can_be_followed(autojump_clock) -> None:
             await recipes.leader(journal, b"boss", timeout_s=1)
 
 
-async def test_a_semaphore_lets_in_as_many_as_it_has_permits_in_their_order(autojump_clock) -> None:
+async def test_semaphore_admits_up_to_its_permits_in_fifo_order(autojump_clock) -> None:
     inside = most = 0
     order: list[int] = []
 
@@ -225,10 +227,10 @@ async def test_a_semaphore_lets_in_as_many_as_it_has_permits_in_their_order(auto
     assert order == list(range(9))
 
 
-# -- meetings ------------------------------------------------------------------------------
+# -- barriers ------------------------------------------------------------------------------
 
 
-async def test_a_condition_is_asked_about_every_value_however_short_it_lived(autojump_clock) -> None:
+async def test_wait_for_checks_every_intermediate_value(autojump_clock) -> None:
     async with running(1) as cluster, client(cluster) as journal, trio.open_nursery() as nursery:
 
         async def change() -> None:
@@ -245,7 +247,7 @@ async def test_a_condition_is_asked_about_every_value_however_short_it_lived(aut
             await recipes.wait_for(journal, b"level", recipes.is_absent, timeout_s=1)
 
 
-async def test_a_barrier_holds_all_back_until_it_falls(autojump_clock) -> None:
+async def test_barrier_blocks_all_callers_until_its_key_is_deleted(autojump_clock) -> None:
     async with running(1) as cluster, client(cluster) as journal:
         passed: list[float] = []
 
@@ -263,7 +265,7 @@ async def test_a_barrier_holds_all_back_until_it_falls(autojump_clock) -> None:
         assert len(passed) == 3
 
 
-async def test_parties_begin_together_and_end_together_round_after_round(autojump_clock) -> None:
+async def test_double_barrier_synchronizes_entry_and_exit_and_is_reusable(autojump_clock) -> None:
     async with running(1) as cluster, client(cluster) as journal:
         rng = random.Random(7)
         spans: list[tuple[float, float]] = []
@@ -324,7 +326,7 @@ async def test_a_party_that_dies_is_not_waited_for(autojump_clock) -> None:
 
 
 @pytest.mark.slow
-async def test_each_item_is_done_once_in_order_whoever_fails(autojump_clock) -> None:
+async def test_queue_items_are_taken_in_order_and_completed_once_despite_failures(autojump_clock) -> None:
     async with running(1) as cluster, client(cluster) as journal:
         rng = random.Random(3)
         begun: list[bytes] = []
@@ -356,7 +358,7 @@ async def test_each_item_is_done_once_in_order_whoever_fails(autojump_clock) -> 
         assert not (await journal.scan(b"jobs", b"jobs0")).items
 
 
-async def test_what_a_consumer_that_was_cut_off_had_goes_to_another(autojump_clock) -> None:
+async def test_item_of_a_partitioned_consumer_goes_to_another(autojump_clock) -> None:
     async with two() as (one, other, wire), trio.open_nursery() as nursery:
         taken = trio.Event()
 
@@ -382,7 +384,7 @@ async def test_what_a_consumer_that_was_cut_off_had_goes_to_another(autojump_clo
                 pass
 
 
-async def test_a_result_of_a_consumer_that_lost_its_item_does_not_count(autojump_clock) -> None:
+async def test_results_of_a_consumer_that_lost_its_item_are_not_committed(autojump_clock) -> None:
     async with running(1) as cluster, client(cluster) as journal:
         await recipes.enqueue(journal, b"jobs", b"x")
         with pytest.raises(LeaseLost):
@@ -394,27 +396,27 @@ async def test_a_result_of_a_consumer_that_lost_its_item_does_not_count(autojump
             assert again.held.revision > job.held.revision
 
 
-async def test_a_counter_gives_each_its_own_number(autojump_clock) -> None:
+async def test_counter_returns_a_unique_value_to_each_caller(autojump_clock) -> None:
     async with two() as (one, other, _wire):
-        found: list[int] = []
+        values: list[int] = []
 
         async def add(journal: Journal) -> None:
-            found.append(await recipes.count(journal, b"visits"))
+            values.append(await recipes.count(journal, b"visits"))
 
         async with trio.open_nursery() as nursery:
             for _ in range(20):
                 nursery.start_soon(add, one)
                 nursery.start_soon(add, other)
-        assert sorted(found) == list(range(1, 41))
+        assert sorted(values) == list(range(1, 41))
         assert await recipes.count(one, b"visits", -40) == 0
-        assert all(a != b for a, b in pairwise(sorted(found)))
+        assert all(a != b for a, b in pairwise(sorted(values)))
 
 
 # -- names -----------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("inner", [b"3", b"0" * 13, b"0" * 36, b"\xff", b"0002-" + b"0" * 13])
-async def test_a_name_inside_the_keys_of_another_is_independent_of_it(autojump_clock, inner: bytes) -> None:
+async def test_recipe_with_a_name_nested_under_another_is_independent(autojump_clock, inner: bytes) -> None:
     async with client_of_fake(FakeCluster()) as journal, AsyncExitStack() as stack:
         for folder in (b"line", b"item", b"taken", b"size", b"permit"):
             name = b"plant/%s/%s" % (folder, inner)
@@ -441,7 +443,7 @@ async def test_a_name_inside_the_keys_of_another_is_independent_of_it(autojump_c
             assert job.value == b"ours"
 
 
-async def test_a_long_queue_inside_another_is_not_read(autojump_clock) -> None:
+async def test_take_skips_the_keys_of_a_long_nested_queue(autojump_clock) -> None:
     cluster = FakeCluster()
     async with client_of_fake(cluster) as journal:
         await recipes.enqueue(journal, b"orders/item/0", *[b"theirs"] * 500)
@@ -451,7 +453,7 @@ async def test_a_long_queue_inside_another_is_not_read(autojump_clock) -> None:
     assert sum(node.calls for node in cluster.nodes.values()) < 30
 
 
-async def test_of_semaphores_that_disagree_and_come_at_once_only_one_kind_enters(autojump_clock) -> None:
+async def test_concurrent_semaphores_with_different_sizes_admit_only_one_size(autojump_clock) -> None:
     entered: list[int] = []
     refused: list[int] = []
 
@@ -473,7 +475,7 @@ async def test_of_semaphores_that_disagree_and_come_at_once_only_one_kind_enters
 
 
 @pytest.mark.parametrize("recipe", [partial(recipes.semaphore, permits=1), recipes.take])
-async def test_the_first_in_line_whose_place_is_gone_is_told(autojump_clock, recipe) -> None:
+async def test_first_waiter_gets_lease_lost_if_its_key_is_deleted(autojump_clock, recipe) -> None:
     async def wait() -> None:
         with pytest.raises(LeaseLost):
             async with recipe(journal, b"job", timeout_s=10):

@@ -1,4 +1,4 @@
-"""What recipes do only with ``journal.sync``; ``test_ways`` has the rest."""
+"""Recipe behaviour specific to ``journal.sync``; ``test_ways`` covers the rest."""
 
 from __future__ import annotations
 
@@ -29,9 +29,7 @@ def journal(cluster: FakeCluster) -> Iterator[SyncJournal]:
         yield journal
 
 
-def test_a_lock_that_is_lost_is_told_at_the_end_of_the_block(
-    journal: SyncJournal, cluster: FakeCluster
-) -> None:
+def test_lost_lock_raises_at_the_end_of_the_block(journal: SyncJournal, cluster: FakeCluster) -> None:
     with pytest.raises(LeaseLost), recipes.lock(journal, b"job", ttl_s=1.0) as held:
         cluster.journal.leases.clear()
         deadline = time.monotonic() + 30
@@ -39,8 +37,8 @@ def test_a_lock_that_is_lost_is_told_at_the_end_of_the_block(
             assert time.monotonic() < deadline
 
 
-def test_what_is_interrupted_here_is_cancelled_there(journal: SyncJournal) -> None:
-    """Else an interrupted cell of a notebook would have the lock later, while it is open."""
+def test_keyboard_interrupt_removes_the_lock_waiter(journal: SyncJournal) -> None:
+    """Otherwise an interrupted notebook cell would acquire the lock later, and hold it until closed."""
     main = threading.main_thread().ident
     assert main is not None
     seen: list[TailMessage] = []

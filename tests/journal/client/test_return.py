@@ -1,4 +1,4 @@
-"""How one of a thousand quiet clients returns after an outage, on virtual time."""
+"""Reconnection of quiet clients in a fleet of a thousand after an outage, on virtual time."""
 
 from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import pairwise
@@ -57,7 +57,9 @@ async def outage(monkeypatch, error, count=1):
 
 
 @pytest.mark.parametrize("error", [NotSent("refused"), NotAdmitted("silent")], ids=str)
-async def test_all_are_back_within_half_a_term_and_renewals_go_first(autojump_clock, monkeypatch, error):
+async def test_all_clients_recover_within_half_a_ttl_and_renewals_have_priority(
+    autojump_clock, monkeypatch, error
+):
     async with outage(monkeypatch, error, 10) as (cluster, clients, tries):
         await submit(await cluster.leader(), put("a"))
         await cluster.until(lambda: all(lease.sure and copy.get(b"a") for lease, copy in clients), TERM_S / 2)
@@ -81,7 +83,7 @@ def quiet_router():
     return router
 
 
-async def test_a_leader_that_defers_is_called_again_at_its_time(autojump_clock):
+async def test_deferred_leader_is_retried_after_the_requested_delay(autojump_clock):
     router, call = quiet_router(), AsyncMock(side_effect=[Deferred("busy", 4), None])
     with pytest.raises(Deferred):
         await router.at_leader(call, 1)
@@ -90,7 +92,7 @@ async def test_a_leader_that_defers_is_called_again_at_its_time(autojump_clock):
 
 
 @pytest.mark.parametrize(("age_s", "stays"), [(0, True), (1, True), (2.6, False), (inf, False)])
-async def test_a_timeout_during_a_handshake_moves_no_client(autojump_clock, age_s, stays):
+async def test_timeout_during_a_handshake_causes_no_failover(autojump_clock, age_s, stays):
     router = quiet_router()
     connection = Mock(handshake_age_s=lambda: age_s, lease_renew=lambda _: trio.Event().wait())
     router._connector.connect, home = AsyncMock(return_value=connection), router.home
@@ -99,7 +101,7 @@ async def test_a_timeout_during_a_handshake_moves_no_client(autojump_clock, age_
     assert (router.home == home) == stays
 
 
-async def test_no_handshakes_are_spent_on_leaving_the_leader_while_others_return(autojump_clock):
+async def test_client_does_not_move_off_the_leader_while_the_fleet_reconnects(autojump_clock):
     router = quiet_router()
     router.connection = AsyncMock(side_effect=NotSent("refused"))
     followers = [Mock(node=name, endpoint=name, connected=True, lag=0) for name in "bc"]

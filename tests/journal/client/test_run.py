@@ -30,7 +30,7 @@ def test_a_client_runs_with_no_thread_for_grpc(processes: LocalCluster) -> None:
     assert "synod-asyncio" in threads
 
 
-def test_what_it_raises_comes_out() -> None:
+def test_run_propagates_exceptions() -> None:
     async def main() -> None:
         raise ValueError("of the program's own")
 

@@ -1,4 +1,4 @@
-"""A client's window settles at what the journal answers soon."""
+"""The send window converges to the load that the journal acknowledges with low latency."""
 
 import pytest
 
@@ -13,7 +13,7 @@ from tests.support.journal.timers import timers as timers
 
 
 def latencies(window, bytes_per_s, base_s, rounds):
-    """Fill the window each round."""
+    """Fill the window in each round, and return the latencies."""
     seen = []
     for _ in range(rounds):
         seen.append(base_s + window.room_bytes / bytes_per_s)
@@ -23,7 +23,7 @@ def latencies(window, bytes_per_s, base_s, rounds):
 
 
 @pytest.mark.parametrize(("base_s", "rounds"), [(0.002, 2), (1.0, 2)], ids=["fast disks", "slow disks"])
-def test_on_a_fast_link_the_window_soon_holds_nothing_back(base_s, rounds):
+def test_window_grows_quickly_on_a_fast_link(base_s, rounds):
     window = SendWindow()
     latencies(window, 100e6, base_s, rounds)
     assert window.room_bytes >= 16 << 20
@@ -49,7 +49,7 @@ def test_only_a_slow_response_or_a_timeout_shrinks_the_window():
 
 
 @pytest.mark.parametrize("size", [long(100_000), 1_000_000])
-async def test_slow_disks_take_an_import_within_the_default_timeout(autojump_clock, size):
+async def test_bulk_import_on_slow_disks_finishes_within_the_default_timeout(autojump_clock, size):
     async with led_by_1() as (cluster, leader):
         set_syncs(cluster, 1)
         async with connect([endpoint_of(1)], connector=LocalConnector({endpoint_of(1): leader})) as journal:

@@ -1,4 +1,4 @@
-"""Threads that share a tail: here tasks stand for them, on virtual time."""
+"""A tail shared between threads, simulated here by tasks on virtual time."""
 
 from unittest.mock import Mock
 
@@ -13,7 +13,7 @@ from journal.errors import Unavailable
 
 
 def shared(before=lambda: None, after=lambda: None):
-    """Return a tail and its facade. ``before`` and ``after`` each wait, another thread does something."""
+    """Return a tail and its facade. ``before`` and ``after`` simulate another thread around each wait."""
 
     async def run(_thread, function, *arguments):
         before()
@@ -29,7 +29,7 @@ def message(revision):
     return TailMessage(first=revision, last=revision, commits=(), current=revision)
 
 
-async def test_a_message_that_another_takes_does_not_renew_the_timeout(autojump_clock):
+async def test_message_taken_by_another_thread_does_not_restart_the_timeout(autojump_clock):
     tail, facade = shared(after=lambda: tail.take())
 
     async def send():
@@ -42,7 +42,7 @@ async def test_a_message_that_another_takes_does_not_renew_the_timeout(autojump_
         assert trio.current_time() == 10
 
 
-async def test_a_message_that_is_there_for_another_does_not_lift_the_timeout(autojump_clock):
+async def test_message_pending_for_another_thread_does_not_disable_the_timeout(autojump_clock):
     tail, facade = shared(before=lambda: tail._send.send_nowait(message(1)))
     async with trio.open_nursery() as nursery:
 
@@ -58,7 +58,7 @@ async def test_a_message_that_is_there_for_another_does_not_lift_the_timeout(aut
             assert await facade._next(tail.take, 10) is None
 
 
-async def test_who_only_polls_gets_each_message_and_the_end(autojump_clock):
+async def test_polling_with_zero_timeout_sees_each_message_and_the_close(autojump_clock):
     tail, facade = shared()
     assert await facade._next(tail.take, 0) is None
     tail._send.send_nowait(message(1))

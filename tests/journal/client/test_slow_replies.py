@@ -1,4 +1,4 @@
-"""Reads from a real node over a thin link: each 1,000 bytes move the client's clock by 0.1 s."""
+"""Reads from a real node over a slow link: every 1,000 bytes advance the client's clock by 0.1 s."""
 
 import socket
 from functools import partial

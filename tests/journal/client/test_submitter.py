@@ -1,4 +1,4 @@
-"""Offers on their way: each rule of the submitter, on virtual time, against a journal that misbehaves."""
+"""The submitter's rules, one by one, on virtual time against a fake journal with injected faults."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def next_sequence(journal: Journal) -> int:
     return journal._submitter._next
 
 
-# -- the plain way -------------------------------------------------------------------------
+# -- without faults ------------------------------------------------------------------------
 
 
 async def test_an_offer_gets_its_revision(autojump_clock: object) -> None:
@@ -58,8 +58,8 @@ async def test_a_rejection_carries_the_receipt(autojump_clock: object) -> None:
 
 
 @pytest.mark.parametrize("reason", [Reason.READ, Reason.EXPECT, Reason.COMPACTED, Reason.FUTURE])
-async def test_a_revision_that_a_receipt_names_was_seen(autojump_clock: object, reason: Reason) -> None:
-    """A client that was told of revision 3, if only by a rejection, reads nothing older from then on."""
+async def test_revision_in_a_rejection_receipt_counts_as_seen(autojump_clock: object, reason: Reason) -> None:
+    """A client that learns of revision 3, even from a rejection, reads nothing older from then on."""
     async with client(FakeCluster()) as journal:
         for value in (b"1", b"2", b"3"):
             await journal.put(b"a", value)
@@ -102,19 +102,19 @@ async def test_concurrent_offers_share_messages(autojump_clock: object) -> None:
             nursery.start_soon(journal.put, b"%d" % i, b"")
     messages = [len(batch.offers) for batch in cluster.journal.submissions]
     assert sum(messages) == 640
-    assert len(messages) <= 3, messages  # all callers of one moment travel together
+    assert len(messages) <= 3, messages  # simultaneous callers share a message
     assert cluster.max_submits <= 4
 
 
-async def test_offers_leave_nothing_for_the_collector_of_cycles(autojump_clock: object) -> None:
+async def test_finished_offers_leave_no_reference_cycles(autojump_clock: object) -> None:
     async with client(FakeCluster()) as journal:
         await journal.put(b"before", b"")
         gc.collect()
-        of_other_tests = {one for one in gc.get_objects() if type(one) is Pending}
+        of_other_tests = {obj for obj in gc.get_objects() if type(obj) is Pending}
         gc.disable()
         try:
             await journal.offer_many([put(b"%d" % i) for i in range(100)])
-            left = [one for one in gc.get_objects() if type(one) is Pending and one not in of_other_tests]
+            left = [obj for obj in gc.get_objects() if type(obj) is Pending and obj not in of_other_tests]
         finally:
             gc.enable()
     assert not left
@@ -126,7 +126,7 @@ async def test_messages_keep_within_their_limits_and_order(autojump_clock: objec
     async with client(cluster, **settings) as journal:
         offers = [put(b"%d" % i, bytes(i * 7)) for i in range(100)]
         revisions = await journal.offer_many(offers)
-        lone = await journal.put(b"large", bytes(10_000))  # over the limit by itself: goes alone
+        lone = await journal.put(b"large", bytes(10_000))  # over the message limit: sent alone
     assert revisions == list(range(1, 101)), "one client's offers are decided in their order"
     assert lone == 101
     batches = cluster.journal.submissions
@@ -157,7 +157,7 @@ async def test_the_sequence_never_runs_out_of_the_session_window(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(submitter_module, "FOLD_SESSION_WINDOW_OFFERS_MAX", 100)
-    cluster = faulty(Fate.SILENT_REPLY)  # the first message stays without an answer for long
+    cluster = faulty(Fate.SILENT_REPLY)  # the first message gets no response until it times out
     async with client(cluster, message_offers_max=7, messages_inflight_max=4) as journal:
         await journal.offer_many([put(b"%d" % i) for i in range(1_000)])
         assert acked(journal) == next_sequence(journal) == 1_001
@@ -165,12 +165,12 @@ async def test_the_sequence_never_runs_out_of_the_session_window(
         assert all(batch.acked <= offer[0] < batch.acked + 100 for offer in batch.offers)
 
 
-async def test_invalid_offers_harm_nobody_else(autojump_clock: object) -> None:
+async def test_invalid_offer_does_not_fail_others_in_its_message(autojump_clock: object) -> None:
     cluster = FakeCluster()
     results: dict[int, object] = {}
     async with client(cluster) as journal:
 
-        async def one(i: int) -> None:
+        async def put_key(i: int) -> None:
             key = b"x" * 5_000 if i % 10 == 3 else b"%d" % i
             try:
                 results[i] = await journal.put(key, b"")
@@ -179,7 +179,7 @@ async def test_invalid_offers_harm_nobody_else(autojump_clock: object) -> None:
 
         async with trio.open_nursery() as nursery:
             for i in range(100):
-                nursery.start_soon(one, i)
+                nursery.start_soon(put_key, i)
         assert acked(journal) == next_sequence(journal)
     refused = {i for i, result in results.items() if isinstance(result, OfferInvalid)}
     assert refused == {i for i in range(100) if i % 10 == 3}
@@ -187,7 +187,7 @@ async def test_invalid_offers_harm_nobody_else(autojump_clock: object) -> None:
     assert str(results[3]).startswith("mutations[0].key")
 
 
-async def test_a_message_that_is_refused_as_a_whole_is_taken_apart(autojump_clock: object) -> None:
+async def test_message_rejected_as_a_whole_is_split(autojump_clock: object) -> None:
     """The nodes' own limits may be lower than what the client knows, and some errors name no offer."""
     cluster = FakeCluster()
     for node in cluster.nodes.values():
@@ -197,7 +197,7 @@ async def test_a_message_that_is_refused_as_a_whole_is_taken_apart(autojump_cloc
     assert verdicts == list(range(1, 65))
 
 
-async def test_what_cannot_be_packed_is_refused_at_once(autojump_clock: object) -> None:
+async def test_unencodable_or_oversized_offer_is_rejected_before_sending(autojump_clock: object) -> None:
     async with client(FakeCluster()) as journal:
         with pytest.raises(OfferInvalid, match="cannot be packed"):
             await journal.offer(Offer((Put(b"a", object()),)))  # type: ignore[arg-type]
@@ -232,8 +232,8 @@ async def test_a_redirect_may_name_a_node_that_was_not_given(autojump_clock: obj
         assert await journal.put(b"a", b"") == 1
 
 
-async def test_searching_for_a_leader_makes_no_storm(autojump_clock: object) -> None:
-    """6,400 callers, no leader for 10 s: a handful of probes a second, not one a caller."""
+async def test_leader_discovery_causes_no_retry_storm(autojump_clock: object) -> None:
+    """With 6,400 callers and no leader for 10 s, there are a few probes per second, not one per caller."""
     cluster = FakeCluster()
     async with client(cluster, timeout_s=60.0) as journal:
         cluster.lead(None)
@@ -247,7 +247,7 @@ async def test_searching_for_a_leader_makes_no_storm(autojump_clock: object) -> 
     assert cluster.journal.revision == 6_400
 
 
-async def test_misleading_hints_make_no_storm(autojump_clock: object) -> None:
+async def test_redirect_loop_causes_no_retry_storm(autojump_clock: object) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal:
         cluster.lead(None)
@@ -261,7 +261,7 @@ async def test_misleading_hints_make_no_storm(autojump_clock: object) -> None:
     assert sum(node.submits for node in cluster.nodes.values()) < 120
 
 
-async def test_when_a_leader_dies_its_messages_go_to_the_next_one_once(autojump_clock: object) -> None:
+async def test_messages_commit_exactly_once_across_a_leader_crash(autojump_clock: object) -> None:
     cluster = FakeCluster()
     async with client(cluster, message_offers_max=10) as journal, trio.open_nursery() as nursery:
         nursery.start_soon(journal.offer_many, [put(b"%d" % i) for i in range(1_000)])
@@ -285,7 +285,7 @@ async def test_a_paused_leader_is_left_when_it_does_not_answer(autojump_clock: o
         assert 3 <= trio.current_time() - before < 7
 
 
-async def test_nodes_of_another_cluster_are_left_alone(autojump_clock: object) -> None:
+async def test_nodes_of_another_cluster_are_skipped(autojump_clock: object) -> None:
     cluster = FakeCluster()
     cluster.lead("n2:1")
     cluster.nodes["n1:1"].cluster = "other"
@@ -300,8 +300,8 @@ async def test_nodes_of_another_cluster_are_left_alone(autojump_clock: object) -
             await journal.get(b"a")
 
 
-async def test_a_client_that_never_knew_another_cluster_is_told_so(autojump_clock: object) -> None:
-    """Its first question, before any offer leaves the queue, is for a revision to begin with."""
+async def test_first_offer_to_the_wrong_cluster_raises_wrong_cluster(autojump_clock: object) -> None:
+    """The error comes from the read of the base revision, before any offer has left the queue."""
     cluster = FakeCluster()
     for node in cluster.nodes.values():
         node.cluster = "other"
@@ -343,8 +343,10 @@ async def test_a_resubmission_keeps_id_and_base(autojump_clock: object) -> None:
     assert set(cluster.journal.applied.values()) == {1}
 
 
-async def test_a_verdict_lost_and_forgotten_is_unknown_not_doubled(autojump_clock: object) -> None:
-    """The offer took effect, the reply was lost, and then the journal forgot the client."""
+async def test_lost_verdict_after_session_eviction_is_unknown_and_not_duplicated(
+    autojump_clock: object,
+) -> None:
+    """The offer took effect, the reply was lost, and then the journal evicted the client's session."""
     cluster = faulty(Fate.SILENT_REPLY)
     async with client(cluster, timeout_s=30.0) as journal, trio.open_nursery() as nursery:
 
@@ -359,10 +361,10 @@ async def test_a_verdict_lost_and_forgotten_is_unknown_not_doubled(autojump_cloc
     assert cluster.journal.applied[journal._submitter.client, 1] == 1
 
 
-async def test_planted_a_fresh_base_doubles_an_offer(
+async def test_planted_refreshing_the_base_on_retry_duplicates_an_offer(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The bug that the kept base prevents, to show that the test above would catch it."""
+    """Plant the bug that a fixed base prevents, to show that the test above would catch it."""
     original = submitter_module.Submitter._learn_base
 
     async def renewing(self: Any, connection: Any, message: Any) -> None:
@@ -382,7 +384,7 @@ async def test_planted_a_fresh_base_doubles_an_offer(
     assert cluster.journal.applied[journal._submitter.client, 1] == 2
 
 
-async def test_a_forgotten_client_offers_anew_under_a_newer_base(autojump_clock: object) -> None:
+async def test_evicted_client_resubmits_under_a_newer_base(autojump_clock: object) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal:
         await journal.put(b"a", b"")
@@ -392,8 +394,8 @@ async def test_a_forgotten_client_offers_anew_under_a_newer_base(autojump_clock:
         assert await journal.offer_many([put(b"c"), put(b"d")]) == [4, 5]
 
 
-async def test_a_forgotten_client_waits_for_a_revision_that_is_believed(autojump_clock: object) -> None:
-    """The floor is above the present revision: to offer again under the same base would be in vain."""
+async def test_evicted_client_waits_for_a_revision_that_is_a_valid_base(autojump_clock: object) -> None:
+    """The eviction floor is above the current revision, so a retry under the same base would fail again."""
     cluster = FakeCluster()
     async with client(cluster) as journal, trio.open_nursery() as nursery:
         await journal.put(b"a", b"")
@@ -407,14 +409,14 @@ async def test_a_forgotten_client_waits_for_a_revision_that_is_believed(autojump
     assert len(cluster.journal.submissions) == sent + 3
 
 
-async def test_a_client_that_is_forgotten_for_ever_is_told_so(
+async def test_client_that_is_evicted_repeatedly_gets_unavailable(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = FakeCluster()
     fold = cluster.journal.fold
 
     def forgetful(raw: RawBatch) -> list[Verdict]:
-        """Somebody else is always faster, and is forgotten at once."""
+        """After each submit, commit another client's offer and raise the eviction floor past it."""
         verdicts = fold(raw)
         fold(foreign_batch(cluster.journal.revision))
         cluster.journal.forgotten_floor = cluster.journal.revision + 1
@@ -429,7 +431,7 @@ async def test_a_client_that_is_forgotten_for_ever_is_told_so(
     assert {client for client, _sequence in cluster.journal.applied} == {b"foreign"}
 
 
-async def test_a_client_whose_base_is_never_believed_gives_up_at_its_deadline(autojump_clock: object) -> None:
+async def test_offer_times_out_if_no_base_is_ever_accepted(autojump_clock: object) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal:
         cluster.journal.forgotten_floor = 1_000
@@ -440,7 +442,7 @@ async def test_a_client_whose_base_is_never_believed_gives_up_at_its_deadline(au
 
 
 def foreign_batch(sequence: int = 0) -> Any:
-    """A batch of another client, which moves the revision."""
+    """Return another client's batch, which advances the revision."""
     packed = [pack_offer(sequence, put(b"foreign"))]
     return unpack_batch(pack_batch(b"foreign", sequence, 10**6, packed), Limits())
 
@@ -472,7 +474,7 @@ async def test_an_offer_without_an_answer_is_unknown_and_then_settled(autojump_c
         assert acked(journal) == next_sequence(journal)
 
 
-async def test_an_abandoned_offer_is_withdrawn_not_pushed_through(autojump_clock: object) -> None:
+async def test_abandoned_offer_is_withdrawn_instead_of_retried(autojump_clock: object) -> None:
     cluster = faulty(Fate.SILENT_REQUEST)
     async with client(cluster) as journal:
         with pytest.raises(OfferUnknown) as caught:
@@ -565,18 +567,18 @@ async def test_many_deadlines_cost_few_sweeps(autojump_clock: object) -> None:
     async with client(cluster) as journal:
         ended: list[float] = []
 
-        async def one(timeout_s: float) -> None:
+        async def offer_with(timeout_s: float) -> None:
             with pytest.raises((Unavailable, OfferUnknown)):  # the latter while a probe carries it
                 await journal.offer(put(b"a"), timeout_s=timeout_s)
             ended.append(trio.current_time() - timeout_s)
 
         async with trio.open_nursery() as nursery:
             for i in range(500):
-                nursery.start_soon(one, 1.0 + i / 1000)
+                nursery.start_soon(offer_with, 1.0 + i / 1000)
     assert all(0 <= late <= 0.02 for late in ended), max(ended)
 
 
-async def test_offer_many_tells_each_fate(autojump_clock: object) -> None:
+async def test_offer_many_reports_each_offers_outcome(autojump_clock: object) -> None:
     cluster = faulty(Fate.WELL, Fate.SILENT_REPLY)
     async with client(cluster, message_offers_max=2, messages_inflight_max=1) as journal:
         with pytest.raises(OffersUnresolved, match="4 of 6") as caught:
@@ -587,7 +589,7 @@ async def test_offer_many_tells_each_fate(autojump_clock: object) -> None:
     assert all(isinstance(verdict, Unavailable) for verdict in verdicts[4:])
 
 
-async def test_an_outcome_can_only_be_asked_of_what_was_given_up(autojump_clock: object) -> None:
+async def test_outcome_of_an_own_offer_requires_that_it_was_abandoned(autojump_clock: object) -> None:
     from journal.client import OfferId
     from journal.errors import InvalidRequest
 
@@ -601,7 +603,7 @@ async def test_an_outcome_can_only_be_asked_of_what_was_given_up(autojump_clock:
 # -- overload ------------------------------------------------------------------------------
 
 
-async def test_overloaded_waits_as_told_and_goes_on(autojump_clock: object) -> None:
+async def test_overloaded_is_retried_after_the_requested_delay(autojump_clock: object) -> None:
     cluster = faulty(*[Fate.OVERLOADED] * 5)
     async with client(cluster) as journal:
         assert await journal.put(b"a", b"") == 1
@@ -609,7 +611,7 @@ async def test_overloaded_waits_as_told_and_goes_on(autojump_clock: object) -> N
         assert journal.counters.overloads == 5
 
 
-async def test_overloaded_to_the_end_says_so(autojump_clock: object) -> None:
+async def test_persistent_overload_raises_overloaded(autojump_clock: object) -> None:
     cluster = FakeCluster(faults=Faults(rate=1.0, fates=[Fate.OVERLOADED]))
     async with client(cluster) as journal:
         with pytest.raises(Overloaded, match="offers_inflight_max"):
@@ -618,7 +620,7 @@ async def test_overloaded_to_the_end_says_so(autojump_clock: object) -> None:
         assert acked(journal) == next_sequence(journal)
 
 
-async def test_a_message_over_the_nodes_limit_is_taken_apart(autojump_clock: object) -> None:
+async def test_message_over_the_nodes_inflight_limit_is_split(autojump_clock: object) -> None:
     cluster = FakeCluster()
     for node in cluster.nodes.values():
         node.limits = Limits(offers_inflight_max=100)
@@ -630,7 +632,7 @@ async def test_a_message_over_the_nodes_limit_is_taken_apart(autojump_clock: obj
 # -- closing -------------------------------------------------------------------------------
 
 
-async def test_closing_tells_everyone_who_waits(autojump_clock: object) -> None:
+async def test_closing_fails_all_waiting_callers(autojump_clock: object) -> None:
     cluster = faulty(Fate.SILENT_REPLY)
     errors: dict[str, JournalError] = {}
     async with trio.open_nursery() as nursery:

@@ -1,4 +1,4 @@
-"""All rules of the submitter at once: storms, in which every caller is told what took effect."""
+"""Randomized stress test of the submitter: the outcome reported to each caller matches what was committed."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ from .fake import FakeCluster, Faults, client
 
 
 async def storm(seed: int) -> tuple[FakeCluster, dict[str, int]]:
-    """Many callers, deadlines and cancellations, faults of all kinds, and a leader that moves.
+    """Run many callers with deadlines and cancellations, under message faults and leader changes.
 
-    Checks what was promised to each caller against what took effect.
+    Checks each caller's reported outcome against what took effect.
     """
     rng = random.Random(seed)
     cluster = FakeCluster(faults=Faults(rate=0.25, rng=random.Random(seed + 1), late_s=3.0))
@@ -123,7 +123,7 @@ def plant_new_ids(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def plant_eager_acked(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Say that verdicts were read which are still on their way."""
+    """Advance ``acked`` past verdicts that have not arrived yet."""
 
     def pack(client_id: bytes, acked_: int, base: int, packed: Any) -> bytes:
         return pack_batch(client_id, msgpack.unpackb(packed[0])[0], base, packed)
@@ -132,7 +132,7 @@ def plant_eager_acked(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def plant_sure_when_it_is_not(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Tell a caller "not committed" about what was sent and not answered."""
+    """Report "not committed" for an offer that was sent and got no response."""
     original = submitter_module.Submitter._abandon
 
     def abandon(self: Any, pending: Any) -> bool:

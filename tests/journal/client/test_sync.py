@@ -1,4 +1,4 @@
-"""The synchronous facade: the same client from threads without trio."""
+"""The synchronous client, used from threads without trio."""
 
 from __future__ import annotations
 
@@ -112,7 +112,7 @@ def test_lease(journal: SyncJournal, cluster: FakeCluster) -> None:
     assert not cluster.journal.leases
 
 
-def test_an_error_of_the_body_is_the_bodys_and_the_thread_ends(cluster: FakeCluster) -> None:
+def test_exception_in_the_body_propagates_and_stops_the_client_thread(cluster: FakeCluster) -> None:
     with pytest.raises(LookupError), connect(cluster.endpoints, connector=cluster) as journal:
         raise LookupError
     assert not [thread for thread in threading.enumerate() if thread.name == "journal-client"]
@@ -120,14 +120,14 @@ def test_an_error_of_the_body_is_the_bodys_and_the_thread_ends(cluster: FakeClus
         journal.put(b"a", b"")
 
 
-def test_bad_settings_are_said_at_once(cluster: FakeCluster) -> None:
+def test_invalid_settings_raise_on_connect(cluster: FakeCluster) -> None:
     with pytest.raises(InvalidRequest, match="endpoints"), connect([], connector=cluster):
         pass
     with pytest.raises(InvalidRequest, match="is not host:port"), connect("localhost"):
         pass
 
 
-def test_a_journal_that_is_away(cluster: FakeCluster) -> None:
+def test_offer_raises_unavailable_if_all_nodes_are_down(cluster: FakeCluster) -> None:
     for node in cluster.nodes.values():
         node.up = False
     with connect(cluster.endpoints, connector=cluster) as journal, pytest.raises(Unavailable):

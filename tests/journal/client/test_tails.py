@@ -1,4 +1,4 @@
-"""Tails and replicas: without gap, repetition or step back, whatever the nodes do."""
+"""Tails and replicas deliver no gaps, duplicates or reordering, even with faulty nodes."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ from .fake import FakeCluster, FakeConnection, client
 
 async def collect(journal: Journal, after: int, until: int, prefixes: Sequence[bytes] = ()) -> list[int]:
     """Return the revisions that a tail delivers, up to ``until``."""
-    found: list[int] = []
+    revisions: list[int] = []
     async with journal.tail(after, prefixes) as tail:
         async for message in tail:
-            found += [commit.revision for commit in message.commits]
+            revisions += [commit.revision for commit in message.commits]
             if tail.revision >= until:
-                return found
+                return revisions
     raise AssertionError("a tail does not end")
 
 
@@ -43,7 +43,7 @@ async def test_a_tail_delivers_everything_once_in_order(autojump_clock: object) 
         assert await collect(journal, 0, 20, [b"b/", b"c/"]) == [i for i in range(1, 21) if i % 3]
 
 
-async def test_a_tail_from_now_on(autojump_clock: object) -> None:
+async def test_tail_starts_at_the_current_revision_by_default(autojump_clock: object) -> None:
     async with client(FakeCluster()) as journal:
         await write(journal, 1, 5)
         async with journal.tail() as tail:
@@ -146,7 +146,9 @@ SPOILERS = [dropping, doubling, reordering, thinning, stretching]
 
 
 @pytest.mark.parametrize("spoil", SPOILERS, ids=lambda spoil: spoil.__name__)
-async def test_a_node_that_spoils_its_tails_is_not_believed(autojump_clock: object, spoil: object) -> None:
+async def test_tail_discards_corrupt_messages_from_a_faulty_node(
+    autojump_clock: object, spoil: object
+) -> None:
     cluster = FakeCluster()
     for node in list(cluster.nodes.values())[:2]:
         node.spoil_tail = spoil  # type: ignore[assignment]
@@ -158,7 +160,7 @@ async def test_a_node_that_spoils_its_tails_is_not_believed(autojump_clock: obje
 
 
 @pytest.mark.parametrize("spoil", SPOILERS, ids=lambda spoil: spoil.__name__)
-async def test_planted_without_the_proof_spoiled_tails_get_through(
+async def test_planted_without_the_contiguity_check_corrupt_tails_get_through(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch, spoil: object
 ) -> None:
     monkeypatch.setattr(tails_module.Tail, "_prove", lambda self, message, endpoint: None)
@@ -179,7 +181,7 @@ async def test_planted_without_the_proof_spoiled_tails_get_through(
 
 
 async def test_a_tail_leaves_a_node_that_is_cut_off(autojump_clock: object) -> None:
-    """Its progress messages go on and on; only the journal's own revision tells."""
+    """The node keeps sending progress messages; only a read of the journal's revision reveals the lag."""
     cluster = FakeCluster()
     async with client(cluster) as journal:
         await write(journal, 1, 5)
@@ -206,14 +208,14 @@ async def test_a_slow_reader_slows_only_itself(autojump_clock: object) -> None:
         assert await collect(journal, 0, 200) == list(range(1, 201))
         found = []
         while slow.revision < 200:
-            await trio.sleep(7)  # longer than the silence that ends a stream
+            await trio.sleep(7)  # longer than the stream timeout
             message = await slow.__anext__()
             found += [commit.revision for commit in message.commits]
         assert found == list(range(1, 201))
         assert journal.counters.tail_resumptions == 0
 
 
-async def test_where_a_tail_cannot_start(autojump_clock: object) -> None:
+async def test_tail_from_a_future_or_compacted_revision_raises(autojump_clock: object) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal:
         await write(journal, 1, 10)
@@ -226,8 +228,8 @@ async def test_where_a_tail_cannot_start(autojump_clock: object) -> None:
                 await tail.__anext__()
 
 
-async def test_a_tail_behind_a_lagging_node_waits_for_it(autojump_clock: object) -> None:
-    """Seen revisions are not the future: every node but the leader lags, and then the leader dies."""
+async def test_tail_fails_over_from_nodes_that_lag_behind_its_start(autojump_clock: object) -> None:
+    """Every node but the leader lags. A revision that the client has seen must not count as future."""
     cluster = FakeCluster()
     async with client(cluster) as journal:
         await write(journal, 1, 10)
@@ -267,7 +269,7 @@ async def test_leaving_a_tail_closes_its_stream(autojump_clock: object) -> None:
 # -- snapshots -----------------------------------------------------------------------------
 
 
-async def test_a_snapshot_and_then_what_follows(autojump_clock: object) -> None:
+async def test_tail_delivers_a_snapshot_and_then_later_commits(autojump_clock: object) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal:
         await write(journal, 1, 30)
@@ -305,12 +307,12 @@ async def test_a_reader_behind_compaction_starts_again_from_a_snapshot(autojump_
 
 
 @pytest.mark.parametrize("knows_keys", [True, False])
-async def test_single_keys_are_followed_whatever_the_node_knows(
+async def test_tail_filters_single_keys_with_old_and_new_nodes(
     autojump_clock: object, knows_keys: bool
 ) -> None:
     cluster = FakeCluster()
     for node in cluster.nodes.values():
-        node.knows_keys = knows_keys  # one of an older release takes a key for a prefix
+        node.knows_keys = knows_keys  # an older node treats a key as a prefix
     async with client(cluster) as journal:
         for key in (b"a", b"ab", b"b/1", b"c", b"a"):
             await journal.put(key, key)
@@ -331,7 +333,7 @@ def contents(cluster: FakeCluster, prefix: bytes) -> list[tuple[bytes, Record]]:
     return [(key, record) for key, record in found if key.startswith(prefix)]
 
 
-async def test_a_replica_is_the_space(autojump_clock: object) -> None:
+async def test_replica_matches_the_key_space(autojump_clock: object) -> None:
     cluster = FakeCluster()
     rng = random.Random(1)
     async with client(cluster) as journal:
@@ -357,16 +359,16 @@ async def test_a_replica_is_the_space(autojump_clock: object) -> None:
             assert replica.get(b"a/20") is None
             assert len(replica) == len(contents(cluster, b"a/"))
             stop()
-            told = dict(changes)
+            before_unsubscribe = dict(changes)
             revision = replica.revision
             await journal.put(b"a/new", b"")
             assert await replica.changed(revision) > revision
-            assert changes == told
+            assert changes == before_unsubscribe
             assert replica.lag == 0
 
 
 async def test_a_replica_survives_compaction(autojump_clock: object) -> None:
-    """Cut off for longer than history is kept: the new snapshot is told as changes."""
+    """After a disconnect that outlasts the retained history, listeners get the new snapshot as changes."""
     cluster = FakeCluster()
     async with client(cluster) as journal:
         await write(journal, 1, 9)
@@ -390,7 +392,7 @@ async def test_a_replica_survives_compaction(autojump_clock: object) -> None:
             assert changes[b"b/1"] is None
 
 
-async def test_a_replica_that_cannot_be_filled_says_so(autojump_clock: object) -> None:
+async def test_replica_that_cannot_load_in_time_raises_unavailable(autojump_clock: object) -> None:
     cluster = FakeCluster()
     for node in cluster.nodes.values():
         node.up = False
@@ -400,7 +402,7 @@ async def test_a_replica_that_cannot_be_filled_says_so(autojump_clock: object) -
                 pass
 
 
-async def test_those_who_wait_for_a_replica_learn_that_it_ended(autojump_clock: object) -> None:
+async def test_replica_waiters_get_unavailable_when_the_client_closes(autojump_clock: object) -> None:
     async with trio.open_nursery() as nursery:
         async with client(FakeCluster()) as journal:
             manager = journal.replica()
@@ -415,7 +417,7 @@ async def test_those_who_wait_for_a_replica_learn_that_it_ended(autojump_clock: 
         await manager.__aexit__(None, None, None)
 
 
-async def test_a_tail_that_is_queued_at_its_node_keeps_its_place(autojump_clock, monkeypatch) -> None:
+async def test_tail_queued_at_its_node_is_not_treated_as_stuck(autojump_clock, monkeypatch) -> None:
     async def messages():
         for _ in range(30):
             yield TailMessage(1, 0, [], 1)

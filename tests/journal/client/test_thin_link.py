@@ -1,4 +1,4 @@
-"""A client whose large responses take longer than its timeouts."""
+"""A client on a slow link, where large responses take longer than its timeouts."""
 
 from contextlib import aclosing
 

@@ -1,4 +1,4 @@
-"""Transactions: what was read still holds, or it runs again."""
+"""Optimistic transactions commit only if their reads are unchanged, and otherwise run again."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ async def test_all_reads_are_of_one_revision(autojump_clock: object) -> None:
         assert journal.counters.conflicts == 0, "it writes nothing, so nothing can be in conflict"
 
 
-async def test_a_range_that_was_read_is_watched(autojump_clock: object) -> None:
+async def test_insert_into_a_scanned_range_is_a_conflict(autojump_clock: object) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal, client(cluster, seed=2) as other:
         await journal.put(b"task/1", b"")
@@ -96,7 +96,7 @@ async def test_a_range_that_was_read_is_watched(autojump_clock: object) -> None:
         assert record.value == b"2"
 
 
-async def test_with_a_limit_only_what_was_looked_at_is_watched(autojump_clock: object) -> None:
+async def test_limited_scan_conflicts_only_on_the_scanned_part(autojump_clock: object) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal, client(cluster, seed=2) as other:
         for i in range(5):
@@ -115,7 +115,7 @@ async def test_with_a_limit_only_what_was_looked_at_is_watched(autojump_clock: o
         assert runs == 1
 
 
-async def test_what_it_writes_it_reads(autojump_clock: object) -> None:
+async def test_transaction_reads_its_own_writes(autojump_clock: object) -> None:
     async with client(FakeCluster()) as journal:
         await journal.put(b"a", b"1")
         await journal.put(b"b", b"1")
@@ -149,7 +149,7 @@ async def test_what_it_writes_it_reads(autojump_clock: object) -> None:
         ]
 
 
-async def test_an_exception_ends_it_without_effect(autojump_clock: object) -> None:
+async def test_exception_aborts_the_transaction(autojump_clock: object) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal:
 
@@ -162,7 +162,7 @@ async def test_an_exception_ends_it_without_effect(autojump_clock: object) -> No
     assert cluster.journal.revision == 0
 
 
-async def test_what_reading_again_cannot_cure_is_raised_at_once(autojump_clock: object) -> None:
+async def test_bounds_rejection_is_not_retried(autojump_clock: object) -> None:
     async with client(FakeCluster()) as journal:
         await journal.put(b"capacity", msgpack.packb({"cpu": 1}))
         runs = 0
@@ -178,7 +178,7 @@ async def test_what_reading_again_cannot_cure_is_raised_at_once(autojump_clock: 
         assert runs == 1
 
 
-async def test_what_it_expects_is_a_condition_that_is_not_tried_again(autojump_clock: object) -> None:
+async def test_failed_expect_is_not_retried(autojump_clock: object) -> None:
     runs = 0
     async with client(FakeCluster()) as journal:
         revision = await journal.put(b"lock", b"")
@@ -197,7 +197,7 @@ async def test_what_it_expects_is_a_condition_that_is_not_tried_again(autojump_c
         assert runs == 2
 
 
-async def test_endless_conflicts_end(autojump_clock: object) -> None:
+async def test_conflict_retries_are_bounded(autojump_clock: object) -> None:
     cluster = FakeCluster()
     async with client(cluster, conflict_attempts_max=5) as journal, client(cluster, seed=2) as other:
 
@@ -211,7 +211,9 @@ async def test_endless_conflicts_end(autojump_clock: object) -> None:
         assert journal.counters.conflicts == 5
 
 
-async def test_a_rejection_of_the_functions_own_offers_is_its_own_affair(autojump_clock: object) -> None:
+async def test_rejection_of_a_separate_offer_inside_the_function_is_not_retried(
+    autojump_clock: object,
+) -> None:
     async with client(FakeCluster()) as journal:
         await journal.put(b"a", b"")
         runs = 0
@@ -245,7 +247,7 @@ async def test_a_transaction_overtaken_by_compaction_runs_again(autojump_clock: 
         assert runs == 2
 
 
-async def test_its_revision_and_label(autojump_clock: object) -> None:
+async def test_transaction_exposes_its_commit_revision_and_stores_its_label(autojump_clock: object) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal:
         await journal.put(b"a", b"")

@@ -1,4 +1,4 @@
-"""``journal.client``, ``journal.aio`` and ``journal.sync`` are one client: the same tests pass with each."""
+"""``journal.client``, ``journal.aio`` and ``journal.sync`` behave alike: the same tests pass with each."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def parameters(function):
 
 
 @pytest.mark.parametrize("facade", [aio.AsyncJournal, sync.SyncJournal])
-def test_every_method_is_there_with_its_parameters(facade):
+def test_facade_has_every_journal_method_with_the_same_parameters(facade):
     differing = []
     for name, method in public(client.Journal).items():
         if isinstance(method, property):
@@ -71,14 +71,14 @@ def test_every_method_is_there_with_its_parameters(facade):
         (client.Transaction, (sync.SyncTransaction,), {"offer"}),
     ],
 )
-def test_so_is_every_method_of_what_a_client_gives(original, facades, internal):
+def test_tail_replica_and_transaction_facades_have_every_public_method(original, facades, internal):
     for facade in facades:
         assert public(original).keys() - public(facade).keys() == internal
 
 
 @pytest.mark.slow
 @every_way
-async def test_calls_of_real_nodes(way, processes):
+async def test_calls_against_real_nodes(way, processes):
     prefix = b"ways/%s/" % way.module.__name__.encode()
     async with way.connect(processes.endpoints) as journal:
         revision = await done(journal.put(prefix + b"a", b"1", timeout_s=30))
@@ -132,8 +132,8 @@ async def test_a_transaction_runs_again_after_a_conflict_in_the_callers_thread(w
 
 
 @every_way
-async def test_a_tail_stands_at_the_last_commit_that_it_delivered(way, cluster):
-    """Else who stores ``tail.revision`` after each commit, and resumes there, skips the rest of a message."""
+async def test_tail_revision_is_the_last_delivered_commit(way, cluster):
+    """Otherwise, resuming from a ``tail.revision`` saved after a commit would skip the rest of a message."""
     async with opened(way, cluster) as journal:
         await done(journal.offer_many([Offer((Put(b"a", b""),))] * 5))
         async with entered(journal.tail(0)) as tail:
@@ -147,7 +147,7 @@ async def test_a_tail_stands_at_the_last_commit_that_it_delivered(way, cluster):
 
 
 @every_way
-async def test_a_replica(way, cluster):
+async def test_replica_reads_and_notifications(way, cluster):
     changes = []
     async with opened(way, cluster) as journal, entered(journal.replica(b"p/")) as replica:
         replica.subscribe(lambda key, record: changes.append((key, record.value)))
@@ -205,7 +205,7 @@ HOLDS = {
     ("recipe", "how"),
     [("lock", "revoked"), ("lock", "cut off"), *((recipe, "deleted") for recipe in HOLDS)],
 )
-async def test_a_holder_that_waits_learns_of_its_loss(way, cluster, recipe, how):
+async def test_waiting_holder_gets_lease_lost(way, cluster, recipe, how):
     async with opened(way, cluster) as journal:
         await done(recipes.enqueue(journal, b"job", b"item"))
         with pytest.raises(LeaseLost):
@@ -237,7 +237,7 @@ async def test_a_holder_writes_nothing_more_after_its_loss(way, cluster):
 
 
 @every_way
-async def test_a_loss_whose_news_has_not_arrived_is_told_at_the_end(way, cluster):
+async def test_loss_not_yet_seen_by_the_tail_is_raised_on_exit(way, cluster):
     for node in cluster.nodes.values():
         node.spoil_tail = lambda _message: []
     async with opened(way, cluster) as journal:
@@ -247,7 +247,7 @@ async def test_a_loss_whose_news_has_not_arrived_is_told_at_the_end(way, cluster
 
 
 @every_way
-async def test_the_blocks_own_error_counts_and_nothing_is_released_before_it_ends(way, cluster):
+async def test_error_in_the_block_wins_over_the_loss_and_the_lease_is_held_until_exit(way, cluster):
     async with opened(way, cluster) as journal:
         with pytest.raises(LookupError):
             async with entered(recipes.lock(journal, b"job")) as held:
@@ -266,7 +266,7 @@ async def test_the_blocks_own_error_counts_and_nothing_is_released_before_it_end
 
 
 @every_way
-async def test_a_lease_that_does_not_cancel(way, cluster):
+async def test_lease_loss_does_not_interrupt_the_block_without_cancel_on_loss(way, cluster):
     async with opened(way, cluster) as journal, entered(journal.lease(0.5, cancel_on_loss=False)) as lease:
         cluster.journal.leases.clear()
         await (way.until(lambda: lease.is_lost) if way.module is sync else lease.lost.wait())
@@ -288,7 +288,7 @@ async def test_close_inside_a_transaction(way, cluster):
 
 
 @in_ways("aio", "sync")
-async def test_close_inside_a_lock_releases_it_and_says_so(way, cluster):
+async def test_close_inside_a_lock_releases_it_and_raises(way, cluster):
     async with opened(way, cluster) as journal:
         with pytest.raises(NotSent, match="closed"):
             async with entered(recipes.lock(journal, b"job")):
@@ -321,7 +321,7 @@ def test_a_condition_that_calls_the_client_is_refused(cluster):
 # -- errors -------------------------------------------------------------------------------
 
 
-def test_the_trio_client_under_asyncio_names_the_right_one(cluster):
+def test_trio_client_under_asyncio_points_to_journal_aio(cluster):
     async def main():
         async with client.connect(cluster.endpoints, connector=cluster):
             pass

@@ -1,4 +1,4 @@
-"""The client on real nodes: three of them in one thread, on virtual time, killed and cut off."""
+"""The client against three in-process nodes, on virtual time, with crashes and partitions."""
 
 from __future__ import annotations
 
@@ -45,15 +45,15 @@ async def client(cluster: Cluster, seed: int = 1, **settings: Any) -> AsyncItera
 
 
 def history(node: Node) -> list[Commit]:
-    found: list[Commit] = []
+    commits: list[Commit] = []
     while True:
-        chunk = node.tails.read(found[-1].revision if found else 0, 10**6)  # type: ignore[arg-type]
+        chunk = node.tails.read(commits[-1].revision if commits else 0, 10**6)  # type: ignore[arg-type]
         if not chunk.commits:
-            return found
-        found += chunk.commits
+            return commits
+        commits += chunk.commits
 
 
-async def test_a_first_way_through(autojump_clock: object) -> None:
+async def test_basic_offers_reads_and_tail(autojump_clock: object) -> None:
     async with running(3) as cluster, client(cluster) as journal:
         assert await journal.put(b"a", b"1") == 1
         record = await journal.get(b"a")
@@ -80,7 +80,7 @@ async def test_a_first_way_through(autojump_clock: object) -> None:
 
 
 @pytest.mark.long
-async def test_the_leader_is_killed_again_and_again(autojump_clock: object) -> None:
+async def test_offers_commit_exactly_once_across_repeated_leader_kills(autojump_clock: object) -> None:
     """Every acknowledged offer is in the history of every node exactly once, at its revision."""
     async with running(3) as cluster:
         rng = random.Random(6)
@@ -134,7 +134,7 @@ async def test_the_leader_is_killed_again_and_again(autojump_clock: object) -> N
                 assert {key: where.get(key) for key in unknown} == settled
 
 
-async def test_no_majority_and_back(autojump_clock: object) -> None:
+async def test_client_recovers_after_the_quorum_is_lost_and_restored(autojump_clock: object) -> None:
     async with running(3) as cluster, client(cluster) as journal:
         await journal.put(b"a", b"1")
         leader = await cluster.leader()
@@ -154,7 +154,7 @@ async def test_no_majority_and_back(autojump_clock: object) -> None:
         assert await journal.get(b"b") is not None
 
 
-async def test_a_tail_and_a_replica_over_dying_nodes(autojump_clock: object) -> None:
+async def test_tail_and_replica_survive_node_crashes(autojump_clock: object) -> None:
     async with running(3) as cluster, client(cluster) as journal, client(cluster, seed=2) as writer:
         rng = random.Random(4)
         async with journal.tail(0) as tail, journal.replica(b"a", b"c") as replica:
@@ -193,7 +193,7 @@ async def test_a_withdrawn_offer_is_settled_by_the_fold(autojump_clock: object) 
         assert journal.counters.withdrawals == 1
 
 
-async def test_leases_over_a_change_of_leader(autojump_clock: object) -> None:
+async def test_lease_survives_leader_crashes(autojump_clock: object) -> None:
     async with running(3) as cluster, client(cluster) as journal:
         async with journal.lease(2.0) as lease:
             await journal.put(b"alive", b"", lease=lease.id)

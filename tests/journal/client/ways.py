@@ -1,4 +1,4 @@
-"""One test for all three clients: a coroutine that uses its client by ``done``, ``entered``, ``each``."""
+"""Helpers to run one test with all three clients; it calls them through ``done``, ``entered``, ``each``."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class Way:
         return entered(self.module.connect(endpoints, **settings))
 
     def function(self, coroutine_function):
-        """Return it as this client's ``transact`` takes it."""
+        """Adapt a coroutine function to this client's ``transact``."""
         if self.module is sync:
             return lambda transaction: finish(coroutine_function(transaction))
         return coroutine_function

@@ -1,4 +1,4 @@
-"""A client's own way to the nodes of a cluster in this thread, which can be cut."""
+"""A network path from one client to an in-process cluster, which a test can cut."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tests.journal.node.cluster import ByEndpoint, Cluster
 
 
 class Wire(Mapping[str, Node]):
-    """The nodes as one client reaches them: not at all, once it is cut."""
+    """The nodes that one client can reach: all, or none while ``is_cut``."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._nodes = ByEndpoint(cluster)

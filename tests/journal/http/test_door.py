@@ -1,4 +1,4 @@
-"""TLS and plain at one port, over real sockets."""
+"""TLS and plaintext on one port, over real sockets."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ async def secretly(port: int, context: ssl.SSLContext, name: str = host_name_of(
 
 
 @pytest.mark.system
-async def test_one_port_speaks_both_and_knows_who_comes(tmp_path: Path) -> None:
+async def test_one_port_serves_tls_and_plaintext_and_identifies_the_caller(tmp_path: Path) -> None:
     authority = Authority.new("prod")
     server = made(tmp_path / "api", authority, "api", hosts=["127.0.0.1"])
     client = made(tmp_path / "me", authority, "operator", "ann")
@@ -69,7 +69,7 @@ async def test_one_port_speaks_both_and_knows_who_comes(tmp_path: Path) -> None:
         with pytest.raises(trio.BrokenResourceError) as refused:
             await secretly(port, stranger.client_context())
         assert "UNKNOWN_CA" in str(refused.value.__cause__), "it is told why"
-        # As browsers and boto3 do it; curl would rather speak HTTP/2.
+        # A third-party client, like browsers and boto3; curl also offers HTTP/2, which it prefers.
         curl = [
             "curl",
             "-sS",
@@ -81,7 +81,7 @@ async def test_one_port_speaks_both_and_knows_who_comes(tmp_path: Path) -> None:
         assert b"secret: True" in done.stdout
 
 
-async def test_where_plain_ends_it_is_told_why(tmp_path: Path) -> None:
+async def test_plaintext_gets_400_if_tls_is_required_but_is_served_in_local_mode(tmp_path: Path) -> None:
     server = made(tmp_path, Authority.new("prod"), "api")
     async with serving(Door(Access(server, Tls.REQUIRE))) as port:
         reply = await plainly(port)
@@ -90,7 +90,7 @@ async def test_where_plain_ends_it_is_told_why(tmp_path: Path) -> None:
         assert (await plainly(port)).startswith("HTTP/1.1 200 ")
 
 
-async def test_half_a_handshake_holds_nobody_up(tmp_path: Path) -> None:
+async def test_incomplete_handshake_times_out_and_blocks_no_other_client(tmp_path: Path) -> None:
     server = made(tmp_path, Authority.new("prod"), "api")
     async with serving(Door(Access(server, Tls.REQUIRE)), entry_timeout_s=0.2, connections_max=2) as port:
         async with await trio.open_tcp_stream("127.0.0.1", port) as silent:
@@ -100,7 +100,7 @@ async def test_half_a_handshake_holds_nobody_up(tmp_path: Path) -> None:
         assert "secret: True" in await secretly(port, server.client_context())
 
 
-async def test_a_renewed_certificate_is_shown_at_once_and_a_lost_one_is_told_of(tmp_path: Path) -> None:
+async def test_renewed_certificate_is_used_at_once_and_a_missing_one_is_logged_once(tmp_path: Path) -> None:
     server, log = made(tmp_path / "api", Authority.new("prod"), "api"), Log()
     async with serving(Door(Access(server, Tls.REQUIRE)), log) as port:
         fresh = Authority.new("prod")
@@ -127,11 +127,11 @@ async def test_a_renewed_certificate_is_shown_at_once_and_a_lost_one_is_told_of(
         ("[fe80::1%eth0]:1", False),
     ],
 )
-def test_which_addresses_are_this_machines_own(address: str, is_here: bool) -> None:
+def test_loopback_addresses_are_recognized(address: str, is_here: bool) -> None:
     assert is_loopback(address) is is_here
 
 
-def test_whose_word_counts_no_more(tmp_path: Path) -> None:
+def test_revoked_and_foreign_cluster_certificates_are_refused(tmp_path: Path) -> None:
     server = made(tmp_path, Authority.new("prod"), "api")
     door = Door(Access(server, Tls.ALLOW), lambda caller: caller.serial < 5)
     ann = Caller(identity("prod", "operator", "ann"), "10.0.0.1:1", True, 5)

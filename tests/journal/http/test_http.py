@@ -82,7 +82,7 @@ async def test_replies(asked: str, first: str, last: str) -> None:
     assert len(log.named("http.bug")) == ("/bug" in asked)
 
 
-async def test_one_connection_takes_many_requests() -> None:
+async def test_one_connection_serves_several_requests() -> None:
     async with serving() as (port, _):
         twice = request("/ok").replace("connection: close\n", "") + request("/told")
         reply = await ask(port, twice)
@@ -90,7 +90,7 @@ async def test_one_connection_takes_many_requests() -> None:
         assert reply.endswith("nothing\n")
 
 
-async def test_a_body_that_nobody_asked_for_does_no_harm() -> None:
+async def test_unexpected_request_body_is_ignored() -> None:
     async with serving() as (port, _):
         reply = await ask(port, request("/ok", more="content-length: 3\n") + "abc")
         assert reply.endswith("fine\n")
@@ -99,7 +99,7 @@ async def test_a_body_that_nobody_asked_for_does_no_harm() -> None:
 # -- limits -------------------------------------------------------------------------------------
 
 
-async def test_what_is_too_large_is_refused() -> None:
+async def test_oversized_head_gets_431_and_oversized_body_413() -> None:
     async with serving(fine, head_bytes_max=1000, body_bytes_max=10) as (port, _):
         async with await connected(port) as stream:
             assert (await said(stream, b"GET /" + b"a" * 2000)).startswith(b"HTTP/1.1 431 ")
@@ -129,7 +129,7 @@ async def test_silent_connections_past_the_limit_displace_only_each_other(
         assert b"200 OK" in await said(one, GOOD)
 
 
-async def test_with_all_connections_busy_a_request_is_refused_by_the_limit_s_name() -> None:
+async def test_request_gets_503_naming_the_limit_if_all_connections_are_busy() -> None:
     began, may_end = trio.Event(), trio.Event()
 
     async def slow(_request: Request) -> Reply:
@@ -148,7 +148,7 @@ async def test_with_all_connections_busy_a_request_is_refused_by_the_limit_s_nam
         assert "200 OK" in await ask(port, request("/"))
 
 
-async def test_who_says_nothing_is_hung_up_on() -> None:
+async def test_idle_connections_and_incomplete_requests_time_out() -> None:
     async with serving(fine, keep_alive_s=0.1, request_timeout_s=0.2) as (port, _):
         async with await connected(port) as silent:
             assert await said(silent, b"") == b""
@@ -164,18 +164,18 @@ async def test_a_stop_ends_idle_connections_at_once() -> None:
         assert await said(stream, b"") == b""
 
 
-async def test_an_address_that_cannot_be_listened_on() -> None:
+async def test_invalid_or_occupied_listen_address_raises() -> None:
     with pytest.raises(ValueError, match="must be host:port"):
         await listeners("nowhere")
     with socket.create_server(("127.0.0.1", 0)) as taken, pytest.raises(OSError, match="in use"):
         await listeners(f"127.0.0.1:{taken.getsockname()[1]}")
 
 
-# -- replies that come bit by bit ---------------------------------------------------------------
+# -- streaming replies --------------------------------------------------------------------------
 
 
 class Lines:
-    """A reply that says a line whenever it is told to; remembers whether it was closed."""
+    """A streaming reply that sends the lines given to ``say``, and records whether it was closed."""
 
     def __init__(self) -> None:
         self.say, self._lines = trio.open_memory_channel[bytes](10)
@@ -194,11 +194,11 @@ class Lines:
             self.closed.set()
 
 
-async def test_a_stream_comes_piece_by_piece_and_the_connection_goes_on() -> None:
+async def test_stream_is_sent_in_chunks_and_the_connection_is_reusable() -> None:
     lines = Lines()
     async with serving(lines.respond, request_timeout_s=0.2) as (port, _), await connected(port) as stream:
         assert b"chunked" in await said(stream, GOOD)
-        await trio.sleep(0.3)  # longer than a request may take: a stream has time
+        await trio.sleep(0.3)  # longer than the request timeout, which does not apply to a stream
         for line in (b"one", b"", b"three"):
             await lines.say.send(line)
             if line:
@@ -208,7 +208,7 @@ async def test_a_stream_comes_piece_by_piece_and_the_connection_goes_on() -> Non
         assert b"200 OK" in await said(stream, GOOD)
 
 
-async def test_a_stream_ends_with_its_client() -> None:
+async def test_stream_is_closed_when_the_client_disconnects() -> None:
     lines = Lines()
     async with serving(lines.respond) as (port, _):
         async with await connected(port) as stream:
@@ -216,7 +216,7 @@ async def test_a_stream_ends_with_its_client() -> None:
         await lines.closed.wait()
 
 
-async def test_a_stop_ends_a_stream_in_order() -> None:
+async def test_shutdown_ends_a_stream_with_a_final_chunk() -> None:
     lines = Lines()
     async with serving(lines.respond, graceful_s=3600.0) as (port, stop), await connected(port) as stream:
         await said(stream, GOOD)
@@ -226,16 +226,16 @@ async def test_a_stop_ends_a_stream_in_order() -> None:
     assert lines.closed.is_set()
 
 
-async def test_a_stream_that_fails_is_cut_short_and_told() -> None:
+async def test_failing_stream_aborts_the_connection_and_is_logged() -> None:
     lines, log = Lines(), Log()
     async with serving(lines.respond, log=log) as (port, _), await connected(port) as stream:
         await said(stream, GOOD)
         await lines.say.send(b"bug")
-        assert await said(stream, b"") == b""  # and not the end of a whole reply
+        assert await said(stream, b"") == b""  # no final chunk, which would mark the reply as complete
     assert len(log.named("http.bug")) == 1
 
 
-async def test_a_stream_for_a_head_request_and_for_an_old_client() -> None:
+async def test_stream_with_a_head_request_and_with_http_1_0() -> None:
     lines = Lines()
     async with serving(lines.respond) as (port, _):
         head = await ask(port, request("/", "HEAD"))

@@ -1,4 +1,4 @@
-"""Identities for tests, and two of them that meet."""
+"""Test helpers that create identities and run a TLS handshake between two of them."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from journal.security.identity import identity
 
 
 def made(folder, authority, role="agent", name="a1", hosts=(), life=LIFE, trusted=None):
-    """Write an identity. ``trusted``: whom it trusts; None: who signed it."""
+    """Write an identity and return its credentials. ``trusted``: its trusted CAs; None: its issuer."""
     private, public = new_key()
     certificate = authority.sign(identity("prod", role, name), public, hosts, life) + authority.endorsed
     write_identity(folder, private, certificate, [each.pem for each in trusted or [authority]])
@@ -18,16 +18,16 @@ def made(folder, authority, role="agent", name="a1", hosts=(), life=LIFE, truste
 
 
 def shaken(server, client, name):
-    """Let two identities meet in memory; return whom each of them sees."""
+    """Run an in-memory TLS handshake; return the peer identities that the server and the client see."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
-    there = server.server_context().wrap_bio(to_server, to_client, server_side=True)
-    here = client.client_context().wrap_bio(to_client, to_server, server_hostname=name)
-    over = set()
-    while len(over) < 2:
-        for side in (here, there):
+    server_side = server.server_context().wrap_bio(to_server, to_client, server_side=True)
+    client_side = client.client_context().wrap_bio(to_client, to_server, server_hostname=name)
+    finished = set()
+    while len(finished) < 2:
+        for side in (client_side, server_side):
             try:
                 side.do_handshake()
-                over.add(side)
+                finished.add(side)
             except ssl.SSLWantReadError:
                 pass
-    return identity_of(there.getpeercert()), identity_of(here.getpeercert())
+    return identity_of(server_side.getpeercert()), identity_of(client_side.getpeercert())

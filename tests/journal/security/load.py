@@ -1,4 +1,4 @@
-"""Offers that go on while something is done to a cluster, and what became of them."""
+"""A background write load for use during cluster operations, with a check of its results."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ PAUSE_S = 0.02
 
 
 class Load:
-    """One client puts a new key after the other. Any offer that fails, fails the test."""
+    """One client that puts new keys sequentially. Any failed offer fails the test."""
 
     def __init__(self, prefix: bytes, endpoints: Sequence[str], **terms: Any) -> None:
         self._prefix = prefix
@@ -47,6 +47,9 @@ class Load:
         self._work.result()
 
     def check(self, journal: sync.SyncJournal) -> None:
-        """Each acknowledged offer was applied once, at the revision that it was told."""
-        found = {key: (at.mod, at.version) for key, at in journal.scan(*prefix_range(self._prefix)).items}
-        assert found == {key: (revision, 1) for key, revision in self._acknowledged.items()}
+        """Assert that each acknowledged offer was applied once, at the acknowledged revision."""
+        stored = {
+            key: (record.mod, record.version)
+            for key, record in journal.scan(*prefix_range(self._prefix)).items
+        }
+        assert stored == {key: (revision, 1) for key, revision in self._acknowledged.items()}

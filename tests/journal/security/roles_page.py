@@ -1,4 +1,4 @@
-"""The tables of docs/reference/security.md, read as people read them: what tests compare the rules with."""
+"""A parser for the tables in docs/reference/security.md, so that tests can compare the policy with them."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ PAGE = Path(__file__).parents[3] / "docs/reference/security.md"
 
 
 class Line(NamedTuple):
-    """What a role may do with some keys."""
+    """One table row: a role's permissions on a key pattern."""
 
     role: Role
     keys: str
@@ -20,7 +20,7 @@ class Line(NamedTuple):
     only: str
 
     def means(self, key: str, name: str, clusters: list[str] | None = None) -> bool:
-        """Whether the line is about a key, for a caller of this name."""
+        """Return whether the row's pattern matches ``key``, for a caller with this name."""
         return _means(self.keys.split("/"), key.split("/"), name, clusters)
 
 
@@ -54,21 +54,21 @@ def _tables() -> list[list[list[str]]]:
 
 @cache
 def lines() -> list[Line]:
-    """Return what the page says of keys."""
+    """Return the documented key permissions."""
     [(_head, *rows)] = [table for table in _tables() if table and table[0] == ["role", "keys", "may"]]
-    found = []
+    permissions = []
     for role, keys, may in rows:
         words = may.split(", ")
         only = words.pop() if words[-1].split()[0] in ("of", "as") else ""
-        found.append(Line(Role(role), keys.strip("`"), frozenset(words), only))
+        permissions.append(Line(Role(role), keys.strip("`"), frozenset(words), only))
     everything = frozenset(("put", "change", "delete"))
-    found += [Line(role, "**", everything, "") for role in (Role.NODE, Role.OPERATOR)]
+    permissions += [Line(role, "**", everything, "") for role in (Role.NODE, Role.OPERATOR)]
     readers = (Role.NODE, Role.OPERATOR, Role.API, Role.SCHEDULER, Role.BALANCER, Role.READER)
-    return found + [Line(role, "**", frozenset(("read",)), "") for role in readers]
+    return permissions + [Line(role, "**", frozenset(("read",)), "") for role in readers]
 
 
 def calls() -> dict[str, frozenset[Role]]:
-    """Return who may make each call, by its name."""
+    """Return the roles that may make each call, by the call's name."""
     [(head, *rows)] = [table for table in _tables() if table and table[0][0] == "calls"]
     roles = [Role(name) for name in head[1:]]
     return {

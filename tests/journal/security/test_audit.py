@@ -1,4 +1,4 @@
-"""The audit: who was let in, refused, and given what."""
+"""The audit log: entry format, size bound and rate limit."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def lines(path):
     return [json.loads(line) for line in path.read_text("ascii").splitlines()]
 
 
-def test_an_event_says_who_and_from_where(tmp_path):
+def test_entry_records_the_caller_and_address_and_truncates_values(tmp_path):
     log = audit.Audit(tmp_path / "audit.log")
     log.write("refused", WHO, what="put \x1b[31m\u202e" + "x" * 5_000)
     [event] = lines(tmp_path / "audit.log")
@@ -25,7 +25,7 @@ def test_an_event_says_who_and_from_where(tmp_path):
     assert (tmp_path / "audit.log").stat().st_mode & 0o777 == 0o600
 
 
-def test_it_is_bounded(tmp_path, monkeypatch):
+def test_log_is_rotated_at_its_size_limit(tmp_path, monkeypatch):
     monkeypatch.setattr(audit, "BYTES_MAX", 1_000)
     log = audit.Audit(tmp_path / "audit.log")
     for number in range(100):
@@ -36,13 +36,13 @@ def test_it_is_bounded(tmp_path, monkeypatch):
     assert all((tmp_path / name).stat().st_size <= 1_000 for name in files)
 
 
-def test_a_full_disk_stops_nobody(tmp_path):
+def test_write_errors_are_ignored(tmp_path):
     (tmp_path / "file").write_text("")
     audit.Audit(tmp_path / "file" / "audit.log").write("refused", WHO)
     audit.Audit(None).write("refused", WHO)
 
 
-def test_a_flood_of_refusals_pushes_nobody_elses_out(tmp_path):
+def test_refusals_are_rate_limited_per_caller(tmp_path):
     log = audit.Audit(tmp_path / "audit")
     for port in range(10 * REPEATS_MAX):
         log.write("refused", Caller(address=f"192.0.2.1:{port}"))

@@ -1,4 +1,4 @@
-"""What signs certificates, and what takes its place."""
+"""The CA: cross-signing, certificate lifetimes and serials."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.journal.security.identities import made, shaken
 NODE = host_name_of(Role.NODE)
 
 
-def test_a_new_authority_counts_with_those_who_know_the_old_one_alone(tmp_path):
+def test_cross_signed_ca_is_accepted_by_peers_that_trust_only_the_old_ca(tmp_path):
     old = Authority.new("prod")
     new = Authority.unpack(Authority.new("prod", before=old).pack())
     both = {
@@ -29,23 +29,23 @@ def test_a_new_authority_counts_with_those_who_know_the_old_one_alone(tmp_path):
     for server, client in (("old", "new"), ("new", "old"), ("last", "new"), ("new", "last")):
         assert None not in shaken(both[server], both[client], NODE)
     with pytest.raises(ssl.SSLCertVerificationError):
-        shaken(both["old"], both["last"], NODE)  # who has forgotten the old one believes it no more
+        shaken(both["old"], both["last"], NODE)  # a peer that has dropped the old CA rejects its certificates
 
 
-def test_it_signs_for_no_longer_than_it_lasts(monkeypatch):
+def test_certificate_does_not_outlive_its_ca(monkeypatch):
     monkeypatch.setattr(module, "AUTHORITY_LIFE", timedelta(days=2))
     authority = Authority.new("prod")
     signed = authority.sign(identity("prod", "agent", "a1"), new_key()[1])
     assert x509.load_pem_x509_certificate(signed).not_valid_after_utc.timestamp() == authority.expires_at
 
 
-def test_serials_rise_though_a_clock_goes_back():
+def test_serials_increase_even_if_the_clock_goes_back():
     ahead = new_serial() + (1 << 80)
     signed = Authority.new("prod").sign(identity("prod", "agent", "a1"), new_key()[1], above=ahead)
     assert x509.load_pem_x509_certificate(signed).serial_number > ahead
 
 
-def test_a_certificate_tells_when_it_was_made_and_when_to_worry(tmp_path):
+def test_certificate_yields_its_issue_time_and_expiry_alarms(tmp_path):
     life = made(tmp_path, Authority.new("prod"), life=timedelta(days=90)).life
     assert abs(life.made_at - time.time()) < 60
     assert life.alarm("agent/a1", life.made_at + 0.79 * life.lasts_s) == ""

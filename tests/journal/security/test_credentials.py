@@ -1,4 +1,4 @@
-"""The folder of an identity, and TLS by it."""
+"""An identity's directory and its TLS contexts."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.journal.security.identities import made, shaken
 from tests.released.promises import sources
 
 
-def test_both_sides_see_who_the_other_one_is(tmp_path):
+def test_mutual_tls_identifies_both_peers(tmp_path):
     authority = Authority.new("prod")
     node = made(tmp_path / "node", authority, "node", "1", ["127.0.0.1", "node.example"])
     agent = made(tmp_path / "agent", authority)
@@ -22,7 +22,7 @@ def test_both_sides_see_who_the_other_one_is(tmp_path):
     assert shaken(node, agent, "127.0.0.1") == (agent.identity, node.identity)
 
 
-def test_an_agent_is_not_taken_for_a_node(tmp_path):
+def test_agent_cannot_impersonate_a_node(tmp_path):
     authority = Authority.new("prod")
     false = made(tmp_path / "false", authority)
     agent = made(tmp_path / "agent", authority)
@@ -30,14 +30,14 @@ def test_an_agent_is_not_taken_for_a_node(tmp_path):
         shaken(false, agent, host_name_of(Role.NODE))
 
 
-def test_another_authoritys_word_does_not_count(tmp_path):
+def test_certificate_from_another_ca_is_rejected(tmp_path):
     node = made(tmp_path / "node", Authority.new("prod"), "node", "1")
     agent = made(tmp_path / "agent", Authority.new("prod"))
     with pytest.raises(ssl.SSLCertVerificationError):
         shaken(node, agent, host_name_of(Role.NODE))
 
 
-def test_a_renewed_certificate_counts_at_once(tmp_path):
+def test_renewed_certificate_is_reloaded(tmp_path):
     authority = Authority.new("prod")
     credentials = made(tmp_path, authority)
     before = credentials.client_context()
@@ -46,12 +46,12 @@ def test_a_renewed_certificate_counts_at_once(tmp_path):
     assert credentials.client_context() is not before
 
 
-def test_the_private_key_is_its_owners_alone(tmp_path):
+def test_private_key_is_readable_only_by_its_owner(tmp_path):
     made(tmp_path, Authority.new("prod"))
     assert (tmp_path / "identity.pem").stat().st_mode & 0o777 == 0o600
 
 
-def test_a_folder_without_an_identity_says_what_it_lacks(tmp_path):
+def test_missing_or_invalid_identity_file_is_reported(tmp_path):
     with pytest.raises(CredentialsUnusable, match=r"identity\.pem: No such file"):
         Credentials(tmp_path)
     (tmp_path / "identity.pem").write_text("nonsense")
@@ -76,7 +76,7 @@ def test_a_renewal_between_reading_the_certificate_and_the_key_does_no_harm(tmp_
     assert shaken(node, credentials, host_name_of(Role.NODE)) == (credentials.identity, node.identity)
 
 
-def test_every_identity_is_loaded_in_that_way():
+def test_only_the_credentials_module_calls_load_cert_chain():
     files = sources(Path(__file__).parents[3])
     loaders = [module for module, file in files if b"load_cert_chain" in file.read_bytes()]
     assert loaders == ["journal.security.credentials"]

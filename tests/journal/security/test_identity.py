@@ -1,4 +1,4 @@
-"""Identities, and what in the journal is theirs."""
+"""Identities, and the client ids and lease ids that they own."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from journal.security.identity import (
 )
 
 
-def test_an_identity_is_read_as_it_is_written():
+def test_identity_round_trips_through_its_uri():
     who = identity("prod", "agent", "a1")
     assert str(who) == "synod://prod/agent/a1"
     assert parse_identity(str(who)) == who
@@ -35,12 +35,12 @@ def test_an_identity_is_read_as_it_is_written():
         ("synod:// /agent/a1", "cluster ' '"),
     ],
 )
-def test_what_is_no_identity_is_refused_by_its_part(text, named):
+def test_invalid_identity_error_names_the_invalid_part(text, named):
     with pytest.raises(IdentityInvalid, match=named.replace(".", r"\.")):
         parse_identity(text)
 
 
-def test_client_ids_tell_whose_they_are():
+def test_client_ids_encode_their_owner():
     rng = Random(1)
     for role in Role:
         who = identity("prod", role, "n" * NAME_MAX)
@@ -52,7 +52,7 @@ def test_client_ids_tell_whose_they_are():
         assert owner_of(other) == ""
 
 
-def test_lease_ids_tell_whose_they_are():
+def test_lease_ids_encode_their_owner():
     rng = Random(1)
     one, other = identity("prod", "agent", "a1"), identity("prod", "agent", "a2")
     lease = one.new_lease(rng)

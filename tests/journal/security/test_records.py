@@ -1,4 +1,4 @@
-"""What the journal keeps of identities."""
+"""Identity records in the journal."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from journal.security.records import (
 AGENT = identity("prod", "agent", "a1")
 
 
-def test_records_are_read_as_they_are_written():
+def test_records_round_trip():
     issued = Issued(new_serial(), "ab" * 32, 1_900_000_000)
     assert read_issued(issued.pack()) == issued
     token = Token("agent", "", ("10.0.0.7", "web.example"), 1_900_000_000)
@@ -29,7 +29,7 @@ def test_records_are_read_as_they_are_written():
     assert read_authorities(None) is None
 
 
-def test_what_was_issued_before_a_revocation_counts_no_more():
+def test_revocation_applies_to_earlier_serials_of_that_identity_only():
     before = new_serial()
     after = before + 1
     journal = {revoked_key("agent/a1"): pack_revoked(after)}

@@ -1,4 +1,4 @@
-"""How a cluster exchanges its authority."""
+"""The steps of a CA rotation."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ def waiting(authorities, issued, revoked=None, nodes=(1, 2), now=50):
     return waits_for(authorities, "new", nodes, issued, revoked or {}, now)
 
 
-def test_the_nodes_are_first():
-    assert waiting(START, {"node/1": NEW, "agent/a": OLD}) == ["node/2"]  # of whom nothing is known
+def test_first_step_waits_only_for_member_nodes():
+    assert waiting(START, {"node/1": NEW, "agent/a": OLD}) == ["node/2"]  # it has no certificate record
     assert waiting(START, {"node/1": NEW, "node/2": NEW, "node/3": OLD, "agent/a": OLD}) == []
 
 
-def test_then_all_others_but_those_who_cannot_come_any_more():
+def test_second_step_waits_for_all_identities_except_expired_and_revoked_ones():
     second = following(START)
     assert second == Authorities(("old", "new"), signs=1)
     issued = {

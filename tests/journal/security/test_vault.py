@@ -1,4 +1,4 @@
-"""The vault: what it seals opens by its keys, for its record, and not otherwise."""
+"""The vault: a value decrypts only with the right key and for the right record."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ NAME = b"secret/1/value"
 DATA = b"correct horse battery staple"
 
 
-def test_what_is_sealed_opens_for_its_record_only(tmp_path: Path) -> None:
+def test_ciphertext_decrypts_only_for_its_record(tmp_path: Path) -> None:
     vault = Vault.make(tmp_path / "identity")
     sealed = vault.seal(NAME, DATA)
     assert DATA not in sealed
@@ -28,7 +28,7 @@ def test_what_is_sealed_opens_for_its_record_only(tmp_path: Path) -> None:
     assert stat.S_IMODE((tmp_path / "identity" / SEALING).stat().st_mode) == 0o600
 
 
-def test_whatever_was_changed_does_not_open(tmp_path: Path) -> None:
+def test_modified_or_truncated_ciphertext_does_not_decrypt(tmp_path: Path) -> None:
     vault = Vault.make(tmp_path)
     sealed = vault.seal(NAME, DATA)
     for position in range(len(sealed)):
@@ -40,7 +40,7 @@ def test_whatever_was_changed_does_not_open(tmp_path: Path) -> None:
             vault.open(NAME, sealed[:position])
 
 
-def test_a_new_key_seals_and_the_old_ones_open(tmp_path: Path) -> None:
+def test_new_key_encrypts_and_old_keys_still_decrypt(tmp_path: Path) -> None:
     one = Vault.make(tmp_path / "1")
     other = Vault.install(tmp_path / "2", one.pack())
     before = one.seal(NAME, DATA)
@@ -51,7 +51,7 @@ def test_a_new_key_seals_and_the_old_ones_open(tmp_path: Path) -> None:
     assert other.open(NAME, before) == DATA
     with pytest.raises(VaultClosed, match=f"encrypted with the key '{added}'"):
         other.open(NAME, after)
-    Vault.install(tmp_path / "2", one.pack())  # a vault that is open takes the new file
+    Vault.install(tmp_path / "2", one.pack())  # an existing ``Vault`` reloads the file
     assert other.open(NAME, after) == DATA
     assert Vault.make(tmp_path / "2").open(NAME, after) == DATA, "making it again must not lose its keys"
 
@@ -64,7 +64,9 @@ def test_a_new_key_seals_and_the_old_ones_open(tmp_path: Path) -> None:
         ("a " + "0" * 64 + "\na " + "1" * 64, "line 2 repeats the id a"),
     ],
 )
-def test_a_bad_file_is_named_and_not_shown(tmp_path: Path, text: str, why: str) -> None:
+def test_invalid_key_file_error_names_the_line_but_not_its_content(
+    tmp_path: Path, text: str, why: str
+) -> None:
     with pytest.raises(VaultClosed, match=r"No such file or directory\. `synod init` creates the keys"):
         Vault(tmp_path)
     Vault.make(tmp_path)
@@ -78,7 +80,7 @@ def test_a_bad_file_is_named_and_not_shown(tmp_path: Path, text: str, why: str) 
     assert "12ab" not in str(raised.value)
 
 
-def test_a_stored_key_opens_and_seals_only_once_it_is_used(tmp_path: Path) -> None:
+def test_added_key_decrypts_at_once_but_encrypts_only_after_use(tmp_path: Path) -> None:
     one = Vault.make(tmp_path / "1")
     other, [first], (key, secret) = Vault.install(tmp_path / "2", one.pack()), one.key_ids, new_key()
     for vault in (one, other, other):
@@ -96,7 +98,7 @@ def test_a_stored_key_opens_and_seals_only_once_it_is_used(tmp_path: Path) -> No
     assert one.pack() == before
 
 
-def test_the_keys_of_a_node_that_is_behind_undo_nothing(tmp_path: Path) -> None:
+def test_installing_keys_from_a_lagging_node_changes_nothing(tmp_path: Path) -> None:
     vault = Vault.make(tmp_path)
     behind = vault.pack()
     vault.add_key()
@@ -118,7 +120,7 @@ def test_keys_that_are_added_at_the_same_time_are_all_kept(tmp_path: Path) -> No
     assert set(Vault(tmp_path).key_ids) == added | {first}
 
 
-def test_the_form_of_a_sealed_value_is_told_from_any_bytes(tmp_path: Path) -> None:
+def test_key_id_of_distinguishes_ciphertext_from_arbitrary_bytes(tmp_path: Path) -> None:
     vault, rng = Vault.make(tmp_path), random.Random(1)
     empty = vault.seal(NAME, b"")
     assert [key_id_of(empty)] == vault.key_ids
