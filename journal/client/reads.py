@@ -110,10 +110,7 @@ class Reads:
         async def ask(connection: Connection, required: Consistency) -> ScanReply:
             began, limit_bytes = trio.current_time(), 0
             if size is not None:
-                limit_bytes, size.bytes = (
-                    size.bytes,
-                    PAGE_BYTES_MIN,
-                )  # after a timeout, retry with a small page
+                limit_bytes, size.bytes = size.bytes, PAGE_BYTES_MIN  # a retry uses a small page
             reply = await connection.scan(
                 start, end, at=revision, consistency=required, limit_keys=limit_keys, limit_bytes=limit_bytes
             )

@@ -79,10 +79,8 @@ class Registrar:
             certificate = authority.sign(who, public_key, hosts, self.life, above)
         except (ValueError, TypeError) as error:
             raise InvalidRequest("public_key", str(error)) from None
-        parsed = x509.load_pem_x509_certificate(certificate)
-        issued = Issued(
-            parsed.serial_number, authority.fingerprint, int(parsed.not_valid_after_utc.timestamp())
-        )
+        cert = x509.load_pem_x509_certificate(certificate)
+        issued = Issued(cert.serial_number, authority.fingerprint, int(cert.not_valid_after_utc.timestamp()))
         is_rotating = len(self.trusted(authorities)) > 1
         return certificate + (authority.endorsed if is_rotating else b""), issued
 
@@ -128,9 +126,7 @@ class Registrar:
 
     def node_keys(self) -> tuple[list[bytes], bytes]:
         """Return the secrets that only nodes hold: the packed CAs, and the sealing keys."""
-        return [authority.pack() for authority in self.keyring.authorities().values()], Vault(
-            self._folder
-        ).pack()
+        return [ca.pack() for ca in self.keyring.authorities().values()], Vault(self._folder).pack()
 
 
 def _is_by(certificate: x509.Certificate, authority: Authority) -> bool:

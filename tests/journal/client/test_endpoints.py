@@ -75,10 +75,7 @@ def test_arbitrary_text_parses_to_valid_endpoints_or_raises_invalid_request(text
     except InvalidRequest:
         return
     assert all(is_endpoint(endpoint) and parse_endpoint(endpoint) == endpoint for endpoint in endpoints)
-    assert all(
-        0 < host_port(endpoint)[1] < 65_536 and host_port(endpoint)[0] == host_of(endpoint)
-        for endpoint in endpoints
-    )
+    assert all(0 < host_port(e)[1] < 65_536 and host_port(e)[0] == host_of(e) for e in endpoints)
 
 
 def test_listen_address_requires_a_host_and_allows_port_zero() -> None:

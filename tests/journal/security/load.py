@@ -48,8 +48,5 @@ class Load:
 
     def check(self, journal: sync.SyncJournal) -> None:
         """Assert that each acknowledged offer was applied once, at the acknowledged revision."""
-        stored = {
-            key: (record.mod, record.version)
-            for key, record in journal.scan(*prefix_range(self._prefix)).items
-        }
+        stored = {key: (rec.mod, rec.version) for key, rec in journal.scan(*prefix_range(self._prefix)).items}
         assert stored == {key: (revision, 1) for key, revision in self._acknowledged.items()}
