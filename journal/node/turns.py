@@ -169,7 +169,7 @@ class Turns:
         if now >= self._renewals.due_at:
             self._renewals.pass_on(self._serve if self._standing.leads else self._forwarder.add)
         if (number := self._reads.next_round()) is not None:
-            # Linearizable reads: request a read index. ``drain`` receives it; ``answer`` waits for its fold.
+            # Linearizable reads: request a read index. ``drain`` receives it; reads then wait for its fold.
             self._core.read(number, now)
         if self._arrivals.work_done:
             self._arrivals.work()

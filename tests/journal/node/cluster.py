@@ -1,7 +1,7 @@
-"""A whole journal in one thread: real nodes over memory storage and a network of this module.
+"""A journal cluster in one thread: real nodes over in-memory storage and a simulated network.
 
-Time is trio's: under the autojump clock seconds cost nothing, and an unanswered wait is a
-deadlock that the test's deadline finds, not a sleep that hides it.
+It runs on trio's clock. Under the autojump clock waiting costs no real time, so a wait that is never
+satisfied fails at the test's deadline.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ def endpoint_of(node: int) -> str:
 
 
 class ByEndpoint(Mapping[str, Node]):
-    """The nodes of a cluster that run now, by their endpoint: what a ``LocalConnector`` asks."""
+    """The running nodes by endpoint, for a ``LocalConnector``."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -60,7 +60,7 @@ class ByEndpoint(Mapping[str, Node]):
 
 
 class Network:
-    """Delivers envelopes after a fixed time, but for the links that are cut."""
+    """Delivers envelopes after a fixed delay, except on links that are cut."""
 
     def __init__(self) -> None:
         self.cut: set[tuple[int, int]] = set()
@@ -102,7 +102,7 @@ class Network:
 
 
 class AlarmDriver(TrioDriver):
-    """A tick or a message gets its turn outside any task, as in a real node. That costs less, too."""
+    """Runs the turn for a tick or message outside any task, as in a real node. That is also cheaper."""
 
     def __init__(self, clock: TrioClock, network: Network) -> None:
         super().__init__(clock)
@@ -147,7 +147,7 @@ class AlarmDriver(TrioDriver):
 
 
 async def _poll(condition: Callable[[], Any]) -> None:
-    """Return when ``condition`` holds or raises. No task runs for the looks in between."""
+    """Return when ``condition`` holds or raises. The polls run from a timer, without waking a task."""
     alarm, over = Alarm(), trio.Event()
 
     def look() -> None:
@@ -181,12 +181,12 @@ class NetworkTransport:
 
 
 class Cluster:
-    """``count`` nodes that can be started, killed (their storage stays) and asked."""
+    """``count`` nodes that can be started, killed (keeping their storage) and called."""
 
     node_defaults: Mapping[str, Any] = {}
     paxos_defaults: Mapping[str, Any] = {}
     has_links = False
-    """Whether statuses show a stream to each running peer."""
+    """If true, statuses show a stream to each running peer."""
 
     def __init__(
         self,
@@ -198,8 +198,8 @@ class Cluster:
         made: int = 1,
         **settings: Any,
     ) -> None:
-        """``name``: the cluster's id. ``made``: which of that id it is, by its folders. ``settings``: more of
-        ``NodeConfig``'s fields, for all nodes."""
+        """``name``: the cluster's id. ``made``: gives clusters with the same id different incarnations.
+        ``settings``: further ``NodeConfig`` fields, for all nodes."""
         self.name, self.made = name, made
         self.settings = {**self.node_defaults, **settings}
         self.nursery = nursery
@@ -216,7 +216,7 @@ class Cluster:
         self.ended: dict[int, trio.Event] = {}
 
     async def join(self, number: int) -> None:
-        """Start a new node, which is in no membership yet: it knows the first one, to learn from."""
+        """Start a node that is not a member yet. It knows the initial membership, to learn from."""
         self.storages[number] = MemoryStorage()
         await self.start(number)
 
@@ -272,7 +272,7 @@ class Cluster:
 
     @property
     def endpoints(self) -> list[str]:
-        """Of all nodes, running or not."""
+        """The endpoints of all nodes, running or not."""
         return [endpoint_of(number) for number in self.storages]
 
     def isolate(self, node: Node) -> None:
@@ -286,21 +286,21 @@ class Cluster:
         await self.ended[number].wait()
 
     async def until(self, condition: Callable[[], Any], within_s: float = 30.0) -> Any:
-        if found := condition():
-            return found
+        if value := condition():
+            return value
         with trio.fail_after(within_s):
             await _poll(condition)
-            while not (found := condition()):
+            while not (value := condition()):
                 await _poll(condition)
-        return found
+        return value
 
     def leader_now(self) -> Node | None:
         elected = (node for node in self.nodes.values() if node.parts.core.role is Role.LEADER)
-        leaders = [node for node in elected if node.status().role == "leader"]  # a status is dear
+        leaders = [node for node in elected if node.status().role == "leader"]  # a status is expensive
         return max(leaders, key=lambda node: node.parts.core.ballot) if leaders else None
 
     async def leader(self, *, other_than: int = 0) -> Node:
-        def found() -> Node | None:
+        def ready_leader() -> Node | None:
             cores = (node.parts.core for number, node in self.nodes.items() if number != other_than)
             if not any(core.role is Role.LEADER and core.is_recovered for core in cores):
                 return None
@@ -308,7 +308,7 @@ class Cluster:
             is_ready = node is not None and node.parts.core.is_recovered
             return node if is_ready and node.config.node != other_than else None
 
-        node: Node = await self.until(found)
+        node: Node = await self.until(ready_leader)
         assert node.parts.core.role is Role.LEADER
         return node
 
@@ -338,7 +338,7 @@ async def submit(node: Node, *offers: Offer, client: bytes = b"", first: int = 1
 
 
 async def submit_somewhere(cluster: Cluster, *offers: Offer, client: bytes, first: int = 1) -> list[Verdict]:
-    """Submit under a fixed id until some leader answers: what the client library does."""
+    """Retry under a fixed offer id until a leader responds, as the client library does."""
     while True:
         try:
             return await submit(await cluster.leader(), *offers, client=client, first=first)
@@ -376,7 +376,7 @@ async def running(count: int, limits: Limits | None = None, **settings: Any) -> 
 
 
 async def until_members_are_proposed(leader: Node) -> None:
-    """Return before any peer has received that entry."""
+    """Return once a membership entry is proposed, before any peer has received it."""
     in_flight = leader.parts.commands._inflight
     with trio.fail_after(5):
         while all(command.value == NOOP for command in in_flight.values()):

@@ -1,4 +1,4 @@
-"""What a node that is far behind, and compaction, cost the others: bounded memory, and no stop of commits."""
+"""Catching up and compaction use bounded memory and do not block commits."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ LEARNING = Limits(learn_bytes_max=4 * BYTES, learned_bytes_max=8 * BYTES)
 
 
 async def _learned_at_most(monkeypatch: pytest.MonkeyPatch) -> int:
-    """Let a node learn 60 entries while it folds one in a turn of its loop; return the bytes that waited."""
+    """Let a node learn 60 entries while it folds one per turn; return the peak backlog in bytes."""
     async with running(3, LEARNING) as cluster:
         leader = await cluster.leader()
         await cluster.converge()
@@ -40,7 +40,7 @@ async def _learned_at_most(monkeypatch: pytest.MonkeyPatch) -> int:
         await cluster.start(late)
         node = cluster.nodes[late]
         node.parts.folding.work_max = 1
-        await cluster.until(lambda: node.parts.core.reached)  # its start is on its own disk
+        await cluster.until(lambda: node.parts.core.reached)  # its start record is durable
         peak = 0
 
         def fold(now: float) -> None:
@@ -50,7 +50,7 @@ async def _learned_at_most(monkeypatch: pytest.MonkeyPatch) -> int:
 
         original = node._fold
         monkeypatch.setattr(node, "_fold", fold)
-        # Its disk is slow too: what is folded and not stored counts.
+        # Slow its disk too: entries that are folded but not stored also count.
         node.parts.writer.storage = disk = SlowDisk()
         disk.delay_s = 0.05
         await cluster.converge()
@@ -58,15 +58,15 @@ async def _learned_at_most(monkeypatch: pytest.MonkeyPatch) -> int:
         return peak
 
 
-async def test_what_is_learned_and_not_folded_is_bounded(
+async def test_learned_but_unfolded_bytes_are_bounded(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     peak = await _learned_at_most(monkeypatch)
-    # What was asked for before the limit was reached still comes.
+    # Entries requested before the limit was reached still arrive.
     assert LEARNING.learned_bytes_max <= peak <= LEARNING.learned_bytes_max + 3 * LEARNING.learn_bytes_max
 
 
-async def test_planted_a_node_that_is_never_backlogged_holds_everything(
+async def test_planted_without_backpressure_the_backlog_is_unbounded(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
@@ -76,7 +76,7 @@ async def test_planted_a_node_that_is_never_backlogged_holds_everything(
 
 
 class Aside(MemoryStorage):
-    """Reading at length takes five seconds."""
+    """Storage whose background reads take five seconds."""
 
     delay_s = 5.0
     reading = 0
@@ -87,8 +87,8 @@ class Aside(MemoryStorage):
         return await super().aside(job)
 
 
-async def test_commits_go_on_while_a_snapshot_is_read(autojump_clock: MockClock) -> None:
-    """And while records are scrubbed, and the file system is asked for what is left."""
+async def test_commits_continue_while_a_snapshot_is_read(autojump_clock: MockClock) -> None:
+    """Also while records are scrubbed and free space is measured."""
     async with one_behind() as (cluster, _revisions):
         for number in (1, 2):
             cluster.storages[number].__class__ = Aside
@@ -111,11 +111,11 @@ async def test_commits_go_on_while_a_snapshot_is_read(autojump_clock: MockClock)
         await cluster.converge()
 
 
-async def test_compaction_goes_on_under_load(
+async def test_compaction_progresses_under_load(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Under load folds are queued for the disk at every tick. A little is let go all the same, and no more
-    before that is on its way to the disk."""
+    """Under load, fold results are queued for the disk at every tick. Some compacted records are deleted
+    anyway, but no more until those deletions have been submitted."""
     monkeypatch.setattr("journal.node.upkeep.COMPACT_RECORDS_PER_STEP", 1)
     monkeypatch.setattr("journal.node.upkeep.COMPACT_STEPS_PER_TURN", 2)
     async with running(1, SMALL) as cluster:
@@ -126,7 +126,7 @@ async def test_compaction_goes_on_under_load(
         assert upkeep.is_compacting
         queued: list[int] = []
         for _tick in range(3):
-            writer.space([(b"x", None)], 0.0)  # what a fold has queued
+            writer.space([(b"x", None)], 0.0)  # stands for a fold's result
             for _ in range(2):
                 before = len(writer.space_writes)
                 upkeep.let_go(0.0)
@@ -138,8 +138,10 @@ async def test_compaction_goes_on_under_load(
         await cluster.until(lambda: not node.is_compacting)
 
 
-async def test_present_versions_are_stored_late_until_there_is_time(autojump_clock: MockClock) -> None:
-    """Compaction has them stored, and their log goes, but not under load: most are put again soon."""
+async def test_deferred_current_versions_are_stored_only_when_the_node_is_idle(
+    autojump_clock: MockClock,
+) -> None:
+    """Compaction stores them and trims their log, but not under load: most are overwritten soon."""
     async with running(3, SMALL) as cluster:
         revisions = await load(cluster, 90)
         node = await cluster.leader()
@@ -157,7 +159,7 @@ async def test_present_versions_are_stored_late_until_there_is_time(autojump_clo
 
 
 class Starts:
-    """A reader that notes where iterations begin."""
+    """A reader that records the start key of each iteration."""
 
     def __init__(self, storage: MemoryStorage) -> None:
         self.get = storage.get
@@ -171,8 +173,8 @@ class Starts:
         return self._storage.iterate(start, stop, reverse=reverse)
 
 
-async def test_nothing_passes_over_what_was_removed(autojump_clock: MockClock) -> None:
-    """LevelDB looks at each removal that lies in the way of an iteration: a million of them take seconds."""
+async def test_iterations_start_after_deleted_ranges(autojump_clock: MockClock) -> None:
+    """LevelDB visits every tombstone in an iteration's path, and a million of them take seconds."""
     async with running(3, SMALL) as cluster:
         revisions = await load(cluster, 60)
         await compact(cluster, revisions[-1])

@@ -1,4 +1,4 @@
-"""Imports that nobody paces, on links of 10 Mbit/s: whole nodes on virtual time."""
+"""Unthrottled bulk imports over 10 Mbit/s links, with whole nodes on virtual time."""
 
 from collections import defaultdict
 from contextlib import asynccontextmanager, suppress
@@ -63,7 +63,7 @@ def fill(world, node, offer):
 
 
 @ANYWHERE
-async def test_a_small_write_passes_imports_that_fill_the_node(autojump_clock, where):
+async def test_small_write_overtakes_imports_that_saturate_the_node(autojump_clock, where):
     async with thin_links() as world:
         node = getattr(world, where)
         for offer in (LARGE, put("medium", "v" * 10_000)):
@@ -76,7 +76,7 @@ async def test_a_small_write_passes_imports_that_fill_the_node(autojump_clock, w
 
 
 @pytest.mark.parametrize("where", [long("leader"), "follower"])
-async def test_a_small_write_of_etcd_passes_an_import_under_the_same_certificate(autojump_clock, where):
+async def test_small_etcd_write_overtakes_an_import_under_the_same_certificate(autojump_clock, where):
     async with thin_links() as world, trio.open_nursery() as nursery:
         etcd = EtcdOnTrio(getattr(world, where), nursery)
         for _ in range(24):
@@ -88,7 +88,7 @@ async def test_a_small_write_of_etcd_passes_an_import_under_the_same_certificate
 
 
 @pytest.mark.parametrize("where", [long("leader"), "follower"])
-async def test_a_clients_batches_keep_their_order_and_travel_once(autojump_clock, where):
+async def test_client_batches_keep_their_order_and_are_sent_once(autojump_clock, where):
     async with thin_links() as world:
         offers = enumerate([LARGE, put("small")] * 12, 1)
         results = [
@@ -99,7 +99,7 @@ async def test_a_clients_batches_keep_their_order_and_travel_once(autojump_clock
 
 
 @ANYWHERE
-async def test_a_backlog_is_answered_when_its_node_is_cut_off(autojump_clock, where):
+async def test_backlog_fails_when_its_node_is_partitioned(autojump_clock, where):
     async with thin_links() as world:
         node = getattr(world, where)
         results = [world.begin(LARGE, client=b"c", first=n, node=node) for n in range(1, 25)]
@@ -108,7 +108,7 @@ async def test_a_backlog_is_answered_when_its_node_is_cut_off(autojump_clock, wh
         assert all(isinstance(result, JournalError) for [result] in results)
 
 
-async def test_a_follower_does_not_forward_a_clients_repeat_of_what_is_under_way(autojump_clock):
+async def test_follower_does_not_forward_a_retry_of_an_in_flight_batch(autojump_clock):
     async with thin_links() as world:
         results = []
         for acked, sequence in [(0, 300), (200, 300), (300, 300), (300, 301)]:
@@ -118,7 +118,7 @@ async def test_a_follower_does_not_forward_a_clients_repeat_of_what_is_under_way
         assert len(world.sent) == 2 and not world.follower.parts.forwarder
 
 
-async def test_an_import_does_not_delay_the_repeat_of_a_lost_small_write(autojump_clock):
+async def test_import_does_not_delay_the_retry_of_a_lost_small_write(autojump_clock):
     async with thin_links() as world:
         world.lose(Forward)
         fill(world, world.follower, LARGE)
@@ -150,7 +150,7 @@ async def through_a_send_queue(world, batches):
     return [revision for [[revision]] in results]
 
 
-async def test_a_small_write_overtakes_only_other_clients_on_the_way_to_the_leader(autojump_clock):
+async def test_forwarded_small_write_overtakes_only_other_clients(autojump_clock):
     async with forwarded() as world:
         batches = [(b"a", LARGE), (b"a", put("k")), (b"b", put("k")), (b"b", put("k"))]
         assert await through_a_send_queue(world, batches) == [3, 4, 1, 2]
@@ -167,7 +167,7 @@ async def test_only_small_writes_with_ids_go_express_and_only_past_bulk(autojump
         assert len({sent.message.start for sent in world.sent}) == 1
 
 
-async def test_an_answer_to_an_earlier_run_of_the_follower_is_ignored(autojump_clock):
+async def test_response_to_an_earlier_run_of_the_follower_is_ignored(autojump_clock):
     async with forwarded() as world:
         world.lose(Forward)
         results = world.begin(put("k"), client=b"c")
@@ -178,7 +178,7 @@ async def test_an_answer_to_an_earlier_run_of_the_follower_is_ignored(autojump_c
         assert await world.result(results) == [1]
 
 
-async def test_only_a_few_small_writes_share_the_lane_of_votes(autojump_clock):
+async def test_express_lane_is_bounded(autojump_clock):
     async with forwarded() as world:
         for _ in range(2):
             batches = [(b"a", LARGE), *[(b"b", put("k", "v" * 4000))] * 20]
@@ -197,7 +197,7 @@ async def test_probes_back_off_while_all_are_lost(autojump_clock):
         await world.cluster.until(lambda: results == [[[1]], [[2]], [[3]]])
 
 
-async def test_a_leader_that_ignores_probes_gets_a_lost_batch_again(autojump_clock, monkeypatch):
+async def test_lost_batch_is_resent_to_a_leader_that_ignores_probes(autojump_clock, monkeypatch):
     def step_as_released(receiver, sender, message, serve, step=Receiver.step):
         if message.number != PROBE:
             step(receiver, sender, message, serve)
@@ -213,7 +213,7 @@ async def test_a_leader_that_ignores_probes_gets_a_lost_batch_again(autojump_clo
 
 
 @pytest.mark.parametrize("lost", [Forward, Forwarded])
-async def test_a_large_batch_is_repeated_soon_if_a_message_was_really_lost(autojump_clock, lost):
+async def test_large_batch_is_resent_soon_if_a_message_was_lost(autojump_clock, lost):
     async with forwarded() as world:
         world.lose(lost)
         results = [world.begin(LARGE, client=b"c", first=n) for n in range(1, 5)]
@@ -222,7 +222,7 @@ async def test_a_large_batch_is_repeated_soon_if_a_message_was_really_lost(autoj
         await world.cluster.until(lambda: results == [[[n]] for n in range(1, 5)], within_s=2.5)
 
 
-async def test_a_batch_that_has_waited_for_the_link_still_waits_for_an_election(autojump_clock):
+async def test_batch_delayed_by_the_link_still_waits_for_an_election(autojump_clock):
     async with forwarded() as world:
         world.lose(Forward)
         results = world.begin(LARGE, client=b"c")
@@ -234,7 +234,7 @@ async def test_a_batch_that_has_waited_for_the_link_still_waits_for_an_election(
         assert await world.result(results) == [1]
 
 
-async def test_a_follower_refuses_what_has_waited_too_long(autojump_clock):
+async def test_follower_refuses_a_batch_that_waited_too_long_in_its_backlog(autojump_clock):
     async with thin_links() as world:
         world.lose(Forward)
         results = [world.begin(LARGE, client=b"c", first=n) for n in range(1, 25)]
@@ -278,7 +278,7 @@ def test_a_client_with_many_small_batches_gets_as_many_bytes_as_an_importer():
     assert queue.take() == [*range(100), b"b"]
 
 
-def test_ever_new_clients_do_not_starve_a_larger_batch():
+def test_stream_of_new_clients_does_not_starve_a_larger_batch():
     queue, taken = FairQueue(), []
     queue.add(b"old", 2 * WINDOW_BYTES_MIN, "old")
     for number in range(5):
@@ -288,7 +288,7 @@ def test_ever_new_clients_do_not_starve_a_larger_batch():
     assert "old" in taken
 
 
-def test_the_window_is_what_was_committed_lately():
+def test_window_equals_recently_committed_bytes():
     queue = FairQueue()
     queue.let_pass(3 * WINDOW_BYTES_MIN)
     queue.note_commit(4 * WINDOW_BYTES_MIN, 0)
@@ -297,5 +297,5 @@ def test_the_window_is_what_was_committed_lately():
     assert queue.must_wait(b"c", WINDOW_BYTES_MIN)
 
 
-def test_a_very_slow_disk_does_not_explain_a_commit():
+def test_commit_on_a_very_slow_disk_does_not_count_as_prompt():
     assert is_prompt(2, sync_s=1) and not is_prompt(3, sync_s=1.5)

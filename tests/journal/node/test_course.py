@@ -1,4 +1,4 @@
-"""How far storages had come: an old copy is told apart from a crash, whatever happens to a folder."""
+"""Storage positions distinguish a data directory restored from an old copy from one that only crashed."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ NOTE = [(b"x", b"any")]
 
 
 class Folder:
-    """A node's storage, that is started, written to, copied and put back."""
+    """A node's storage, which a test starts, writes to, copies and restores."""
 
     def __init__(self, node: NodeId = ONE) -> None:
         self.node = node
@@ -41,7 +41,7 @@ class Folder:
         return self.course
 
     def write(self, times: int = 1) -> Reached:
-        """Write so often; return what is told then."""
+        """Write ``times`` batches; return the position that the node then announces."""
         for _ in range(times):
             self.storage.write_now(NOTE, sync=True)
         self.course.advance()
@@ -55,19 +55,19 @@ class Folder:
     ("told", "held"),
     [
         ((7, 10), True),  # the last batch before the second start
-        ((7, 11), False),  # the first start never came so far: a copy of its end was put back
+        ((7, 11), False),  # the first run never got this far: an older copy was restored
         ((8, 11), True),
         ((8, 20), True),
-        ((8, 21), False),  # it has not been there yet
-        ((9, 15), False),  # by another way
-        ((6, 3), True),  # before the first start that is kept
+        ((8, 21), False),  # ahead of the current position
+        ((9, 15), False),  # a run that this storage never had
+        ((6, 3), True),  # before the oldest recorded start
     ],
 )
-def test_a_point_is_on_the_way_of_a_storage_or_beside_it(told: tuple[int, int], held: bool) -> None:
+def test_storage_holds_only_positions_from_its_own_past(told: tuple[int, int], held: bool) -> None:
     assert holds(((7, 5), (8, 10)), 20, *told) is held
 
 
-def test_a_copy_that_is_put_back_lacks_what_was_told_since() -> None:
+def test_restored_copy_lacks_positions_announced_after_it_was_taken() -> None:
     folder = Folder()
     folder.start()
     folder.write(3)
@@ -77,14 +77,14 @@ def test_a_copy_that_is_put_back_lacks_what_was_told_since() -> None:
 
     folder.storage = copy
     assert folder.start().lacks([told]) == told
-    folder.write(100)  # it has come farther since, by another way
+    folder.write(100)  # it now has more batches, but in another run
     assert folder.course.lacks([told]) == told
     text = folder.course.describe(told, TWO)
     assert "node 2 has seen it further ahead (at batch 5, but it is at 105)" in text
     assert "synod member replace 1 NEW=HOST:PORT" in text
 
 
-def test_a_process_that_goes_back_with_its_memory_lacks_it_too() -> None:
+def test_process_rolled_back_with_its_memory_lacks_announced_positions() -> None:
     folder = Folder()
     folder.start()
     told = folder.write(9)
@@ -92,7 +92,7 @@ def test_a_process_that_goes_back_with_its_memory_lacks_it_too() -> None:
     assert folder.course.lacks([told]) == told
 
 
-def test_of_two_copies_that_run_at_once_the_second_is_noticed() -> None:
+def test_second_of_two_concurrently_running_copies_is_detected() -> None:
     first, second = Folder(), Folder()
     first.start()
     first.write(4)
@@ -106,7 +106,7 @@ def test_of_two_copies_that_run_at_once_the_second_is_noticed() -> None:
 
 
 def test_crashes_never_look_like_an_old_copy() -> None:
-    """Whatever was told was durable: no loss of power takes it."""
+    """Every announced position was durable, so it survives a power loss."""
     rng = random.Random(4)
     folder, told = Folder(), []
     folder.start()
@@ -117,7 +117,7 @@ def test_crashes_never_look_like_an_old_copy() -> None:
             case 1:
                 folder.storage = folder.storage.crashed(rng.randint(0, folder.storage.unsynced_batches))
                 folder.start()
-            case 2:  # it dies before its start is durable, and has told nothing
+            case 2:  # it crashes before its start is durable, having announced nothing
                 folder.storage = folder.storage.crashed()
                 silent = Course(folder.storage, ONE, rng.getrandbits(64), get_logger())
                 silent.advance()
@@ -126,10 +126,10 @@ def test_crashes_never_look_like_an_old_copy() -> None:
             case _:
                 told.append(folder.write(rng.randint(0, 3)))
         assert folder.course.lacks(told) is None
-    assert folder.starts > STARTS_KEPT  # what is older than those that are kept is believed
+    assert folder.starts > STARTS_KEPT  # positions older than the recorded starts are assumed valid
 
 
-def test_what_is_known_of_members_is_kept_and_told_back() -> None:
+def test_members_positions_are_persisted_and_reported_back() -> None:
     folder = Folder()
     folder.start()
     course = folder.course
@@ -137,7 +137,7 @@ def test_what_is_known_of_members_is_kept_and_told_back() -> None:
     assert len(course.hear([here, Reached(ONE, 1, 99), Reached(NodeId(4), 1, 1)], MEMBERS)) == 1
     assert course.hear([here], MEMBERS) == []  # nothing new: an idle cluster writes nothing
     folder.storage.write_now(course.hear([there], MEMBERS), sync=True)
-    assert course.hear([here], MEMBERS) == []  # late news
+    assert course.hear([here], MEMBERS) == []  # an outdated position
     assert course.reached[TWO] == there and set(course.reached) == {ONE, TWO}
 
     folder.crash()
@@ -154,8 +154,8 @@ def test_what_is_known_of_members_is_kept_and_told_back() -> None:
 
 
 @pytest.mark.parametrize("key", [STARTS, number_key(KNOWN, TWO)])
-def test_a_damaged_record_is_forgotten(key: bytes) -> None:
-    """It is a second line of defence: the node goes on without it."""
+def test_damaged_position_record_is_discarded(key: bytes) -> None:
+    """The check is a second line of defence, so the node continues without the record."""
     folder = Folder()
     folder.start()
     folder.storage.write_now(folder.course.hear([Reached(TWO, 5, 10)], MEMBERS), sync=True)
@@ -164,8 +164,10 @@ def test_a_damaged_record_is_forgotten(key: bytes) -> None:
     assert folder.start().lacks([Reached(ONE, 1001, 2)]) is None
 
 
-async def test_a_node_that_is_put_back_keeps_still_and_the_others_go_on(autojump_clock: MockClock) -> None:
-    """Its leader's heartbeat tells it, where no transport has."""
+async def test_node_restored_from_an_old_copy_stops_participating_and_the_others_continue(
+    autojump_clock: MockClock,
+) -> None:
+    """It finds out from the leader's heartbeat, since this transport has no handshake."""
     async with running(3) as cluster:
         leader = await cluster.leader()
         number = next(number for number in cluster.nodes if number != leader.config.node)
@@ -182,12 +184,12 @@ async def test_a_node_that_is_put_back_keeps_still_and_the_others_go_on(autojump
         assert old.alarms()[0].name == "disowned"
         await submit(leader, put("c"))
 
-        await cluster.kill(number)  # it remembers
+        await cluster.kill(number)  # the state survives a restart
         await cluster.start(number)
         assert cluster.nodes[number].disowned == old.disowned
 
 
-async def test_a_leader_that_goes_back_with_its_memory_hears_it_from_its_followers(
+async def test_leader_rolled_back_with_its_memory_is_disowned_by_its_followers(
     autojump_clock: MockClock,
 ) -> None:
     async with running(3) as cluster:
@@ -200,8 +202,8 @@ async def test_a_leader_that_goes_back_with_its_memory_hears_it_from_its_followe
         await submit(await cluster.leader(other_than=leader.config.node), put("b"))
 
 
-async def test_every_member_knows_how_far_each_had_come_and_keeps_it(autojump_clock: MockClock) -> None:
-    """Also of those that it never hears: the leader's heartbeats tell it."""
+async def test_every_member_persists_the_positions_of_all_others(autojump_clock: MockClock) -> None:
+    """Positions of unreachable peers arrive in the leader's heartbeats."""
     async with running(3) as cluster:
         leader = await cluster.leader()
         one, other = (node for node in cluster.nodes.values() if node is not leader)
@@ -212,7 +214,7 @@ async def test_every_member_knows_how_far_each_had_come_and_keeps_it(autojump_cl
         told = Reached(other.config.node, 0, memory(cluster, numbers[1]).synced)
         assert one.known_of(other.config.node)[-1].batches == told.batches
 
-        for number in cluster.storages:  # the power goes
+        for number in cluster.storages:  # power loss
             await cluster.kill(number)
             cluster.storages[number] = memory(cluster, number).crashed(99)
         await cluster.start()
@@ -223,7 +225,7 @@ async def test_every_member_knows_how_far_each_had_come_and_keeps_it(autojump_cl
 
 
 async def test_an_idle_cluster_writes_nothing(autojump_clock: MockClock) -> None:
-    """Else what is told of a write would be written, and told."""
+    """Storing a peer's position must not create a new position that peers store in turn."""
     async with running(3) as cluster:
         await submit(await cluster.leader(), put("a"))
         await trio.sleep(2)

@@ -50,7 +50,7 @@ def storage_of(cluster: Cluster, node: int) -> MemoryStorage:
 
 
 def damage(storage: MemoryStorage, key: bytes, byte: int = -1) -> bytes:
-    """Flip a bit; return what was there."""
+    """Flip a bit; return the original record."""
     sealed = storage.get(key)
     assert sealed is not None, key
     spoiled = bytearray(sealed)
@@ -68,7 +68,7 @@ async def fill(cluster: Cluster, count: int = 12) -> Node:
     for number in range(count):
         await submit(leader, put(f"key {number % 5}", f"value {number}"))
     await cluster.converge()
-    await trio.sleep(0.5)  # what was folded is on the disks
+    await trio.sleep(0.5)  # until the fold results are on disk
     return leader
 
 
@@ -76,7 +76,7 @@ def holds(storage: MemoryStorage, key: bytes, value: bytes) -> bool:
     return storage.get(key) == value
 
 
-async def test_the_sweep_has_a_damaged_entry_repaired_by_the_peers(autojump_clock: object) -> None:
+async def test_scrub_repairs_a_damaged_entry_from_peers(autojump_clock: object) -> None:
     async with running(3, OFTEN) as cluster:
         leader = await fill(cluster)
         for number in (1, 2, 3):
@@ -87,7 +87,7 @@ async def test_the_sweep_has_a_damaged_entry_repaired_by_the_peers(autojump_cloc
         assert leader.status().health == "ok"
 
 
-async def test_an_entry_that_is_gone_is_missed(autojump_clock: object) -> None:
+async def test_scrub_repairs_a_missing_entry(autojump_clock: object) -> None:
     async with running(3, OFTEN) as cluster:
         await fill(cluster)
         storage = storage_of(cluster, 2)
@@ -97,7 +97,7 @@ async def test_an_entry_that_is_gone_is_missed(autojump_clock: object) -> None:
         await cluster.until(lambda: storage.get(key) == whole)
 
 
-async def test_a_damaged_entry_is_not_served_and_its_alarm_stands(autojump_clock: object) -> None:
+async def test_damaged_entry_is_not_served_and_raises_an_alarm_until_repaired(autojump_clock: object) -> None:
     async with running(3) as cluster:
         leader = await fill(cluster)
         number = int(leader.config.node)
@@ -116,10 +116,10 @@ async def test_a_damaged_entry_is_not_served_and_its_alarm_stands(autojump_clock
         await cluster.until(lambda: "damaged" not in leader.status().health)
 
 
-async def test_a_tail_over_an_entry_that_is_gone_is_refused_and_the_entry_repaired(
+async def test_tail_over_a_missing_entry_fails_and_the_entry_is_repaired(
     autojump_clock: object,
 ) -> None:
-    """Found by the simulator: the node looked for the entry for ever, and did nothing else."""
+    """Found by the simulator: the node searched for the entry in an endless loop."""
     async with running(3) as cluster:
         await fill(cluster)
         node = cluster.nodes[2]
@@ -139,7 +139,7 @@ async def test_a_tail_over_an_entry_that_is_gone_is_refused_and_the_entry_repair
 
 
 @pytest.mark.parametrize("is_lost", [False, True])
-async def test_a_damaged_entry_does_not_end_the_leader_that_would_name_it_in_a_receipt(
+async def test_damaged_entry_read_for_a_label_does_not_stop_the_leader(
     autojump_clock: object, is_lost: bool
 ) -> None:
     async with running(3) as cluster:
@@ -159,7 +159,7 @@ async def test_a_damaged_entry_does_not_end_the_leader_that_would_name_it_in_a_r
         assert leader.status().role == "leader"
 
 
-async def test_a_lagging_peer_gets_past_an_entry_that_is_gone_from_the_leader(autojump_clock: object) -> None:
+async def test_lagging_peer_catches_up_past_an_entry_missing_at_the_leader(autojump_clock: object) -> None:
     async with running(3) as cluster:
         leader = await fill(cluster)
         number = int(leader.config.node)
@@ -190,7 +190,7 @@ async def test_a_lagging_peer_gets_past_a_damaged_entry_of_the_leader(autojump_c
 
 
 @pytest.mark.parametrize("family", [IDENTIFIER, PROMISED, PROMISED_AGAIN])
-async def test_the_sweep_writes_second_copies_again(autojump_clock: object, family: bytes) -> None:
+async def test_scrub_restores_redundant_copies(autojump_clock: object, family: bytes) -> None:
     async with running(3, OFTEN) as cluster:
         await fill(cluster)
         storage = storage_of(cluster, 2)
@@ -199,7 +199,7 @@ async def test_the_sweep_writes_second_copies_again(autojump_clock: object, fami
         await cluster.until(lambda: storage.get(key) == whole)
 
 
-async def test_the_sweep_finds_every_damaged_record(autojump_clock: object) -> None:
+async def test_scrub_finds_every_damaged_record(autojump_clock: object) -> None:
     async with running(1) as cluster:
         await fill(cluster)
         storage = storage_of(cluster, 1)
@@ -218,7 +218,7 @@ async def test_the_sweep_finds_every_damaged_record(autojump_clock: object) -> N
 
 @pytest.mark.slow
 @pytest.mark.parametrize("family", SPACE_FAMILIES, ids=lambda family: family.decode())
-async def test_a_damaged_record_of_the_space_ends_the_node_and_is_folded_anew(
+async def test_damaged_key_space_record_stops_the_node_and_is_rebuilt_from_the_log(
     autojump_clock: object, family: bytes
 ) -> None:
     async with running(3, OFTEN) as cluster:
@@ -242,7 +242,7 @@ async def test_a_damaged_record_of_the_space_ends_the_node_and_is_folded_anew(
         await cluster.converge()
 
 
-async def test_a_space_whose_log_is_damaged_is_learned_from_the_peers(autojump_clock: object) -> None:
+async def test_key_space_rebuild_learns_from_peers_after_a_damaged_log_entry(autojump_clock: object) -> None:
     async with running(3) as cluster:
         await fill(cluster)
         storage = storage_of(cluster, 3)
@@ -256,7 +256,7 @@ async def test_a_space_whose_log_is_damaged_is_learned_from_the_peers(autojump_c
         await cluster.converge()
 
 
-async def test_a_space_without_its_state_record_is_not_taken_for_an_empty_one(autojump_clock: object) -> None:
+async def test_key_space_without_its_state_record_is_not_treated_as_empty(autojump_clock: object) -> None:
     async with running(1) as cluster:
         await fill(cluster)
         await cluster.kill(1)
@@ -275,7 +275,7 @@ async def test_a_space_without_its_state_record_is_not_taken_for_an_empty_one(au
 
 
 class Mortal(MemoryStorage):
-    """Dies at its nth write."""
+    """Storage that fails after a given number of writes."""
 
     def __init__(self, whole: MemoryStorage, writes: int) -> None:
         super().__init__()
@@ -289,7 +289,7 @@ class Mortal(MemoryStorage):
             raise StorageFailed("the machine is gone")
 
 
-async def test_a_rebuild_begins_again_after_a_crash(
+async def test_rebuild_restarts_after_a_crash(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("journal.repair.rebuild.RECORDS_PER_BATCH", 30)
@@ -323,7 +323,7 @@ async def test_a_restart_with_damaged_open_slots_recovers_from_the_others(autoju
         other = next(number for number in cluster.storages if number != leader.config.node)
         await cluster.kill(other)
         storage = storage_of(cluster, other)
-        # As if it had crashed before it folded anything: all that it has is accepted only.
+        # As if it had crashed before folding anything: it has only accepted values.
         writes: list[Write] = [(key, None) for family in SPACE_FAMILIES for key in keys_of(storage, family)]
         storage.write_now(writes, sync=True)
         for key in keys_of(storage, ACCEPTED)[::2]:
@@ -333,7 +333,7 @@ async def test_a_restart_with_damaged_open_slots_recovers_from_the_others(autoju
         assert not cluster.nodes[other].parts.core.lost
 
 
-async def test_a_membership_copy_is_mended(autojump_clock: object) -> None:
+async def test_damaged_membership_copy_is_repaired(autojump_clock: object) -> None:
     async with running(3, OFTEN) as cluster:
         leader = await fill(cluster)
         done = trio.Event()
@@ -359,7 +359,7 @@ def leave(storage: MemoryStorage, free: int) -> None:
     storage.capacity_bytes = storage.size_bytes() + free
 
 
-async def test_a_majority_of_full_disks_refuses_what_grows_and_nothing_else(autojump_clock: object) -> None:
+async def test_majority_of_full_disks_refuses_only_offers_that_add_data(autojump_clock: object) -> None:
     async with running(3, SMALL) as cluster:
         leader = await fill(cluster)
         storage = storage_of(cluster, int(leader.config.node))
@@ -384,10 +384,10 @@ async def test_a_majority_of_full_disks_refuses_what_grows_and_nothing_else(auto
         await submit(leader, put("more"))
 
 
-async def test_a_disk_that_fills_up_between_two_looks_is_noticed(
+async def test_disk_that_fills_between_periodic_measurements_is_detected(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A fast journal once wrote more within a second than the reserve held, and a node ran out of space."""
+    """A fast journal can write more in one second than the reserve holds."""
     monkeypatch.setattr("journal.repair.care.SPACE_CHECK_INTERVAL_S", 3_600.0)
     async with running(1, SMALL) as cluster:
         leader = await cluster.leader()
@@ -400,7 +400,7 @@ async def test_a_disk_that_fills_up_between_two_looks_is_noticed(
         assert (storage.free_bytes() or 0) > RESERVE / 2
 
 
-async def test_what_was_accepted_before_the_disk_filled_up_is_still_answered(autojump_clock: object) -> None:
+async def test_retry_of_an_accepted_offer_is_answered_on_a_full_disk(autojump_clock: object) -> None:
     async with running(1, SMALL) as cluster:
         leader = await cluster.leader()
         first = await submit(leader, put("a"), client=b"c")
@@ -411,7 +411,7 @@ async def test_what_was_accepted_before_the_disk_filled_up_is_still_answered(aut
             await submit(leader, put("a"), client=b"c", first=2)
 
 
-async def test_the_full_disk_of_a_voter_counts_while_it_is_needed(autojump_clock: object) -> None:
+async def test_full_voter_blocks_writes_only_while_the_quorum_needs_it(autojump_clock: object) -> None:
     async with running(3, SMALL) as cluster:
         leader = await fill(cluster)
         other, third = (number for number in cluster.storages if number != leader.config.node)
@@ -453,7 +453,9 @@ async def test_urgent_keys_are_written_on_a_full_disk_within_an_allowance(autoju
         await submit(leader, put("task 1", "v" * 1_000))
 
 
-async def test_clients_of_a_bounded_journal_are_told_to_retry_at_first(autojump_clock: object) -> None:
+async def test_full_journal_with_bounded_history_returns_a_retryable_error_at_first(
+    autojump_clock: object,
+) -> None:
     async with running(1, SMALL, bounds_history=True) as cluster:
         leader = await cluster.leader()
         await submit(leader, put("first"))
@@ -546,7 +548,7 @@ async def test_deletes_are_refused_when_a_needed_follower_holds_back_too_much(
         await submit(leader, Offer((Delete(b"small"),)))
 
 
-async def test_a_disk_that_is_really_full_ends_the_run_at_once(autojump_clock: object) -> None:
+async def test_disk_without_any_space_stops_the_node_at_once(autojump_clock: object) -> None:
     async with running(3, SMALL) as cluster:
         leader = await fill(cluster)
         number = int(leader.config.node)
@@ -558,10 +560,10 @@ async def test_a_disk_that_is_really_full_ends_the_run_at_once(autojump_clock: o
         assert (await cluster.leader(other_than=number)).config.node != number
 
 
-async def test_what_a_large_slot_leaves_is_stored_at_once_and_what_a_small_one_leaves_rides_along(
+async def test_large_fold_result_is_written_at_once_and_a_small_one_waits_for_a_log_write(
     autojump_clock: MockClock,
 ) -> None:
-    """Nothing else would have it stored here: no other slot, and the next flush is an hour away."""
+    """Nothing else triggers a write here: there is no further slot, and the next flush is an hour away."""
     async with running(1, flush_interval_s=3600.0) as cluster:
         leader = await cluster.leader()
         await submit(leader, put("first"))
@@ -578,7 +580,7 @@ async def test_what_a_large_slot_leaves_is_stored_at_once_and_what_a_small_one_l
         assert (stored.applied, stored.chain) == (leader.space.applied, leader.space.chain)
 
 
-async def test_a_lone_node_keeps_a_value_of_which_the_log_is_damaged(autojump_clock: MockClock) -> None:
+async def test_single_node_keeps_a_value_whose_log_entry_is_damaged(autojump_clock: MockClock) -> None:
     async with running(1) as cluster:
         leader = await cluster.leader()
         for offer in (put("key", "1"), put("key", "2"), put("other"), put("another")):

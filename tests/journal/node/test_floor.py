@@ -1,7 +1,7 @@
-"""New clients where the clients that are forgotten were rejected last: the leader brings the revision up.
+"""The leader advances the revision when the forgotten floor gets ahead of it, so new clients can commit.
 
-Found by the simulator (seeds 767 and 875, with ``sessions=3``): every new client was told ``Expired``,
-spent no slot, and so the revision that it waited for never came.
+Found by the simulator (seeds 767 and 875, with ``sessions=3``): every new client got ``Expired``, which
+uses no slot, so the revision that it waited for never came.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ async def client(cluster: Cluster, number: int) -> AsyncIterator[Journal]:
 
 
 async def rejected(cluster: Cluster, number: int) -> None:
-    """A client comes, is rejected, and goes."""
+    """Connect a new client, have its offer rejected, and disconnect."""
     async with client(cluster, number) as journal:
         with pytest.raises(OfferRejected):
             await journal.offer(Offer((Put(b"a", b""),), expect=((b"a", 99),)))
@@ -49,7 +49,7 @@ def few_sessions(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("journal.space.sessions.FOLD_SESSIONS_MAX", 2)
 
 
-async def test_a_new_client_is_served_though_all_that_are_remembered_were_rejected(
+async def test_new_client_commits_after_rejected_clients_were_forgotten(
     autojump_clock: MockClock,
 ) -> None:
     async with running(3) as cluster:
@@ -69,7 +69,9 @@ async def test_a_new_client_is_served_though_all_that_are_remembered_were_reject
             assert node.parts.admission.idle, "a follower offers nothing"
 
 
-async def test_nothing_is_made_where_clients_that_commit_are_forgotten(autojump_clock: MockClock) -> None:
+async def test_no_floor_offer_is_made_if_the_forgotten_clients_had_committed(
+    autojump_clock: MockClock,
+) -> None:
     async with running(3) as cluster:
         for number in range(5):
             async with client(cluster, number) as journal:
@@ -80,7 +82,7 @@ async def test_nothing_is_made_where_clients_that_commit_are_forgotten(autojump_
         assert FLOOR_LABEL not in {commit.label for commit in commits(leader)}
 
 
-async def test_a_new_leader_makes_the_revision_that_the_old_one_owed(
+async def test_new_leader_advances_the_revision_if_its_predecessor_did_not(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with running(3) as cluster:
@@ -97,7 +99,7 @@ async def test_a_new_leader_makes_the_revision_that_the_old_one_owed(
         await cluster.until(lambda: new.space.forgotten_floor <= new.space.revision)
 
 
-async def test_it_is_offered_again_where_there_was_no_room(
+async def test_floor_offer_is_retried_after_overload(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     submit = Admission.submit
@@ -120,7 +122,7 @@ async def test_it_is_offered_again_where_there_was_no_room(
     assert refused
 
 
-async def test_planted_without_the_leaders_revision_new_clients_are_refused_for_ever(
+async def test_planted_without_the_floor_offer_new_clients_are_refused_forever(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(FloorKeeper, "tend", lambda self: None)

@@ -1,4 +1,4 @@
-"""Calls at nodes that do not lead: whole nodes on virtual time."""
+"""Forwarding of calls from followers to the leader, with whole nodes on virtual time."""
 
 from dataclasses import replace
 from random import Random
@@ -39,7 +39,7 @@ from tests.support.journal.timers import timers as timers
 AGENT = Caller(identity("test", "agent", "a1"), "10.0.0.9:5", True, 1 << 100)
 
 
-async def test_a_follower_takes_offers_and_has_folded_them_when_it_answers(autojump_clock):
+async def test_follower_folds_a_forwarded_offer_before_it_responds(autojump_clock):
     async with forwarded() as world:
         world.lose(Accept, Learned, to=world.follower)
         results = world.begin(put("a"), put("a", expect=((b"a", 0),)))
@@ -52,14 +52,14 @@ async def test_a_follower_takes_offers_and_has_folded_them_when_it_answers(autoj
             await submit(world.follower, put("not asked to forward"))
 
 
-async def test_a_follower_that_cannot_fold_still_tells_the_verdict(autojump_clock):
+async def test_follower_that_cannot_fold_still_returns_the_verdict(autojump_clock):
     async with forwarded() as world:
         world.lose(Accept, Learned, to=world.follower)
         assert await world.offer(put("a")) == [1] and world.follower.space.revision == 0
         assert "it is done" in str(await world.call(world.follower.compact, 1))
 
 
-async def test_a_slow_leaders_first_answer_counts_and_it_is_not_flooded(autojump_clock):
+async def test_late_response_to_the_first_attempt_counts_and_retries_back_off(autojump_clock):
     def delayed(envelope):
         return late.append(envelope) or [] if isinstance(envelope.message, Forwarded) else [envelope]
 
@@ -74,7 +74,7 @@ async def test_a_slow_leaders_first_answer_counts_and_it_is_not_flooded(autojump
         assert results == [[1]] and not world.follower.parts.forwarder._earlier
 
 
-async def test_leases_compactions_members_and_the_leadership(autojump_clock):
+async def test_lease_compaction_membership_and_transfer_calls_are_forwarded(autojump_clock):
     async with forwarded() as world:
         follower, left = world.follower, []
         await world.offer(Offer((LeaseGrant(7, 2000),)), put("a"))
@@ -95,7 +95,7 @@ async def test_leases_compactions_members_and_the_leadership(autojump_clock):
         assert len(world.other.newest_members) == 3
 
 
-async def test_the_leader_judges_the_caller_and_knows_of_its_revocation(autojump_clock):
+async def test_leader_authorizes_the_original_caller_and_checks_revocation(autojump_clock):
     def judge(caller, _client, _offers):
         callers.append(caller)
         if caller != AGENT:
@@ -147,7 +147,7 @@ async def test_the_leader_enforces_roles_that_the_forwarding_node_does_not(autoj
             assert isinstance(await world.call(method, argument, caller=operator), int)
 
 
-async def test_a_message_that_the_network_repeats_is_served_once_even_by_a_later_leadership(autojump_clock):
+async def test_duplicated_message_is_served_once_even_across_leader_changes(autojump_clock):
     async with forwarded() as world:
         world.change = lambda envelope: [envelope] * 2
         assert await world.offer(put("a")) == [1]
@@ -159,7 +159,7 @@ async def test_a_message_that_the_network_repeats_is_served_once_even_by_a_later
         assert world.leader.space.revision == 1
 
 
-async def test_an_answer_to_an_earlier_run_of_the_node_is_not_taken_for_its_own(autojump_clock):
+async def test_response_to_an_earlier_run_of_the_node_is_ignored(autojump_clock):
     async with forwarded() as world:
         world.lose(Forward)
         results = world.begin(put("a"))
@@ -200,7 +200,9 @@ async def test_offers_wait_for_an_election_and_through_a_handover(autojump_clock
 
 
 @pytest.mark.parametrize(("was_sent", "error"), [(False, NotLeader), (True, Unavailable)])
-async def test_without_a_leader_a_refusal_is_true_or_says_unknown(autojump_clock, was_sent, error):
+async def test_without_a_leader_the_error_is_definite_only_if_nothing_was_sent(
+    autojump_clock, was_sent, error
+):
     async with forwarded() as world:
         world.cluster.isolate(world.follower)
         if not was_sent:
@@ -209,7 +211,7 @@ async def test_without_a_leader_a_refusal_is_true_or_says_unknown(autojump_clock
 
 
 @pytest.mark.parametrize("second", [Overloaded("some_max", 1, 1), [EXPIRED]])
-async def test_after_a_lost_answer_no_later_one_denies_the_offer(autojump_clock, monkeypatch, second):
+async def test_refusal_after_a_lost_response_becomes_an_unknown_outcome(autojump_clock, monkeypatch, second):
     async with forwarded() as world:
         world.lose(Forwarded)
         results = world.begin(put("a"), client=b"me")
@@ -219,7 +221,7 @@ async def test_after_a_lost_answer_no_later_one_denies_the_offer(autojump_clock,
         assert type(await world.result(results)) is Unavailable and world.leader.space.get(b"a")
 
 
-async def test_a_node_that_has_stopped_leading_refuses_and_passes_nothing_on(autojump_clock):
+async def test_former_leader_refuses_a_forwarded_call_without_forwarding_it(autojump_clock):
     async with forwarded() as world:
         await world.offer(put("a"))
         await world.call(world.leader.transfer_leadership, world.other.config.node)
@@ -232,7 +234,7 @@ async def test_a_node_that_has_stopped_leading_refuses_and_passes_nothing_on(aut
         assert isinstance(answer.error, NotLeader) and world.other.space.revision == 1
 
 
-async def test_a_leader_of_an_earlier_release_is_named_instead(autojump_clock):
+async def test_client_is_redirected_if_the_leader_predates_forwarding(autojump_clock):
     def older(envelope):
         is_heartbeat = isinstance(envelope.message, Heartbeat)
         return [
@@ -250,7 +252,7 @@ async def test_a_leader_of_an_earlier_release_is_named_instead(autojump_clock):
 
 
 @pytest.mark.parametrize(("limit", "most"), [("CALLS_MAX", 2), ("BYTES_MAX", 70)])
-async def test_what_waits_is_bounded_and_is_answered_when_the_node_stops(
+async def test_pending_calls_are_bounded_and_fail_when_the_node_stops(
     autojump_clock, monkeypatch, limit, most
 ):
     monkeypatch.setattr(forwarding, limit, most)
@@ -264,7 +266,7 @@ async def test_what_waits_is_bounded_and_is_answered_when_the_node_stops(
 
 
 @given(st.integers(0, 8), st.binary(max_size=12), st.binary(max_size=12))
-def test_whatever_a_peer_sends_is_a_call_or_a_violation(kind, argument, caller):
+def test_arbitrary_bytes_decode_to_a_call_or_a_protocol_violation(kind, argument, caller):
     for each in (b"", caller):
         try:
             call = leader_calls.unpack_call(kind, argument, each, print)
@@ -273,7 +275,7 @@ def test_whatever_a_peer_sends_is_a_call_or_a_violation(kind, argument, caller):
         leader_calls.pack_argument(call)
 
 
-# -- a used id ------------------------------------------------------------------------------------
+# -- reused offer ids -----------------------------------------------------------------------------
 
 ADD = Offer((Adjust(b"n", {"x": 1, "y": 2}),))
 
@@ -305,7 +307,7 @@ async def test_another_offer_under_a_used_id_is_an_error(autojump_clock, second,
         )
 
 
-async def test_it_is_told_from_the_log_and_is_expired_where_that_has_gone(autojump_clock):
+async def test_reused_id_is_checked_against_the_log_and_expires_after_compaction(autojump_clock):
     async with forwarded() as world:
         await world.offer(put("a"), client=b"me")
         await submit(world.leader, put("later"))
@@ -322,7 +324,7 @@ async def test_it_is_told_from_the_log_and_is_expired_where_that_has_gone(autoju
         assert await world.offer(put("b"), **again) == [EXPIRED]
 
 
-async def test_a_leader_that_came_by_a_snapshot_cannot_compare_and_says_so(autojump_clock):
+async def test_leader_restored_from_a_snapshot_cannot_compare_and_returns_expired(autojump_clock):
     async with running(3, SMALL) as cluster:
         leader = await cluster.leader()
         await cluster.kill(late := leader.config.node % 3 + 1)
@@ -341,7 +343,7 @@ async def test_a_leader_that_came_by_a_snapshot_cannot_compare_and_says_so(autoj
         assert results == [[121], [EXPIRED]]
 
 
-async def test_a_batch_is_compared_with_each_slot_once_and_with_only_so_many(autojump_clock, monkeypatch):
+async def test_comparison_reads_each_slot_once_and_is_bounded(autojump_clock, monkeypatch):
     monkeypatch.setattr("journal.node.tails.OFFERS_READ_BYTES_MAX", 5000)
     async with forwarded() as world:
         for numbers in ((1, 3, 5), (2, 4, 6), (7,)):

@@ -1,4 +1,4 @@
-"""A minority of full disks is like a minority of dead nodes: the rules, and whole nodes on virtual time."""
+"""A minority of full disks is tolerated like a minority of dead nodes: the policy, and whole nodes."""
 
 from __future__ import annotations
 
@@ -62,7 +62,9 @@ RESTS_LONGER = RESTS._replace(chosen=Slot(100))
         (5, [ROOM, ROOM, None, RESTS_LONGER, RESTS], Plan(4, (4,))),
     ],
 )
-def test_the_plan_of_node_1(voters: int, members: list[PeerProgress | None], expected: Plan) -> None:
+def test_leaders_plan_for_each_combination_of_disk_states(
+    voters: int, members: list[PeerProgress | None], expected: Plan
+) -> None:
     alive = {NodeId(number): peer for number, peer in enumerate(members, 1) if peer is not None}
     assert plan(NodeId(1), alive, frozenset(map(NodeId, range(1, voters + 1))), 128) == expected
 
@@ -94,7 +96,7 @@ ASKS = FULL._replace(compact_to=90, for_room=90)
         ([ROOM, BEHIND, ASKS], 90),
     ],
 )
-def test_history_gives_way_only_for_a_share_or_for_a_quorum(
+def test_history_is_compacted_only_for_a_size_limit_or_to_keep_a_quorum(
     members: list[PeerProgress], expected: int
 ) -> None:
     alive = {NodeId(number): peer for number, peer in enumerate(members, 1)}
@@ -102,7 +104,7 @@ def test_history_gives_way_only_for_a_share_or_for_a_quorum(
     assert compaction(alive, voters, 5, plan(NodeId(1), alive, voters, 128)) == expected
 
 
-def test_excuses_survive_the_wire() -> None:
+def test_full_disk_fields_round_trip_on_the_wire() -> None:
     ballot = Ballot(1, NodeId(1))
     for message in (
         Heartbeat(ballot, Slot(1), 1, (), (NodeId(2),), 5_000),
@@ -138,7 +140,7 @@ async def change(cluster: Cluster, leader: Node, wanted: MemberChange) -> Revisi
 
 
 @pytest.mark.parametrize("by_snapshot", [False, True])
-async def test_the_others_go_on_and_the_full_node_catches_up(
+async def test_cluster_continues_without_a_full_node_which_catches_up_later(
     autojump_clock: object, by_snapshot: bool
 ) -> None:
     async with running(3, TRIMMING) as cluster:
@@ -161,7 +163,7 @@ async def test_the_others_go_on_and_the_full_node_catches_up(
         assert node.counters.snapshots_installed == by_snapshot and not cluster.failures
 
 
-async def test_a_node_that_rests_sends_readers_elsewhere_at_once(autojump_clock: object) -> None:
+async def test_resting_node_refuses_reads_at_once(autojump_clock: object) -> None:
     async with running(3, SMALL) as cluster:
         leader = await fill(cluster)
         node = await rest(cluster, followers(cluster, leader)[0])
@@ -176,7 +178,7 @@ async def test_a_node_that_rests_sends_readers_elsewhere_at_once(autojump_clock:
                     pass
 
 
-async def test_a_client_that_knows_only_a_node_that_rests_finds_the_others(autojump_clock: object) -> None:
+async def test_client_that_knows_only_a_resting_node_finds_the_others(autojump_clock: object) -> None:
     async with running(3, SMALL) as cluster:
         leader = await fill(cluster)
         number = followers(cluster, leader)[0]
@@ -205,7 +207,7 @@ async def test_one_low_disk_compacts_nothing_and_two_do(autojump_clock: object) 
 
 
 @pytest.mark.parametrize(("free", "patience_s"), [(PLENTY, 30), (RESERVE - 1, 15)])
-async def test_a_short_absence_beside_a_low_disk_costs_no_history(
+async def test_brief_outage_while_another_disk_is_low_does_not_compact_history(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch, free: int, patience_s: int
 ) -> None:
     monkeypatch.setattr("journal.node.room.ABSENCE_S", 30)
@@ -226,7 +228,7 @@ async def test_a_short_absence_beside_a_low_disk_costs_no_history(
         assert leader.space.compacted == 2
 
 
-async def test_a_short_absence_beside_a_low_disk_costs_no_reader_what_has_expired(
+async def test_brief_outage_while_another_disk_is_low_keeps_expired_history_for_lagging_readers(
     autojump_clock: object,
 ) -> None:
     reader = Mock(Workload, wraps=Workload(), **{"unread_after.return_value": 1})
@@ -256,7 +258,7 @@ async def test_a_full_leader_hands_over_and_clients_only_retry(autojump_clock: o
         await submit(second, put("more"))
 
 
-async def test_a_node_that_rests_is_called_back_when_another_dies(autojump_clock: object) -> None:
+async def test_resting_node_resumes_when_another_dies(autojump_clock: object) -> None:
     async with running(3, SMALL) as cluster:
         leader = await fill(cluster)
         number, other = followers(cluster, leader)
@@ -299,7 +301,7 @@ async def test_nodes_that_all_rest_still_elect_a_leader(autojump_clock: object) 
             await submit(await cluster.leader(), Offer((Delete(b"key 1"),)))
 
 
-async def test_a_node_full_of_what_the_others_deleted_frees_itself(autojump_clock: object) -> None:
+async def test_node_full_of_since_deleted_data_recovers_by_snapshot(autojump_clock: object) -> None:
     async with running(3, TRIMMING) as cluster:
         leader = await fill(cluster)
         await write(leader, 20, 20_000)
@@ -315,7 +317,7 @@ async def test_a_node_full_of_what_the_others_deleted_frees_itself(autojump_cloc
         assert not cluster.failures
 
 
-async def test_a_snapshot_that_does_not_fit_is_abandoned_and_keeps_no_log(
+async def test_snapshot_that_does_not_fit_is_abandoned_and_pins_no_log(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with running(3, replace(TRIMMING, snapshot_chunk_bytes_max=5_000)) as cluster:
@@ -344,7 +346,7 @@ async def test_a_snapshot_that_does_not_fit_is_abandoned_and_keeps_no_log(
         assert not cluster.failures
 
 
-async def test_a_node_that_holds_back_rests_before_its_memory_is_gone(
+async def test_node_that_holds_back_writes_rests_before_it_runs_out_of_memory(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(resting, "UNSTORED_BYTES_MAX", 20_000)
@@ -357,7 +359,7 @@ async def test_a_node_that_holds_back_rests_before_its_memory_is_gone(
         assert node.parts.core.rests and not node.parts.care.is_full
 
 
-async def test_no_change_counts_on_a_node_that_rests(autojump_clock: object) -> None:
+async def test_membership_change_and_transfer_do_not_rely_on_a_resting_node(autojump_clock: object) -> None:
     async with running(3, SMALL) as cluster:
         leader = await fill(cluster)
         number, other = followers(cluster, leader)

@@ -1,4 +1,4 @@
-"""Two histories are never taken for one: who knows revisions of another one is refused."""
+"""Clusters that share an id are told apart: a client with revisions from another history is refused."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ HERE = "prod/1.01020304"
 ANEW = "prod/1.11121314,2.11121314"
 
 
-async def test_a_node_knows_a_revision_by_the_folders_of_those_who_have_it(autojump_clock: MockClock) -> None:
+async def test_history_is_identified_by_the_incarnations_of_its_nodes(autojump_clock: MockClock) -> None:
     async with running(3) as cluster:
         node = cluster.nodes[1]
         before = read_witness(await cluster.until(lambda: node.history))
@@ -45,13 +45,13 @@ async def test_a_node_knows_a_revision_by_the_folders_of_those_who_have_it(autoj
         with pytest.raises(WrongCluster, match="cluster test was created again under the same id"):
             node.check_history(other)
         for replaced in ({**other.folders, NodeId(2): here.folders[NodeId(2)]}, {NodeId(7): "0" * 8}):
-            node.check_history(Witness("test", replaced))  # nodes lose their folders, and come and go
+            node.check_history(Witness("test", replaced))  # nodes lose their directories or are replaced
         with pytest.raises(WrongCluster, match="this is cluster test, not prod"):
             node.check_history(here._replace(cluster="prod"))
 
 
-async def test_a_base_from_the_future_is_of_another_history(autojump_clock: MockClock) -> None:
-    """What it was offered with may have been decided there: it is not decided here a second time."""
+async def test_offer_with_a_base_in_the_future_is_refused(autojump_clock: MockClock) -> None:
+    """The offer may have been decided in another history, and must not be decided again here."""
     async with running(3) as cluster:
         leader = await cluster.leader()
 
@@ -73,7 +73,7 @@ MARKS = (
 )
 
 
-def test_a_mark_tells_histories_apart_whatever_their_folders() -> None:
+def test_restore_mark_distinguishes_histories_whatever_their_incarnations() -> None:
     assert sorted(MARKS) == list(MARKS)
     for here, there in permutations(MARKS, 2):
         for node in (1, 101):
@@ -91,8 +91,8 @@ def test_a_client_of_45a87bd_keeps_the_mark_and_sends_it_back() -> None:
         assert read_witness(str(witness)) == witness and count in witness.folders
 
 
-async def test_a_node_without_a_leader_says_whose_revisions_it_has(autojump_clock: MockClock) -> None:
-    """It may be all that is left of a cluster that was restored elsewhere."""
+async def test_node_without_a_leader_still_reports_its_history(autojump_clock: MockClock) -> None:
+    """It may be the only node left of a cluster that was restored elsewhere."""
     async with running(3) as cluster:
         leader = await cluster.leader()
         await call(leader.submit, pack_batch(b"client", 1, 0, [pack_offer(1, Offer((Put(b"k", b""),)))]))
@@ -106,8 +106,8 @@ async def test_a_node_without_a_leader_says_whose_revisions_it_has(autojump_cloc
             leader.check_history(read_witness(f"test/{MARKS[1]}"))
 
 
-async def test_a_node_that_no_peer_has_met_pins_nobody(autojump_clock: MockClock) -> None:
-    """Its folder may have been restored a second time: then the cluster would refuse whoever met it first."""
+async def test_node_that_no_peer_has_seen_reports_no_history(autojump_clock: MockClock) -> None:
+    """Its directory may have been restored twice; the cluster would then refuse clients pinned to it."""
     async with running(3) as cluster:
         leader = await cluster.leader()
         await call(leader.submit, pack_batch(b"client", 1, 0, [pack_offer(1, Offer((Put(b"k", b""),)))]))
@@ -115,7 +115,7 @@ async def test_a_node_that_no_peer_has_met_pins_nobody(autojump_clock: MockClock
         assert leader.history == ""
 
 
-def test_a_pin_is_of_whoever_is_met_first() -> None:
+def test_client_pins_the_first_history_that_it_sees() -> None:
     pin = Pin()
     assert (pin.cluster, pin.history, pin.metadata) == (None, "", ())
     pin.meet("prod", "")
@@ -138,7 +138,7 @@ def test_a_pin_is_of_whoever_is_met_first() -> None:
     assert pin.history == HERE, "what was refused changes nothing"
 
 
-def test_what_was_kept_is_followed_from_the_start() -> None:
+def test_saved_pin_applies_from_the_start() -> None:
     assert Pin("prod").metadata == ((MD_CLUSTER, "prod"),)
     kept = Pin(HERE)
     assert (kept.cluster, kept.history) == ("prod", HERE)
@@ -150,7 +150,7 @@ def test_what_was_kept_is_followed_from_the_start() -> None:
         strange.meet("prod", "")
 
 
-def test_a_witness_is_read_as_it_was_written() -> None:
+def test_witness_round_trips_through_text() -> None:
     folders = [(NodeId(node), bytes([node]) * 8) for node in range(1, 12)]
     for cluster in ("prod", "a/b", "a/2.01020304", ""):
         for known in (folders[:1], folders[:3], folders):

@@ -1,4 +1,4 @@
-"""Peers are known by their incarnation; who is disowned says nothing more, to anybody."""
+"""Peers are identified by their incarnation, and a disowned node stops sending to all peers."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from .test_node import call
 ONE, TWO = b"11111111", b"22222222"
 
 
-async def test_the_first_incarnation_is_on_the_disk_before_the_peer_is_let_in(
+async def test_incarnation_is_durable_before_the_peer_is_admitted(
     autojump_clock: MockClock,
 ) -> None:
     async with running(3) as cluster:
@@ -29,7 +29,7 @@ async def test_the_first_incarnation_is_on_the_disk_before_the_peer_is_let_in(
         for _ in range(2):  # both wait for the one write
             node.admit_peer(NodeId(2), TWO, lambda _peer: seen.append(load_peers(cluster.storages[1])))
         assert seen == []
-        with pytest.raises(Disowned):  # not even while the first one is on its way to the disk
+        with pytest.raises(Disowned):  # even while the first incarnation is still being written
             await admit(node, 2, ONE)
         await cluster.until(lambda: len(seen) == 2)
         assert seen == [{NodeId(2): TWO}] * 2
@@ -44,7 +44,7 @@ async def test_the_first_incarnation_is_on_the_disk_before_the_peer_is_let_in(
 
 
 async def test_only_members_are_recorded(autojump_clock: MockClock) -> None:
-    """Who is about to join may lose its folder and try again; from when it is a member, it may not."""
+    """A node may lose its directory and retry before it becomes a member, but not afterwards."""
     async with running(3) as cluster:
         leader = await cluster.leader()
         await admit(leader, 4, ONE)
@@ -60,7 +60,7 @@ async def test_only_members_are_recorded(autojump_clock: MockClock) -> None:
         assert leader.status().health == "ok"
 
 
-async def test_who_is_disowned_says_nothing_more(autojump_clock: MockClock) -> None:
+async def test_disowned_node_sends_nothing_even_after_a_restart(autojump_clock: MockClock) -> None:
     async with running(3) as cluster:
         old = await cluster.leader()
         number = int(old.config.node)
@@ -89,7 +89,7 @@ async def test_who_is_disowned_says_nothing_more(autojump_clock: MockClock) -> N
 
 
 async def silent(cluster: Cluster, number: int) -> None:
-    """For longer than any timeout, no envelope leaves the node, while the others go on."""
+    """Assert that the node sends nothing for longer than any timeout, while the others keep sending."""
     heard: set[int] = set()
     post = cluster.network.post
 
@@ -103,7 +103,7 @@ async def silent(cluster: Cluster, number: int) -> None:
     assert heard == set(cluster.nodes) - {number}
 
 
-async def test_a_refusal_of_another_kind_is_only_told(autojump_clock: MockClock) -> None:
+async def test_refusal_for_another_reason_is_only_reported(autojump_clock: MockClock) -> None:
     async with running(3) as cluster:
         leader = await cluster.leader()
         node = next(node for node in cluster.nodes.values() if node is not leader)
@@ -118,10 +118,10 @@ async def test_a_refusal_of_another_kind_is_only_told(autojump_clock: MockClock)
         assert node.status().health == "no leader"
 
 
-async def test_a_node_that_hears_a_leader_which_refuses_it_raises_an_alarm(
+async def test_node_refused_by_a_leader_that_still_sends_to_it_raises_an_alarm(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As when it was revoked, and the leader's release still writes to it."""
+    """This happens if it was revoked and the leader's release still sends to revoked peers."""
     async with running(3) as cluster:
         leader = await cluster.leader()
         node = next(node for node in cluster.nodes.values() if node is not leader)
@@ -131,7 +131,7 @@ async def test_a_node_that_hears_a_leader_which_refuses_it_raises_an_alarm(
         assert node.alarms() == (("refused", "the leader refuses it, so it has no vote: revoked"),)
 
 
-async def test_a_node_that_stops_answers_who_waits_to_be_admitted(autojump_clock: MockClock) -> None:
+async def test_pending_peer_admissions_fail_when_the_node_stops(autojump_clock: MockClock) -> None:
     async with running(1) as cluster:
         node = await cluster.leader()
         answers: list[NodeId | JournalError] = []

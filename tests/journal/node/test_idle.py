@@ -1,4 +1,4 @@
-"""What a node does while nobody asks anything of it: little, and no later for that when somebody does."""
+"""An idle node takes few turns and ticks, and returns to its normal tick rate when work arrives."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ MINUTE_S = 60.0
 
 @pytest.fixture
 def turns(monkeypatch: pytest.MonkeyPatch) -> Counter[AlarmDriver]:
-    """The turns that were given, by the driver of each node."""
+    """Count the turns of each node, by driver."""
     counts: Counter[AlarmDriver] = Counter()
     run = AlarmDriver.run
 
@@ -34,7 +34,7 @@ def turns(monkeypatch: pytest.MonkeyPatch) -> Counter[AlarmDriver]:
     return counts
 
 
-async def test_an_idle_minute_is_heartbeats_and_little_else(
+async def test_idle_node_takes_about_one_turn_per_heartbeat(
     turns: Counter[AlarmDriver], autojump_clock: trio.testing.MockClock
 ) -> None:
     async with running(3) as cluster:
@@ -65,7 +65,7 @@ def ticks_of(node: Node) -> list[float]:
 
 
 async def test_reads_and_keep_alives_need_no_ticks(autojump_clock: trio.testing.MockClock) -> None:
-    """Agents, schedulers and the API ask for little else while nothing happens, and do so all the time."""
+    """In an idle cluster, agents, schedulers and the API send little else, but send these constantly."""
     async with running(3) as cluster:
         leader = await cluster.leader()
         await submit(leader, Offer((LeaseGrant(7, 10_000),)))
@@ -84,7 +84,7 @@ async def test_reads_and_keep_alives_need_no_ticks(autojump_clock: trio.testing.
         assert max(map(len, ticks.values())) <= 2 * MINUTE_S / IDLE_TICK_S
 
 
-async def test_who_has_work_ticks_at_its_pace(autojump_clock: trio.testing.MockClock) -> None:
+async def test_busy_node_ticks_at_the_configured_interval(autojump_clock: trio.testing.MockClock) -> None:
     async with running(1) as cluster:
         node = await cluster.leader()
         await trio.sleep(10)

@@ -1,4 +1,4 @@
-"""What a tail is about: as it is meant, as it is asked for, and as an older node takes it."""
+"""A tail's key filter (``Interest``): its meaning, its wire form, and how an older node reads it."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def test_prefixes_that_are_covered_are_left_out() -> None:
 
 
 @given(st.lists(names, max_size=3), st.lists(keys, max_size=3), st.lists(keys, max_size=8))
-def test_it_covers_what_was_named_however_it_travels(
+def test_filter_covers_the_requested_keys_after_encoding_and_on_older_nodes(
     prefixes: list[bytes], single: list[bytes], changed: list[bytes]
 ) -> None:
     wanted = interest(prefixes, single)
@@ -35,7 +35,7 @@ def test_it_covers_what_was_named_however_it_travels(
         assert named == any(start <= key and (not end or key < end) for start, end in wanted.ranges())
 
 
-def test_only_what_is_of_interest_is_left_of_a_commit() -> None:
+def test_commits_are_reduced_to_the_matching_changes() -> None:
     def commit(revision: int, *changed: bytes) -> Commit:
         changes = tuple(Change(key, b"", 0) for key in changed)
         return Commit(Revision(revision), Slot(1), 0, b"", 0, "", changes)
@@ -45,7 +45,7 @@ def test_only_what_is_of_interest_is_left_of_a_commit() -> None:
     assert EVERYTHING.of(commits) == commits
 
 
-def test_an_empty_key_is_none() -> None:
+def test_empty_key_is_rejected() -> None:
     with pytest.raises(InvalidRequest, match=r"keys\[1\]: must not be empty"):
         interest([], [b"a", b""])
     assert interest([b""], [b"a"]) == Interest()

@@ -66,12 +66,12 @@ def offer_and_leave(node, **options):
     return results
 
 
-async def test_a_deposed_leaders_expiry_does_not_end_a_renewed_lease(autojump_clock):
+async def test_deposed_leaders_expiry_does_not_revoke_a_renewed_lease(autojump_clock):
     async with led_by_1() as (cluster, old):
         await submit(old, Offer((LeaseGrant(7, 5_000),)))
         await trio.sleep(4.6)
         cluster.isolate(old)
-        offer_and_leave(old)  # so that one no-op would not reach the expiry
+        offer_and_leave(old)  # puts the expiry in the second open slot, beyond a single no-op
         await cluster.until(lambda: old.slots_in_flight == 2)
         new = await cluster.leader(other_than=1)
         assert await call(new.keep_alive, 7) == 5_000
@@ -80,7 +80,7 @@ async def test_a_deposed_leaders_expiry_does_not_end_a_renewed_lease(autojump_cl
         assert 7 in old.space.leases and old.space.get(b"k") is None
 
 
-async def test_a_deposed_leaders_removal_is_not_made_at_a_later_election(autojump_clock):
+async def test_deposed_leaders_removal_is_not_chosen_after_a_later_election(autojump_clock):
     async with led_by_1() as (cluster, old):
         old.change_members(Remove(3), lambda _result: None)
         await until_members_are_proposed(old)
@@ -91,7 +91,7 @@ async def test_a_deposed_leaders_removal_is_not_made_at_a_later_election(autojum
         assert len(old.newest_members) == 3
 
 
-async def test_a_leader_whose_disk_hangs_is_replaced_however_little_waits(autojump_clock):
+async def test_leader_whose_disk_hangs_is_replaced_even_under_light_load(autojump_clock):
     async with led_by_1() as (cluster, old):
         cluster.storages[1].sync_s = inf
         await submit(old, put("k"))
@@ -99,7 +99,9 @@ async def test_a_leader_whose_disk_hangs_is_replaced_however_little_waits(autoju
         assert "disk hangs" in old.parts.core.step_down_reason
 
 
-async def test_a_leader_that_hears_a_majority_but_cannot_commit_says_so_and_is_replaced(autojump_clock):
+async def test_leader_that_reaches_a_majority_but_cannot_commit_raises_an_alarm_and_is_replaced(
+    autojump_clock,
+):
     async with led_by_1(5) as (cluster, old):
         cluster.network.cut |= {(1, 4), (4, 1), (1, 5), (5, 1)}
         cluster.storages[2].sync_s = inf
@@ -121,7 +123,7 @@ async def test_a_leader_stays_and_confirms_reads_if_no_disk_is_better(autojump_c
         assert leader.ballot == ballot
 
 
-async def test_a_write_of_several_slow_syncs_costs_no_leadership(autojump_clock):
+async def test_leader_survives_a_write_that_takes_several_slow_syncs(autojump_clock):
     async with led_by_1() as (cluster, leader):
         set_syncs(cluster, 1)
         await submit(leader, put("k"))
@@ -132,7 +134,7 @@ async def test_a_write_of_several_slow_syncs_costs_no_leadership(autojump_clock)
         assert leader.ballot == ballot
 
 
-async def test_a_full_leader_that_reaches_one_follower_gives_way(autojump_clock):
+async def test_full_leader_that_reaches_one_follower_is_replaced(autojump_clock):
     async with led_by_1() as (cluster, old):
         cluster.network.cut |= {(1, 3), (3, 1)}
         await trio.sleep(2)
@@ -163,7 +165,7 @@ async def test_a_candidate_with_a_fast_disk_waits_for_a_slow_voter(autojump_cloc
         assert (await cluster.leader()).ballot.round == old.ballot.round + 1
 
 
-async def test_a_slow_leader_gives_way_if_it_depends_on_a_disk_that_keeps_hanging(autojump_clock):
+async def test_slow_leader_that_depends_on_a_repeatedly_hanging_disk_is_replaced(autojump_clock):
     async with led_by_1(5) as (cluster, old):
         cluster.network.cut |= {(1, 4), (4, 1), (1, 5), (5, 1)}
         cluster.storages[1].sync_s, cluster.storages[2].sync_s = 2.8, 9
@@ -184,9 +186,9 @@ async def write_with_slow_disks(cluster, slow, seconds):
     return cluster.nodes[3].ballot != ballot
 
 
-async def test_a_leader_that_depends_on_slow_disks_is_replaced_but_two_do_not_take_turns(autojump_clock):
+async def test_leader_that_depends_on_slow_disks_is_replaced_without_flapping(autojump_clock):
     async with led_by_1(5) as (cluster, old):
-        stalled = Heartbeat(old.ballot, 0, 0, stalled=True)  # a stall that passes must change nothing
+        stalled = Heartbeat(old.ballot, 0, 0, stalled=True)  # a brief stall must change nothing
         cluster.network.post([Envelope(1, 3, stalled)])
         await trio.sleep(0.3)
         assert await write_with_slow_disks(cluster, (1, 2), 6)
@@ -195,7 +197,7 @@ async def test_a_leader_that_depends_on_slow_disks_is_replaced_but_two_do_not_ta
 
 
 @pytest.mark.parametrize(("slow", "seconds"), [((1, 2), 1), ((1, 2, 3, 4, 5), 6)], ids=["once", "as all are"])
-async def test_a_leader_stays_if_it_depends_on_slow_disks(autojump_clock, slow, seconds):
+async def test_leader_stays_if_disks_are_slow_only_once_or_everywhere(autojump_clock, slow, seconds):
     async with led_by_1(5) as (cluster, _leader):
         assert not await write_with_slow_disks(cluster, slow, seconds)
 
@@ -249,7 +251,7 @@ async def test_a_transfer_allows_for_slow_disks(autojump_clock, syncs_s):
 
 
 @pytest.mark.parametrize("count", [long(3), 5])
-async def test_nobody_else_stands_while_the_successor_syncs_its_promise(autojump_clock, count):
+async def test_no_other_node_campaigns_while_the_successor_syncs_its_promise(autojump_clock, count):
     async with led_by_1(count) as (cluster, old):
         set_syncs(cluster, 2)
         await submit(old, put("k"))
@@ -258,7 +260,7 @@ async def test_nobody_else_stands_while_the_successor_syncs_its_promise(autojump
 
 
 @pytest.mark.parametrize("hung", [(3,), (2, 3)])
-async def test_a_stall_is_logged_and_holds_up_restarts(autojump_clock, hung):
+async def test_stall_is_logged_and_blocks_restarts(autojump_clock, hung):
     def missing(number):
         status = cluster.nodes[number].status()
         return what_is_missing([NodeView(number, "", None, status.role, status, "")])
@@ -279,7 +281,7 @@ async def test_a_stall_is_logged_and_holds_up_restarts(autojump_clock, hung):
         assert [call.args[0] for call in log.method_calls] == ["node.stalled", "node.stall_ended"]
 
 
-async def test_nobody_counts_on_a_follower_whose_disk_hangs(autojump_clock):
+async def test_removal_and_transfer_do_not_rely_on_a_follower_whose_disk_hangs(autojump_clock):
     async with led_by_1() as (cluster, leader):
         cluster.storages[2].sync_s = inf
         await submit(leader, put("k"))
@@ -302,7 +304,7 @@ async def test_a_removal_does_not_count_on_a_disk_that_hangs_unnoticed(autojump_
 
 
 @pytest.mark.parametrize("unreachable", [1, 2], ids=["from a follower", "from a hung disk"])
-async def test_a_follower_learns_from_whoever_it_reaches(autojump_clock, unreachable):
+async def test_follower_learns_from_any_reachable_peer(autojump_clock, unreachable):
     async with led_by_1() as (cluster, leader):
         cluster.network.cut |= {(1, 3), (3, unreachable)}
         await submit(leader, put("missed"))
@@ -354,7 +356,7 @@ async def test_slow_disks_are_not_taken_for_thin_links(autojump_clock, number):
         await cluster.until(lambda: leader.space.revision == 31, within_s=4.5)
 
 
-async def test_a_tick_that_leaves_the_alarm_as_it_was_is_not_repeated_in_every_turn(autojump_clock):
+async def test_late_tick_that_leaves_the_timer_unchanged_runs_only_once(autojump_clock):
     async with led_by_1() as (_cluster, leader):
         now = trio.current_time()
         leader._tick_at, leader._tick_late_at = now + leader.config.tick_interval_s, now

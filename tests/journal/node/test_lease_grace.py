@@ -1,4 +1,4 @@
-"""A new leader waits for holders that are still returning, but not for ever."""
+"""A new leader delays lease expiry while holders are reconnecting, up to a limit."""
 
 import pytest
 import trio
@@ -19,7 +19,7 @@ async def restarted(cluster, leases):
 
 
 @pytest.mark.parametrize(("apart_s", "ends_after_s"), [(0.1, TTL_S), (1.2, 5 * 1.2 + TTL_S)])
-async def test_only_late_first_renewals_put_expiry_off(autojump_clock, apart_s, ends_after_s):
+async def test_only_late_first_renewals_delay_expiry(autojump_clock, apart_s, ends_after_s):
     async with running(1) as cluster:
         leases = range(1, 6)
         leader = await restarted(cluster, leases)
@@ -33,7 +33,7 @@ async def test_only_late_first_renewals_put_expiry_off(autojump_clock, apart_s, 
         assert set(leader.space.leases) == set(leases)
 
 
-async def test_deferred_handshakes_put_expiry_off_for_ten_terms_at_most(autojump_clock):
+async def test_deferred_handshakes_delay_expiry_by_at_most_ten_ttls(autojump_clock):
     async with running(1) as cluster:
         leader = await restarted(cluster, [])
         for second in range(10 * TTL_S + 2):

@@ -1,4 +1,4 @@
-"""An expiry ends only the grant that ran out, although it names nothing but an id."""
+"""An expiry names only a lease id, but must never revoke a later grant of that id."""
 
 import pytest
 import trio
@@ -31,7 +31,7 @@ async def test_no_expiry_is_queued_behind_a_revocation(autojump_clock, monkeypat
         assert (7 in world.leader.space.leases) != is_planted
 
 
-async def test_a_rejected_revocation_does_not_keep_a_lease(autojump_clock):
+async def test_rejected_revocation_does_not_prevent_expiry(autojump_clock):
     async with forwarded() as world:
         await world.offer(Offer((LeaseGrant(7, SHORT_MS),)))
         await world.offer(Offer((LeaseRevoke(7), LeaseRevoke(8))))

@@ -1,4 +1,4 @@
-"""Leases that are over together end a portion at a time, whatever becomes of the leader meanwhile."""
+"""Leases that fall due together expire in bounded batches, also across leader changes."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.journal.node.cluster import Cluster, running, submit
 
 TTL_MS = 1_000
 ENDS = 4
-"""How many may end in a portion, in these tests."""
+"""Maximum number of leases per expiry batch in these tests."""
 
 
 def bound(lease: int, keys: int = 1) -> Offer:
@@ -25,7 +25,7 @@ def bound(lease: int, keys: int = 1) -> Offer:
 
 
 def ended(cluster: Cluster) -> Iterator[list[int]]:
-    """Yield the leases that each slot has ended, in order, as one of the nodes has it."""
+    """Yield the leases that expired in each slot, in order, as read from one node."""
     node = next(iter(cluster.nodes.values()))
     slots: dict[int, list[int]] = {}
     for commit in node.tails.read(type(node.space.revision)(0), 1 << 30).commits:
@@ -55,8 +55,8 @@ async def test_a_portion_is_bounded_by_its_keys_and_a_lease_ends_whole(autojump_
         assert list(ended(cluster)) == [[1, 2], [3], [4], [5, 6]]
 
 
-async def test_what_has_ended_stays_so_when_the_leader_changes(autojump_clock: MockClock) -> None:
-    """Each new leader gives a full term to what is left; if leaders go on to fail it ends all the same."""
+async def test_expiry_progress_survives_leader_changes(autojump_clock: MockClock) -> None:
+    """Each new leader gives the remaining leases a full TTL, yet all expire even if leaders keep failing."""
     async with running(3, Limits(lease_ends_max=ENDS)) as cluster:
         left = 30
         await submit(await cluster.leader(), *(bound(lease) for lease in range(1, left + 1)))
@@ -87,34 +87,34 @@ def over(clock: LeaseClock, living: dict[int, Lease]) -> list[int]:
     return clock.take(living, leases_max=1_000, keys_max=1_000)
 
 
-def test_a_tick_looks_at_some_leases_only_and_comes_round_to_all() -> None:
+def test_tick_checks_a_bounded_number_of_leases_and_eventually_all() -> None:
     clock, living = LeaseClock(10), leases(25)
     clock.lead(0.0)
-    found: list[int] = []
+    expired: list[int] = []
     for tick in range(1, 60):
         clock.tick(living, tick * 0.1)
-        portion = over(clock, living)
-        assert len(portion) <= 10
-        found += portion
-    assert sorted(found) == list(range(1, 26))
+        batch = over(clock, living)
+        assert len(batch) <= 10
+        expired += batch
+    assert sorted(expired) == list(range(1, 26))
 
 
-def test_a_lease_that_waits_for_its_end_may_be_renewed() -> None:
+def test_overdue_lease_can_be_renewed_until_its_expiry_is_submitted() -> None:
     clock, living = LeaseClock(10), leases(3)
     clock.lead(0.0)
     for now in (0.1, 0.4, 0.7, 1.0, 1.2):
         clock.tick(living, now)
     clock.renew(2, living[2], 1.2)
     assert over(clock, living) == [1, 3]
-    clock.renew(1, living[1], 1.2)  # too late: its end is on its way
+    clock.renew(1, living[1], 1.2)  # too late: its expiry is in flight
     clock.tick(living, 1.3)
     assert over(clock, living) == []
-    clock.settled(1)  # its end was not taken in
+    clock.settled(1)  # its expiry was not admitted
     clock.tick(living, 1.4)
     assert over(clock, living) == [1]
 
 
-def test_an_id_that_is_granted_again_gets_a_term_of_its_own() -> None:
+def test_regranted_id_gets_a_full_ttl() -> None:
     clock, living = LeaseClock(10), leases(1)
     clock.lead(0.0)
     clock.tick(living, 0.1)
@@ -126,7 +126,7 @@ def test_an_id_that_is_granted_again_gets_a_term_of_its_own() -> None:
     assert over(clock, living) == [1]
 
 
-def test_time_that_the_process_stood_still_is_not_counted() -> None:
+def test_process_pause_does_not_count_against_a_lease() -> None:
     clock, living = LeaseClock(10), leases(1)
     clock.lead(0.0)
     clock.tick(living, 0.1)
@@ -140,11 +140,11 @@ def test_time_that_the_process_stood_still_is_not_counted() -> None:
     assert over(clock, living) == [1]
 
 
-# -- the rules matter -------------------------------------------------------------------------------
+# -- planted bugs -----------------------------------------------------------------------------------
 
 
 def _all_at_once(patch: pytest.MonkeyPatch) -> None:
-    """As it was before there were portions."""
+    """Plant a bug: expire all overdue leases in one batch."""
     original = LeaseClock.take
 
     def take(self: LeaseClock, living: dict[int, Lease], **_limits: int) -> list[int]:
@@ -160,7 +160,7 @@ def _all_at_once(patch: pytest.MonkeyPatch) -> None:
         test_a_portion_is_bounded_by_its_keys_and_a_lease_ends_whole,
     ],
 )
-async def test_ending_all_at_once_is_noticed(
+async def test_planted_unbatched_expiry_is_detected(
     test: object, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
 ) -> None:
     _all_at_once(monkeypatch)

@@ -1,4 +1,4 @@
-"""An offer whose fold takes longer than any lease or timeout holds up later writes, and harms nothing."""
+"""A fold that outlasts every lease TTL and timeout delays later writes, but breaks nothing."""
 
 from contextlib import suppress
 
@@ -49,7 +49,7 @@ async def _offer(node, offer):
         await submit(node, offer)
 
 
-async def test_leases_are_kept_alive_meanwhile_and_abandoned_ones_end(autojump_clock):
+async def test_renewals_succeed_during_a_long_fold_and_abandoned_leases_expire(autojump_clock):
     async with running(3) as cluster:
         leader = await begin_long_fold(cluster)
         follower = next(node for node in cluster.nodes.values() if node is not leader)
@@ -60,13 +60,13 @@ async def test_leases_are_kept_alive_meanwhile_and_abandoned_ones_end(autojump_c
         assert 1 in leader.space.leases
 
 
-async def test_a_lease_that_the_offer_ends_is_not_kept_alive(autojump_clock):
+async def test_lease_revoked_by_the_long_fold_is_not_renewed(autojump_clock):
     async with running(3) as cluster:
         leader = await begin_long_fold(cluster, LeaseRevoke(1))
         assert isinstance(await keep_alive(leader, 1), LeaseNotFound)
 
 
-async def test_a_lease_that_it_might_end_or_grants_has_a_whole_term_after_the_wait(autojump_clock):
+async def test_renewal_that_waited_for_the_fold_gets_a_full_ttl(autojump_clock):
     async def renew(lease):
         assert await keep_alive(leader, lease) == TTL_S * 1000
 

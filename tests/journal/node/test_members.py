@@ -18,7 +18,7 @@ from .test_node import SlowDisk, call
 
 
 async def change(cluster: Cluster, what: MemberChange) -> None:
-    """Ask whoever leads until the change is made: what `synod member` does."""
+    """Retry at the current leader until the change is made, as `synod member` does."""
     with trio.fail_after(60):
         while True:
             leader = await cluster.leader()
@@ -63,7 +63,7 @@ async def test_a_cluster_grows_from_three_to_five_and_shrinks_back_under_load(
             await grow(cluster, 4)
             await grow(cluster, 5)
             await cluster.until(lambda: voters(cluster) == {frozenset({1, 2, 3, 4, 5})})
-            # Five voters bear the loss of two.
+            # Five voters tolerate two failures.
             await cluster.kill(1)
             await cluster.kill(2)
             seen = len(acknowledged)
@@ -95,9 +95,9 @@ async def test_the_leader_can_be_removed(autojump_clock: MockClock) -> None:
         assert await cluster.leader() is new
 
 
-async def test_who_left_is_needed_no_more_when_the_change_is_answered(autojump_clock: MockClock) -> None:
-    """Found by the simulator (seed 281): the slots before those that the new members rule were still open,
-    so with the removed node switched off and another one lost they could never be chosen."""
+async def test_removed_node_is_not_needed_once_the_change_is_acknowledged(autojump_clock: MockClock) -> None:
+    """Found by the simulator (seed 281): slots of the old membership were still open, so with the removed
+    node shut down and another one lost, they could never be chosen."""
     async with running(4) as cluster:
         leader = await cluster.leader()
         await submit(leader, put("a"))
@@ -113,8 +113,8 @@ async def test_who_left_is_needed_no_more_when_the_change_is_answered(autojump_c
         assert other in newest.voter_ids
 
 
-async def test_who_left_is_needed_no_more_though_the_power_goes(autojump_clock: MockClock) -> None:
-    """The last slots before those that the new members rule were folded, and not synced."""
+async def test_removed_node_is_not_needed_after_a_power_loss(autojump_clock: MockClock) -> None:
+    """Regression: the last slots of the old membership were folded but not synced."""
     async with running(2) as cluster:
         for node in (1, 2):
             await cluster.kill(node)
@@ -137,7 +137,7 @@ async def test_who_left_is_needed_no_more_though_the_power_goes(autojump_clock: 
         await submit(await cluster.leader(), put("b"))
 
 
-async def test_a_change_that_the_leader_before_proposed_is_not_undone(autojump_clock: MockClock) -> None:
+async def test_change_proposed_by_the_previous_leader_is_not_undone(autojump_clock: MockClock) -> None:
     async with running(5) as cluster:
         old = await cluster.leader()
         number = int(old.config.node)
@@ -166,7 +166,7 @@ async def test_a_change_waits_until_the_one_before_is_settled(autojump_clock: Mo
         answers: list[object] = []
         leader.change_members(Remove(NodeId(4)), answers.append)
         await cluster.until(lambda: leader.parts.core.newest_membership[1].nodes == (1, 2, 3))
-        for node in others:  # they hear no more of it, and it not of them
+        for node in others:  # isolate the leader
             cluster.network.cut |= {(number, node), (node, number)}
         with pytest.raises(Unavailable, match="another membership change is in progress"):
             leader.change_members(AddLearner(NodeId(5), endpoint_of(5)), answers.append)
@@ -217,7 +217,7 @@ async def test_a_step_that_would_lose_the_majority_is_refused_with_the_reason(
         await call(leader.change_members, Remove(down))
 
 
-async def test_a_new_leader_takes_nobody_for_alive_unheard(autojump_clock: MockClock) -> None:
+async def test_new_leader_does_not_assume_that_silent_peers_are_alive(autojump_clock: MockClock) -> None:
     async with running(3) as cluster:
         old = await cluster.leader()
         await submit(old, put("a"))
@@ -229,7 +229,7 @@ async def test_a_new_leader_takes_nobody_for_alive_unheard(autojump_clock: MockC
         await call(new.change_members, Remove(old.config.node))
 
 
-async def test_who_died_a_moment_ago_is_not_counted_on(autojump_clock: MockClock) -> None:
+async def test_change_does_not_rely_on_a_node_that_has_just_died(autojump_clock: MockClock) -> None:
     async with running(3) as cluster:
         leader = await cluster.leader()
         down, up = (NodeId(number) for number in cluster.nodes if number != leader.config.node)
@@ -239,7 +239,7 @@ async def test_who_died_a_moment_ago_is_not_counted_on(autojump_clock: MockClock
             await call(leader.change_members, Remove(up))
 
 
-async def test_a_change_that_waits_is_answered_when_the_leadership_goes(
+async def test_pending_change_fails_when_the_leader_steps_down(
     autojump_clock: MockClock,
 ) -> None:
     async with running(3) as cluster:
@@ -255,7 +255,7 @@ async def test_a_change_that_waits_is_answered_when_the_leadership_goes(
         await cluster.until(lambda: leader.status().role == "follower")
 
 
-async def test_changes_that_make_no_sense_are_refused(autojump_clock: MockClock) -> None:
+async def test_invalid_changes_are_refused(autojump_clock: MockClock) -> None:
     async with running(3) as cluster:
         leader = await cluster.leader()
         follower = next(node for node in cluster.nodes.values() if node is not leader)
@@ -278,7 +278,7 @@ async def test_changes_that_make_no_sense_are_refused(autojump_clock: MockClock)
 
 
 async def change_now(cluster: Cluster, what: MemberChange) -> None:
-    """One try, once the change before it rules."""
+    """Try once, after the previous change has taken effect."""
     leader = await cluster.leader()
     await cluster.until(lambda: leader.status().members == leader.newest_members)
     await call(leader.change_members, what)
@@ -291,7 +291,7 @@ def members(*nodes: int) -> tuple[Member, ...]:
     return tuple(Member(NodeId(node), endpoint_of(node)) for node in nodes)
 
 
-def test_a_number_is_never_given_again() -> None:
+def test_removed_node_id_is_never_reused() -> None:
     after = changed(Membership(members(1, 2, 3)), Remove(NodeId(2)))
     assert after.retired == (2,)
     with pytest.raises(ValueError, match="node 2 was removed once: its number is never given again"):
@@ -299,7 +299,7 @@ def test_a_number_is_never_given_again() -> None:
     assert Membership.unpack(after.pack()) == after
 
 
-def test_the_last_voter_stays() -> None:
+def test_last_voter_cannot_be_removed() -> None:
     with pytest.raises(ValueError, match="node 1 is the last voter"):
         changed(Membership(members(1), members(2)), Remove(NodeId(1)))
 
@@ -310,7 +310,7 @@ def test_a_learner_becomes_a_voter_by_promotion_only() -> None:
     assert changed(added, Promote(NodeId(2))).voter_ids == {1, 2}
 
 
-def test_the_alive_must_be_a_quorum_of_what_comes() -> None:
+def test_live_nodes_must_be_a_quorum_of_the_new_membership() -> None:
     check_alive(Membership(members(1, 2, 3)), {NodeId(1), NodeId(3)})
     with pytest.raises(ValueError, match=r"of the voters \[1, 2, 3\] only these respond: 1"):
         check_alive(Membership(members(1, 2, 3)), {NodeId(1), NodeId(4)})

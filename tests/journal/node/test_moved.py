@@ -1,4 +1,4 @@
-"""Members that move: one while the cluster runs, all of them while it does not."""
+"""Address changes: of one member while the cluster runs, or of all while it is down."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from .test_node import call
 
 
 def places(cluster: Cluster) -> set[tuple[str, ...]]:
-    """Where the members are, as each node says."""
+    """Return the members' addresses as each node reports them."""
     return {tuple(member.endpoint for member in node.status().members) for node in cluster.nodes.values()}
 
 
@@ -35,7 +35,9 @@ async def test_a_member_moves_and_keeps_its_vote(autojump_clock: MockClock) -> N
             leader.change_members(AddLearner(NodeId(9), "new:1"), lambda _result: None)
 
 
-async def test_a_leader_that_moves_hands_over_unless_nobody_else_can_lead(autojump_clock: MockClock) -> None:
+async def test_leader_transfers_leadership_before_moving_unless_it_is_the_only_voter(
+    autojump_clock: MockClock,
+) -> None:
     async with running(3) as cluster:
         old = await cluster.leader()
         await submit(old, put("a"))
@@ -48,7 +50,9 @@ async def test_a_leader_that_moves_hands_over_unless_nobody_else_can_lead(autoju
         assert places(cluster) == {("new:1",)}
 
 
-async def test_all_move_while_nobody_runs_and_the_journal_is_told(autojump_clock: MockClock) -> None:
+async def test_offline_relocation_of_all_members_is_recorded_in_the_journal(
+    autojump_clock: MockClock,
+) -> None:
     async with running(3) as cluster:
         await submit(await cluster.leader(), put("a"))
         for node in (1, 2, 3):
@@ -62,7 +66,7 @@ async def test_all_move_while_nobody_runs_and_the_journal_is_told(autojump_clock
         assert {
             node.parts.core.newest_membership[1].endpoints()[NodeId(1)] for node in cluster.nodes.values()
         } == {"new-1:1"}
-        await change(cluster, Move(NodeId(2), endpoint_of(2)))  # back, which the old note must not undo
+        await change(cluster, Move(NodeId(2), endpoint_of(2)))  # the old relocation must not undo this
         for node in (1, 2, 3):
             await cluster.kill(node)
         await cluster.start()

@@ -1,4 +1,4 @@
-"""The loop around the core, with three and five nodes in one thread on virtual time."""
+"""Whole nodes in one thread on virtual time: offers, reads, slow disks, leases and tails."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ async def test_an_offer_survives_the_leader_and_is_applied_once(autojump_clock: 
         number = int(leader.config.node)
         assert await submit(leader, put("a"), client=b"c", first=1) == [1]
         await cluster.kill(number)
-        # The client never saw the reply, and offers the same ids again to whoever leads now.
+        # The client never saw the reply, and retries the same ids at the new leader.
         assert await submit_somewhere(cluster, put("a"), put("b"), client=b"c", first=1) == [1, 2]
         await cluster.start(number)
         await cluster.until(lambda: len(cluster.nodes) == 3)
@@ -94,7 +94,9 @@ async def test_everything_acknowledged_survives_a_restart_of_all(autojump_clock:
         assert leader.space.revision == 20
 
 
-async def test_without_a_majority_nothing_is_accepted_and_it_goes_on_after(autojump_clock: MockClock) -> None:
+async def test_nothing_commits_without_a_majority_and_commits_resume_with_one(
+    autojump_clock: MockClock,
+) -> None:
     async with running(3) as cluster:
         leader = await cluster.leader()
         others = [number for number in cluster.nodes if number != leader.config.node]
@@ -110,7 +112,7 @@ async def test_without_a_majority_nothing_is_accepted_and_it_goes_on_after(autoj
 
 
 async def test_a_deposed_leader_does_not_answer_reads(autojump_clock: MockClock) -> None:
-    """Planted against: a leader that answers reads without asking a quorum."""
+    """Catches a leader that serves reads without confirming its leadership with a quorum."""
     async with running(3) as cluster:
         old = await cluster.leader()
         await submit(old, put("a", "old"))
@@ -135,7 +137,7 @@ async def test_a_follower_serves_linearizable_reads(autojump_clock: MockClock) -
                 assert record is not None and record.value == str(index).encode()
 
 
-async def test_a_read_at_a_revision_waits_for_it_or_says_that_it_is_in_the_future(
+async def test_read_at_a_revision_waits_for_it_or_fails_as_in_the_future(
     autojump_clock: MockClock,
 ) -> None:
     async with running(3) as cluster:
@@ -199,7 +201,7 @@ def losers_label(results: list[Any]) -> list[str]:
     return [result.label for result in results if isinstance(result, Rejected)]
 
 
-async def test_past_the_limit_in_flight_comes_overloaded_and_nothing_is_lost(
+async def test_offers_beyond_the_in_flight_limit_get_overloaded_and_none_is_lost(
     autojump_clock: MockClock,
 ) -> None:
     limits = Limits(offers_inflight_max=8)
@@ -216,7 +218,7 @@ async def test_past_the_limit_in_flight_comes_overloaded_and_nothing_is_lost(
         assert await submit(leader, put("a")) == [9]
 
 
-async def test_a_malformed_batch_is_refused_with_its_place(autojump_clock: MockClock) -> None:
+async def test_malformed_batch_is_refused_with_the_path_of_the_bad_field(autojump_clock: MockClock) -> None:
     async with running(1) as cluster:
         leader = await cluster.leader()
         with pytest.raises(OfferInvalid):
@@ -266,7 +268,7 @@ async def test_a_lone_node_stops_at_once(autojump_clock: MockClock) -> None:
         assert trio.current_time() - started < 0.5
 
 
-async def test_what_waits_is_answered_when_the_node_stops(autojump_clock: MockClock) -> None:
+async def test_pending_calls_fail_when_the_node_stops(autojump_clock: MockClock) -> None:
     async with running(3) as cluster:
         leader = await cluster.leader()
         for number in [number for number in cluster.nodes if number != leader.config.node]:
@@ -307,7 +309,7 @@ async def test_a_failed_write_stops_the_node_and_nothing_of_it_is_acknowledged(
 
 
 class SlowDisk(MemoryStorage):
-    """A disk that takes its time; ``delay_s`` may change."""
+    """A disk whose writes take ``delay_s``, which a test may change."""
 
     delay_s = 0.0
 
@@ -316,9 +318,11 @@ class SlowDisk(MemoryStorage):
         await super().write(writes, sync=sync)
 
 
-async def test_a_learner_is_answered_only_from_what_is_on_the_disk(autojump_clock: MockClock) -> None:
-    """Node 4 holds, for slot 1, a value of an old ballot that was never chosen. It learns what was
-    chosen instead, but its disk is slow; node 5 hears nobody else and asks it meanwhile."""
+async def test_learn_request_is_answered_only_after_the_chosen_value_is_written(
+    autojump_clock: MockClock,
+) -> None:
+    """Node 4 holds a never-chosen value of an old ballot in slot 1. It learns the chosen value, but its disk
+    is slow. Meanwhile node 5, which reaches no other node, asks it for that slot."""
     async with running(5) as cluster:
         for number in tuple(cluster.nodes):
             await cluster.kill(number)
@@ -362,7 +366,7 @@ def grant(lease: int, ttl_ms: int) -> Offer:
     return Offer(mutations=(LeaseGrant(lease, ttl_ms),))
 
 
-async def test_a_lease_ends_with_its_keys_unless_kept_alive(autojump_clock: MockClock) -> None:
+async def test_lease_expires_with_its_keys_unless_renewed(autojump_clock: MockClock) -> None:
     async with running(3) as cluster:
         leader = await cluster.leader()
         await submit(leader, grant(7, 2000), grant(8, 2000))
@@ -379,7 +383,7 @@ async def test_a_lease_ends_with_its_keys_unless_kept_alive(autojump_clock: Mock
         await cluster.converge()
 
 
-async def test_a_new_leader_gives_every_lease_a_full_term(autojump_clock: MockClock) -> None:
+async def test_new_leader_gives_every_lease_a_full_ttl(autojump_clock: MockClock) -> None:
     async with running(3) as cluster:
         leader = await cluster.leader()
         await submit(leader, grant(7, 3000), bound("mine", 7))
@@ -393,7 +397,7 @@ async def test_a_new_leader_gives_every_lease_a_full_term(autojump_clock: MockCl
         assert trio.current_time() - elected >= 3.0
 
 
-async def test_a_slow_disk_ends_no_lease(autojump_clock: MockClock) -> None:
+async def test_slow_disk_does_not_expire_a_lease(autojump_clock: MockClock) -> None:
     async with running(3) as cluster:
         leader = await cluster.leader()
         await submit(leader, grant(7, 1000), bound("mine", 7))
@@ -406,10 +410,10 @@ async def test_a_slow_disk_ends_no_lease(autojump_clock: MockClock) -> None:
         assert leader.space.get(b"mine") is not None
 
 
-async def test_a_leader_whose_disk_stalls_goes_on_with_a_quorum_of_the_others(
+async def test_leader_whose_disk_stalls_commits_with_a_quorum_of_the_others(
     autojump_clock: MockClock,
 ) -> None:
-    """Found by the simulator: offers gathered while its write was under way, for as long as that took."""
+    """Found by the simulator: offers were held for as long as the leader's own write took."""
     async with running(3) as cluster:
         leader = await cluster.leader()
         await submit(leader, put("a"))
@@ -422,8 +426,8 @@ async def test_a_leader_whose_disk_stalls_goes_on_with_a_quorum_of_the_others(
         assert await cluster.leader() is leader
 
 
-async def test_what_waits_for_a_slow_disk_is_bounded(autojump_clock: MockClock) -> None:
-    """Found by the simulator: a follower kept in memory all that was agreed while its disk stood still."""
+async def test_write_queue_of_a_slow_disk_is_bounded(autojump_clock: MockClock) -> None:
+    """Found by the simulator: a follower whose disk stalled kept all accepted values in memory."""
     bound = 20_000
     async with running(3, Limits(write_queue_bytes_max=bound)) as cluster:
         leader = await cluster.leader()
@@ -440,8 +444,8 @@ async def test_what_waits_for_a_slow_disk_is_bounded(autojump_clock: MockClock) 
         await submit(leader, put("last"))
 
 
-async def test_what_one_turn_takes_in_for_a_slow_disk_is_bounded(autojump_clock: MockClock) -> None:
-    """Found by the simulator: what came in together was counted against the bound only when all was in."""
+async def test_write_queue_bound_holds_within_a_single_turn(autojump_clock: MockClock) -> None:
+    """Found by the simulator: messages that arrived together were counted only after all were processed."""
     bound = 20_000
     async with running(3, Limits(write_queue_bytes_max=bound)) as cluster:
         leader = await cluster.leader()
@@ -459,7 +463,7 @@ async def test_what_one_turn_takes_in_for_a_slow_disk_is_bounded(autojump_clock:
         assert bound / 2 < slow.parts.writer.log_bytes < bound + 2_000
 
 
-async def test_a_leader_with_too_much_waiting_for_its_disk_proposes_no_more(
+async def test_leader_with_a_full_write_queue_stops_proposing(
     autojump_clock: MockClock,
 ) -> None:
     async with running(3, Limits(write_queue_bytes_max=5_000)) as cluster:
@@ -493,7 +497,7 @@ async def test_a_leader_whose_disk_hangs_hands_over(autojump_clock: MockClock, m
 
         async def load() -> None:
             with suppress(NotLeader):
-                for number in range(20):  # the others' disks do for the first
+                for number in range(20):  # the followers' disks commit the first few
                     await submit(leader, put(f"k{number}", "v" * 1000))
 
         async with trio.open_nursery() as nursery:
@@ -503,7 +507,7 @@ async def test_a_leader_whose_disk_hangs_hands_over(autojump_clock: MockClock, m
             nursery.cancel_scope.cancel()
 
 
-async def test_a_deposed_leader_keeps_no_lease_alive(autojump_clock: MockClock) -> None:
+async def test_deposed_leader_does_not_renew_leases(autojump_clock: MockClock) -> None:
     async with running(3) as cluster:
         leader = await cluster.leader()
         await submit(leader, grant(7, 5000))
@@ -552,7 +556,9 @@ async def test_a_waiting_tail_is_woken_once(autojump_clock: MockClock) -> None:
         assert woken == [1, 3]
 
 
-async def test_compaction_forgets_the_past_on_every_node_and_says_so(autojump_clock: MockClock) -> None:
+async def test_compaction_discards_history_on_every_node_and_old_reads_fail(
+    autojump_clock: MockClock,
+) -> None:
     async with running(3) as cluster:
         leader = await cluster.leader()
         for index in range(10):
@@ -591,7 +597,7 @@ async def test_compaction_forgets_the_past_on_every_node_and_says_so(autojump_cl
         ("limits", Limits(batch_offers_max=0)),
     ],
 )
-def test_a_wrong_setting_is_named(field: str, value: Any) -> None:
+def test_invalid_setting_is_rejected(field: str, value: Any) -> None:
     settings: dict[str, Any] = {
         "node": NodeId(1),
         "cluster": "c",

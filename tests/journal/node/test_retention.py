@@ -1,4 +1,4 @@
-"""How much history is kept: the setting, ages, and the readers that a compaction waits for."""
+"""History retention: the policy, the ages of revisions, and the readers that compaction waits for."""
 
 from __future__ import annotations
 
@@ -40,9 +40,7 @@ async def compact(leader, revision, **more):
         (Retention().pack(), {"node_hours": 5}, Retention(0, 0, 0, True)),
     ],
 )
-def test_the_record_comes_before_the_options_of_a_node_and_those_before_the_defaults(
-    record, options, expected
-):
+def test_retention_record_overrides_node_options_which_override_the_defaults(record, options, expected):
     assert in_force(record, **options) == expected
 
 
@@ -65,7 +63,7 @@ def test_a_malformed_record_is_refused(record):
         in_force(record)
 
 
-def test_ages_take_bounded_memory_and_never_call_history_older_than_it_is():
+def test_ages_use_bounded_memory_and_never_overestimate():
     ages, now = Ages(), 0
     for now in range(0, 30 * 24 * HOUR_S, 20):
         ages.note(now, now)
@@ -80,17 +78,17 @@ def test_ages_take_bounded_memory_and_never_call_history_older_than_it_is():
         ((0, 100, 200, 300), 300, 2),
         ((0, 100, 200, 300), 10**6, 2),  # this node's clock is ahead
         ((0, 100, 200, 10**6), 300, 2),  # the last leader's was
-        ((0, 100, -(10**6), 300), 300, 3),  # one was behind: no older than what came before it
+        ((0, 100, -(10**6), 300), 300, 3),  # one was behind: its entry is no older than the one before
         ((0, 10**6, 200, 300), 300, 1),
     ],
 )
-def test_a_wrong_wall_clock_does_not_age_what_happened_before_the_start(times_s, wall_s, older_than_150_s):
+def test_wrong_wall_clock_does_not_age_revisions_from_before_startup(times_s, wall_s, older_than_150_s):
     ages = Ages()
     ages.recall([(time * 1000, number) for number, time in enumerate(times_s, 1)], 0.0, wall_s * 1000)
     assert ages.revision_at(-150) == older_than_150_s
 
 
-def test_the_history_gives_way_to_other_data_but_only_where_it_is_bounded_by_size():
+def test_history_limit_shrinks_with_free_space_only_if_bounded_by_size():
     sizes = {"capacity": 10_000, "reserve": 160}
     assert history_bytes_max(Retention(disk_percent=10), available=9_000, **sizes) == 1_000
     assert history_bytes_max(Retention(disk_percent=10), available=500, **sizes) == 260
@@ -136,7 +134,7 @@ async def test_the_retention_changes_while_the_cluster_runs(autojump_clock):
         assert leader.space.compacted == old
 
 
-async def test_a_followers_wish_to_compact_counts_only_under_the_leaders_retention(autojump_clock):
+async def test_followers_compaction_request_counts_only_if_the_retention_limits_size(autojump_clock):
     async with running(3) as cluster:
         leader = await cluster.leader()
         await submit(leader, put("a"), put("b"))
@@ -148,7 +146,7 @@ async def test_a_followers_wish_to_compact_counts_only_under_the_leaders_retenti
         await cluster.until(lambda: leader.space.compacted == 2)
 
 
-async def test_a_restart_does_not_make_the_history_young_again(autojump_clock):
+async def test_revision_ages_survive_a_restart(autojump_clock):
     async with running(1) as cluster:
         leader = await cluster.leader()
         [old] = await submit(leader, put("old"))

@@ -1,4 +1,4 @@
-"""Nodes so far behind that only a snapshot helps."""
+"""Catching up by snapshot, for nodes that are behind the trimmed log."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ async def compact(cluster: Cluster, revision: int) -> None:
 
 
 async def trimmed(cluster: Cluster) -> None:
-    """Wait until no running node has more of its log, on its disk too, than it must."""
+    """Wait until every running node has trimmed its log as far as it may, also on disk."""
 
     def is_trimmed(number: int) -> bool:
         space = cluster.nodes[number].space
@@ -90,7 +90,7 @@ async def trimmed(cluster: Cluster) -> None:
 
 @asynccontextmanager
 async def one_behind(*, limits: Limits = SMALL, count: int = 60) -> AsyncIterator[tuple[Cluster, list[int]]]:
-    """Three nodes, of which the third was down while the others went on, compacted and trimmed."""
+    """Yield three nodes. Node 3 is down, and the others have since committed, compacted and trimmed."""
     async with running(3, limits) as cluster:
         revisions = await load(cluster, 20)
         await cluster.converge()
@@ -104,19 +104,19 @@ async def one_behind(*, limits: Limits = SMALL, count: int = 60) -> AsyncIterato
 
 def seen(cluster: Cluster, kinds: type | tuple[type, ...] = SnapshotMessage) -> list[Envelope]:  # type: ignore[assignment]
     """Return a list that will fill with the snapshot messages that are sent."""
-    found: list[Envelope] = []
+    sent: list[Envelope] = []
     post = cluster.network.post
 
     def noting(envelopes: Any) -> None:
-        found.extend(envelope for envelope in envelopes if isinstance(envelope.message, kinds))
+        sent.extend(envelope for envelope in envelopes if isinstance(envelope.message, kinds))
         post(envelopes)
 
     cluster.network.post = noting  # type: ignore[method-assign]
-    return found
+    return sent
 
 
 def same(cluster: Cluster, one: int, other: int) -> None:
-    """The two nodes hold the same space: every key at every revision that can be read, all else too."""
+    """Assert that two nodes have the same state: every key at every readable revision, leases, sessions."""
     left, right = cluster.nodes[one].space, cluster.nodes[other].space
     assert (left.applied, left.chain, left.compacted) == (right.applied, right.chain, right.compacted)
     assert left.revision == right.revision
@@ -147,21 +147,21 @@ async def test_a_node_too_far_behind_gets_a_snapshot_while_the_cluster_serves(
         sizes = [len(e.message.records) for e in messages if isinstance(e.message, SnapshotChunk)]
         assert len(sizes) > 5 and max(sizes) <= SMALL.snapshot_chunk_bytes_max
         assert revisions == list(range(1, len(revisions) + 1))
-        # Nothing of it stays behind.
+        # No staged data remains.
         await cluster.until(lambda: late.parts.catch_up.is_idle)
         await trio.sleep(1)
         storage = cluster.storages[3]
         assert storage.get(TRANSFER) is None
         assert not list(storage.iterate(STAGED, family_end(STAGED)))
-        # It serves, and takes part.
+        # It serves reads, and votes.
         assert await barrier(late) == late.space.revision
         await cluster.kill(1)
         await load(cluster, 3, first=len(revisions) + 1)
 
 
 async def test_one_snapshot_is_enough_however_long_it_takes_to_install(autojump_clock: MockClock) -> None:
-    """The slots behind it stay where it came from until the node has caught up: else it would find them
-    trimmed, fetch another snapshot, and so on as long as there is load."""
+    """The source keeps the slots after the snapshot until the node has caught up. Otherwise the node would
+    find them trimmed and fetch another snapshot, repeatedly, for as long as the load lasts."""
     limits = replace(
         SMALL,
         log_slots_retained=60,
@@ -188,7 +188,7 @@ async def test_one_snapshot_is_enough_however_long_it_takes_to_install(autojump_
         assert late.parts.catch_up.fetched == 1
 
 
-async def test_who_installs_a_snapshot_passes_on_nothing_that_it_had_only_accepted(
+async def test_node_installing_a_snapshot_never_serves_an_unchosen_value_as_learned(
     autojump_clock: MockClock,
 ) -> None:
     async with one_behind() as (cluster, _revisions):
@@ -218,7 +218,7 @@ async def test_who_installs_a_snapshot_passes_on_nothing_that_it_had_only_accept
         assert never not in told
 
 
-async def test_tails_on_it_are_told_what_is_compacted(autojump_clock: MockClock) -> None:
+async def test_tails_behind_an_installed_snapshot_get_revision_compacted(autojump_clock: MockClock) -> None:
     async with one_behind() as (cluster, _revisions):
         await cluster.start(3)
         late = cluster.nodes[3]
@@ -243,7 +243,7 @@ async def test_tails_on_it_are_told_what_is_compacted(autojump_clock: MockClock)
         after = oldest
         while after < late.space.revision:
             after = late.tails.read(after, 1 << 20).last
-        # It reads the past that is kept, from before the snapshot, all the same.
+        # Reads of retained history from before the snapshot still work.
         assert late.space.get(b"key001", late.space.compacted) is not None
         assert late.space.slots.chain_at(late.space.applied) == cluster.nodes[1].space.chain
 
@@ -263,7 +263,7 @@ async def test_a_new_node_starts_from_a_snapshot(autojump_clock: MockClock) -> N
         assert cluster.nodes[4].parts.catch_up.fetched == 1
         same(cluster, 1, 4)
         assert [m.node for m in cluster.nodes[4].status().members] == [1, 2, 3, 4]
-        # The memberships that came with it hold after a restart.
+        # The snapshot's memberships survive a restart.
         await cluster.kill(4)
         await cluster.start(4)
         await load(cluster, 3, client=b"after")
@@ -294,7 +294,7 @@ async def test_exactly_once_and_leases_survive_a_snapshot(autojump_clock: MockCl
             await cluster.until(lambda: 3 in leader.parts.standing.alive(trio.current_time()))
             await call(leader.transfer_leadership, NodeId(3))
         assert await cluster.until(lambda: cluster.leader_now()) is late
-        # The node that knows the offer only from the snapshot decides its repetition.
+        # The node knows the offer only from the snapshot, and still deduplicates its retry.
         assert await submit(late, once, client=b"careful", first=7) == [first]
         assert late.outcome(b"careful", 7) == first
         assert await call(late.keep_alive, 5) == 600_000
@@ -319,11 +319,11 @@ async def test_without_the_dedupe_table_an_offer_would_be_applied_twice(
         await test_exactly_once_and_leases_survive_a_snapshot(autojump_clock)
 
 
-# -- breaks ----------------------------------------------------------------------------------------
+# -- interruptions ---------------------------------------------------------------------------------
 
 
 class Lossy:
-    """Drops the snapshot messages that ``lose`` says."""
+    """Drops the snapshot messages for which ``lose`` returns true."""
 
     def __init__(self, cluster: Cluster, lose: Callable[[Envelope], bool]) -> None:
         post = cluster.network.post
@@ -361,7 +361,7 @@ async def test_lost_and_repeated_messages_cost_time_only(autojump_clock: MockClo
         assert lossy.lost > 5
 
 
-async def test_after_a_break_it_goes_on_where_it_was(autojump_clock: MockClock) -> None:
+async def test_interrupted_transfer_resumes_where_it_stopped(autojump_clock: MockClock) -> None:
     async with one_behind() as (cluster, _revisions):
         asks: list[bytes] = []
         broken = False
@@ -388,7 +388,7 @@ async def test_after_a_break_it_goes_on_where_it_was(autojump_clock: MockClock) 
         same(cluster, 1, 3)
 
 
-async def test_when_the_view_is_gone_it_begins_again(autojump_clock: MockClock) -> None:
+async def test_transfer_restarts_if_the_senders_view_has_expired(autojump_clock: MockClock) -> None:
     async with one_behind() as (cluster, _revisions):
         asks: list[bytes] = []
         broken = False
@@ -412,7 +412,7 @@ async def test_when_the_view_is_gone_it_begins_again(autojump_clock: MockClock) 
         same(cluster, 1, 3)
 
 
-async def test_a_damaged_chunk_is_not_taken(autojump_clock: MockClock) -> None:
+async def test_damaged_chunk_is_rejected(autojump_clock: MockClock) -> None:
     async with one_behind() as (cluster, _revisions):
         post = cluster.network.post
         damaged = 0
@@ -453,7 +453,7 @@ async def test_a_record_damaged_on_the_senders_disk_is_not_sent(autojump_clock: 
         assert cluster.nodes[3].space.get(b"key005") is not None
 
 
-async def test_what_was_damaged_while_it_was_staged_is_not_installed(autojump_clock: MockClock) -> None:
+async def test_snapshot_damaged_while_staged_is_not_installed(autojump_clock: MockClock) -> None:
     async with one_behind() as (cluster, _revisions):
         storage = cluster.storages[3]
         assert isinstance(storage, MemoryStorage)
@@ -482,7 +482,7 @@ def _has(found: list[Envelope], count: int) -> bool:
 
 
 async def is_there(cluster: Cluster, late: Node) -> None:
-    """Wait until ``late`` has what the others have, and nothing staged any more."""
+    """Wait until ``late`` has caught up and has no staged data left."""
     others = [node for node in cluster.nodes.values() if node is not late]
     await cluster.until(
         lambda: (
@@ -493,7 +493,7 @@ async def is_there(cluster: Cluster, late: Node) -> None:
 
 
 async def crash_at(cluster: Cluster, number: int, write: int, *, power: bool) -> bool:
-    """Start ``number``, and crash it before its storage takes batch ``write``. Whether it came to that."""
+    """Start node ``number`` and crash it before batch ``write`` is stored; return whether it got that far."""
     storage = cluster.storages[number]
     assert isinstance(storage, MemoryStorage)
     count = 0
@@ -522,10 +522,10 @@ async def crash_at(cluster: Cluster, number: int, write: int, *, power: bool) ->
 
 
 async def put_back(cluster: Cluster, number: int, storage: MemoryStorage) -> None:
-    """Give a node that does not run the storage that it had. The others forget that it had come further: else
-    it would be an old copy."""
+    """Restore a stopped node's earlier storage. The others forget its later positions, so that it is not
+    disowned as an old copy."""
     others = [NodeId(other) for other in cluster.nodes if other != number]
-    for _ in range(2):  # what was on its way then is forgotten the second time
+    for _ in range(2):  # the second pass forgets positions that were in flight during the first
         for other in others:
             node = cluster.nodes[other]
             node.parts.writer.space(node.parts.course.follow(others), 0.0)
@@ -539,7 +539,7 @@ async def put_back(cluster: Cluster, number: int, storage: MemoryStorage) -> Non
 async def test_the_receiver_may_crash_at_every_step(
     autojump_clock: MockClock, power: bool, stride: int
 ) -> None:
-    """Before each batch of the whole course it crashes once; each time it goes on, in the end it is there."""
+    """The receiver crashes once before each write of the transfer, and catches up after every restart."""
     async with one_behind() as (cluster, _revisions):
         before = cluster.storages[3]
         assert isinstance(before, MemoryStorage)
@@ -588,8 +588,8 @@ async def test_the_sender_may_crash_at_every_chunk(autojump_clock: MockClock) ->
             await cluster.kill(3)
 
 
-async def test_a_node_that_waits_for_its_space_votes_and_does_not_stand(autojump_clock: MockClock) -> None:
-    """In the middle of a long installation the others fail: it must not lead, nor block who does."""
+async def test_node_installing_a_snapshot_votes_but_does_not_campaign(autojump_clock: MockClock) -> None:
+    """The others fail during a long installation. It must neither lead nor block another leader."""
     async with one_behind(count=120) as (cluster, _revisions):
         storage = cluster.storages[3]
         assert isinstance(storage, MemoryStorage)
@@ -624,7 +624,7 @@ async def test_a_node_that_waits_for_its_space_votes_and_does_not_stand(autojump
         same(cluster, 1, 3)
 
 
-async def test_what_was_promised_and_accepted_above_stays(autojump_clock: MockClock) -> None:
+async def test_promise_never_decreases_during_a_snapshot_installation(autojump_clock: MockClock) -> None:
     async with one_behind(count=120) as (cluster, _revisions):
         await cluster.start(3)
         late = cluster.nodes[3]
@@ -642,16 +642,18 @@ async def test_what_was_promised_and_accepted_above_stays(autojump_clock: MockCl
         await cluster.converge()
 
 
-# -- without a space -------------------------------------------------------------------------------
+# -- without a key space ---------------------------------------------------------------------------
 
 
 def lose_space(storage: MemoryStorage) -> None:
-    """What is left where a damaged space cannot be folded again, because the log was trimmed."""
+    """Delete the key space, as when a damaged one cannot be rebuilt because the log was trimmed."""
     gone = [key for family in SPACE_FAMILIES for key, _value in storage.iterate(family, family_end(family))]
     storage.write_now([(key, None) for key in gone], sync=True)
 
 
-async def test_a_node_that_lost_its_space_behind_a_trimmed_log_fetches_one(autojump_clock: MockClock) -> None:
+async def test_node_with_a_lost_key_space_and_a_trimmed_log_fetches_a_snapshot(
+    autojump_clock: MockClock,
+) -> None:
     async with running(3, SMALL) as cluster:
         revisions = await load(cluster, 100)
         await compact(cluster, revisions[80])
@@ -665,7 +667,7 @@ async def test_a_node_that_lost_its_space_behind_a_trimmed_log_fetches_one(autoj
         lose_space(storage)
         await cluster.start(3)
         late = cluster.nodes[3]
-        # It knows that the trimmed slots are chosen: what it accepted there is forgotten.
+        # It has forgotten its accepted values in the trimmed slots, so it must know that they are chosen.
         assert late.parts.core.chosen >= last
         with pytest.raises(Unavailable, match="cannot serve reads yet"):
             await barrier(late, linearizable=False)
@@ -676,8 +678,8 @@ async def test_a_node_that_lost_its_space_behind_a_trimmed_log_fetches_one(autoj
         same(cluster, 1, 3)
 
 
-async def test_what_was_trimmed_is_never_proposed_again(autojump_clock: MockClock) -> None:
-    """A minority is damaged: one node lost its space; another, which knows less, stands with its vote."""
+async def test_trimmed_slots_are_never_proposed_again(autojump_clock: MockClock) -> None:
+    """One node has lost its key space, and a lagging node could win an election with its vote."""
     async with one_behind(count=120) as (cluster, _revisions):
         history = cluster.nodes[1].space
         await cluster.kill(1)
@@ -685,7 +687,7 @@ async def test_what_was_trimmed_is_never_proposed_again(autojump_clock: MockCloc
         storage = cluster.storages[1]
         assert isinstance(storage, MemoryStorage)
         lose_space(storage)
-        # Nodes 1 and 3 are a quorum. Neither can go on; but they must not choose the past anew.
+        # Nodes 1 and 3 are a quorum. Neither can make progress, and they must not choose old slots again.
         await cluster.start(1, 3)
         await trio.sleep(30)
         for number in (1, 3):
@@ -701,7 +703,7 @@ async def test_what_was_trimmed_is_never_proposed_again(autojump_clock: MockCloc
         assert cluster.nodes[2].space.slots.chain_at(history.applied) == history.chain
 
 
-async def test_a_restart_while_it_waits_for_a_space_waits_on(autojump_clock: MockClock) -> None:
+async def test_node_without_a_key_space_keeps_fetching_across_restarts(autojump_clock: MockClock) -> None:
     async with running(3, SMALL) as cluster:
         revisions = await load(cluster, 60)
         await compact(cluster, revisions[40])
@@ -719,7 +721,7 @@ async def test_a_restart_while_it_waits_for_a_space_waits_on(autojump_clock: Moc
 
 
 @pytest.mark.parametrize("slow_count", [1, 2])
-async def test_a_slow_source_is_left_but_not_for_one_that_was_slow_too(autojump_clock, slow_count):
+async def test_slow_source_is_abandoned_but_not_for_one_already_found_slow(autojump_clock, slow_count):
     async def post_late(envelope):
         await trio.sleep(8)
         post([envelope])

@@ -1,4 +1,4 @@
-"""A node folds a learned value before its disk has replaced the one that it had accepted in that slot."""
+"""A node may fold a learned value while its disk still holds another value that it accepted for that slot."""
 
 import trio
 

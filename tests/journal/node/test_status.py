@@ -1,4 +1,4 @@
-"""Alarms and readiness by cases, and how values are counted."""
+"""Alarms, readiness, histograms and counters."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ WELL: dict[str, Any] = {
 }
 
 
-def test_a_node_that_is_well() -> None:
+def test_healthy_node_has_no_alarms_and_is_ready() -> None:
     alarms = alarms_of(**WELL)
     assert alarms == ()
     assert health_of(alarms) == "ok"
@@ -73,18 +73,18 @@ def test_a_node_that_is_well() -> None:
     ],
 )
 def test_alarms(changed: dict[str, Any], names: list[str], health: str, ready: str) -> None:
-    told = WELL | changed
-    alarms = alarms_of(**told)
+    facts = WELL | changed
+    alarms = alarms_of(**facts)
     assert [alarm.name for alarm in alarms] == names
     assert health_of(alarms) == health
-    assert not_ready(alarms, told["lag"]).startswith(ready)
-    assert bool(not_ready(alarms, told["lag"])) == bool(ready)
+    assert not_ready(alarms, facts["lag"]).startswith(ready)
+    assert bool(not_ready(alarms, facts["lag"])) == bool(ready)
 
 
-def test_every_alarm_has_its_case_here() -> None:
+def test_every_alarm_has_a_test_case() -> None:
     assert READY_LAG_SLOTS_MAX == 100
-    found = {name for mark in test_alarms.pytestmark for case in mark.args[1] for name in case[1]}
-    assert found == set(ALARMS)
+    covered = {name for mark in test_alarms.pytestmark for case in mark.args[1] for name in case[1]}
+    assert covered == set(ALARMS)
 
 
 def test_histograms_count_at_or_below_each_bound() -> None:

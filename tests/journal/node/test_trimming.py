@@ -1,4 +1,4 @@
-"""Compaction, and the log that is trimmed behind it."""
+"""Compaction of the history, and the log trimming that follows it."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ async def test_nothing_is_trimmed_that_is_not_compacted(autojump_clock: MockCloc
         assert slots_of(cluster, 1, ACCEPTED)[0] == 1
 
 
-async def test_the_log_is_trimmed_behind_compaction_and_all_else_stays_right(
+async def test_log_is_trimmed_after_compaction_and_tails_labels_and_restarts_still_work(
     autojump_clock: MockClock,
 ) -> None:
     async with running(3, SMALL) as cluster:
@@ -38,8 +38,8 @@ async def test_the_log_is_trimmed_behind_compaction_and_all_else_stays_right(
         await trio.sleep(2)
         for number, node in cluster.nodes.items():
             space = node.space
-            # The slot of revision compacted + 1 is the first that a tail may need, and of what was put within
-            # SMALL.log_reach_bytes before it the values are still there for who reads what was then.
+            # Tails need the log from revision compacted + 1. Historical reads also need the values that were
+            # put within SMALL.log_reach_bytes before it.
             first_needed = Revision(space.versions.log_needed_after(space.compacted) + 1)
             assert space.slots.first == space.slots.of_revision(first_needed) > 1
             assert 37 < space.compacted - first_needed < 80
@@ -72,7 +72,7 @@ async def test_the_log_is_trimmed_behind_compaction_and_all_else_stays_right(
         await cluster.converge()
 
 
-async def test_the_last_slots_stay_whatever_is_compacted(autojump_clock: MockClock) -> None:
+async def test_most_recent_slots_are_kept_after_compaction(autojump_clock: MockClock) -> None:
     async with running(3, SMALL) as cluster:
         revisions = await load(cluster, 60)
         await compact(cluster, revisions[-1])
@@ -83,7 +83,7 @@ async def test_the_last_slots_stay_whatever_is_compacted(autojump_clock: MockClo
             assert len(kept) == SMALL.log_slots_retained
 
 
-async def test_large_slots_stay_up_to_so_many_bytes(autojump_clock: MockClock) -> None:
+async def test_retained_log_is_bounded_in_bytes(autojump_clock: MockClock) -> None:
     bytes_max = 2_000
     async with running(3, replace(SMALL, log_slots_retained=60, log_bytes_retained=bytes_max)) as cluster:
         revisions = await load(cluster, 60)
@@ -122,7 +122,7 @@ async def test_the_leader_compacts_by_time(autojump_clock: MockClock) -> None:
         assert leader.space.compacted == leader.space.revision
 
 
-def test_what_is_forgotten_of_old_slots_lets_no_more_be_trimmed() -> None:
+def test_forgetting_old_slot_sizes_does_not_allow_more_trimming() -> None:
     stretch = Stretch(Slot(1), Revision(0))
     for revision in range(1, 101):
         stretch.append(Revision(revision), entry_bytes=10)

@@ -1,4 +1,4 @@
-"""No turn of a node grows with what waits for it: each does its share, and the next one goes on."""
+"""The work of one turn of a node's loop is bounded, however much is queued; the next turn continues it."""
 
 from __future__ import annotations
 
@@ -54,25 +54,25 @@ def slots(node: Node) -> list[int]:
     return list(changed.values())
 
 
-async def test_a_batch_of_much_work_is_spread_over_slots(autojump_clock: MockClock) -> None:
+async def test_expensive_batch_is_split_across_slots(autojump_clock: MockClock) -> None:
     async with running(3, SMALL) as cluster:
         leader = await cluster.leader()
         offers = [puts(number, 20) for number in range(12)]
         verdicts = await submit(leader, *offers, client=b"much")
         assert verdicts == list(range(1, 13))
-        assert slots(leader) == [40] * 6  # two offers come to 128
+        assert slots(leader) == [40] * 6  # two offers cost 128
         assert await submit(leader, *offers, client=b"much") == verdicts
         await cluster.converge()
 
 
-async def test_a_single_offer_goes_whatever_it_costs(autojump_clock: MockClock) -> None:
+async def test_single_offer_over_the_work_limit_gets_its_own_slot(autojump_clock: MockClock) -> None:
     async with running(1, SMALL) as cluster:
         leader = await cluster.leader()
         assert await submit(leader, put("a"), puts(1, 500), put("b")) == [1, 2, 3]
         assert slots(leader) == [1, 500, 1]
 
 
-async def test_keys_that_an_offer_deletes_without_naming_them_count(autojump_clock: MockClock) -> None:
+async def test_keys_deleted_by_range_or_revocation_count_as_work(autojump_clock: MockClock) -> None:
     async with running(1, SMALL) as cluster:
         leader = await cluster.leader()
         for number in range(4):
@@ -84,14 +84,14 @@ async def test_keys_that_an_offer_deletes_without_naming_them_count(autojump_clo
         revokes = [LeaseRevoke(number + 1) for number in range(4)]
         await submit(leader, *(Offer((each,)) for each in ranges), *(Offer((each,)) for each in revokes))
         assert slots(leader)[before:] == [30] * 8
-        # Those that reach little go together.
+        # Ranges that delete little share a slot.
         nothing = [Offer(mutations=(DeleteRange(b"none/%d" % number, b"none0"),)) for number in range(8)]
         await submit(leader, *nothing)
         assert leader.counters.entries_proposed == before + 8 + 1
 
 
-def test_answers_to_many_are_given_in_portions() -> None:
-    """To reads that are confirmed together, and to offers whose leader has fallen."""
+def test_mass_responses_are_sent_in_bounded_batches() -> None:
+    """This covers reads that are confirmed together, and offers that fail when their leader steps down."""
     answers: list[object] = []
     reads = ReadBarriers(100, 5.0, answers_max=5)
     for _ in range(12):
@@ -116,7 +116,7 @@ def test_answers_to_many_are_given_in_portions() -> None:
     assert admission.idle and not admission.failed
 
 
-def test_offers_that_are_answered_early_are_looked_at_in_portions() -> None:
+def test_offers_answered_without_a_slot_are_processed_in_bounded_batches() -> None:
     space = Space(MemoryStorage())
     offers = [pack_offer(number, put("a")) for number in range(1, 61)]
     space.fold(Slot(1), pack_offers(0, [pack_batch(b"c", 0, 0, offers)]))
@@ -127,7 +127,7 @@ def test_offers_that_are_answered_early_are_looked_at_in_portions() -> None:
     assert len(answers) == 3  # of 60 each
 
 
-def test_what_an_offer_costs() -> None:
+def test_work_estimate_of_an_offer() -> None:
     def cost(*mutations: Any, **conditions: Any) -> int:
         return work_of(offer_to_raw(1, Offer(mutations=mutations, **conditions)))
 
@@ -139,7 +139,7 @@ def test_what_an_offer_costs() -> None:
     assert Space(MemoryStorage()).work_of(reaching, 100) == OFFER + OPERATION
 
 
-def test_receipts_read_no_more_of_the_log_for_labels_than_a_turn_may_take() -> None:
+def test_log_reads_for_labels_are_bounded_per_tick() -> None:
     world = World()
     slots = 60
     for number in range(slots):
@@ -147,14 +147,14 @@ def test_receipts_read_no_more_of_the_log_for_labels_than_a_turn_may_take() -> N
     world.flush()
     hub = TailHub(world.space, LogStore(world.storage, LIMITS), replace(LIMITS, turn_work_max=100))
     revisions = [Revision(number) for number in range(1, slots + 1)]
-    told = [label for label in map(hub.label_of, revisions) if label]
-    assert told == [f"offer {number}" for number in range(len(told))] and 0 < len(told) <= 10
+    labels = [label for label in map(hub.label_of, revisions) if label]
+    assert labels == [f"offer {number}" for number in range(len(labels))] and 0 < len(labels) <= 10
     hub.label_work = 0  # the next tick
     assert hub.label_of(revisions[-1]) == f"offer {slots - 1}"
 
 
 def smallest(client: bytes, first: int, offers: int) -> bytes:
-    """Return a message of as many mutations as its offers may have, each as small as can be."""
+    """Return a batch whose offers each have the maximum number of minimal mutations."""
     many = Offer(mutations=tuple(Put(b"%d" % key, b"") for key in range(LIMITS.offer_operations_max)))
     return pack_batch(client, 0, 0, [pack_offer(first + number, many) for number in range(offers)])
 
@@ -175,12 +175,12 @@ def test_a_large_message_is_checked_over_several_turns() -> None:
     assert taken == [b"large", b"small"] and answers == []
 
 
-def test_what_waits_to_be_checked_has_a_bound() -> None:
+def test_unvalidated_bytes_are_bounded() -> None:
     message = smallest(b"large", 1, 20)
     limits = replace(LIMITS, inflight_bytes_max=3 * len(message))
     taken: list[RawBatch] = []
     arrivals = Arrivals(limits, lambda batch, _reply: taken.append(batch))
-    for _ in range(2):  # the bound is of what waits, not of all that ever did
+    for _ in range(2):  # the bound is on waiting bytes, not on the total ever received
         for _ in range(3):
             arrivals.add(message, lambda _answer: None)
         with pytest.raises(Overloaded, match="inflight_bytes_max"):
@@ -190,7 +190,7 @@ def test_what_waits_to_be_checked_has_a_bound() -> None:
     assert len(taken) == 6
 
 
-def test_much_that_arrives_at_once_waits_for_the_next_turn() -> None:
+def test_burst_of_batches_is_validated_over_several_turns_in_order() -> None:
     taken: list[RawBatch] = []
     arrivals = Arrivals(LIMITS, lambda batch, _reply: taken.append(batch))
     for number in range(20):
@@ -216,7 +216,9 @@ def test_much_that_arrives_at_once_waits_for_the_next_turn() -> None:
         lambda data: msgpack.packb([b"c", 0, 0, [[1, "", 0, [], [], [], [[0, b"k", bytes(1600 << 10), 0]]]]]),
     ],
 )
-def test_what_is_wrong_is_said_at_once_and_in_steps_alike(spoil: Callable[[bytes], bytes]) -> None:
+def test_incremental_and_one_shot_validation_report_the_same_error_location(
+    spoil: Callable[[bytes], bytes],
+) -> None:
     data = spoil(smallest(b"c", 1, 2))
     with pytest.raises(OfferInvalid) as at_once_:
         unpack_batch(data, LIMITS)
@@ -225,12 +227,12 @@ def test_what_is_wrong_is_said_at_once_and_in_steps_alike(spoil: Callable[[bytes
     assert in_steps.value.where == at_once_.value.where
 
 
-def test_a_message_in_steps_comes_to_the_same() -> None:
+def test_incremental_and_one_shot_decoding_give_the_same_batch() -> None:
     data = smallest(b"c", 1, 3)
     assert at_once(unpack_in_steps(data, LIMITS)) == unpack_batch(data, LIMITS)
 
 
-async def test_large_messages_are_taken_and_what_is_wrong_is_said(
+async def test_large_batch_commits_and_a_large_malformed_one_is_refused(
     autojump_clock: MockClock,
 ) -> None:
     async with running(1) as cluster:

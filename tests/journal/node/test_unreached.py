@@ -1,4 +1,4 @@
-"""What a node that waits says of its ways to and from the others."""
+"""A leaderless node's diagnosis of its connectivity to and from its peers."""
 
 from __future__ import annotations
 
@@ -35,14 +35,14 @@ def peer(node: int, *, connected: bool = False, heard: float | None = None, why:
         ([], ""),
     ],
 )
-def test_what_is_known_and_what_to_do(peers: list[PeerStatus], says: str) -> None:
-    found = why_unreached(NodeId(2), ENDPOINTS, peers)
-    assert says in found and bool(says) == bool(found)
-    if "heard" in found:
-        assert "`synod member move 2 HOST:PORT`" in found
-    elif found:
-        assert "`synod node --moved`" in found
+def test_diagnosis_describes_connectivity_and_suggests_a_remedy(peers: list[PeerStatus], says: str) -> None:
+    diagnosis = why_unreached(NodeId(2), ENDPOINTS, peers)
+    assert says in diagnosis and bool(says) == bool(diagnosis)
+    if "heard" in diagnosis:
+        assert "`synod member move 2 HOST:PORT`" in diagnosis
+    elif diagnosis:
+        assert "`synod node --moved`" in diagnosis
 
 
-def test_who_is_no_member_is_not_told_to_move() -> None:
+def test_non_member_gets_no_advice_to_move() -> None:
     assert not why_unreached(NodeId(9), ENDPOINTS, [peer(1, connected=True)])

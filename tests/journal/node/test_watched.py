@@ -1,4 +1,4 @@
-"""What agents, schedulers and the API serve, where their port is not to be had at first."""
+"""Monitoring endpoints of agents, schedulers and the API."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from journal.program.watched import Watched
 from tests.support.journal.http import ask, request
 
 
-async def test_a_port_that_is_taken_is_said_once_and_taken_when_it_is_free(
+async def test_port_in_use_is_logged_once_and_bound_when_it_is_free(
     monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery
 ) -> None:
     monkeypatch.setattr(watched, "LISTEN_AGAIN_S", 0.01)
@@ -29,14 +29,14 @@ async def test_a_port_that_is_taken_is_said_once_and_taken_when_it_is_free(
             await trio.sleep(0.01)
         assert [log["event"] for log in logs] == ["http.unavailable", "http.listening"]
         assert (await ask(port, request("/livez"))).endswith("\r\n\r\nok\n")
-        said = await ask(port, request("/readyz"))
-        assert "503" in said and said.endswith("the journal has not answered yet\n")
-        shown = await ask(port, request("/metrics"))
-        assert 'synod_program_info{name="",program="agent"' in shown
-        assert "synod_journal_reachable 0.0" in shown
+        readiness = await ask(port, request("/readyz"))
+        assert "503" in readiness and readiness.endswith("the journal has not answered yet\n")
+        metrics = await ask(port, request("/metrics"))
+        assert 'synod_program_info{name="",program="agent"' in metrics
+        assert "synod_journal_reachable 0.0" in metrics
 
 
-async def test_what_is_missing_beside_the_journal_is_told_too() -> None:
+async def test_readiness_includes_the_programs_own_checks() -> None:
     seen = Watched("scheduler", get_logger())
     seen.reach.is_known = True
     assert seen.not_ready() == ""

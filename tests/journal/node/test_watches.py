@@ -1,4 +1,4 @@
-"""Watches: what concerns a tail is never missed, and what does not is not looked at."""
+"""The watch index never misses a commit that affects a tail, and does not wake unaffected tails."""
 
 from __future__ import annotations
 
@@ -32,18 +32,18 @@ def fold(space: Space, slot: int, batch: list[Offer]) -> tuple[Folded, bytes]:
 
 @examples(25, 100)
 @given(st.lists(st.lists(offers, min_size=1, max_size=4), max_size=6), st.lists(interests, max_size=4))
-def test_no_commit_that_concerns_a_tail_is_missed(batches: list[list[Offer]], wanted: list[Interest]) -> None:
+def test_no_commit_that_affects_a_tail_is_missed(batches: list[list[Offer]], wanted: list[Interest]) -> None:
     space, watches = Space(MISSING), Watches()
-    found = [Watch(each, lambda: None, Revision(1)) for each in wanted]
-    for watch in found:
+    registered = [Watch(each, lambda: None, Revision(1)) for each in wanted]
+    for watch in registered:
         watches.add(watch)
-        assert watch.take() == 1  # it looks once from where it begins
+        assert watch.take() == 1  # a new watch reads once from its start revision
     for slot, batch in enumerate(batches, 1):
         folded, entry = fold(space, slot, batch)
         if folded.revision == folded.before:
             continue
         watches.committed(folded, space.changed.records)
-        for watch in found:
+        for watch in registered:
             touched = [
                 commit.revision
                 for commit in commits(folded.slot, entry, folded.outcome)
@@ -67,7 +67,7 @@ def test_a_key_put_and_deleted_in_one_offer_is_noticed() -> None:
     assert watch.take() == 1
 
 
-def test_who_is_not_concerned_sleeps_on() -> None:
+def test_unaffected_tails_are_not_woken() -> None:
     space, watches = Space(MISSING), Watches()
     woken: list[str] = []
     for name, wanted in (
@@ -85,7 +85,7 @@ def test_who_is_not_concerned_sleeps_on() -> None:
     assert sorted(woken) == ["all", "both", "key"]
 
 
-def test_what_was_noted_first_counts_until_it_is_delivered() -> None:
+def test_earliest_pending_revision_counts_as_unsent_until_delivered() -> None:
     watches = Watches()
     watch = Watch(interest([b"a"]), lambda: None, Revision(5))
     watches.add(watch)
@@ -113,7 +113,7 @@ def test_a_watch_that_is_removed_leaves_nothing() -> None:
     assert not watches._by_length and not watches._by_key and not watches._of_everything
 
 
-def test_all_look_again_when_the_space_was_replaced() -> None:
+def test_all_watches_read_again_after_a_snapshot_is_installed() -> None:
     watches = Watches()
     found = [Watch(interest(wanted), lambda: None, Revision(3)) for wanted in ((b"a",), ())]
     for watch in found:
@@ -123,7 +123,7 @@ def test_all_look_again_when_the_space_was_replaced() -> None:
     assert [watch.take() for watch in found] == [8, 8]
 
 
-def test_a_tail_that_has_not_looked_yet_is_not_woken_again() -> None:
+def test_tail_is_not_woken_again_before_it_has_read() -> None:
     woken: list[int] = []
     watch = Watch(interest([]), lambda: woken.append(1), Revision(1))
     watch.take()
@@ -134,7 +134,7 @@ def test_a_tail_that_has_not_looked_yet_is_not_woken_again() -> None:
     assert (watch.take(), len(woken)) == (7, 2)
 
 
-def test_who_publishes_learns_how_many_tails_a_slot_concerned() -> None:
+def test_committed_returns_the_number_of_affected_tails() -> None:
     space, watches = Space(MISSING), Watches()
     for wanted in (interest([b"a"]), interest([], [b"a"]), interest([]), interest([b"b"])):
         watches.add(Watch(wanted, lambda: None, Revision(1)))

@@ -1,4 +1,4 @@
-"""What the tests of a node as a process take from those of its edge and of the commands."""
+"""Fixtures that the node process tests borrow from the RPC and CLI tests."""
 
 from __future__ import annotations
 

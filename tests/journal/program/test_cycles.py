@@ -1,4 +1,4 @@
-"""A quiet program does not keep its garbage."""
+"""An idle process still frees its reference cycles."""
 
 import gc
 import weakref

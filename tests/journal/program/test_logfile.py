@@ -39,7 +39,7 @@ def test_rotation_keeps_the_newest_lines_whole_and_in_order(tmp_path):
     assert lines == [f"line {number:04}" for number in range(1000 - len(lines), 1000)]
 
 
-def test_a_deleted_file_comes_back_and_a_full_disk_drops_lines(tmp_path):
+def test_deleted_file_is_recreated_and_a_full_disk_drops_lines(tmp_path):
     with closing(LogFile(tmp_path / "a.log", 10)) as log:
         log.info("12345678")
         (tmp_path / "a.log").unlink()
@@ -65,7 +65,7 @@ def test_a_traceback_goes_to_the_current_file(tmp_path):
         ("no/a.log", "", "cannot open"),
     ],
 )
-def test_an_unusable_setting_is_named_and_the_process_goes_on(tmp_path, name, size, reason):
+def test_invalid_setting_is_logged_and_the_process_continues(tmp_path, name, size, reason):
     done = run(**{PATH_VARIABLE: str(tmp_path / name), SIZE_VARIABLE: size})
     assert reason in done.stderr.splitlines()[0]
     assert "number=99" in done.stderr

@@ -1,4 +1,4 @@
-"""A node as a program of its own: exit codes, signals, and logs without tracebacks."""
+"""A node as a process: exit codes, signals, and logs without tracebacks."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def options(folder: Path, **changed: Any) -> dict[str, Any]:
 
 
 def command_for(told: dict[str, Any]) -> list[str]:
-    """Return the same options as a ``synod node``."""
+    """Return the ``synod node`` command line for these options."""
     command = ["-m", "synod", "node"]
     for name, value in told.items():
         option = "--" + name.replace("_", "-")
@@ -86,7 +86,7 @@ def node_process(told: dict[str, Any], *, as_library: bool = False) -> Iterator[
 
 
 def end_of(process: subprocess.Popen[str]) -> tuple[int, str]:
-    """Wait for the end; return (exit code, what was logged)."""
+    """Wait for the process to exit; return its exit code and log."""
     out, err = process.communicate(timeout=DEADLINE_S)
     assert out == ""
     assert "Traceback" not in err
@@ -119,25 +119,25 @@ def talk_to(endpoint: str, talk: Any) -> Any:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_signal_stops_it_gracefully_and_what_it_said_is_kept(
+def test_signal_stops_the_node_gracefully_and_acknowledged_writes_survive(
     tmp_path: Path, number: signal.Signals
 ) -> None:
-    told = options(tmp_path)
-    with node_process(told) as process:
+    settings = options(tmp_path)
+    with node_process(settings) as process:
         offer = batch(Offer((Put(b"k", b"v"),)))
-        assert talk_to(told["listen"], lambda connection: connection.submit(offer)) == [1]
+        assert talk_to(settings["listen"], lambda connection: connection.submit(offer)) == [1]
         process.send_signal(number)
         code, log = end_of(process)
     assert code == EXIT_STOPPED
     assert "event='node.stopped'" in log
-    with node_process({**told, "create": False}):
-        assert talk_to(told["listen"], lambda connection: connection.submit(offer)) == [2]
+    with node_process({**settings, "create": False}):
+        assert talk_to(settings["listen"], lambda connection: connection.submit(offer)) == [2]
 
 
-def test_it_logs_json_if_told_so(tmp_path: Path) -> None:
-    told = options(tmp_path, log_format="json")
-    with node_process(told) as process:
-        talk_to(told["listen"], lambda connection: connection.status())
+def test_log_format_can_be_json(tmp_path: Path) -> None:
+    settings = options(tmp_path, log_format="json")
+    with node_process(settings) as process:
+        talk_to(settings["listen"], lambda connection: connection.status())
         process.terminate()
         code, log = end_of(process)
     assert code == EXIT_STOPPED
@@ -156,27 +156,27 @@ def refused(told: dict[str, Any], *, as_library: bool = False) -> str:
     return line
 
 
-def test_a_port_in_use(tmp_path: Path) -> None:
+def test_port_in_use_is_refused(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         listen = f"127.0.0.1:{taken.getsockname()[1]}"
         assert "the port is in use" in refused(options(tmp_path, listen=listen))
 
 
-def test_an_empty_folder_without_create(tmp_path: Path) -> None:
+def test_empty_directory_is_refused_without_create(tmp_path: Path) -> None:
     assert "holds no data" in refused(options(tmp_path, create=False))
 
 
 @pytest.mark.slow
-def test_folders_of_others_and_of_a_live_node(tmp_path: Path) -> None:
-    told = options(tmp_path)
-    with node_process(told) as process:
-        talk_to(told["listen"], lambda connection: connection.status())
-        assert "lock" in refused({**told, "listen": f"127.0.0.1:{free_ports(1)[0]}"})
+def test_directory_that_is_locked_or_belongs_to_another_node_is_refused(tmp_path: Path) -> None:
+    settings = options(tmp_path)
+    with node_process(settings) as process:
+        talk_to(settings["listen"], lambda connection: connection.status())
+        assert "lock" in refused({**settings, "listen": f"127.0.0.1:{free_ports(1)[0]}"})
         process.terminate()
         assert end_of(process)[0] == EXIT_STOPPED
-    assert "belongs to cluster 'c', not to 'other'" in refused({**told, "cluster": "other"})
-    members = {"1": told["listen"], "2": "127.0.0.1:1"}
-    assert "belongs to node 1, not to node 2" in refused({**told, "node": 2, "members": members})
+    assert "belongs to cluster 'c', not to 'other'" in refused({**settings, "cluster": "other"})
+    members = {"1": settings["listen"], "2": "127.0.0.1:1"}
+    assert "belongs to node 1, not to node 2" in refused({**settings, "node": 2, "members": members})
 
 
 @pytest.mark.slow
@@ -189,7 +189,7 @@ def test_folders_of_others_and_of_a_live_node(tmp_path: Path) -> None:
         ({"election_timeout_s": 0.01}, "election_timeout_s"),
     ],
 )
-def test_options_that_cannot_be(tmp_path: Path, changed: dict[str, Any], why: str) -> None:
+def test_invalid_options_are_refused(tmp_path: Path, changed: dict[str, Any], why: str) -> None:
     assert why in refused(options(tmp_path, **changed), as_library=True)
 
 
@@ -213,26 +213,26 @@ def test_options_give_a_valid_configuration(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_later_members_do_not_change_history(tmp_path: Path) -> None:
-    """The folder keeps the first membership: another one is warned about, and none is needed."""
-    told = options(tmp_path)
-    with node_process(told) as process:
-        talk_to(told["listen"], lambda connection: connection.status())
+def test_members_option_does_not_change_the_initial_membership(tmp_path: Path) -> None:
+    """The directory records the initial membership: a different one logs a warning, and none is needed."""
+    settings = options(tmp_path)
+    with node_process(settings) as process:
+        talk_to(settings["listen"], lambda connection: connection.status())
         process.terminate()
         assert end_of(process)[0] == EXIT_STOPPED
-    other = {"1": told["listen"], "2": "127.0.0.1:1", "3": "127.0.0.1:2"}
+    other = {"1": settings["listen"], "2": "127.0.0.1:1", "3": "127.0.0.1:2"}
     for members, warnings in ((other, 1), ({}, 0)):
-        with node_process({**told, "create": False, "members": members}) as process:
-            status = talk_to(told["listen"], lambda connection: connection.status())
+        with node_process({**settings, "create": False, "members": members}) as process:
+            status = talk_to(settings["listen"], lambda connection: connection.status())
             assert [member.node for member in status.members] == [1]
-            assert status.endpoint == told["listen"]
+            assert status.endpoint == settings["listen"]
             process.terminate()
             code, log = end_of(process)
         assert code == EXIT_STOPPED
         assert log.count("node.members_ignored") == warnings
 
 
-def test_a_node_that_runs_again_in_its_process_is_not_kept_by_the_frozen_collector() -> None:
+def test_frozen_collector_does_not_leak_a_node_that_restarted_in_process() -> None:
     program = """
 import weakref
 from journal.collector import calm_the_collector

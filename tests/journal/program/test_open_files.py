@@ -1,4 +1,4 @@
-"""Real processes with few open files, and a client that leaks connections to every port they have."""
+"""Real processes with a low open-file limit, and a client that leaks connections to each of their ports."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ FIRST_WORDS = (
     b"\x16\x03\x01",
     b"GET /livez HTTP/1.1\r\nhost: here\r\n\r\n",
 )
-"""What leaked connections have sent: nothing, HTTP/2's preface, the start of TLS, one HTTP request."""
+"""Data sent on leaked connections: nothing, HTTP/2's preface, the start of TLS, one HTTP request."""
 
 
 class Limited(LocalCluster):
@@ -65,7 +65,7 @@ def leak(process: psutil.Process, leaked: ExitStack) -> None:
 
 @pytest.mark.usefixtures("many_files")
 @pytest.mark.parametrize("tls", [long("off"), "local"])
-def test_leaked_connections_end_no_process_and_lock_nobody_out(tls: str, tmp_path: Path) -> None:
+def test_leaked_connections_crash_no_process_and_lock_out_no_client(tls: str, tmp_path: Path) -> None:
     cluster = Limited.create(tmp_path, 3, 1, schedulers=1, api_port=free_ports(1)[0], tls=tls)
     cluster.set_extra(*balancer_plan(tmp_path))
     try:
@@ -81,7 +81,7 @@ def test_leaked_connections_end_no_process_and_lock_nobody_out(tls: str, tmp_pat
                 assert process.rlimit(psutil.RLIMIT_NOFILE) == (HARD, HARD), name
             for name, process in processes.items():
                 assert process.num_fds() < HARD - 16, name
-            # A peer that comes back gets in, and so does a new client, whose writes need new files.
+            # A restarted peer can connect, and so can a new client, whose writes need new files.
             cluster.kill_node(3)
             cluster.start_node(3)
             cluster.wait_ready(READY_S)

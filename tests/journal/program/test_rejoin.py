@@ -1,4 +1,4 @@
-"""Real nodes lose their folders and come back by themselves, under load that is recorded and judged."""
+"""Real nodes lose their data directories and rejoin automatically, under a recorded and checked load."""
 
 from __future__ import annotations
 
@@ -49,12 +49,12 @@ program._rejoin = rejoin
 from synod.cli.app import run
 sys.exit(run(sys.argv[1:]))
 """
-"""Three bugs: a node makes its folder anew under its old number, its peers do not look at incarnations, and
-it does not mind that they know it further on."""
+"""Three planted bugs: a node recreates its directory under its old id, its peers do not check incarnations,
+and it ignores that they know later storage positions for it."""
 
 
 class Rejoining(LocalCluster):
-    """Nodes of another program."""
+    """A cluster whose nodes run a substitute program."""
 
     program: Sequence[str] = ("-m", "synod")
 
@@ -90,7 +90,7 @@ def log(c: Any, node: int) -> str:
 
 
 @pytest.mark.long
-def test_a_node_that_lost_its_folder_votes_again_under_a_new_number(
+def test_node_that_lost_its_directory_votes_again_under_a_new_id(
     rejoining: Callable[..., Chaos],
 ) -> None:
     c = rejoining()
@@ -113,7 +113,7 @@ def test_a_node_that_lost_its_folder_votes_again_under_a_new_number(
     assert "Traceback" not in log(c, lost)
 
 
-def test_damaged_or_disowned_it_comes_back_as_a_learner_and_keeps_the_old_files(
+def test_damaged_or_disowned_node_rejoins_as_a_learner_and_keeps_the_old_files(
     rejoining: Callable[..., Chaos],
 ) -> None:
     c = rejoining("learner")
@@ -142,7 +142,7 @@ def test_damaged_or_disowned_it_comes_back_as_a_learner_and_keeps_the_old_files(
     until(lambda: learners(c) == {5}, "it is a learner again")
     c.cluster.wait_ready(30.0)
 
-    c.kill(lost)  # a folder of its number, which its peers have not met: they tell it what it lost
+    c.kill(lost)  # a directory with its id but another incarnation: the peers disown it
     shutil.rmtree(folder)
     trio.run(other_folder, folder, c.cluster.cluster_id, lost)
     c.cluster.start_node(lost)
@@ -150,7 +150,7 @@ def test_damaged_or_disowned_it_comes_back_as_a_learner_and_keeps_the_old_files(
     assert "has another incarnation" in log(c, lost)
 
     c.cluster.wait_ready(30.0)
-    c.kill(lost)  # LevelDB would take a log that is gone for one that never was
+    c.kill(lost)  # LevelDB itself would not notice a missing write-ahead log
     for file in folder.glob("*.log"):
         file.unlink()
     c.cluster.start_node(lost)
@@ -170,7 +170,7 @@ async def other_folder(folder: Path, cluster: str, place: int) -> None:
 
 
 def copied(c: Any, node: int) -> Path:
-    """Copy a node's folder as a snapshot of its machine does: at one moment."""
+    """Copy a node's directory at a single instant, as a machine snapshot does."""
     copy: Path = c.folder / f"copy-{node}"
     c.pause(node)
     shutil.copytree(c.cluster.node_folder(node), copy)
@@ -185,7 +185,7 @@ def put_back(c: Any, node: int, copy: Path) -> None:
 
 
 @pytest.mark.long
-def test_a_node_that_is_put_back_from_a_copy_votes_again_under_a_new_number(
+def test_node_restored_from_an_old_copy_votes_again_under_a_new_id(
     rejoining: Callable[..., Chaos],
 ) -> None:
     c = rejoining()
@@ -203,10 +203,10 @@ def test_a_node_that_is_put_back_from_a_copy_votes_again_under_a_new_number(
     c.finish()
 
 
-def test_a_cluster_that_is_put_back_as_a_whole_is_told_apart_and_keeps_its_folders(
+def test_cluster_restored_entirely_from_old_copies_is_detected_and_keeps_its_directories(
     rejoining: Callable[..., Chaos],
 ) -> None:
-    """Its copies are of different moments. Nobody rejoins, as nobody is left to join; an operator decides."""
+    """The copies are from different times. No quorum is left to rejoin, so an operator must decide."""
     c = rejoining()
     cluster = c.cluster
     c.start_client("ann")
@@ -238,10 +238,10 @@ def test_a_cluster_that_is_put_back_as_a_whole_is_told_apart_and_keeps_its_folde
 
 
 @pytest.mark.parametrize("program", [("-m", "synod"), long(("-c", VOTES_UNDER_ITS_OLD_NUMBER))])
-def test_it_waits_where_its_old_vote_would_decide(
+def test_rejoin_waits_if_the_lost_vote_would_be_needed_for_a_quorum(
     rejoining: Callable[..., Chaos], program: Sequence[str]
 ) -> None:
-    """An offer is acknowledged by nodes 2 and 3. Then 2 is down and 3 empty: 1 knows nothing of it."""
+    """Nodes 2 and 3 acknowledge an offer. Then 2 goes down and 3 loses its data; 1 never saw the offer."""
     c = rejoining(program=program)
     cluster = c.cluster
     with connect(cluster.endpoints, config=PATIENT) as journal:
@@ -268,7 +268,7 @@ def test_it_waits_where_its_old_vote_would_decide(
         assert journal.get(b"acknowledged") is not None
 
 
-def test_who_was_removed_stays_away_and_says_why(rejoining: Callable[..., Chaos]) -> None:
+def test_removed_node_does_not_rejoin_and_logs_why(rejoining: Callable[..., Chaos]) -> None:
     c = rejoining()
     lost = c.follower()
     c.kill(lost)
@@ -281,7 +281,7 @@ def test_who_was_removed_stays_away_and_says_why(rejoining: Callable[..., Chaos]
     assert not (c.cluster.node_folder(lost) / "CURRENT").exists()
 
 
-def test_up_brings_back_a_node_that_lost_its_folder_if_it_was_told_to(synod: Synod, tmp_path: Path) -> None:
+def test_up_with_rejoin_restores_a_node_that_lost_its_directory(synod: Synod, tmp_path: Path) -> None:
     where = ("--dir", str(tmp_path / "cluster"))
     cluster = LocalCluster.create(tmp_path / "cluster", nodes=3, node_args=FAST)
     try:
@@ -310,8 +310,8 @@ def test_up_brings_back_a_node_that_lost_its_folder_if_it_was_told_to(synod: Syn
         cluster.stop()
 
 
-def test_a_node_that_is_alone_is_started_as_ever(tmp_path: Path) -> None:
-    """Nobody could let it in again: it would be refused as a mistake."""
+def test_single_node_is_started_without_rejoin(tmp_path: Path) -> None:
+    """No other node could readmit it, so the option would be refused as a mistake."""
     plan = NodePlan(1, "h:1", created=True)
     state = State("c", [plan], [], [], [], rejoin="voter")
     assert start_words(state, plan) == []
@@ -331,7 +331,7 @@ def test_a_node_that_is_alone_is_started_as_ever(tmp_path: Path) -> None:
         (("--members", "1=h:1"), "--rejoin needs --members"),
     ],
 )
-def test_settings_that_make_no_sense_are_refused(more: tuple[str, ...], why: str, tmp_path: Path) -> None:
+def test_invalid_rejoin_options_are_refused(more: tuple[str, ...], why: str, tmp_path: Path) -> None:
     here = ("--node", "1", "--dir", str(tmp_path / "d"), "--listen", "h:1", "--cluster", "c")
     done = command("node", *here, "--rejoin", "voter", *more)
     assert done.code == 64

@@ -1,4 +1,4 @@
-"""What a node that has lost its data asks of the cluster, step by step and crash by crash."""
+"""The membership changes that a rejoining node requests, also after a crash at any step."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def plan(node: int = 3) -> Plan:
 
 
 def steps(of: Membership, begun: Plan) -> Iterator[tuple[MemberChange, Membership, Plan]]:
-    """Take step after step, each of which the cluster makes."""
+    """Apply the plan's steps in turn; yield each with the resulting membership and plan."""
     while (step := next_step(begun, told(of))) is not None:
         try:
             of = changed(of, step)
@@ -44,7 +44,7 @@ def steps(of: Membership, begun: Plan) -> Iterator[tuple[MemberChange, Membershi
         yield step, of, begun
 
 
-def test_the_old_number_goes_and_a_new_one_comes_at_its_address() -> None:
+def test_old_id_is_removed_and_a_new_one_added_at_its_address() -> None:
     of = membership(1, 2, 3)
     begun = begin(plan(), told(of))
     assert (begun.number, begun.voted) == (4, True)
@@ -56,7 +56,7 @@ def test_the_old_number_goes_and_a_new_one_comes_at_its_address() -> None:
     assert after.retired == (3,)
 
 
-def test_after_a_crash_at_any_step_it_goes_on_with_the_same_number() -> None:
+def test_rejoin_continues_with_the_same_id_after_a_crash_at_any_step() -> None:
     of = membership(1, 2, 3)
     begun = begin(plan(), told(of))
     whole = [of, *(after for _step, after, _plan in steps(of, begun))]
@@ -67,8 +67,8 @@ def test_after_a_crash_at_any_step_it_goes_on_with_the_same_number() -> None:
     assert next_step(Plan.read(asdict(begun)), told(whole[-1])) is None
 
 
-def test_who_loses_the_note_as_well_takes_a_number_that_was_never_used() -> None:
-    """It may have made promises under the one before."""
+def test_node_that_also_loses_its_plan_takes_a_fresh_id() -> None:
+    """It may have made promises under the previous id."""
     of = membership(1, 2, 3)
     for expected in (4, 5, 6):
         *_some, (_step, of, used) = steps(of, begin(plan(), told(of)))
@@ -78,23 +78,23 @@ def test_who_loses_the_note_as_well_takes_a_number_that_was_never_used() -> None
     assert of.voter_ids == {1, 2}
 
 
-def test_numbers_that_others_have_had_are_passed_over() -> None:
+def test_ids_used_by_other_nodes_are_skipped() -> None:
     of = membership(1, 2, 3, retired=(4, 5))
     *_some, (_step, after, used) = steps(of, begin(plan(), told(of)))
     assert used.number == 6
     assert after.endpoints()[NodeId(6)] == at(3)
-    raced = changed(membership(1, 2, 3), AddLearner(NodeId(4), "other:1"))  # somebody was faster
+    raced = changed(membership(1, 2, 3), AddLearner(NodeId(4), "other:1"))  # another node took the id
     *_some, (_step, after, used) = steps(raced, begin(plan(), told(membership(1, 2, 3))))
     assert used.number == 5
     assert after.endpoints()[NodeId(4)] == "other:1"
 
 
-def test_a_learner_comes_back_as_one_that_had_no_vote() -> None:
+def test_former_learner_is_not_marked_for_promotion() -> None:
     of = membership(1, 2, learners=(3,))
     assert not begin(plan(), told(of)).voted
 
 
-def test_who_is_not_expected_stays_away() -> None:
+def test_rejoin_is_refused_for_a_removed_node_or_another_nodes_id() -> None:
     with pytest.raises(NotExpected, match="is no longer a member of the cluster"):
         begin(plan(), told(membership(1, 2, retired=(3,))))
     with pytest.raises(NotExpected, match="is at host:7402, but this one is at host:7403"):

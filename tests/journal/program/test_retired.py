@@ -1,4 +1,4 @@
-"""Which identities' records are deleted. ``rpc/server/test_identity.py`` has real certificates."""
+"""Deletion of retired identities' records. ``rpc/server/test_identity.py`` uses real certificates."""
 
 from types import SimpleNamespace
 
@@ -43,5 +43,5 @@ def test_a_majority_of_clocks_is_enough():
         pytest.param({"revocation": b"?"}, id="invalid revocation"),
     ],
 )
-def test_records_stay(change):
+def test_records_that_are_not_due_are_kept(change):
     assert not due(**change)

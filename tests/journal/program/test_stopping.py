@@ -1,4 +1,4 @@
-"""A node that is told to stop does, even if it has just found a reason to run again."""
+"""A stop signal takes precedence over any reason for a node to restart itself."""
 
 from dataclasses import replace
 from functools import partial
@@ -23,7 +23,7 @@ async def test_a_signal_at_the_end_of_a_rejoin_is_not_forgotten(tmp_path, monkey
 
 
 @pytest.mark.parametrize("fault", [DiskFull("full"), FolderDamaged("bad"), RecordDamaged(b"k", "bad"), None])
-def test_a_signal_that_meets_a_reason_to_run_again_ends_the_node(tmp_path, monkeypatch, fault):
+def test_signal_stops_a_node_that_was_about_to_restart(tmp_path, monkeypatch, fault):
     async def run_served(_node, _server, _log, beside, is_told_to_stop):
         is_told_to_stop.set()
         if fault:
@@ -43,6 +43,6 @@ def test_a_signal_that_meets_a_reason_to_run_again_ends_the_node(tmp_path, monke
     if isinstance(fault, FolderDamaged | RecordDamaged):
         with pytest.raises(StorageFailed, match="bad") as raised:
             run()
-        assert raised.type is StorageFailed  # which nothing repairs
+        assert raised.type is StorageFailed  # which triggers no repair
     else:
         run()

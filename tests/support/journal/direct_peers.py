@@ -19,7 +19,7 @@ from tests.support.waiting import eventually
 
 @contextlib.contextmanager
 def closed_port() -> Any:
-    """Yield a port that nobody listens on."""
+    """Yield a port without a listener."""
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         yield taken.getsockname()[1]
@@ -27,7 +27,7 @@ def closed_port() -> Any:
 
 @contextlib.asynccontextmanager
 async def silent_port(words: bytes = b"") -> AsyncIterator[int]:
-    """Yield a port where connections are taken, and nothing is said but ``words``."""
+    """Yield a port that accepts connections and sends only ``words``."""
 
     async def take(stream: trio.SocketStream) -> None:
         with contextlib.suppress(trio.BrokenResourceError):

@@ -1,4 +1,4 @@
-"""Looks into a server's direct port, and a client's connection to it."""
+"""Inspection of a server's direct port, and of a client's connection to it."""
 
 from __future__ import annotations
 
@@ -20,20 +20,20 @@ def listener_of(server: Server) -> Listener:
 
 
 def at_direct_port(server: Server) -> list[Connection]:
-    """Return the connections that came to the direct port."""
+    """Return the open connections to the direct port."""
     open_ones = [each for each in listener_of(server)._connections if each._transport is not None]
     return [each for each in open_ones if each._transport.get_extra_info("sockname")[1] == server.direct_port]
 
 
 def is_idle(server: Server) -> bool:
-    """Whether nothing is left of any call."""
+    """Return whether the listener holds no state of any call."""
     listener = listener_of(server)
     held = listener._held_bytes or listener._stream_bytes
     return not (listener._calls or listener._waiting or held or listener._answers)
 
 
 def others_of(here: Served) -> set[Connection]:
-    """Return the connections to the direct port, but for the one by which ``here.connection`` submits."""
+    """Return the connections to the direct port, except that of ``here.connection``."""
     own = here.connection._direct._socket
     name = own._socket.getsockname() if own is not None else None
     return {one for one in at_direct_port(here.server) if one.peer_name != name}

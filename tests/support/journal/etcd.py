@@ -43,7 +43,7 @@ class Client:
         self.channel.close()
 
     def __call__(self, request, metadata=()):
-        """Return the response; of a keep-alive the first. Raises ``grpc.RpcError``."""
+        """Return the response (the first one, for a stream). Raises ``grpc.RpcError``."""
         method = BY_REQUEST[type(request)]
         if method.client_streams:
             with self.stream(request, metadata=metadata) as stream:
@@ -80,7 +80,7 @@ class Stream:
         self._call = call(iter(self._requests.get, None), timeout=DEADLINE_S, metadata=metadata)
 
     def send(self, request):
-        """None: there are no more."""
+        """Send a request; None ends the stream."""
         self._requests.put(request)
 
     def __iter__(self):

@@ -12,7 +12,7 @@ async def connected(port: int) -> trio.SocketStream:
 
 
 async def said(stream: trio.SocketStream, data: bytes) -> bytes:
-    """Send, and return what comes first; nothing where the connection is closed."""
+    """Send ``data`` and return the first bytes received; empty if the connection is closed."""
     try:
         if data:
             await stream.send_all(data)

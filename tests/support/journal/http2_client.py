@@ -55,11 +55,11 @@ def call(stream: int, body: bytes = GET_REQUEST, block: bytes = head()) -> bytes
 
 
 A_TAIL = call(1, message(pb.TailRequest().SerializeToString()), head(methods.TAIL.path))
-"""A call that goes on for long."""
+"""A long-running streaming call."""
 
 
 class Client:
-    """A connection on which a test says every byte itself."""
+    """A connection on which the test writes every byte itself."""
 
     def __init__(self, stream: trio.SocketStream) -> None:
         self.stream = stream
@@ -70,7 +70,7 @@ class Client:
         await self.stream.send_all(b"".join(parts))
 
     async def frame(self, *, but: tuple[int, ...] = (SETTINGS, WINDOW_UPDATE)) -> tuple[int, int, int, bytes]:
-        """Return the next frame as (kind, flags, stream, payload), without those of the kinds ``but``."""
+        """Return the next frame as (kind, flags, stream, payload), skipping the kinds in ``but``."""
         while True:
             found = await self._frame()
             if found[0] not in but:
@@ -96,19 +96,19 @@ class Client:
 
     async def reply(self, stream: int) -> tuple[bytes, str]:
         """Return the message of a call's reply and its gRPC status."""
-        found, data = {}, b""
-        while "grpc-status" not in found:
-            kind, _flags, of, payload = await self.frame()
-            assert of == stream
+        fields, data = {}, b""
+        while "grpc-status" not in fields:
+            kind, _flags, frame_stream, payload = await self.frame()
+            assert frame_stream == stream
             if kind == HEADERS:
-                found.update(self.headers(payload))
+                fields.update(self.headers(payload))
             else:
                 assert kind == DATA
                 data += payload
-        assert found[":status"] == "200" and found["content-type"] == "application/grpc"
+        assert fields[":status"] == "200" and fields["content-type"] == "application/grpc"
         if data:
             assert data[:5] == frames.message_prefix(len(data) - 5)
-        return data[5:], found["grpc-status"]
+        return data[5:], fields["grpc-status"]
 
     async def value(self, stream: int) -> bytes:
         """Return the value that a Get of one key was answered with."""
@@ -118,7 +118,7 @@ class Client:
         return record.value
 
     async def hung_up(self) -> Code:
-        """Wait for the end of the connection; return why it came."""
+        """Wait for GOAWAY and the end of the connection; return the error code."""
         kind, _flags, stream, payload = await self.frame()
         assert (kind, stream) == (GOAWAY, 0)
         with pytest.raises((EOFError, trio.BrokenResourceError)):

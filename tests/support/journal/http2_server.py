@@ -11,7 +11,7 @@ SETTLED = frames.settings({frames.INITIAL_WINDOW_SIZE: 1 << 20}) + frames.window
 
 
 class Said:
-    """A caller, what it has written, and what became of its calls."""
+    """An HTTP/2 client under test, with the bytes that it wrote and the outcomes of its calls."""
 
     def __init__(self, *first: bytes) -> None:
         self.out = b""
@@ -46,18 +46,18 @@ class Said:
         return number
 
     def frames(self) -> list[tuple[int, int, int, bytes]]:
-        """Return what was written, and forget it."""
-        found, at, data = [], 0, self.out
-        while at < len(data):
-            upper, lower, kind, flags, stream = frames.HEADER.unpack_from(data, at)
-            end = at + frames.HEADER_BYTES + (upper << 8 | lower)
-            found.append((kind, flags, stream, data[at + frames.HEADER_BYTES : end]))
-            at = end
+        """Return the frames written so far, and clear them."""
+        parsed, offset, data = [], 0, self.out
+        while offset < len(data):
+            upper, lower, kind, flags, stream = frames.HEADER.unpack_from(data, offset)
+            end = offset + frames.HEADER_BYTES + (upper << 8 | lower)
+            parsed.append((kind, flags, stream, data[offset + frames.HEADER_BYTES : end]))
+            offset = end
         self.out = b""
-        return found
+        return parsed
 
     def data(self) -> tuple[bytes, bool]:
-        """Return what the DATA frames that were written hold, and whether the last one ends its stream."""
+        """Return the payload of the DATA frames written, and whether the last one ends its stream."""
         found = [one for one in self.frames() if one[0] == DATA]
         assert all(len(payload) <= frames.FRAME_BYTES_MAX for *_rest, payload in found)
         assert not any(flags & END_STREAM for _kind, flags, *_rest in found[:-1])

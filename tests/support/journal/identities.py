@@ -1,4 +1,4 @@
-"""Admits an identity to a simulated cluster."""
+"""Admits a peer's incarnation at a simulated node."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Nodes' transports with no node behind them."""
+"""Peer transports without real nodes behind them."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _authority = Authority.new(CLUSTER)
 
 
 def access_of(node: int) -> Access | None:
-    """Return the identity of a node where the test is run by TLS."""
+    """Return a node's credentials if the test runs with TLS."""
     if _identities is None:
         return None
     folder = _identities / str(node)
@@ -40,12 +40,12 @@ def access_of(node: int) -> Access | None:
 
 
 class Peer:
-    """A transport behind a server, and what it was sent."""
+    """A transport behind a server, and the messages that it received."""
 
     def __init__(
         self, node: int, listen: str = "127.0.0.1:0", direct: bool | None = None, **options: Any
     ) -> None:
-        """``direct``: whether it has a direct port. None: what the test is run with."""
+        """``direct``: give it a direct port. None: as the test is parametrized."""
         self.log = Log()
         access = options.pop("access", access_of(node))
         self.transport = make_transport(node, log=self.log, access=access, **options)
@@ -92,7 +92,7 @@ def learn(number: int) -> Learn:
 
 
 class Known:
-    """A registry that admits when the test lets it, and refuses whom the test names."""
+    """A fake peer registry. The test controls when it admits peers and which ones it refuses."""
 
     def __init__(self, incarnation: bytes = b"11111111") -> None:
         self.incarnation = incarnation
@@ -126,4 +126,4 @@ class Known:
     def told_of_itself(self, by: NodeId, told: Sequence[Reached]) -> None:
         self.told.append((by, *told))
         if self.is_old_copy:
-            self.disowned = {1, 2}  # it lets nobody in any more
+            self.disowned = {1, 2}  # it admits no peer from now on

@@ -1,4 +1,4 @@
-"""Calls to a node that requires identities."""
+"""Calls to a node that requires client certificates."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from journal.security.identity import Role
 
 
 def channel(endpoint, who, trusted=b""):
-    """Return a channel of a program that knows nothing of this project."""
+    """Return a TLS channel of a stock gRPC client."""
     key = chain = None
     if who is not None:
         own = (who.folder / "identity.pem").read_bytes()

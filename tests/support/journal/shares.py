@@ -1,4 +1,4 @@
-"""A node whose share for catching up is used up for as long as a test likes."""
+"""Keeps a node's time budget for lagging readers exhausted until the test releases it."""
 
 from __future__ import annotations
 

@@ -25,7 +25,7 @@ THREE = Membership(members(1, 2, 3))
 def made(
     path: Path, node: int, *, folded: int, accepted: int = 0, cluster: str = "c", round_: int = 1
 ) -> Path:
-    """Make a node's folder that has folded so many slots, and accepted so many more, each of one put."""
+    """Create a node's directory with ``folded`` slots and ``accepted`` more, each holding one put."""
 
     async def make() -> None:
         storage = await open_folder(path, cluster=cluster, node=NodeId(node), create=True, first=THREE)

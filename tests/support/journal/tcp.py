@@ -1,4 +1,4 @@
-"""A TCP server that does what a test tells it to."""
+"""A TCP server with a handler supplied by the test."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import trio.testing
 
 @asynccontextmanager
 async def tcp_server(handler: object) -> AsyncIterator[str]:
-    """Something that listens and is no node."""
+    """Yield the address of a listener that is not a node."""
     async with trio.open_nursery() as nursery:
         listeners = await nursery.start(
             trio.serve_tcp,

@@ -1,4 +1,4 @@
-"""Ticks and heartbeats are most of what whole nodes cost on virtual time. Import ``timers`` to have fewer."""
+"""Coarser timers: ticks and heartbeats dominate the cost of nodes on virtual time. Import ``timers``."""
 
 import pytest
 
