@@ -1,7 +1,7 @@
-"""Bugs to plant, one for each rule of the fold: ``test_planted.py`` shows for each that the stories notice.
+"""Planted bugs for mutation testing, one per rule of the fold. ``test_planted.py`` checks each is caught.
 
-Each function breaks one rule through the functions that keep it, so what happens inside of them may be
-written in any other way. ``bug_with`` says what a story needs for the rule to matter.
+Each bug wraps the function that enforces a rule, so it does not depend on that function's implementation.
+``bug_with`` names the test configuration that is needed for the rule to matter.
 """
 
 from __future__ import annotations
@@ -65,19 +65,19 @@ EVER = 2**62
 class Bug:
     plant: Plant
     few_sessions: bool = False
-    """Few clients are remembered."""
+    """Lower the session limits."""
     short_memory: bool = False
-    """Few recent keys are remembered."""
+    """Shrink the index of recent keys."""
     merging: bool = False
-    """Runs of recent keys are merged at once."""
+    """Merge runs of recent keys eagerly."""
     in_steps: bool = False
-    """Slots are folded in steps."""
+    """Fold slots in steps."""
 
     def __str__(self) -> str:
         return self.plant.__name__
 
     def put(self, patch: pytest.MonkeyPatch) -> dict[str, Any]:
-        """Plant it; return with which options the stories are to be played."""
+        """Plant the bug; return the options to pass to ``play``."""
         self.plant(patch)
         options: dict[str, Any] = {}
         if self.few_sessions:
@@ -111,7 +111,7 @@ def bug_with(**needs: bool) -> Callable[[Plant], Plant]:
 
 
 def instead_of(patch: pytest.MonkeyPatch, owner: Any, name: str) -> Callable[[Callable[..., Any]], None]:
-    """Put a function in the place of ``owner.name``. It is given that one, before its arguments."""
+    """Return a decorator that replaces ``owner.name`` with a wrapper. Its first argument is the original."""
     original = getattr(owner, name)
 
     def put(function: Callable[..., Any]) -> None:
@@ -122,7 +122,7 @@ def instead_of(patch: pytest.MonkeyPatch, owner: Any, name: str) -> Callable[[Ca
 
 @contextmanager
 def having(owner: Any, name: str, value: Any) -> Iterator[None]:
-    """Let ``owner`` have another attribute for a moment."""
+    """Temporarily override an attribute of ``owner``."""
     before = getattr(owner, name)
     setattr(owner, name, value)
     try:
@@ -132,7 +132,7 @@ def having(owner: Any, name: str, value: Any) -> Iterator[None]:
 
 
 def remade(record: Stored, version: int) -> Stored:
-    """Return ``record`` as another version of its key."""
+    """Return ``record`` with a different version number."""
     create, modified, _version, lease, payload, ordinal = record
     head = HEAD.pack(create, modified, version, lease, ordinal)
     return create, modified, version, lease, head + payload[HEAD_BYTES:], ordinal
@@ -285,8 +285,8 @@ def a_short_memory_does_not_know_where_it_ends(patch: pytest.MonkeyPatch) -> Non
 def seen_otherwise(
     patch: pytest.MonkeyPatch, name: str, change: Callable[[list[Any], int, int], None]
 ) -> None:
-    """Have a loop of ``plain`` see other offers than there are: ``change`` is given each, as a list, with the
-    compaction revision and the present one."""
+    """Tamper with the offers that a loop of ``plain`` sees. ``change`` gets each offer as a list, the
+    compaction revision and the current revision."""
 
     def other(offer: Any, compacted: int, revision: int) -> tuple[Any, ...]:
         fields = list(offer)
@@ -994,7 +994,7 @@ def compaction_does_not_wait_for_what_is_not_stored(patch: pytest.MonkeyPatch) -
 
 
 def also_removed(patch: pytest.MonkeyPatch, goes: Callable[[Stored], bool]) -> None:
-    """Have compaction remove each key, too, of which it removes a version, if its present record ``goes``."""
+    """Make compaction also delete each key that loses a version, if ``goes`` holds for its current record."""
 
     @instead_of(patch, Versions, "compact_step")
     def compact_step(original: Any, self: Versions, *args: Any) -> Any:
@@ -1030,7 +1030,7 @@ def compaction_goes_backwards(patch: pytest.MonkeyPatch) -> None:
         return folded
 
 
-# -- present versions that are not stored yet ------------------------------------------
+# -- current versions with deferred writes ---------------------------------------------
 
 
 @bug
@@ -1170,8 +1170,8 @@ def a_snapshot_lacks_unstored_versions(patch: pytest.MonkeyPatch) -> None:
 
 
 def told_otherwise(patch: pytest.MonkeyPatch, change: Callable[[Any, Any], tuple[Any, Any]]) -> None:
-    """Have ``commits`` read another outcome than there is: ``change`` is given what was not applied, and what
-    was computed."""
+    """Tamper with the outcome record that ``commits`` reads. ``change`` gets its ``not_applied`` and
+    ``computed`` lists."""
 
     @instead_of(patch, tests.journal.space.stories, "commits")
     def commits(original: Any, slot: Any, entry: bytes, outcome: bytes) -> Any:

@@ -1,8 +1,8 @@
-"""Random stories: what clients offer and what befalls the nodes, told relative to the present.
+"""Stories: random or hand-written sequences of offers and node events, for differential testing.
 
-A story says "reads a, as of two revisions ago", not "as of revision 7", so that it makes sense
-whatever happened before. ``play`` plays one on the twin and on several worlds at once, and raises
-``AssertionError`` where any of them disagree.
+A story uses relative revisions ("reads a, as of two revisions ago", not "as of revision 7"), so it is valid
+after any prefix. ``play`` runs one on the reference model (``Twin``) and on two real key spaces (``World``),
+and raises ``AssertionError`` if they disagree.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ FIELDS = ["cpu", "ports"]
 CLIENTS = [b"", b"x", b"y", b"zz"]
 
 REACHES = ((1, 1), (500, 1), (1_000_000, 3_500), (1_000_000, 1_000_000))
-"""So many bytes of the log are to have older versions, and present ones: one has none."""
+"""Pairs of (``log_reach_bytes``, ``late_bytes``) to test with. A value of 1 disables the feature."""
 
 keys = st.sampled_from(KEYS)
 
@@ -117,7 +117,7 @@ offers = st.fixed_dictionaries(
         "back": st.sampled_from([0, 0, 0, 1, 2, 6, -1]),  # how many revisions ago it read
         "reads": seldom(st.lists(keys, min_size=1, max_size=2)),
         "ranges": seldom(st.lists(ranges(), min_size=1, max_size=1)),
-        # (key, whether the expectation is to be right)
+        # (key, whether the expected revision is correct)
         "expect": seldom(
             st.lists(st.tuples(keys, st.sampled_from([True, True, False])), min_size=1, max_size=1)
         ),
@@ -130,9 +130,9 @@ offers = st.fixed_dictionaries(
 batches = st.fixed_dictionaries(
     {
         "client": st.sampled_from(CLIENTS),
-        "ack": st.integers(0, 3),  # how many more of its sequences the client has read verdicts of
-        "back": st.integers(0, 3),  # how far behind its base is
-        "again": st.integers(0, 4),  # how many earlier sequences it sends again
+        "ack": st.integers(0, 3),  # how many more verdicts the client acknowledges
+        "back": st.integers(0, 3),  # how far its base lags the current revision
+        "again": st.integers(0, 4),  # how many earlier offers it resends
         "gap": st.integers(0, 1),
         "offers": st.lists(offers, min_size=1, max_size=3),
     }
@@ -153,7 +153,7 @@ stories = st.lists(events, min_size=1, max_size=14)
 
 
 class Client:
-    """What a client knows: which sequence comes next and which it has acknowledged."""
+    """A client's state: its next sequence number, its acknowledgements and the offers it has sent."""
 
     def __init__(self) -> None:
         self.next = 0
@@ -163,7 +163,7 @@ class Client:
 
 
 class Play:
-    """One story being played on the twin, a quiet world and a rough one."""
+    """Runs a story on the model, a healthy node (``quiet``) and one that lags and crashes (``rough``)."""
 
     def __init__(
         self, reach: tuple[int, int] = REACHES[2], /, *, in_steps: bool = False, **twin_options: Any
@@ -175,7 +175,7 @@ class Play:
             cache_records_max=2, log_reach_bytes=reach[0], late_bytes=reach[1], in_steps=in_steps
         )
         self.slots: list[tuple[int, int]] = []
-        """Of each slot the revision after it, and the bytes of its entry."""
+        """For each slot: (the revision after it, the bytes of its entry)."""
         self.clients = {client: Client() for client in CLIENTS}
         self.tally: Counter[str] = Counter()
 
@@ -203,14 +203,14 @@ class Play:
         self.compare_states()
 
     def prelude(self) -> None:
-        """Put something into the space to work on."""
+        """Create the initial keys and a lease."""
         content = msgpack.packb({"x": True, "cpu": 1, "ports": [1, "p"]})
         first = Offer(
             (LeaseGrant(1, 1000), *(Put(key, content, index % 2) for index, key in enumerate(KEYS[:6])))
         )
         self.fold_offers([[b"", 0, 0, [offer_to_raw(0, first)]]])
 
-    # -- making -----------------------------------------------------------------
+    # -- building offers --------------------------------------------------------
 
     def make_offer(self, back: int, reads: Any, ranges: Any, expect: Any, mutations: Any) -> Offer:
         twin = self.twin
@@ -230,14 +230,14 @@ class Play:
     def make_batch(self, client: bytes, ack: int, back: int, again: int, gap: int, offers: Any) -> list[Any]:
         state = self.clients[client]
         base = max(0, self.twin.revision - back)
-        found = [self.make_offer(**offer) for offer in offers]
+        new_offers = [self.make_offer(**offer) for offer in offers]
         if not client:
-            return [b"", 0, base, [offer_to_raw(0, offer) for offer in found]]
+            return [b"", 0, base, [offer_to_raw(0, offer) for offer in new_offers]]
         state.acked = min(state.next, state.acked + ack)
-        # A repeat may come with an older floor: the copy that was under way in another slot.
+        # A retry may carry an older ``acked``, like a delayed copy that was in flight in another slot.
         acked = state.acked if again < 3 else max(0, state.acked - 1)
         sequences = [sequence for sequence in range(state.next - again, state.next) if sequence >= acked]
-        for offer in found:
+        for offer in new_offers:
             state.next += gap
             state.sent[state.next] = offer
             state.bases[state.next] = base
@@ -267,8 +267,8 @@ class Play:
 
     def fold_offers(self, batches: list[list[Any]]) -> None:
         packed = []
-        for client, acked, base, found in batches:
-            data = pack_batch(client, acked, base, [msgpack.packb(offer) for offer in found])
+        for client, acked, base, raw_offers in batches:
+            data = pack_batch(client, acked, base, [msgpack.packb(offer) for offer in raw_offers])
             packed.append(unpack_batch(data, LIMITS))
         early = self.early_verdicts(packed)
         before = len(self.twin.commits)
@@ -276,23 +276,23 @@ class Play:
         assert verdicts == self.twin.fold(batches)
         deleted = [keys for commit in self.twin.commits[before:] for keys in commit.deleted]
         assert self.deleted(packed) == deleted
-        told: set[tuple[bytes, int]] = set()
+        decided_ids: set[tuple[bytes, int]] = set()
         ids = [(raw.client, offer[0]) for raw in packed for offer in raw.offers]
-        for decided, guessed, offer_id in zip(chain(*verdicts), chain(*early), ids, strict=True):
-            # A fact for ever: whatever came before it in the slot, a doomed offer is not accepted, and
-            # a verdict that was given stays, unless its client has acknowledged it meanwhile. What has
-            # expired is not applied by this copy, but another copy may have been, in this very slot.
-            if isinstance(guessed, Rejected):
-                assert isinstance(decided, Rejected | Expired), (guessed, decided)
-            elif guessed is not None:
-                assert decided in (guessed, EXPIRED) or (guessed == EXPIRED and offer_id in told)
-            told.add(offer_id)
+        for decided, predicted, offer_id in zip(chain(*verdicts), chain(*early), ids, strict=True):
+            # Early verdicts are final: whatever precedes it in the slot, a doomed offer is not accepted, and
+            # an earlier verdict is repeated unless its client has acknowledged it since. An expired offer
+            # is not applied by this copy, but another copy may have been applied, even in this slot.
+            if isinstance(predicted, Rejected):
+                assert isinstance(decided, Rejected | Expired), (predicted, decided)
+            elif predicted is not None:
+                assert decided in (predicted, EXPIRED) or (predicted == EXPIRED and offer_id in decided_ids)
+            decided_ids.add(offer_id)
             self.tally.update(
                 [decided.reason.name if isinstance(decided, Rejected) else type(decided).__name__]
             )
 
     def deleted(self, raws: list[RawBatch]) -> list[list[bytes]]:
-        """What the last slot recorded of mutations that delete keys which they do not name."""
+        """Return the keys that the last slot recorded for each range deletion and lease revocation."""
         outcome = self.quiet.space.slots.outcome(self.quiet.space.applied)
         assert outcome is not None
         _not_applied, computed = msgpack.unpackb(outcome_head(outcome).body)
@@ -303,23 +303,23 @@ class Play:
         ]
 
     def early_verdicts(self, raws: list[RawBatch]) -> list[list[Verdict | None]]:
-        """What the early check of the leader says, before the slot is folded."""
+        """Return the results of the leader's early check, before the slot is folded."""
         space = self.rough.space
-        found: list[list[Verdict | None]] = []
+        verdicts: list[list[Verdict | None]] = []
         for raw in raws:
-            found.append([])
+            verdicts.append([])
             for offer in raw.offers:
                 seen = space.seen(raw.client, offer[0], raw.base) if raw.client else None
-                found[-1].append(space.doomed(offer) if seen is None else seen)
-            at_once = space.early_verdicts(raw.client, raw.base, raw.offers)
-            assert at_once == {
-                index: verdict for index, verdict in enumerate(found[-1]) if verdict is not None
+                verdicts[-1].append(space.doomed(offer) if seen is None else seen)
+            batch_verdicts = space.early_verdicts(raw.client, raw.base, raw.offers)
+            assert batch_verdicts == {
+                index: verdict for index, verdict in enumerate(verdicts[-1]) if verdict is not None
             }
             keys: list[bytes] = []
             if space.may_propose(raw, {}, keys):
-                assert not at_once, "something is to be said of an offer that is let through"
+                assert not batch_verdicts, "something is to be said of an offer that is let through"
                 assert keys == [offer[6][0][1] for offer in raw.offers if offer[6][0][0] == PUT]
-        return found
+        return verdicts
 
     def compare_states(self) -> None:
         twin = self.twin
@@ -337,7 +337,7 @@ class Play:
                 compare_record(space, twin, key, None)
 
     def compare_history(self) -> None:
-        """Read everything at every revision that is left, whole and in pages."""
+        """Compare all keys at every readable revision, by get, full scan and paginated scan."""
         twin = self.twin
         for world in (self.quiet, self.rough):
             space = world.space
@@ -345,16 +345,16 @@ class Play:
                 for key in KEYS:
                     compare_record(space, twin, key, revision)
                 expected = sorted(twin.history[revision])
-                found, after = space.scan(b"", b"", revision, 1000, 1 << 20)
+                rows, after = space.scan(b"", b"", revision, 1000, 1 << 20)
                 assert after is None
-                assert [key for key, _record in found] == expected
-                for key, record in found:
+                assert [key for key, _record in rows] == expected
+                for key, record in rows:
                     assert tuple(record) == tuple(vars(twin.history[revision][key]).values())
                 assert paged(space, b"a", b"c", revision) == [key for key in expected if b"a" <= key < b"c"]
         self.compare_commits()
 
     def compare_storage(self) -> None:
-        """Once compaction has come to its end, storage holds what can be read and nothing else."""
+        """Check that after compaction completes, storage holds exactly the readable records."""
         twin, storage = self.twin, self.rough.storage
         expected = {key for key in KEYS if key in twin.keys or twin.modified.get(key, 0) > twin.compacted}
         assert {key[1:] for key, _value in storage.iterate(b"k", b"l")} == expected
@@ -373,7 +373,7 @@ class Play:
             assert outcome is not None and outcome_head(outcome).after > needed, "no more of the log is left"
 
     def floor_at(self, revision: int) -> int:
-        """Return after which revision the log may have had older versions when ``revision`` was made."""
+        """Return the lowest possible page floor at the time when ``revision`` was committed."""
         number = next(number for number, (after, _size) in enumerate(self.slots) if after >= revision)
         size = 0
         for after, entry_bytes in reversed(self.slots[: number + 1]):
@@ -383,20 +383,22 @@ class Play:
         return 0
 
     def compare_snapshots(self) -> None:
-        """Versions travel whole, wherever they are kept, and from any key on."""
+        """Check that snapshots contain full versions however they are stored, and resume from any key."""
         quiet, rough = self.quiet.storage, self.rough.storage
         keys = seen(quiet, self.twin.compacted)
         assert seen(rough, self.twin.compacted) == keys
         for key, _sealed in keys:
-            assert [there for there, _ in present(rough, key)] == [there for there, _ in keys if there >= key]
+            assert [stored_key for stored_key, _ in present(rough, key)] == [
+                stored_key for stored_key, _ in keys if stored_key >= key
+            ]
         begin = HISTORY + NUMBER.pack(self.twin.compacted + 1)
-        found = [record for record in history(quiet, begin) if record[0] > begin]
-        assert list(history(rough)) == list(history(rough, begin)) == found
-        for index in range(0, len(found), 3):
-            assert list(history(rough, found[index][0])) == found[index:]
+        records = [record for record in history(quiet, begin) if record[0] > begin]
+        assert list(history(rough)) == list(history(rough, begin)) == records
+        for index in range(0, len(records), 3):
+            assert list(history(rough, records[index][0])) == records[index:]
 
     def compare_commits(self) -> None:
-        """Commits read from the rough world, slot by slot, are those of the twin."""
+        """Check that the commits read slot by slot from the rough node equal those of the model."""
         space = self.rough.space
         found = []
         first, base = space.slots.first, space.slots.base
@@ -438,7 +440,7 @@ def without_versions(writes: Sequence[Write]) -> list[Write]:
 
 
 def seen(storage: Storage, compacted: int) -> list[Write]:
-    """The records of keys in ``storage``, as a snapshot has them, that compaction does not take away."""
+    """Return the current records as a snapshot has them, without tombstones that compaction may remove."""
     found = ((key, sealed, decode(key, sealed)) for key, sealed in present(storage))
     return [(key, sealed) for key, sealed, record in found if record[2] or record[1] > compacted]
 
@@ -456,10 +458,10 @@ def paged(space: Space, start: bytes, end: bytes, at: int) -> list[bytes]:
 def play(
     story: list[tuple[str, Any]], reach: tuple[int, int] | None = None, /, **twin_options: Any
 ) -> Counter[str]:
-    """Play ``story``; raise ``AssertionError`` where space and twin, or two nodes, disagree.
+    """Run ``story``; raise ``AssertionError`` if the key space and the model, or the two nodes, disagree.
 
-    ``reach``: one of ``REACHES``; without, the story says which. Returns how often each kind of
-    verdict was given.
+    ``reach``: one of ``REACHES``; by default it is derived from the story. Returns the count of each kind of
+    verdict.
     """
     playing = Play(reach or REACHES[len(story) % len(REACHES)], **twin_options)
     playing.prelude()
@@ -481,14 +483,14 @@ def play(
     playing.compare_states()
     playing.compare_history()
     playing.compare_snapshots()
-    playing.event("noop", None)  # with it is stored what compaction settled
+    playing.event("noop", None)  # flushing this slot releases the records that compaction settled
     playing.rough.flush()
     playing.compare_storage()
     return playing.tally
 
 
 def take_small_steps(patch: pytest.MonkeyPatch) -> None:
-    """Have what is folded in steps take one for each thing that it looks at."""
+    """Shrink the step sizes, so that a fold in steps yields as often as possible."""
     for place in ("conditions.ROWS_TOGETHER", "reached.ROWS_TOGETHER", "versions.ROWS_TOGETHER"):
         patch.setattr(f"journal.space.{place}", 2)
     patch.setattr("journal.space.attempt.TOGETHER", 1)
@@ -512,7 +514,7 @@ def slot_of(*found: Any) -> tuple[str, Any]:
 
 
 def one(*mutations: Mutation, **conditions: Any) -> tuple[str, Any]:
-    """A slot of one offer of nobody in particular."""
+    """Return a slot with one offer and no client id."""
     return slot_of(sent(offered(*mutations, **conditions)))
 
 
@@ -745,4 +747,4 @@ DIRECTED: dict[str, list[tuple[str, Any]]] = {
         one(DeleteRange(b"", b"")),
     ],
 }
-"""What the random stories find seldom, and once found is better told by name."""
+"""Hand-written stories for cases that the random ones rarely reach."""

@@ -1,4 +1,4 @@
-"""The space against its naive twin, and a quiet node against one that crashes and lags."""
+"""Differential tests: the key space against its reference model, and a healthy node against a faulty one."""
 
 from __future__ import annotations
 
@@ -17,7 +17,9 @@ from tests.journal.space.stories import DIRECTED, play, stories, take_small_step
 @pytest.mark.slow
 @pytest.mark.parametrize("story", DIRECTED.values(), ids=DIRECTED)
 @pytest.mark.parametrize("memory", [long("roomy"), "short"])
-def test_directed(story: list[tuple[str, Any]], memory: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_directed_story_agrees_with_model(
+    story: list[tuple[str, Any]], memory: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     if memory == "roomy":
         play(story)
         return
@@ -37,7 +39,7 @@ def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.usefixtures("small_steps")
 @pytest.mark.parametrize("recent_bytes", [200, 1 << 20])
 @pytest.mark.parametrize("examples", [10, long(75)])
-def test_a_fold_in_steps_decides_the_same_and_shows_nothing_before_its_end(
+def test_fold_in_steps_gives_same_verdicts_and_hides_partial_changes(
     examples: int, recent_bytes: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("journal.space.recent.FOLD_RECENT_BYTES_MAX", recent_bytes)
@@ -54,7 +56,7 @@ def test_a_fold_in_steps_decides_the_same_and_shows_nothing_before_its_end(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("examples", [20, long(150)])
-def test_the_fold_agrees_with_the_naive_twin_on_every_node(examples: int) -> None:
+def test_fold_agrees_with_model_on_every_node(examples: int) -> None:
     tally: Counter[str] = Counter()
 
     @settings(max_examples=examples, deadline=None)
@@ -65,14 +67,14 @@ def test_the_fold_agrees_with_the_naive_twin_on_every_node(examples: int) -> Non
     agrees()
     for story in DIRECTED.values():
         tally.update(play(story))
-    # The stories are worth something only if every kind of verdict came up in them.
+    # Coverage check: the stories must have produced every kind of verdict.
     missing = {"int", *(reason.name for reason in Reason)} - {*tally, "LIMIT"}
     assert not missing, tally
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("examples", [20, long(150)])
-def test_forgotten_clients_are_refused_like_the_twin_refuses_them(
+def test_offers_of_evicted_sessions_expire_as_in_model(
     examples: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sessions, "FOLD_SESSIONS_MAX", 2)
@@ -85,7 +87,7 @@ def test_forgotten_clients_are_refused_like_the_twin_refuses_them(
         tally.update(play(story, sessions_max=2, idle_max=3))
 
     agrees()
-    for story in DIRECTED.values():  # so that the verdict comes up, whatever was drawn
+    for story in DIRECTED.values():  # guarantees an expired verdict even if no random story had one
         if not tally["Expired"]:
             tally.update(play(story, sessions_max=2, idle_max=3))
     assert tally["Expired"], tally
@@ -93,8 +95,10 @@ def test_forgotten_clients_are_refused_like_the_twin_refuses_them(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("examples", [10, long(100)])
-def test_ranges_of_an_old_read_are_scanned_exactly(examples: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """With room for the keys of two or three slots, most range conditions fall to the scan."""
+def test_range_check_by_scan_is_exact_for_old_revisions(
+    examples: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The index of recent keys holds only two or three slots, so most range checks fall back to a scan."""
     monkeypatch.setattr("journal.space.recent.FOLD_RECENT_BYTES_MAX", 200)
 
     @settings(max_examples=examples, deadline=None, suppress_health_check=[HealthCheck.too_slow])

@@ -1,4 +1,4 @@
-"""A client that was forgotten and comes back: its old offers are not taken for new ones.
+"""Session eviction: when an evicted client returns, its old offers are not treated as new.
 
 Found by the simulator (seed 27 of its first version: ``sessions=3``, four clients, lost replies).
 """
@@ -20,13 +20,13 @@ def put(key: bytes = b"k") -> Offer:
 
 
 @pytest.mark.parametrize("crash", [False, True])
-def test_a_late_copy_from_before_a_client_was_forgotten_is_not_applied_again(
+def test_delayed_duplicate_from_evicted_session_is_not_applied_again(
     crash: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("journal.space.sessions.FOLD_SESSIONS_MAX", 1)
     world = World()
-    assert world.offer(put(), client=b"x", first=1) == [1]  # its answer is lost
-    assert world.offer(put(), client=b"y", base=1) == [2]  # x is forgotten
+    assert world.offer(put(), client=b"x", first=1) == [1]  # the response is lost
+    assert world.offer(put(), client=b"y", base=1) == [2]  # x is evicted
     assert world.offer(put(b"z")) == [3]
     assert world.offer(put(), client=b"x", first=2, acked=1, base=3) == [4]  # x is back, with a new offer
     if crash:
@@ -40,7 +40,7 @@ def test_a_late_copy_from_before_a_client_was_forgotten_is_not_applied_again(
 
 
 def withdrawn_and_forgotten() -> World:
-    """At revision 1, x has withdrawn its offer 1, and is forgotten for y, which was rejected, too."""
+    """Return a world at revision 1: x withdrew its offer 1 and was evicted by y, which was also rejected."""
     world = World()
     assert world.offer(put(b"a")) == [1]
     for client in (b"x", b"y"):
@@ -52,10 +52,10 @@ def withdrawn_and_forgotten() -> World:
 
 
 @pytest.mark.parametrize("crash", [False, True])
-def test_a_late_copy_of_what_was_withdrawn_is_not_applied_though_its_client_is_forgotten(
+def test_delayed_copy_of_withdrawn_offer_is_not_applied_after_eviction(
     crash: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The withdrawal was rejected at the present revision, and its caller told: it never will be."""
+    """The withdrawal was rejected at the current revision, so the offer must never be applied."""
     monkeypatch.setattr("journal.space.sessions.FOLD_SESSIONS_MAX", 1)
     world = withdrawn_and_forgotten()
     if crash:
@@ -66,8 +66,8 @@ def test_a_late_copy_of_what_was_withdrawn_is_not_applied_though_its_client_is_f
     assert world.space.revision == 1
 
 
-def test_planted_a_floor_at_the_present_revision_lets_it_in(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The rule that the module's text argues against."""
+def test_planted_floor_at_current_revision_applies_withdrawn_offer(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Demonstrate the counterexample in the docstring of ``journal.space.sessions``."""
     forget = Sessions._forget
 
     def lower(self: Sessions, client: bytes, writes: list[Write]) -> None:
@@ -80,7 +80,9 @@ def test_planted_a_floor_at_the_present_revision_lets_it_in(monkeypatch: pytest.
     assert world.offer(put(), client=b"x", first=1, acked=1, base=1) == [2], "and its caller was told: never"
 
 
-def test_a_new_client_is_believed_from_the_next_revision_on(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_new_client_is_admitted_once_revision_reaches_forgotten_floor(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr("journal.space.sessions.FOLD_SESSIONS_MAX", 1)
     world = withdrawn_and_forgotten()
     assert world.space.forgotten_floor == 2

@@ -1,4 +1,4 @@
-"""Versions that are stored late: what storage says of them, and what is said of a damaged one."""
+"""Deferred writes of current versions: what is in storage, and how corruption is detected."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def stored_value(world: World, key: bytes) -> bytes:
 
 
 def lagging() -> World:
-    """One key put three times: the second and the third version are late."""
+    """Return a world with one key put three times; the second and third writes are deferred."""
     world = World(log_reach_bytes=FAR, late_bytes=FAR)
     for value in (b"1", b"2", b"3"):
         put(world, b"a", value)
@@ -47,19 +47,24 @@ def lagging() -> World:
     return world
 
 
-def test_a_late_version_is_in_no_record_and_is_read_all_the_same() -> None:
+def test_deferred_version_is_readable_without_a_stored_record() -> None:
     world = lagging()
     assert stored_value(world, b"a") == b"1"
     assert (state_of(world).settled, state_of(world).pages) == (1, 2)
     for _ in range(2):
-        found = world.space.get(b"a")
-        assert found is not None and (found.value, found.create, found.mod, found.version) == (b"3", 1, 3, 3)
+        record = world.space.get(b"a")
+        assert record is not None and (record.value, record.create, record.mod, record.version) == (
+            b"3",
+            1,
+            3,
+            3,
+        )
         world.crash()
     [(key, sealed)] = present(world.storage)
     assert value_of(decode(key, sealed)) == b"3"
 
 
-def test_a_version_is_stored_when_enough_was_folded_behind_it() -> None:
+def test_deferred_version_is_stored_after_late_bytes() -> None:
     world = World(log_reach_bytes=FAR, late_bytes=2 * (SLOT_BYTES + 200))
     put(world, b"a", b"1")
     put(world, b"a", b"2")
@@ -75,7 +80,7 @@ def stored_value_after_flush(world: World, key: bytes) -> bytes:
     return stored_value(world, key)
 
 
-def test_what_is_put_again_in_time_is_never_stored() -> None:
+def test_version_overwritten_within_late_bytes_is_never_stored() -> None:
     world = World(log_reach_bytes=FAR, late_bytes=2 * (SLOT_BYTES + 200))
     for number in range(20):
         put(world, b"a", b"%d" % number)
@@ -94,7 +99,7 @@ def test_new_and_deleted_keys_are_stored_with_their_slot() -> None:
     assert world.space.get(b"a") is None
 
 
-def test_not_too_much_is_stored_late_with_one_slot(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_deferred_writes_per_slot_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     world = World(log_reach_bytes=FAR, late_bytes=FAR)
     for value in (b"1", b"2"):
         for number in range(10):
@@ -132,7 +137,7 @@ def garble(key: Callable[[World], bytes]) -> Callable[[World], None]:
         garble(lambda _: number_key(ACCEPTED, 3)),
     ],
 )
-def test_damage_is_noticed_when_the_space_is_loaded(harm: Callable[[World], None]) -> None:
+def test_corruption_is_detected_on_load(harm: Callable[[World], None]) -> None:
     world = lagging()
     harm(world)
     with pytest.raises(RecordDamaged) as caught:
@@ -142,14 +147,14 @@ def test_damage_is_noticed_when_the_space_is_loaded(harm: Callable[[World], None
         list(present(world.storage))
 
 
-def test_a_snapshot_misses_the_record_of_a_late_key() -> None:
+def test_snapshot_fails_if_base_record_of_deferred_key_is_missing() -> None:
     world = lagging()
     world.storage.write_now([(CURRENT + b"a", None)], sync=True)
     with pytest.raises(RecordDamaged, match="it is missing"):
         list(present(world.storage))
 
 
-def test_an_older_state_has_everything_settled() -> None:
+def test_fully_settled_state_uses_the_old_record_format() -> None:
     state = State(Slot(7), Revision(5), bytes(32), Revision(2), 1, 3, Slot(7), 0)
     packed = msgpack.unpackb(unseal(STATE, state.seal()))
     assert packed == [1, *state[:6]], "so an older program can read it"

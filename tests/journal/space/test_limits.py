@@ -1,4 +1,4 @@
-"""The limits that decide verdicts: past each comes a receipt that names it, on every node alike."""
+"""The ``FOLD_*`` limits: exceeding one gives a rejection that names it, identically on every node."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def limit(verdict: Verdict) -> str:
     return verdict.field
 
 
-def test_delete_range_deletes_at_most_so_many(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_delete_range_over_key_limit_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("journal.space.reached.FOLD_DELETE_RANGE_KEYS_MAX", 3)
     world = World()
     world.offer(Offer(tuple(Put(b"k%d" % index, b"") for index in range(4))))
@@ -41,10 +41,10 @@ def test_delete_range_deletes_at_most_so_many(monkeypatch: pytest.MonkeyPatch) -
     assert world.offer(Offer((DeleteRange(b"", b""),))) == [3]
 
 
-def test_a_scan_in_the_fold_looks_at_so_many_records_wherever_compaction_stands(
+def test_scan_limit_is_independent_of_compaction_progress(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Tombstones that compaction may have removed do not count, so both nodes say the same."""
+    """Tombstones that compaction may have removed do not count, so both nodes reach the same verdicts."""
     for module in ("reached", "conditions"):
         monkeypatch.setattr(f"journal.space.{module}.FOLD_SCAN_RECORDS_MAX", 3)
     monkeypatch.setattr(
@@ -81,7 +81,7 @@ def _scan_among_tombstones(sweep: bool) -> bytes:
     return world.space.chain
 
 
-def test_a_value_cannot_be_grown_without_end(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_adjust_and_set_add_cannot_exceed_value_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("journal.space.mutations.FOLD_VALUE_BYTES_MAX", 20)
     world = World()
     world.offer(Offer((Put(b"k", msgpack.packb({"ports": []})),)))
@@ -111,14 +111,14 @@ def test_leases_and_their_keys_are_bounded(monkeypatch: pytest.MonkeyPatch) -> N
     assert world.offer(Offer((Put(b"d", b"", 2),))) == [5]
 
 
-# -- what is remembered of clients ---------------------------------------------------
+# -- client sessions -----------------------------------------------------------------
 
 
 def put(key: bytes = b"k") -> Offer:
     return Offer((Put(key, b""),))
 
 
-def test_verdicts_go_as_the_client_acknowledges_them() -> None:
+def test_acknowledged_verdicts_are_deleted() -> None:
     world = World()
     for first in range(0, 100, 2):
         world.offer(put(), put(), client=b"x", first=first, acked=max(0, first - 4), base=0)
@@ -129,8 +129,8 @@ def test_verdicts_go_as_the_client_acknowledges_them() -> None:
     assert outcomes == [EXPIRED, EXPIRED, 95, 100, None]
 
 
-def test_a_client_may_answer_out_of_order() -> None:
-    """What an early check held back comes later, under a sequence among those already decided."""
+def test_sequences_may_be_decided_out_of_order() -> None:
+    """An offer that the early check held back arrives later, with a sequence between decided ones."""
     world = World()
     world.offer(put(), client=b"x", first=1)
     world.offer(put(), put(), client=b"x", first=5)
@@ -144,7 +144,7 @@ def test_a_client_may_answer_out_of_order() -> None:
 
 
 def test_an_acknowledged_offer_is_never_applied_late() -> None:
-    """A copy that was under way in the network arrives after its client went on."""
+    """A copy that was delayed in the network arrives after its client has moved on."""
     world = World()
     late = entry(batch(put(b"a"), client=b"x", first=0, acked=0))
     world.offer(put(b"a"), client=b"x", first=0)
@@ -153,32 +153,32 @@ def test_an_acknowledged_offer_is_never_applied_late() -> None:
     assert world.space.revision == 2
 
 
-def test_the_longest_idle_client_goes_first(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_longest_idle_session_is_evicted_first(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("journal.space.sessions.FOLD_SESSIONS_MAX", 2)
     world = World()
     world.offer(put(), client=b"x")  # 1
     world.offer(put(), client=b"y")  # 2
     world.offer(put(), client=b"x", first=1)  # 3
-    world.offer(put(), client=b"z", base=3)  # 4: y goes
+    world.offer(put(), client=b"z", base=3)  # 4: y is evicted
     assert world.space.sessions == 2
     assert world.space.outcome(b"y", 0) is None
     assert world.space.outcome(b"x", 0) == 1
     assert world.space.seen(b"y", 0, base=2) is EXPIRED
     assert world.space.seen(b"y", 0, base=3) is None
-    # y's repetition of what it sent at revision 1 might apply twice: refused. A new offer is not.
+    # A retry of the offer that y sent at revision 1 could apply twice, so it is refused. A new offer is not.
     assert world.offer(put(), client=b"y", base=1) == [EXPIRED]
     assert world.space.sessions == 2, "a refused client takes nobody's place"
     assert world.offer(put(), client=b"y", first=1, base=4) == [5]
 
 
-def test_an_idle_client_is_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idle_session_is_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("journal.space.sessions.FOLD_SESSION_IDLE_REVISIONS_MAX", 3)
     world = World()
     world.offer(put(), client=b"x")  # 1
     for _ in range(3):
         world.offer(put())  # 4
     world.offer(put())
-    assert world.space.outcome(b"x", 0) == 1  # forgotten by the next slot of offers, not by reading
+    assert world.space.outcome(b"x", 0) == 1  # evicted by the next slot of offers, not by a read
     world.offer(put())
     assert world.space.outcome(b"x", 0) is None
     assert world.offer(put(), client=b"x", base=1) == [EXPIRED]
@@ -191,12 +191,12 @@ def test_an_idle_client_is_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_verdicts_of_all_clients_are_bounded_together(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("journal.space.sessions.FOLD_SESSION_BYTES_MAX", 3000)
     world, doomed = World(), Offer((Delete(b"k"),), expect=((b"k" * 1000, 7),))
-    for client in (b"x", b"y", b"z"):  # receipts of 1000 bytes each
+    for client in (b"x", b"y", b"z"):  # rejections of 1000 bytes each
         assert isinstance(world.offer(doomed, client=client, base=world.space.revision)[0], Rejected)
     assert world.space.sessions == 2
     assert world.space.outcome(b"x", 0) is None
-    world.offer(put())  # the journal moves on, so newcomers are told from the forgotten
-    # One client alone may not hold more either: it is forgotten itself.
+    world.offer(put())  # advance the revision, so that new clients can be distinguished from evicted ones
+    # A single session over the limit is evicted too.
     world.offer(doomed, doomed, doomed, client=b"w", base=1)
     assert world.space.sessions == 0
     assert world.offer(put(), client=b"w", first=3, base=1) == [EXPIRED]
@@ -204,17 +204,17 @@ def test_verdicts_of_all_clients_are_bounded_together(monkeypatch: pytest.Monkey
     world.crash()
 
 
-def test_an_entry_of_all_clients_at_once_costs_what_it_must(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_eviction_within_an_entry_expires_later_new_clients(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("journal.space.sessions.FOLD_SESSIONS_MAX", 2)
     world = World()
     folded = world.fold(entry(*(batch(put(), client=b"%d" % number) for number in range(5))))
-    # The third newcomer displaces the first, whose revision was 1: base 0 is then too old.
+    # The third client evicts the first, whose revision was 1; base 0 is then too old.
     assert folded.verdicts == [[1], [2], [3], [EXPIRED], [EXPIRED]]
     world.flush()
     world.crash()
 
 
-def test_slot_of_and_chain_at_say_where_they_end() -> None:
+def test_of_revision_finds_the_slot_and_rejects_future_revisions() -> None:
     world = World()
     world.offer(put(), put())
     world.offer(Offer((Delete(b"zz"),), expect=((b"zz", 1),)))
@@ -226,7 +226,7 @@ def test_slot_of_and_chain_at_say_where_they_end() -> None:
 
 @pytest.mark.parametrize("is_flushed", [False, True])
 def test_a_slot_that_deletes_more_than_the_cache_holds_never_fills_it(is_flushed, monkeypatch):
-    """What is beyond the cache's size would be evicted in one turn, and at every read until it is stored."""
+    """Any excess would be evicted in a single turn, and scanned again on every read until it is flushed."""
     monkeypatch.setattr("journal.space.versions.TAKEN_IN_MAX", 1_000)
     world, keys = World(cache_records_max=100), [b"k/%04d" % number for number in range(5_000)]
     for start in range(0, len(keys), 50):

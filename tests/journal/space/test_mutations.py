@@ -1,4 +1,4 @@
-"""Mutations that compute on a value: decoded once for many, they come to the same bytes."""
+"""Read-modify-write mutations give the same bytes whether the value is decoded once or every time."""
 
 from __future__ import annotations
 
@@ -38,13 +38,13 @@ def made(act: Callable[..., bytes], fields: Fields, operands: tuple[Any, ...]) -
 
 @examples(25, 100)
 @given(values, st.lists(steps, min_size=2, max_size=12), st.sampled_from([2, 64]))
-def test_a_value_that_is_decoded_once_comes_to_the_same(value: bytes, found: Any, apart_max: int) -> None:
+def test_reusing_decoded_value_gives_same_bytes(value: bytes, found: Any, apart_max: int) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("journal.space.mutations.FIELDS_APART_MAX", apart_max)
         fields = Fields(value)
         for act, *operands in found:
-            once, anew = made(act, fields, operands), made(act, Fields(value), operands)
-            assert once == anew
-            if isinstance(anew, tuple):
-                return  # nothing of the offer remains
-            value = anew
+            reused, fresh = made(act, fields, operands), made(act, Fields(value), operands)
+            assert reused == fresh
+            if isinstance(fresh, tuple):
+                return  # the whole offer is rejected
+            value = fresh

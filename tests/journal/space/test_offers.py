@@ -1,5 +1,5 @@
 # ruff: noqa: E501  (a table of malformed offers)
-"""Offers: packing, and the gate that nothing malformed passes."""
+"""Packing of offers and verdicts, and validation of malformed batches."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ EVERY_MUTATION: tuple[Mutation, ...] = (
 )
 
 
-def test_every_offer_travels_whole() -> None:
+def test_offer_with_every_mutation_round_trips() -> None:
     full = Offer(
         EVERY_MUTATION,
         reads=(b"a", b"b"),
@@ -101,7 +101,7 @@ def test_every_offer_travels_whole() -> None:
     assert part[:3] == raw[:3]
 
 
-def test_conditions_alone_are_an_offer() -> None:
+def test_offer_needs_a_condition_or_a_mutation() -> None:
     gate(offer(mutations=[], reads=[b"a"]))
     refused("offers[0]", "neither conditions nor mutations", offer(mutations=[]))
 
@@ -116,12 +116,12 @@ def test_prefix_range(prefix: bytes, end: bytes) -> None:
 
 @settings(deadline=None)
 @given(st.binary(max_size=3), st.binary(max_size=4))
-def test_a_prefix_range_holds_exactly_what_begins_so(prefix: bytes, key: bytes) -> None:
+def test_prefix_range_contains_exactly_the_keys_with_the_prefix(prefix: bytes, key: bytes) -> None:
     start, end = prefix_range(prefix)
     assert key.startswith(prefix) == (start <= key and (not end or key < end))
 
 
-def test_the_batch_itself() -> None:
+def test_malformed_batch_is_rejected() -> None:
     for data in (
         b"",
         b"\xc1",
@@ -148,7 +148,7 @@ def test_the_batch_itself() -> None:
     refused("batch", "is over batch_bytes_max=500", offer(label="x" * 500), limits=SMALL)
 
 
-def test_sequences_rise_from_acked_within_the_window() -> None:
+def test_sequences_must_increase_from_acked_within_the_window() -> None:
     gate(offer(sequence=5), offer(sequence=6), offer(sequence=9), acked=5)
     refused("offers[0].sequence", "4 is below 5", offer(sequence=4), acked=5)
     refused("offers[1].sequence", "5 is below 6", offer(sequence=5), offer(sequence=5), acked=5)
@@ -158,7 +158,7 @@ def test_sequences_rise_from_acked_within_the_window() -> None:
     end = 5 + FOLD_SESSION_WINDOW_OFFERS_MAX
     gate(offer(sequence=end - 1), acked=5)
     refused("offers[0].sequence", "FOLD_SESSION_WINDOW_OFFERS_MAX=65536", offer(sequence=end), acked=5)
-    gate(*[offer(sequence=0)] * 2, client=b"")  # without a client they mean nothing
+    gate(*[offer(sequence=0)] * 2, client=b"")  # without a client id, sequences are ignored
     gate(offer(sequence=9), offer(sequence=0), acked=5, client=b"")
 
 
@@ -228,13 +228,13 @@ REFUSED = [
 
 
 @pytest.mark.parametrize(("where", "why", "bad"), REFUSED, ids=range(len(REFUSED)))
-def test_a_malformed_offer_is_refused_with_its_place(where: str, why: str, bad: Any) -> None:
+def test_malformed_offer_is_rejected_with_the_path_of_the_error(where: str, why: str, bad: Any) -> None:
     refused(where, why, bad)
-    # Alone, and behind others: the place is the right one.
+    # The path is also correct if valid offers come first.
     refused(where.replace("offers[0]", "offers[2]"), why, PLAIN, PLAIN, bad, client=b"")
 
 
-def test_named_limits_of_a_node() -> None:
+def test_offer_over_a_node_limit_is_rejected_with_the_limit_name() -> None:
     read = offer(reads=[b"k"] * 4, mutations=[])
     gate(read, limits=SMALL)
     refused("offers[0]", "5 operations is over offer_operations_max=4", offer(reads=[b"k"] * 4), limits=SMALL)
@@ -255,14 +255,14 @@ def test_named_limits_of_a_node() -> None:
     refused("offers[1]", "is over offer_bytes_max=200", PLAIN, large, limits=SMALL)
 
 
-def test_a_key_of_the_longest_kind_and_its_own_range_pass() -> None:
+def test_longest_key_and_its_range_are_accepted() -> None:
     key = b"k" * KEY_BYTES_MAX
     gate(offer(reads=[key], ranges=[[key, key + b"\x00"]], expect=[[key, 0]], mutations=[[0, key, b"", 0]]))
 
 
 @settings(max_examples=300, deadline=None)
 @given(st.binary(max_size=60))
-def test_random_bytes_are_refused_and_nothing_else(data: bytes) -> None:
+def test_random_bytes_raise_only_offer_invalid(data: bytes) -> None:
     try:
         raw = unpack_batch(data, LIMITS)
     except OfferInvalid:
@@ -273,11 +273,11 @@ def test_random_bytes_are_refused_and_nothing_else(data: bytes) -> None:
 @pytest.mark.slow
 @examples(50, 400)
 @given(st.data())
-def test_what_passes_the_gate_can_be_read_back(data: st.DataObject) -> None:
-    """Any one part of a good offer replaced by anything: refused, or a good offer still."""
+def test_offer_that_passes_validation_round_trips(data: st.DataObject) -> None:
+    """Replace one part of a valid offer with an arbitrary value: it is either rejected or still valid."""
     offer = Offer(EVERY_MUTATION, (b"a",), ((b"a", b"b"),), ((b"a", 0),), 3, "l")
-    found: list[Any] = msgpack.unpackb(pack_offer(0, offer))
-    spot = found
+    mutated: list[Any] = msgpack.unpackb(pack_offer(0, offer))
+    spot = mutated
     while True:
         index = data.draw(st.integers(0, len(spot) - 1))
         if isinstance(spot[index], list) and spot[index] and data.draw(st.booleans()):
@@ -286,7 +286,7 @@ def test_what_passes_the_gate_can_be_read_back(data: st.DataObject) -> None:
             spot[index] = data.draw(anything)
             break
     try:
-        raw = unpack_batch(msgpack.packb([b"c", 0, 0, [found]]), LIMITS)
+        raw = unpack_batch(msgpack.packb([b"c", 0, 0, [mutated]]), LIMITS)
     except OfferInvalid as error:
         assert error.where.startswith("offers[0]")
         return
@@ -294,7 +294,7 @@ def test_what_passes_the_gate_can_be_read_back(data: st.DataObject) -> None:
     assert unpack_batch(pack_batch(b"c", 0, 0, [pack_offer(sequence, again)]), LIMITS).offers == raw.offers
 
 
-def test_what_cannot_be_packed_is_refused_by_name() -> None:
+def test_unpackable_offer_raises_offer_invalid() -> None:
     with pytest.raises(OfferInvalid, match="cannot be packed"):
         pack_offer(0, Offer((Put(b"k", object()),)))  # type: ignore[arg-type]
     with pytest.raises(OfferInvalid, match="cannot be packed"):
@@ -311,7 +311,7 @@ VERDICTS: list[Verdict] = [
 ]
 
 
-def test_verdicts_travel_whole() -> None:
+def test_verdicts_round_trip() -> None:
     assert unpack_verdicts(pack_verdicts(VERDICTS)) == VERDICTS
     assert type(unpack_verdicts(pack_verdicts([EXPIRED]))[0]) is Expired
     assert unpack_verdicts(pack_verdicts([])) == []
@@ -320,18 +320,18 @@ def test_verdicts_travel_whole() -> None:
 @pytest.mark.parametrize(
     "found", [7, {}, ["x"], [[1]], [["NO SUCH REASON", "", b"", 0, "", None, None, ""]], [None]]
 )
-def test_malformed_verdicts_are_a_violation(found: Any) -> None:
+def test_malformed_verdicts_raise_protocol_violation(found: Any) -> None:
     with pytest.raises(ProtocolViolation):
         unpack_verdicts(msgpack.packb(found))
     with pytest.raises(ProtocolViolation):
         unpack_verdicts(b"\xc1")
 
 
-def test_every_receipt_reads_as_a_sentence() -> None:
+def test_every_rejection_has_a_readable_message() -> None:
     sentences = {
         str(Rejected(reason, "mutations[0]", b"task/1", 7, "run-task", None, 3, "cpu")) for reason in Reason
     }
-    assert len(sentences) == len(Reason) - 1  # READ and RANGE say the same at the same place
+    assert len(sentences) == len(Reason) - 1  # READ and RANGE share a message
     assert "mutations[0]: task/1 was modified at revision 7 by 'run-task'" in sentences
     assert "mutations[0]: task/1: field 'cpu' is at 3 and would leave its bounds" in sentences
     assert str(Rejected(Reason.EXPECT, "expect[0]", b"a")) == "expect[0]: a does not exist"

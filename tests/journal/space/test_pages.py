@@ -1,4 +1,4 @@
-"""Pages of a scan: what they hold, how they are bounded, and that damage does not pass."""
+"""Scan pages: their content, their limits, and detection of corrupt records."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def test_a_page_is_a_sequence_of_keys_with_their_records() -> None:
     assert dict(found) == dict(expected), "it is not taken for a mapping"
 
 
-def test_a_page_grows_and_is_cut() -> None:
+def test_page_append_extend_and_cut() -> None:
     found = page(2)
     found.extend(Page([b"x", b"y"], pack(">8Q", *range(8)), [b"1", b"22"]))
     assert found[2:] == [
@@ -104,7 +104,7 @@ def test_a_page_packs_and_unpacks() -> None:
         page(1).pack() + b"\0",
     ],
 )
-def test_what_is_no_page_is_a_violation(data: bytes) -> None:
+def test_malformed_page_raises_protocol_violation(data: bytes) -> None:
     with pytest.raises(ProtocolViolation, match="does not decode"):
         Page.unpack(data)
 
@@ -125,17 +125,17 @@ steps = st.lists(
 
 @examples(37, 150)
 @given(steps, st.data())
-def test_pages_together_are_what_the_keys_are_one_by_one(
+def test_paginated_scan_equals_individual_gets(
     story: list[tuple[str, bytes, bytes]], data: st.DataObject
 ) -> None:
-    """Whatever is in storage, on its way there, deleted, or newer than what is asked for."""
+    """This holds for keys that are flushed, unflushed, deleted, or newer than the requested revision."""
     world = World()
     for kind, key, value in story:
         if kind == "put":
             world.offer(Offer((Put(key, value),)))
         elif kind == "delete":
             world.offer(Offer((Delete(key),)))
-        elif kind == "written":  # it is in storage, and the space has not heard of it
+        elif kind == "written":  # stored, but not yet reported with ``flushed``
             written, world.pending = world.pending, []
             world.storage.write_now([write for _slot, writes in written for write in writes], sync=True)
             world.pending = [(slot, []) for slot, _writes in written]
@@ -146,24 +146,24 @@ def test_pages_together_are_what_the_keys_are_one_by_one(
     start, end = data.draw(st.sampled_from([b"", *KEYS])), data.draw(st.sampled_from([b"", *KEYS]))
     limit_keys, limit_bytes = data.draw(st.integers(1, 7)), data.draw(st.integers(1, 700))
     expected = [
-        (key, there)
+        (key, key_record)
         for key in KEYS
         if start <= key and (not end or key < end)
-        if (there := space.get(key, at)) is not None
+        if (key_record := space.get(key, at)) is not None
     ]
-    found: list[tuple[bytes, Record]] = []
+    rows: list[tuple[bytes, Record]] = []
     position: bytes | None = start
     while position is not None:
         before = position
-        one, position = space.page(position, end, at, limit_keys, limit_bytes)
+        rows_page, position = space.page(position, end, at, limit_keys, limit_bytes)
         assert position is None or position > before
-        assert len(one) <= limit_keys
-        assert one.size() <= limit_bytes or len(one) == 1
-        found += one
-    assert found == expected
+        assert len(rows_page) <= limit_keys
+        assert rows_page.size() <= limit_bytes or len(rows_page) == 1
+        rows += rows_page
+    assert rows == expected
 
 
-def test_a_key_of_which_a_fold_left_nothing_is_not_there() -> None:
+def test_scan_omits_changed_key_without_a_record() -> None:
     def place_of(revision: Revision) -> tuple[Slot, Revision]:
         return Slot(revision), revision
 
@@ -177,7 +177,7 @@ def test_a_key_of_which_a_fold_left_nothing_is_not_there() -> None:
     assert ([key for key, _record in found], following) == ([b"a", b"c"], None)
 
 
-def test_deleted_keys_on_the_way_neither_shorten_a_page_nor_lengthen_it() -> None:
+def test_tombstones_do_not_change_page_length() -> None:
     world = World()
     world.offer(*(Offer((Put(b"k%02d" % number, b""),)) for number in range(40)))
     world.offer(*(Offer((Delete(b"k%02d" % number),)) for number in range(40) if number % 10 < 5))
@@ -191,7 +191,7 @@ def test_deleted_keys_on_the_way_neither_shorten_a_page_nor_lengthen_it() -> Non
     assert following is None
 
 
-def test_what_is_small_now_and_was_large_is_read_within_the_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_historical_scan_applies_byte_limit_to_old_values(monkeypatch: pytest.MonkeyPatch) -> None:
     world = World()
     for number in range(50):
         world.offer(Offer((Put(b"k%02d" % number, bytes(10_000)),)))
@@ -214,7 +214,7 @@ def test_what_is_small_now_and_was_large_is_read_within_the_bytes(monkeypatch: p
 
 
 def read_from(world: World) -> list[bytes]:
-    """Return the keys that are read from storage from now on, as they are."""
+    """Return a list that records every key that is iterated in storage from now on."""
     read: list[bytes] = []
     plain = world.storage.iterate
 
@@ -227,8 +227,8 @@ def read_from(world: World) -> list[bytes]:
     return read
 
 
-def test_what_is_large_is_not_read_ahead() -> None:
-    """A thousand keys may be asked for whose values are half a megabyte each."""
+def test_large_records_are_not_read_ahead() -> None:
+    """A scan may request a thousand keys whose values are half a megabyte each."""
     world = World()
     for number in range(50):
         world.offer(Offer((Put(b"k%02d" % number, bytes(10_000)),)))
@@ -239,8 +239,8 @@ def test_what_is_large_is_not_read_ahead() -> None:
     assert len(read) == 3
 
 
-def test_of_large_records_behind_small_ones_few_are_read_ahead() -> None:
-    """Records are taken many together, as many as would fit if they were as small as those before them."""
+def test_read_ahead_is_bounded_when_large_records_follow_small_ones() -> None:
+    """Records are read in batches, sized on the assumption that they are as small as the preceding ones."""
     world = World()
     world.offer(*(Offer((Put(b"k%03d" % number, b""),)) for number in range(200)))
     world.offer(*(Offer((Put(b"m%03d" % number, bytes(10_000)),)) for number in range(150)))
@@ -251,7 +251,7 @@ def test_of_large_records_behind_small_ones_few_are_read_ahead() -> None:
     assert 205 <= len(read) <= 204 + ROWS_TOGETHER_MAX
 
 
-def test_every_bit_of_every_record_that_a_page_reads_is_checked() -> None:
+def test_scan_detects_every_bit_flip_and_truncation() -> None:
     world = World()
     for number in range(6):
         world.offer(Offer((Put(b"k%d" % number, b"value"),)))
@@ -278,7 +278,7 @@ def test_every_bit_of_every_record_that_a_page_reads_is_checked() -> None:
     assert world.space.page(b"", b"", None, 10, 1 << 20) == whole
 
 
-def test_two_damaged_records_whose_lengths_make_up_for_each_other_are_noticed() -> None:
+def test_scan_detects_truncated_record_followed_by_a_longer_one() -> None:
     world = World()
     world.offer(Offer((Put(b"k0", b""), Put(b"k1", b"x"))))
     world.flush()
@@ -289,12 +289,12 @@ def test_two_damaged_records_whose_lengths_make_up_for_each_other_are_noticed() 
     assert caught.value.key == b"kk0"
 
 
-def test_the_key_that_a_scan_goes_on_from_is_checked_too() -> None:
+def test_scan_verifies_the_record_of_its_continuation_key() -> None:
     world = World()
     world.offer(Offer((Put(b"a", b""), Put(b"c", b""))))
     world.flush()
     sealed = world.storage.get(b"kc") or b""
-    world.storage.write_now([(b"kb", sealed), (b"kc", None)], sync=True)  # its name has changed
+    world.storage.write_now([(b"kb", sealed), (b"kc", None)], sync=True)  # corrupt the key
     with pytest.raises(RecordDamaged) as caught:
         world.space.page(b"", b"", None, 1, 1 << 20)
     assert caught.value.key == b"kb"

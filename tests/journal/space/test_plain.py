@@ -1,4 +1,4 @@
-"""The loops over plain offers: their two forms, as read and as compiled, do the same."""
+"""The fast path for plain offers behaves the same interpreted and compiled."""
 
 from __future__ import annotations
 
@@ -36,14 +36,16 @@ def as_read() -> ModuleType:
 
 
 @pytest.mark.system
-def test_what_is_compiled_is_the_present_source(as_read: ModuleType) -> None:
+def test_compiled_module_matches_current_source(as_read: ModuleType) -> None:
     assert (HERE / NOTE).exists()
     check_compiled()
 
 
 @pytest.mark.system
 @pytest.mark.parametrize("changed", SOURCES)
-def test_a_source_that_changed_since_is_noticed(as_read: ModuleType, tmp_path: Path, changed: str) -> None:
+def test_source_change_after_compilation_is_detected(
+    as_read: ModuleType, tmp_path: Path, changed: str
+) -> None:
     for name in (*SOURCES, NOTE):
         shutil.copy(HERE / name, tmp_path)
     check_compiled(tmp_path)
@@ -52,21 +54,21 @@ def test_a_source_that_changed_since_is_noticed(as_read: ModuleType, tmp_path: P
     with pytest.raises(ValueError, match="make setup"):
         check_compiled(tmp_path)
     (tmp_path / NOTE).unlink()
-    check_compiled(tmp_path)  # as where a package was installed
+    check_compiled(tmp_path)  # as in an installed package
 
 
 @pytest.mark.slow
 @examples(100, 1_000)
 @given(st.data())
-def test_both_check_alike(as_read: ModuleType, data: st.DataObject) -> None:
-    """Any part of a plain offer replaced by anything."""
+def test_check_is_the_same_compiled_and_interpreted(as_read: ModuleType, data: st.DataObject) -> None:
+    """Replace one part of a plain offer with an arbitrary value."""
     offer = offer_to_raw(data.draw(st.integers(0, 9)), Offer((Put(b"a", b"b"),), (b"a",), at=3, label="l"))
-    found: Any = msgpack.unpackb(msgpack.packb(offer))
-    spot = found
+    raw: Any = msgpack.unpackb(msgpack.packb(offer))
+    spot = raw
     while isinstance(spot[index := data.draw(st.integers(0, len(spot) - 1))], list) and spot[index]:
         spot = spot[index]
     spot[index] = data.draw(anything)
-    changed = msgpack.unpackb(msgpack.packb(found), use_list=False, strict_map_key=False)
+    changed = msgpack.unpackb(msgpack.packb(raw), use_list=False, strict_map_key=False)
     good = offer_to_raw(4, Offer((Put(b"a", b""),)))
     arguments = ((good, changed, good), 0, 2, data.draw(st.integers(5, 12)), 1, data.draw(st.booleans()))
     assert plain.check(*arguments) == as_read.check(*arguments)
@@ -106,7 +108,7 @@ def history(length: int, *, deleted: bool, lease: int) -> Stored:
     ),
     st.integers(90, 110),
 )
-def test_both_accept_alike(
+def test_accept_is_the_same_compiled_and_interpreted(
     as_read: ModuleType, found: tuple[Any, ...], histories: list[Stored], compacted: int
 ) -> None:
     records = dict(zip(KEYS, histories, strict=False))
@@ -128,8 +130,8 @@ def test_both_accept_alike(
         assert record == decode(CURRENT + key, seal(CURRENT + key, record[4])), "the payload says the same"
 
 
-def test_a_version_without_all_of_its_trail_is_damaged() -> None:
-    """What is compiled copies the trail without a look at where the payload ends."""
+def test_record_with_truncated_trail_is_reported_as_damaged() -> None:
+    """The compiled code copies the trail without a bounds check."""
     key = CURRENT + b"a"
     for ordinal in (0, 3, 2**64 - 1):
         with pytest.raises(RecordDamaged, match="too short"):
@@ -139,7 +141,9 @@ def test_a_version_without_all_of_its_trail_is_damaged() -> None:
 @pytest.mark.slow
 @examples(50, 500)
 @given(st.lists(offers(), min_size=1, max_size=8).map(tuple), st.sets(st.sampled_from(KEYS), max_size=1))
-def test_both_propose_alike(as_read: ModuleType, found: tuple[Any, ...], written: set[bytes]) -> None:
+def test_may_propose_is_the_same_compiled_and_interpreted(
+    as_read: ModuleType, found: tuple[Any, ...], written: set[bytes]
+) -> None:
     records = {key: history(3, deleted=False, lease=0) for key in KEYS}
     results = []
     for form in (plain, as_read):
@@ -157,13 +161,13 @@ def test_both_propose_alike(as_read: ModuleType, found: tuple[Any, ...], written
     st.integers(98, 101),
     st.integers(98, 101),
 )
-def test_both_end_alike(
+def test_end_is_the_same_compiled_and_interpreted(
     as_read: ModuleType, found: list[tuple[bytes, int, int]], floor: int, before: int
 ) -> None:
     superseded, changed = [], {}
     for end, (key, length, fate) in enumerate(found, 111):
         old = history(length + 1, deleted=False, lease=0)
-        create = (old[0], end, 0)[fate]  # put again, made anew, deleted
+        create = (old[0], end, 0)[fate]  # overwritten, re-created, deleted
         superseded.append((key, end, old))
         changed[key] = succeed(old, create, end, old[2] + 1 if create else 0, 0, b"w", 0)
     results = []

@@ -1,4 +1,4 @@
-"""The stories catch every planted bug: a rule whose bug goes unnoticed is a rule without a test."""
+"""Mutation test: the stories must catch every planted bug. A bug that survives shows an untested rule."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.journal.space.planted import BUGS, Bug
 pytestmark = pytest.mark.slow
 
 WITNESSES = Path(__file__).with_name("witnesses.json")
-"""By bug, the story to try first. It only saves time. ``SYNOD_REWRITE=1`` updates it."""
+"""For each bug, the story to try first. It only saves time. ``SYNOD_REWRITE=1`` updates it."""
 DRAWN = "(drawn)"
 
 
@@ -25,7 +25,7 @@ def witnesses() -> dict[str, str]:
 
 
 @pytest.mark.parametrize("bug", BUGS, ids=str)
-def test_a_planted_bug_is_caught(bug: Bug, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_planted_bug_is_caught(bug: Bug, monkeypatch: pytest.MonkeyPatch) -> None:
     options = bug.put(monkeypatch)
 
     @settings(

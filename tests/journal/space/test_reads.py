@@ -1,4 +1,4 @@
-"""Reads: pages from one revision, time travel, and how little they disturb."""
+"""Reads of the key space: consistent pagination, historical revisions, compaction and the cache."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def put(key: bytes, value: bytes = b"") -> Offer:
     return Offer((Put(key, value),))
 
 
-def test_a_record_tells_its_history() -> None:
+def test_record_has_revisions_version_and_lease_at_each_revision() -> None:
     world = World()
     world.offer(Offer((LeaseGrant(5, 1000),)), put(b"k", b"1"), Offer((Put(b"k", b"2", 5),)))
     assert world.space.get(b"k") == Record(Revision(2), Revision(3), 2, 5, b"2")
@@ -40,8 +40,8 @@ def test_a_record_tells_its_history() -> None:
     assert world.space.leases[5].keys == set()
 
 
-def test_the_past_of_a_hot_key_is_found_in_a_few_steps(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Twice the logarithm would be no better than a scan for long: count the gets."""
+def test_historical_read_of_hot_key_takes_logarithmic_gets(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each of 1000 versions must be found in at most 10 storage gets."""
     world = World()
     for number in range(1000):
         world.offer(put(b"hot", b"%d" % number))
@@ -63,7 +63,7 @@ def test_the_past_of_a_hot_key_is_found_in_a_few_steps(monkeypatch: pytest.Monke
     assert world.space.get(b"hot", Revision(0)) is None
 
 
-def test_pages_come_from_one_revision_whatever_is_written_between() -> None:
+def test_paginated_scan_at_one_revision_ignores_concurrent_writes() -> None:
     world = World()
     world.offer(*(put(b"k%02d" % index, b"old") for index in range(0, 40, 2)))
     pinned = world.space.revision
@@ -89,7 +89,7 @@ def test_pages_come_from_one_revision_whatever_is_written_between() -> None:
     assert step == 7
 
 
-def test_a_page_ends_by_keys_or_by_bytes() -> None:
+def test_page_ends_at_key_limit_or_byte_limit() -> None:
     world = World()
     world.offer(*(put(b"k%d" % index, b"v" * 98) for index in range(5)))
     keys = [
@@ -103,7 +103,7 @@ def test_a_page_ends_by_keys_or_by_bytes() -> None:
     assert world.space.scan(b"k9", b"", None, 1, 1 << 20) == ([], None)
 
 
-def test_a_page_gives_up_after_many_deleted_keys_and_goes_on_from_there() -> None:
+def test_page_ends_early_after_many_tombstones_and_scan_resumes() -> None:
     world = World()
     world.offer(*(put(b"k%04d" % index) for index in range(2500)), put(b"z"))
     world.offer(Offer((DeleteRange(b"k", b"l"),)))
@@ -115,7 +115,7 @@ def test_a_page_gives_up_after_many_deleted_keys_and_goes_on_from_there() -> Non
     assert pages == [[], [], [b"z"]]
 
 
-def test_what_is_not_there_to_be_read_is_said() -> None:
+def test_read_of_compacted_or_future_revision_raises() -> None:
     world = World()
     world.offer(put(b"a"), put(b"b"), put(b"c"))
     world.compact(2)
@@ -124,13 +124,13 @@ def test_what_is_not_there_to_be_read_is_said() -> None:
         world.space.get(b"a", Revision(1))
     with pytest.raises(RevisionInFuture, match="revision 4 is in the future: the journal is at 3"):
         world.space.scan(b"", b"", 4, *ALL)
-    world.compact(9)  # no farther than the present
+    world.compact(9)  # capped at the current revision
     assert world.space.compacted == 3
     with pytest.raises(RevisionCompacted):
         world.space.slots.of_revision(Revision(0))
 
 
-def test_compaction_removes_what_cannot_be_read() -> None:
+def test_compaction_deletes_unreadable_versions() -> None:
     world = World()
     for number in range(20):
         world.offer(put(b"hot", b"%d" % number), put(b"gone%d" % number))
@@ -184,9 +184,9 @@ def payload_bytes(versions: Versions) -> int:
     return sum(len(record[4]) for part in (versions.young, versions._old) for record in part.values())
 
 
-def test_the_cache_holds_as_much_as_it_may_however_often_keys_are_put() -> None:
-    """What a key is put again for takes the place of what was there, also twice in one slot; no record goes
-    before there are too many."""
+def test_cache_accounting_stays_exact_under_repeated_overwrites() -> None:
+    """An overwrite replaces the cached record, even twice in one slot, and nothing is evicted while the
+    cache is within its limits."""
     world = World(cache_records_max=10, cache_bytes_max=10_000)
     versions = world.space.versions
     for turn in range(300):
@@ -222,7 +222,7 @@ def test_compaction_frees_the_memory_of_deleted_keys(cache_records_max: int) -> 
         assert space._recent.floor == 0, "it decides verdicts, so it is the same in every release"
 
 
-def test_a_cache_that_is_full_of_what_is_not_stored_keeps_it() -> None:
+def test_cache_keeps_unflushed_records_beyond_its_limit() -> None:
     world = World(cache_records_max=2)
     for number in range(20):
         world.offer(put(b"k%d" % number, b"%d" % number))
@@ -246,8 +246,8 @@ print(world.space.chain.hex(), world.space.revision)
 
 
 @pytest.mark.slow
-def test_every_process_comes_to_the_same_chain() -> None:
-    """Sets and dicts of bytes iterate in another order under another hash seed: it must not show."""
+def test_chain_is_independent_of_hash_seed() -> None:
+    """The iteration order of sets of bytes depends on the hash seed, and must not affect the fold."""
     chains = set()
     for seed in ("0", "1", "2"):
         found = subprocess.run(
@@ -268,7 +268,9 @@ keys = st.sampled_from([b"a", b"b", b"bb", b"c", b"d"])
 
 @examples(50, 200)
 @given(st.lists(st.tuples(st.lists(keys, min_size=1, max_size=3), st.booleans()), max_size=60), st.data())
-def test_recent_keys_against_a_plain_list(slots: list[tuple[list[bytes], bool]], data: st.DataObject) -> None:
+def test_recent_keys_agree_with_a_naive_model(
+    slots: list[tuple[list[bytes], bool]], data: st.DataObject
+) -> None:
     recent, modified = RecentKeys(), dict.fromkeys([b"a", b"b", b"bb", b"c", b"d"], 0)
     for number, (changed, ask) in enumerate(slots, 1):
         modified.update(dict.fromkeys(changed, number))
@@ -285,12 +287,12 @@ def test_recent_keys_against_a_plain_list(slots: list[tuple[list[bytes], bool]],
             assert found == (expected[0] if expected else None)
 
 
-def test_recent_keys_stay_within_their_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_recent_keys_stay_within_byte_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("journal.space.recent.FOLD_RECENT_BYTES_MAX", 1000)
     recent = RecentKeys()
     dropped: list[Slot] = []
     for number in range(1, 101):
-        dropped += recent.add(Slot(number), number, [b"k%d" % number], 36)  # 100 with what a slot costs
+        dropped += recent.add(Slot(number), number, [b"k%d" % number], 36)  # 100 with SLOT_BYTES
     assert dropped == list(range(1, 91))
     assert recent.floor == 90
     assert recent.add(Slot(101), 101, [b"k"], 5000) == list(range(91, 102)), (

@@ -1,4 +1,4 @@
-"""A node may die after any write: what it finds then folds on to the same chain."""
+"""Crash recovery: after a crash at any write, a node reloads and reaches the same chain hash."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ MAP = b"\x82\xa3cpu\x04\xa5ports\x90"  # {"cpu": 4, "ports": []}
 
 
 def history(seed: int, slots: int) -> list[bytes]:
-    """A mixed history: clients with sessions, conditions that fail, leases, compactions, no-ops."""
+    """Return random entries: client sessions, failing conditions, leases, compactions and no-ops."""
     rng = random.Random(seed)
     entries = [entry(batch(Offer(tuple(Put(b"m%d" % index, MAP) for index in range(4)))))]
     sequences = {b"x": 0, b"y": 0, b"": 0}
@@ -44,7 +44,7 @@ def history(seed: int, slots: int) -> list[bytes]:
                 first = sequences[client]
                 acked = max(0, first - rng.randrange(5)) if client else 0
                 if client and rng.random() < 0.2:
-                    first = acked  # sends again what it sent before, with other content
+                    first = acked  # reuses earlier sequence numbers, with different content
                 batches.append(batch(*offers, client=client, first=first, acked=acked, base=revision))
                 sequences[client] = max(sequences[client], first + len(offers))
                 revision += len(offers) // 2
@@ -76,7 +76,7 @@ def some_offer(rng: random.Random, revision: int) -> Offer:
 @pytest.mark.slow
 @pytest.mark.parametrize(("seed", "stride"), [(0, 10), *(long(seed, 1) for seed in range(4))])
 def test_restart_at_every_point(seed: int, stride: int) -> None:
-    """Fold some, write a prefix of the batches, die, load, fold again: the chain is the same."""
+    """Fold some entries, flush a prefix of them, crash, reload and continue: the chain is the same."""
     entries = history(seed, 30)
     reference = World()
     for value in entries:
@@ -97,7 +97,7 @@ def test_restart_at_every_point(seed: int, stride: int) -> None:
 
 
 @pytest.mark.parametrize("slots", [25, long(60)])
-def test_flush_may_come_at_any_time(slots: int) -> None:
+def test_flush_timing_does_not_affect_results(slots: int) -> None:
     entries = history(7, slots)
     quiet, rough = World(), World(cache_records_max=1)
     rng = random.Random(3)
@@ -110,19 +110,19 @@ def test_flush_may_come_at_any_time(slots: int) -> None:
 
 
 def everything(space: Space) -> list[object]:
-    """All that a reader can learn."""
-    found: list[object] = [space.revision, space.applied, space.chain, space.compacted]
-    found.extend(space.scan(b"", b"", at, 1000, 1 << 20) for at in range(space.compacted, space.revision + 1))
-    found.extend(space.outcome(client, sequence) for client in (b"x", b"y") for sequence in range(200))
-    found.append([(lease, terms.ttl_ms, sorted(terms.keys)) for lease, terms in sorted(space.leases.items())])
-    found.append([space.slots.of_revision(Revision(revision)) for revision in range(1, space.revision + 1)])
-    found.append([space.slots.chain_at(Slot(slot)) for slot in range(space.applied + 2)])
-    return found
+    """Return all state that is observable through reads."""
+    state: list[object] = [space.revision, space.applied, space.chain, space.compacted]
+    state.extend(space.scan(b"", b"", at, 1000, 1 << 20) for at in range(space.compacted, space.revision + 1))
+    state.extend(space.outcome(client, sequence) for client in (b"x", b"y") for sequence in range(200))
+    state.append([(lease, terms.ttl_ms, sorted(terms.keys)) for lease, terms in sorted(space.leases.items())])
+    state.append([space.slots.of_revision(Revision(revision)) for revision in range(1, space.revision + 1)])
+    state.append([space.slots.chain_at(Slot(slot)) for slot in range(space.applied + 2)])
+    return state
 
 
 @pytest.mark.parametrize("slots", [30, long(80)])
-async def test_leveldb_and_memory_come_to_the_same(slots: int, tmp_path: Path) -> None:
-    """The same history over LevelDB, reopened again and again, and over memory."""
+async def test_leveldb_and_memory_storage_give_the_same_state(slots: int, tmp_path: Path) -> None:
+    """Fold the same history over memory and over a LevelDB that is repeatedly reopened."""
     reference = World()
     path = tmp_path / "db"
     storage = LevelDBStorage(path)
@@ -144,7 +144,7 @@ async def test_leveldb_and_memory_come_to_the_same(slots: int, tmp_path: Path) -
     storage.close()
 
 
-def test_a_fold_that_failed_is_not_gone_on_from() -> None:
+def test_space_refuses_to_fold_after_a_failed_fold() -> None:
     world = World()
     world.offer(Offer((Put(b"a", b"1"),)))
     world.flush()
@@ -165,7 +165,7 @@ def test_slots_are_folded_in_order() -> None:
         space.fold(Slot(1), NOOP)
 
 
-def test_a_membership_is_kept_at_the_slot_that_chose_it() -> None:
+def test_membership_entry_is_stored_and_takes_effect_after_the_window() -> None:
     first = Membership(voters=(Member(NodeId(1), "h:1"),), learners=())
     second = Membership(voters=first.voters, learners=(Member(NodeId(2), "h:2"),))
     world = World()
@@ -177,7 +177,7 @@ def test_a_membership_is_kept_at_the_slot_that_chose_it() -> None:
 
 
 @pytest.mark.parametrize("family", list(b"zslbmw"), ids=lambda family: chr(family))
-def test_a_damaged_record_stops_the_load_at_every_byte(family: int) -> None:
+def test_load_detects_corruption_in_any_byte_of_a_record(family: int) -> None:
     world = World()
     world.offer(
         Offer((LeaseGrant(1, 1000), Put(b"a", b"1", 1))),
@@ -202,7 +202,7 @@ def test_a_damaged_record_stops_the_load_at_every_byte(family: int) -> None:
     assert Space.load(world.storage).chain == world.space.chain
 
 
-def test_a_damaged_key_or_version_or_outcome_is_not_believed() -> None:
+def test_reads_detect_corrupt_key_version_and_outcome_records() -> None:
     world = World()
     world.offer(Offer((Put(b"a", b"1"),)))
     world.offer(Offer((Put(b"a", b"2"),)))

@@ -1,4 +1,4 @@
-"""How far a reader of a few keys may skip ahead."""
+"""``Space.unchanged_until``: how far a tail on a few keys may skip ahead."""
 
 from __future__ import annotations
 

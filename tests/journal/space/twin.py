@@ -1,7 +1,7 @@
-"""The naive twin: the space written for being right at a glance, not for being fast.
+"""The reference model of the key space, written to be obviously correct rather than fast.
 
-It keeps a full copy of all keys for every revision, and looks at everything each time. It shares
-no code with ``journal.space`` but the verdict types. Where the two disagree, one has a bug.
+It keeps a full copy of all keys for every revision, and scans everything each time. It shares
+no code with ``journal.space`` except the verdict types. If the two disagree, one has a bug.
 """
 
 from __future__ import annotations
@@ -49,16 +49,16 @@ class TwinCommit:
     label: str
     changes: dict[bytes, tuple[bytes | None, int]]
     deleted: list[list[bytes]]
-    """By each mutation that deletes keys which it does not name."""
+    """The keys deleted by each range deletion and lease revocation."""
 
 
 class Twin:
     def __init__(self, *, sessions_max: int = 10_000, idle_max: int = 1_000_000) -> None:
         self.history: list[dict[bytes, Row]] = [{}]  # by revision
-        self.modified: dict[bytes, int] = {}  # deletions count
+        self.modified: dict[bytes, int] = {}  # last modification revision, including deletions
         self.compacted = 0
         self.leases: dict[int, int] = {}  # id -> ttl
-        self.granted: dict[int, int] = {}  # id -> revision, of all that ever were
+        self.granted: dict[int, int] = {}  # id -> grant revision, including revoked leases
         self.sessions: dict[bytes, TwinSession] = {}  # longest idle first
         self.forgotten_floor = 0
         self.sessions_max = sessions_max
@@ -96,7 +96,7 @@ class Twin:
             if len(self.sessions) > self.sessions_max:
                 self._forget(next(iter(self.sessions)))
         session = self.sessions[client]
-        if base < session.opened:  # some are of before this client was forgotten
+        if base < session.opened:  # some offers may belong to an evicted session of this client
             known = [offer[0] if offer[0] >= session.floor else -1 for offer in offers]
             return [session.verdicts.get(sequence, EXPIRED) for sequence in known]
         session.floor = max(session.floor, acked)
@@ -162,7 +162,7 @@ class Twin:
             self.granted[lease] = self.revision
         self.leases = attempt.leases
         for key in attempt.touched:
-            if key in self.history[-2] or key in self.keys:  # not one that came and went within the offer
+            if key in self.history[-2] or key in self.keys:  # not if created and deleted within the offer
                 self.modified[key] = self.revision
         made = attempt.changes, attempt.deleted
         self.commits.append(TwinCommit(self.revision, client, sequence, label, *made))
@@ -251,24 +251,24 @@ class Attempt:
 
     def set_add(self, key: bytes, name: str, members: Any) -> None:
         fields = self.load(key)
-        found = fields.setdefault(name, [])
-        if not isinstance(found, list):
+        items = fields.setdefault(name, [])
+        if not isinstance(items, list):
             raise Refusal(Reason.TYPE, field=name)
         for member in members:
-            if any(type(old) is type(member) and old == member for old in found):
+            if any(type(old) is type(member) and old == member for old in items):
                 raise Refusal(Reason.SET, field=name, actual=member)
-            found.append(member)
+            items.append(member)
         self.save(key, fields)
 
     def set_remove(self, key: bytes, name: str, members: Any) -> None:
         fields = self.load(key)
-        found = fields.setdefault(name, [])
-        if not isinstance(found, list):
+        items = fields.setdefault(name, [])
+        if not isinstance(items, list):
             raise Refusal(Reason.TYPE, field=name)
         for member in members:
-            if not any(type(old) is type(member) and old == member for old in found):
+            if not any(type(old) is type(member) and old == member for old in items):
                 raise Refusal(Reason.SET, field=name, actual=member)
-            found[:] = [old for old in found if not (type(old) is type(member) and old == member)]
+            items[:] = [old for old in items if not (type(old) is type(member) and old == member)]
         self.save(key, fields)
 
     def grant(self, lease: int, ttl_ms: int) -> None:

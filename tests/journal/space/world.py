@@ -1,4 +1,4 @@
-"""A space over a storage, driven as a node drives it: folds, late writes, crashes, compaction."""
+"""A test harness that drives a key space as a node does: folds, delayed writes, crashes, compaction."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ LIMITS = Limits()
 
 
 def batch(*offers: Offer, client: bytes = b"", first: int = 0, acked: int = 0, base: int = 0) -> bytes:
-    """Return a packed batch, checked like at the edge, of consecutive sequences."""
+    """Return a validated packed batch with consecutive sequence numbers."""
     packed = [pack_offer(first + index, offer) for index, offer in enumerate(offers)]
     return unpack_batch(pack_batch(client, acked, base, packed), LIMITS).data
 
@@ -39,7 +39,7 @@ class World:
     log_reach_bytes: int = 0
     late_bytes: int = 0
     in_steps: bool = False
-    """Fold every slot in steps, between which others read and the disk takes what waits for it."""
+    """Fold every slot in steps, with reads and flushes between the steps."""
     storage: MemoryStorage = field(default_factory=MemoryStorage)
     entries: list[bytes] = field(default_factory=list)
     pending: list[tuple[Slot, list[Write]]] = field(default_factory=list)
@@ -73,7 +73,7 @@ class World:
         return folded
 
     def _fold_in_steps(self, slot: Slot, value: bytes) -> Folded:
-        """Between two steps all is as it was before the slot, wherever it is kept."""
+        """Fold in steps, checking after each that reads still see the state before the slot."""
         steps = self.space.fold_in_steps(slot, value)
         before = self._seen()
         while True:
@@ -87,11 +87,15 @@ class World:
             assert not self._told_early(), f"slot {slot} is told before it is folded"
 
     def _told_early(self) -> list[Verdict | None]:
-        """Offers that are told as accepted at a revision that is still to come."""
+        """Return the verdicts that report acceptance at a revision that is not visible yet."""
         space = self.space
-        known = space._sessions._sessions.items()
-        told = [space.outcome(client, each) for client, session in known for each in range(session.last + 1)]
-        return [verdict for verdict in told if isinstance(verdict, int) and verdict > space.revision]
+        sessions = space._sessions._sessions.items()
+        verdicts = [
+            space.outcome(client, sequence)
+            for client, session in sessions
+            for sequence in range(session.last + 1)
+        ]
+        return [verdict for verdict in verdicts if isinstance(verdict, int) and verdict > space.revision]
 
     def _seen(self) -> Any:
         space = self.space
@@ -138,14 +142,14 @@ class World:
         raise AssertionError("compaction does not come to an end")
 
     def trim_step(self, slots_max: int) -> None:
-        """Let go of the log like a node: of what is on the disk."""
+        """Trim the log as a node does: only slots that are flushed."""
         flushed = self.pending[0][0] if self.pending else Slot(self.space.applied + 1)
         writes = self.space.slots.trim_step(flushed, slots_max)
         if writes:
             self.pending.append((self.space.applied, writes))
 
     def crash(self) -> None:
-        """Lose what is not written, load, fold again what the log still has; chains must match."""
+        """Drop the unflushed writes, reload, and fold the lost entries again; the chain hashes must match."""
         self.pending = []
         self.storage = self.storage.crashed()
         self.space = self._load()
