@@ -2,19 +2,19 @@
 
 See ``docs/concepts/simulation.md``. ``python -m tests.sim --help`` runs it; the modules:
 
-* ``determinism``  what makes trio replay; the only place that knows its private names
-* ``options``      what is drawn for a run: cluster, limits, faults and their rates
-* ``world``        the agenda (one heap of what happens when), the log, violations
-* ``clock``, ``network``, ``disk``, ``edge``   the four things a node or client touches, made faulty
-* ``host``         a node's life: start, crash, power loss, pause
-* ``faults``       what goes wrong while the storm lasts
-* ``liveness``     what stays wrong after it, on a minority
-* ``thin_links``, ``imports``   links with a rate, and the bulk data that fills them
-* ``finality``     the checker of deposed leaders' values and of refused changes
-* ``workload``     what the clients do
-* ``watch``        the checkers that look at every fold, message, write and answer
-* ``recorder``     the clients' history in memory, for ``synod.history``
-* ``run``          one run: storm, fair weather, verdict
-* ``report``       what a person sees of a failed run
+* ``determinism``  makes trio reproducible; the only module that uses trio's private names
+* ``options``      a run's random configuration: cluster, limits, faults and their rates
+* ``world``        the event queue, the log, and violations
+* ``clock``, ``network``, ``disk``, ``edge``   faulty clocks, peer links, disks and client connections
+* ``host``         a node's lifecycle: start, crash, power loss, pause
+* ``faults``       the faults injected during the fault phase (the *storm*)
+* ``liveness``     faults that persist on a minority after the storm
+* ``thin_links``, ``imports``   bandwidth-limited links, and bulk imports that saturate them
+* ``finality``     checks that deposed leaders' values and refused changes never take effect later
+* ``workload``     the clients' operations
+* ``watch``        invariant checkers for every fold, message, write and response
+* ``recorder``     the clients' operation history in memory, for ``synod.history``
+* ``run``          one run: inject faults, heal, check the result
+* ``report``       formatting of a failed run
 * ``mutants``      planted bugs, and the seeds that catch them
 """

@@ -73,7 +73,7 @@ def _run(job: tuple[int, list[str]]) -> Result:
 def results(
     first: int, runs: int | None, minutes: float | None, jobs: int, settings: list[str]
 ) -> Iterator[Result]:
-    """Run seeds from ``first`` on, ``jobs`` at a time, and yield the results in their order."""
+    """Run seeds from ``first`` on, ``jobs`` at a time, and yield the results in seed order."""
     deadline = None if minutes is None else time.monotonic() + 60 * minutes
 
     def work() -> Iterator[tuple[int, list[str]]]:

@@ -1,4 +1,4 @@
-"""A node's clock: it may run fast or slow, and jump forward (a machine that was suspended)."""
+"""A node's simulated clock. It may run fast or slow, and jump forward as after a suspend."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class SimClock:
         self._jumped = 0.0
         self._wall_offset_ms = wall_offset_ms
         self._resumed: trio.Event | None = None
-        """While the node is paused: it wakes from no sleep."""
+        """Present while the node is paused; no sleep returns until it fires."""
 
     def now(self) -> float:
         return trio.current_time() * self.rate + self._jumped
@@ -28,7 +28,7 @@ class SimClock:
         return max(0, int(trio.current_time() * 1000) + self._wall_offset_ms)
 
     async def sleep_until(self, deadline: float) -> None:
-        while (left := deadline - self.now()) > 1e-9:  # it may jump meanwhile: then a tick comes late
+        while (left := deadline - self.now()) > 1e-9:  # a jump during the sleep makes the tick late
             await self._world.sleep(left / self.rate)
         while self._resumed is not None:
             await self._resumed.wait()

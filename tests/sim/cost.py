@@ -1,10 +1,10 @@
-"""``make bench-check``: how much Python an offer runs, counted and not timed.
+"""``make bench-check``: a performance regression check that counts bytecode instructions per offer.
 
-Three whole nodes run in one thread on virtual time, in memory, from one seed, and every bytecode
-instruction that the journal's own code runs is counted: the same on every machine and at any load, for
-one version of Python. ``costs.json`` keeps what it was; it fails where an offer has become dearer by more
-than ``SLACK``. What C code takes (LevelDB, msgpack, gRPC) is not in it, nor is waiting: see ``make bench``.
-Nor is ``journal/space/plain.py`` once it is compiled, so costs are kept for both.
+Three complete nodes run in one thread on virtual time, in memory, from one seed, and every bytecode
+instruction of the journal's own code is counted. For a given Python version the count is independent of the
+machine and its load. ``costs.json`` holds the baseline; the check fails if an offer's cost grows by more
+than ``SLACK``. C code (LevelDB, msgpack, gRPC) and waiting are not measured: see ``make bench``. Neither is
+``journal/space/plain.py`` once it is compiled, so there are baselines for both forms.
 """
 
 from __future__ import annotations
@@ -32,10 +32,10 @@ from tests.sim import determinism
 ROOT = Path(__file__).parents[2]
 COSTS = Path(__file__).with_name("costs.json")
 SLACK = 0.05
-"""How much dearer an offer may have become."""
+"""The allowed relative increase in cost."""
 
 CASES = {"lone": (1, 150), "hundred": (100, 10)}
-"""Offers a batch, and batches one after the other."""
+"""By case: (offers per batch, number of sequential batches)."""
 
 
 @contextmanager
@@ -77,19 +77,19 @@ async def _offer(cluster: Cluster, together: int, batches: int) -> None:
 
 
 def measure(together: int, batches: int) -> dict[str, float]:
-    """Return the instructions an offer costs all three nodes, by module."""
+    """Return the instructions per offer, summed over all three nodes, by module."""
     counts: Counter[str] = Counter()
 
     async def main() -> None:
         async with running(3) as cluster:
-            await _offer(cluster, together, 3)  # what is done once is not counted
+            await _offer(cluster, together, 3)  # warm-up, to exclude one-time costs
             with counted(counts):
                 await _offer(cluster, together, batches)
 
     determinism.run(1, main)
     offers = together * batches
-    found = {str(Path(name).relative_to(ROOT)): round(count / offers, 1) for name, count in counts.items()}
-    return dict(sorted(found.items(), key=lambda item: -item[1]))
+    costs = {str(Path(name).relative_to(ROOT)): round(count / offers, 1) for name, count in counts.items()}
+    return dict(sorted(costs.items(), key=lambda item: -item[1]))
 
 
 def show(console: Console, case: str, now: dict[str, float], before: dict[str, float]) -> None:
@@ -115,27 +115,29 @@ def main(arguments: Sequence[str] | None = None) -> int:
     console = Console(stderr=options.json)
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.ERROR))
     version = f"{sys.version_info.major}.{sys.version_info.minor}{', compiled' if plain.IS_COMPILED else ''}"
-    kept: dict[str, dict[str, dict[str, float]]] = json.loads(COSTS.read_text()) if COSTS.exists() else {}
+    baselines: dict[str, dict[str, dict[str, float]]] = (
+        json.loads(COSTS.read_text()) if COSTS.exists() else {}
+    )
     now = {case: measure(*size) for case, size in CASES.items()}
     if options.json:
-        print(json.dumps({"python": version, "now": now, "kept": kept.get(version)}))
+        print(json.dumps({"python": version, "now": now, "kept": baselines.get(version)}))
     if options.keep:
-        COSTS.write_text(json.dumps({**kept, version: now}, indent=1, sort_keys=True) + "\n")
+        COSTS.write_text(json.dumps({**baselines, version: now}, indent=1, sort_keys=True) + "\n")
         console.print(f"kept for Python {version}")
         return 0
-    if version not in kept:
+    if version not in baselines:
         console.print(f"bench-check: nothing is kept for Python {version}: ARGS=--keep keeps what is counted")
         return 2
-    dearer = []
-    for case, found in now.items():
-        before = kept[version].get(case, {})
+    regressed = []
+    for case, costs in now.items():
+        before = baselines[version].get(case, {})
         if not options.json:
-            show(console, case, found, before)
-        if sum(found.values()) > sum(before.values()) * (1 + SLACK):
-            dearer.append(case)
-    if dearer:
-        console.print(f"dearer by over {SLACK:.0%}: {', '.join(dearer)}. If that is worth it: ARGS=--keep")
-    return 1 if dearer else 0
+            show(console, case, costs, before)
+        if sum(costs.values()) > sum(before.values()) * (1 + SLACK):
+            regressed.append(case)
+    if regressed:
+        console.print(f"dearer by over {SLACK:.0%}: {', '.join(regressed)}. If that is worth it: ARGS=--keep")
+    return 1 if regressed else 0
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
-"""Damage at rest: what a disk does to records that were written well, and the loss of a whole disk.
+"""Storage faults at rest: corruption of correctly written records, and the loss of a whole disk.
 
-Never on more than ``spoiled_max`` nodes of a run, and always the same ones: a minority. What a spoiled disk
-held is remembered (``Host.ghosts``), for the checker that counts on how many disks something was.
+They hit at most ``spoiled_max`` nodes per run, always the same minority. A disk's content before the fault
+is saved (``Host.ghosts``) for the checker that counts how many disks held a value.
 """
 
 from __future__ import annotations
@@ -47,8 +47,8 @@ PARTNERS = {
     MEMBERSHIP: MEMBERSHIP_AGAIN,
     MEMBERSHIP_AGAIN: MEMBERSHIP,
 }
-"""One record of each pair may be lost without a trace; that both are is more than the format promises to
-notice (``journal.storage.log``)."""
+"""Redundant record pairs. The format detects the loss of one record of a pair, but does not promise to
+detect the loss of both (``journal.storage.log``)."""
 
 FAMILIES = (
     *((ACCEPTED, IDENTIFIER) * 4),
@@ -62,21 +62,21 @@ def may_be_spoiled(world: World, host: Host) -> bool:
     if host.is_spoiled:
         return True
     options = world.options
-    # A minority, also where a setting made the drawn cluster smaller; with members that come and go one of
-    # the fewest there may be.
+    # Stay a minority even if a setting shrank the cluster. With membership changes, one node is a minority
+    # of the smallest possible configuration.
     most = min(options.spoiled_max, 1 if options.members_s else (options.nodes - 1) // 2)
     return sum(other.is_spoiled for other in world.hosts.values()) < most
 
 
 def victim(world: World, rng: random.Random) -> Host | None:
-    """One of the few that may be harmed, if one is left."""
+    """Return a host whose disk may be damaged, or None if there is none left."""
     hosts = [host for host in world.hosts.values() if may_be_spoiled(world, host) and not host.is_lost]
     spoiled = [host for host in hosts if host.is_spoiled]
     return rng.choice(spoiled or hosts) if hosts else None
 
 
 async def damage(world: World, rng: random.Random) -> None:
-    """Damage a few records; mostly the node restarts then, as what it has in memory is whole."""
+    """Corrupt a few records. Usually also restart the node, since its in-memory state would mask that."""
     host = victim(world, rng)
     if host is None or host.is_paused:
         return
@@ -105,7 +105,7 @@ def _spoil(host: Host, memory: object, rng: random.Random) -> None:
     keys = list(memory._durable.irange(family, family_end(family), inclusive=(True, False)))
     if not keys:
         return
-    keys = keys[-24:]  # those that may still matter
+    keys = keys[-24:]  # the newest, which are most likely to be read
     key = rng.choice(keys)
     host.remember_disk()
     fate = rng.random()
@@ -136,14 +136,14 @@ def _spoil(host: Host, memory: object, rng: random.Random) -> None:
 
 
 async def wipe(world: World, rng: random.Random) -> None:
-    """The disk is gone as a whole. The node stays away, to be replaced, or is started on an empty one
-    under its old number, by mistake: then its peers, who have met it, must not take it for itself."""
+    """Lose a whole disk. The node either stays down until it is replaced, or is mistakenly restarted on an
+    empty disk under its old id; its peers must then recognize the new incarnation and refuse it."""
     host = victim(world, rng)
     if host is None or host.is_paused:
         return
     returns = world.options.wiped_returns
     if returns and not all(other.has_met(host) for other in world.hosts.values() if other is not host):
-        return  # who never met it could not tell: ``journal.node.identities`` says so
+        return  # a peer that never met it cannot detect this; see ``journal.node.identities``
     host.is_spoiled = True
     host.kill(power=True)
     host.wipe()
@@ -152,8 +152,8 @@ async def wipe(world: World, rng: random.Random) -> None:
 
 
 async def put_back(world: World, rng: random.Random) -> None:
-    """A disk is copied, and some time later put back from the copy. The node comes up on it, and must be told
-    by the first peer that hears it: so only where each has it on its disk that the node had come farther."""
+    """Copy a disk, and later roll it back to that copy. The first peer that the node contacts must detect the
+    rollback, so this happens only if every peer has durably recorded that the node had progressed further."""
     host = victim(world, rng)
     if host is None or host.is_disowned:
         return

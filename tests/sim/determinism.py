@@ -1,9 +1,9 @@
-"""What makes a trio program replay. The only module that knows trio's private names.
+"""Deterministic scheduling for trio programs. The only module that uses trio's private names.
 
-Trio shuffles the tasks that are ready, on purpose, with a generator of its own; it sorts them
-first (by age) only if it is told that a test wants determinism. It cancels what is in a scope in the order
-of a set, so of where objects lie in memory: here the set has an order. Everything else that could
-differ between two runs is the program's business: it must draw from seeded generators, and not
+Trio deliberately shuffles the runnable tasks with its own random generator, and sorts them first (by age)
+only if deterministic scheduling is enabled. It cancels a scope's contents in set order, which depends on
+memory addresses; here that set is replaced with an ordered one. Any other nondeterminism is the
+program's responsibility: it must use seeded generators, and must not
 iterate over sets of strings or of objects.
 """
 
@@ -27,12 +27,12 @@ import trio.testing
 T = TypeVar("T")
 
 CPU_S_MAX = 60
-"""A run takes a second."""
+"""CPU time limit of a run. A normal run takes about a second."""
 _ALARM_NUMBERS = itertools.count()
 
 
 def _clock() -> trio.testing.MockClock:
-    """A clock that jumps, and does not run between: so it need not ask the machine's clock, and
+    """Return a clock that advances only by jumps. It never reads the system clock, and
     lands exactly on the next deadline."""
     clock = trio.testing.MockClock(autojump_threshold=0)
 
@@ -65,7 +65,7 @@ def jumping_clock() -> trio.testing.MockClock:
 
 
 def hurry() -> None:
-    """Make the run's clock jump on until a task is due. The run must not wait for real I/O or threads."""
+    """Make the clock keep jumping until a task is runnable. The run must not wait for real I/O or threads."""
     runner: Any = trio_run.GLOBAL_RUN_CONTEXT.runner
     clock, deadlines = runner.clock, runner.deadlines
 
@@ -78,7 +78,7 @@ def hurry() -> None:
 
 
 class Alarm:
-    """Has trio's scheduler call a function at a deadline, outside any task.
+    """A timer that makes trio's scheduler call a function at a deadline, outside any task.
 
     A task that sleeps costs much more, in cancel scopes and exceptions. To the scheduler, this is a
     cancel scope.
@@ -89,13 +89,13 @@ class Alarm:
         self._registered_deadline = math.inf
 
     def set(self, deadline: float, ring: Callable[[], object]) -> None:
-        """Replace what was set before."""
+        """Set the timer, replacing any earlier setting."""
         self._ring = ring
         if deadline != self._registered_deadline:
             self.clear()
             self._registered_deadline = deadline
             if deadline < math.inf:
-                # Trio's ``add`` would order equal deadlines by where the alarms lie in memory.
+                # Trio's ``add`` would order equal deadlines by memory address.
                 heapq.heappush(self._deadlines._heap, (deadline, next(_ALARM_NUMBERS), self))
                 self._deadlines._active += 1
 
@@ -119,11 +119,11 @@ async def sleep(seconds: float) -> None:
 
     alarm.set(trio.current_time() + seconds, lambda: trio.lowlevel.reschedule(task))
     await trio.lowlevel.wait_task_rescheduled(abort)
-    await trio.lowlevel.checkpoint_if_cancelled()  # by a deadline of the same moment
+    await trio.lowlevel.checkpoint_if_cancelled()  # a cancel scope may expire at the same instant
 
 
 class Timeline:
-    """Lets one task move the clock from event to event, past trio's scheduler while no other task is due.
+    """Lets one task advance the clock from event to event, bypassing trio's scheduler while no other is due.
 
     That task runs only when all others are blocked. ``next_due`` returns the time of its next event.
     """
@@ -158,7 +158,7 @@ class Timeline:
 
 
 class _InOrder(dict[Any, None]):
-    """The part of ``set`` that trio's scopes use, in the order in which members came."""
+    """An insertion-ordered version of the ``set`` methods that trio's cancel scopes use."""
 
     def add(self, member: Any) -> None:
         self[member] = None
@@ -183,25 +183,25 @@ def cancelled_in_order() -> Iterator[None]:
 
 
 class RunsForEver(Exception):
-    """Virtual time stands still: somebody loops without waiting for anything."""
+    """The run exceeded its CPU limit, typically because a loop never waits and virtual time stands still."""
 
 
 @contextmanager
 def _watchdog(cpu_s_max: int) -> Iterator[None]:
-    """Raise ``RunsForEver`` wherever the program is, after so much CPU time. It is no part of the run: one
-    that ends before is not touched by it."""
+    """Raise ``RunsForEver`` in the running code after ``cpu_s_max`` of CPU time. A run that ends earlier
+    is unaffected."""
 
-    def bark(_signal: int, frame: FrameType | None) -> None:
+    def on_timeout(_signal: int, frame: FrameType | None) -> None:
         where = "".join(traceback.format_stack(frame, 6))
         raise RunsForEver(f"{cpu_s_max} s of CPU in one run, at last in\n{where}")
 
-    was = signal.signal(signal.SIGVTALRM, bark)
+    previous = signal.signal(signal.SIGVTALRM, on_timeout)
     signal.setitimer(signal.ITIMER_VIRTUAL, cpu_s_max)
     try:
         yield
     finally:
         signal.setitimer(signal.ITIMER_VIRTUAL, 0)
-        signal.signal(signal.SIGVTALRM, was)
+        signal.signal(signal.SIGVTALRM, previous)
 
 
 def seed_scheduler(seed: int | str) -> None:
@@ -209,12 +209,12 @@ def seed_scheduler(seed: int | str) -> None:
 
 
 def run(seed: int, main: Callable[[], Awaitable[T]], cpu_s_max: int = CPU_S_MAX) -> T:
-    """Run ``main`` on virtual time that jumps whenever nobody can go on. Same seed, same run."""
+    """Run ``main`` on virtual time that jumps whenever all tasks are blocked. Same seed, same run."""
     was = trio_run._ALLOW_DETERMINISTIC_SCHEDULING
     trio_run._ALLOW_DETERMINISTIC_SCHEDULING = True  # type: ignore[misc]
     seed_scheduler(seed)
-    # When cycles are collected must not depend on what ran before in this process; a run makes
-    # few of them, so none are collected while it lasts.
+    # The timing of garbage collection must not depend on what ran earlier in this process. A run creates
+    # few cycles, so the collector is disabled for its duration.
     collects = gc.isenabled()
     gc.disable()
     try:

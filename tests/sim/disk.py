@@ -1,13 +1,13 @@
-"""A node's disk: it is slow, it fails a sync, and at a power loss it drops what was not synced.
+"""A node's simulated disk, with latency, fsync failures, and loss of unsynced writes on power failure.
 
-Below is ``MemoryStorage``, which keeps what readers see and what a power failure would leave.
-What a batch does when the machine dies while it is being written is drawn: it may be whole on
-the disk though nobody was told, or not be there at all (a batch is never torn: LevelDB's log has
+It wraps ``MemoryStorage``, which tracks both the visible and the durable state.
+If the machine dies while a batch is being written, the outcome is random: the batch may be fully on
+disk without having been acknowledged, or be missing (a batch is never torn: LevelDB's log has
 a checksum per batch, and drops a torn one). A full disk fails the write that does not fit.
 
-``spoil`` damages what is there, at rest, as ``tests.journal.paxos.damage`` does under the core: bits flip,
-records get lost or turn up in each other's place. A lost block is more than a lost record: LevelDB has
-checksums of its blocks, and fails to read it.
+``tests.sim.damage`` corrupts data at rest, as ``tests.journal.paxos.damage`` does for the Paxos core: bits
+flip, and records are lost or swapped. A bad block is worse than a lost record: LevelDB checksums
+its blocks, so the read fails.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 
 class SimDisk:
-    """Implements ``journal.storage.Storage`` for one life of a node."""
+    """Implements ``journal.storage.Storage`` for one process lifetime (``Life``) of a node."""
 
     def __init__(self, memory: MemoryStorage, host: Host, rng: random.Random) -> None:
         self.memory = memory
@@ -58,11 +58,11 @@ class SimDisk:
     def iterate(
         self, start: bytes, stop: bytes | None, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
-        found = self.memory.iterate(start, stop, reverse=reverse)
-        return found if self._host.bad_block is None else self._checked(found)
+        rows = self.memory.iterate(start, stop, reverse=reverse)
+        return rows if self._host.bad_block is None else self._checked(rows)
 
-    def _checked(self, found: Iterator[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
-        for key, value in found:
+    def _checked(self, rows: Iterator[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
+        for key, value in rows:
             self._check(key)
             yield key, value
 
@@ -76,7 +76,7 @@ class SimDisk:
         return self.memory.view()
 
     async def write(self, writes: Iterable[Write], *, sync: bool) -> None:
-        if self._dead.is_set():  # or the run is over: nobody would end it
+        if self._dead.is_set():  # also set at the end of a run, when the write would never complete
             raise StorageFailed("the machine is gone")
         batch = list(writes)
         assert self._writing is None or self.has_failed, "one writer at a time"
@@ -99,11 +99,11 @@ class SimDisk:
             self.fails_next_sync, self.has_failed = False, True
             self._host.world.log(self._host.number, "the disk fails a sync")
             if self._rng.random() < 0.5:
-                # What was written before and not synced is gone with it, whatever a later sync says: the
-                # kernel takes pages that it could not write for clean (Rebello et al., 2020).
+                # Earlier unsynced writes are lost too, even if a later fsync succeeds: the kernel marks
+                # pages that it failed to write as clean (Rebello et al., 2020).
                 self.memory._unsynced.clear()
                 self._writing = None
-            # Else it may be on the disk all the same: that is drawn when the process ends.
+            # Otherwise the batch may still have reached the disk; ``die`` decides that at random.
             raise StorageFailed("sync failed: an injected fault")
         self._writing = None
         self.writes += 1
@@ -131,12 +131,12 @@ class SimDisk:
         self.memory.close()
 
     def hang(self) -> None:
-        """No write ends until ``heal``."""
+        """Block all writes until ``heal``."""
         if self._unhung.is_set():
             self._unhung = trio.Event()
 
     def heal(self) -> None:
-        """From now on it works well; what stood still ends soon."""
+        """Clear all injected faults; a blocked write completes soon."""
         self.slow_until, self.fails_next_sync = 0.0, False
         self.sync_s = self._host.world.options.sync_s
         self._unhung.set()
@@ -144,28 +144,28 @@ class SimDisk:
             self._host.world.after(0.01, self._done.set)
 
     def abandon(self) -> None:
-        """The run is over: a write that is under way ends, so that its writer can."""
+        """Release a write in progress at the end of the run, so that its task can exit."""
         self._dead.set()
         self._unhung.set()
         if self._done is not None:
             self._done.set()
 
     def die(self, *, power: bool) -> MemoryStorage:
-        """The process is gone, or with ``power`` the machine. Returns what a restart finds."""
+        """Simulate a process crash, or with ``power`` a power loss. Return the storage that survives."""
         self.abandon()
         unsynced = self.memory.unsynced_batches
         if self._writing is not None:
             batch, _sync = self._writing
-            # It was on its way: to the operating system, or farther.
+            # The batch in progress may have reached the page cache, or even the disk.
             if self._rng.random() < 0.5 and not self.memory._failed and self._took(batch):
                 if not power:
                     unsynced += 1
                 elif self._rng.random() < 0.7:
                     unsynced = self.memory.unsynced_batches
         kept = self._rng.randint(0, min(unsynced, self.memory.unsynced_batches)) if power else 10**9
-        found = self.memory.crashed(kept)
+        survived = self.memory.crashed(kept)
         self.memory.close()
-        return found
+        return survived
 
     def _took(self, batch: list[Write]) -> bool:
         try:

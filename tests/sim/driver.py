@@ -1,4 +1,4 @@
-"""A node's driver on the world's agenda: turns and alarms need no trio task, so runs are cheaper."""
+"""A node driver on the simulator's event queue. Turns and timers need no trio task, so runs are cheaper."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Between clients and nodes: what a network and dying processes do to calls.
+"""Client connections to nodes, with network faults and crashes.
 
-It implements the client's port over the production ``LocalConnection``. A request or its reply may
-be lost (then the client hears nothing, or that the connection broke), may come late, when the
-client has long turned to another node, and a submit may arrive twice.
+This implements ``journal.connection`` over the production ``LocalConnection``. A request or its response may
+be lost (the client then sees silence or a broken connection), or arrive long after the
+client has switched to another node. A submit may also arrive twice.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ LOST = "the connection to the node was lost"
 
 
 class _Submit:
-    """One submit on its way: the first answer to come is the one that the caller gets."""
+    """A submit in flight. The caller gets the first response that arrives."""
 
     def __init__(self) -> None:
         self.result: list[Verdict] | JournalError | None = None
@@ -55,7 +55,7 @@ class SimConnection:
 
     def __init__(self, world: World, place: int, host: Host, *, forwards: bool = False) -> None:
         self._world = world
-        self._place = place  # the client's, in the network
+        self._place = place  # the client's network address
         self._host = host
         self._rng = world.edge_rng
         self._local = LocalConnection(host.endpoint, self._find)
@@ -112,7 +112,7 @@ class SimConnection:
 
         def reply(result: list[Verdict] | JournalError) -> None:
             if is_repeated and isinstance(result, JournalError):
-                result = Unavailable(LOST)  # the refusal of one copy says nothing of the other
+                result = Unavailable(LOST)  # one copy was refused, but the other may have been applied
             world.watch.answered(life, data, result)
             if call is not None:
                 self._reply(life, call, result)
@@ -122,9 +122,9 @@ class SimConnection:
         except JournalError as error:
             reply(self._refusal(life, error))
             return
-        # What was refused is promised not to have any effect, and no stream repeats it by itself.
-        # What was taken in may come again, as it does from a client that heard nothing.
-        # What is forwarded may be refused yet.
+        # Only an admitted request is duplicated, as by a client that got no response. A refusal
+        # guarantees that the request has no effect, and a stream never duplicates by itself.
+        # A forwarded request is not duplicated either, because it may still be refused.
         if (
             call
             and not forward
@@ -136,7 +136,7 @@ class SimConnection:
 
     @staticmethod
     def _refusal(life: Life, error: JournalError) -> JournalError:
-        """What the node's server makes of an error (``journal.rpc.server.edge``, ``journal.rpc.errors``)."""
+        """Handle an error as the node's server does (``journal.rpc.server.edge``, ``journal.rpc.errors``)."""
         if isinstance(error, RecordDamaged):
             if not life.host.is_spoiled:
                 life.host.world.violate(
@@ -160,7 +160,7 @@ class SimConnection:
     # -- everything else ---------------------------------------------------------------------
 
     async def ask(self, call: Callable[[], Awaitable[T]]) -> T:
-        """Make ``call`` at the node, with a network before and behind it."""
+        """Run ``call`` at the node, with simulated network trips for the request and the response."""
         await self._to_node()
         life = self._host.life
         try:
@@ -170,7 +170,7 @@ class SimConnection:
                 raise
             raise self._refusal(life, error) from error
         finally:
-            # A dead node's callbacks are answered by its own cleaning up: nobody hears that.
+            # A crashed node's cleanup still invokes its callbacks, but a real client would not see that.
             if life is None or not life.is_alive:
                 raise Unavailable(LOST)
         await self._travel(self._host.number, self._place)
@@ -274,7 +274,7 @@ class SimConnection:
 
     @contextmanager
     def _recorded_renewal(self, lease: int) -> Iterator[Callable[..., None]]:
-        """Record a renewal here, where those of the client library pass too."""
+        """Record a renewal in the history. Doing it here also covers the client library's renewals."""
         world, name, number = self._world, f"c{-self._place}-renewal", self._world.recorder.number()
         granted_at = world.watch.grants.get(lease)
         world.recorder.invoke(name, number, "keep_alive", lease=lease)
@@ -326,9 +326,9 @@ class SimConnection:
 
 
 class Balanced:
-    """A connection through a load balancer, which leads to another node every few seconds.
+    """A connection through a load balancer, which switches to another node every few seconds.
 
-    It avoids dead nodes. Where full disks must stop no offer, it has a health check, as the manual asks."""
+    It avoids dead nodes. In full-disk runs it also has the health check that the manual requires."""
 
     endpoint = BALANCER
 

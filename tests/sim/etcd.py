@@ -1,7 +1,7 @@
-"""etcd's transactions with random compares, served by the real handlers of any node.
+"""A workload of etcd transactions with random compares, served by the real handlers of any node.
 
-Both branches begin by reading all keys. That read and the writes are recorded, so the history's checker
-judges them; the branch that was taken is judged here, by that read.
+Both branches begin by reading all keys. That read and the writes are recorded for the history checker.
+The choice of branch is verified here, against that read.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ async def run_etcd_clients(world: World, place: int) -> None:
     api_of = cache(partial(EtcdOnTrio, nursery=world.nursery))
     rng = world.rng("etcd")
     clients = [_Client(world, place - number, api_of) for number in range(CLIENTS)]
-    # So few clients seldom conflict several times in a row.
+    # This few clients rarely conflict several times in a row, so lower the number of plain tries.
     with patch.object(offers, "_RANDOM", rng), patch.object(kv_service, "PLAIN_TRIES", rng.choice((0, 1, 2))):
         async with trio.open_nursery() as nursery:
             while True:

@@ -1,7 +1,7 @@
-"""What goes wrong while the storm lasts. One task for each kind of fault that a run has drawn.
+"""Fault injection during the fault phase (the *storm*). Each kind of fault enabled for a run has one task.
 
-A new kind is an async function of the world that goes on for ever, an option that says how often,
-and a line in ``KINDS``. What it breaks must be mended by ``run.heal`` or by itself.
+To add a kind, write an async function that injects it once, add an option for its frequency,
+and list it in ``KINDS``. The fault must end by itself or be repaired by ``run.heal``.
 """
 
 from __future__ import annotations
@@ -37,13 +37,13 @@ Fault = Callable[["World", random.Random], Awaitable[None]]
 
 
 def leader_of(world: World) -> Host | None:
-    """The node that leads at the highest ballot, as nobody in the cluster can know."""
+    """Return the leader with the highest ballot, using the simulator's global view."""
     leaders = [
         (host.node.parts.core.ballot, host)
         for host in world.hosts.values()
         if host.node is not None and host.node.parts.core.role is Role.LEADER
     ]
-    return max(leaders, key=lambda found: found[0])[1] if leaders else None
+    return max(leaders, key=lambda pair: pair[0])[1] if leaders else None
 
 
 def _victim(world: World, rng: random.Random) -> Host:
@@ -85,7 +85,7 @@ async def partition(world: World, rng: random.Random) -> None:
 
 
 async def clog(world: World, rng: random.Random) -> None:
-    """A link stands still; what was sent comes later, all at once."""
+    """Stall a link; the messages sent meanwhile arrive later in a burst."""
     nodes = list(world.hosts)
     one, other = rng.sample(nodes, 2)
     lasts = rng.uniform(0.1, 2.5) * world.options.election_timeout_s
@@ -106,7 +106,7 @@ PICKED: tuple[tuple[type, ...], ...] = (
 
 
 async def picky(world: World, rng: random.Random) -> None:
-    """Links lose messages of one kind: what a protocol fears is not loss, but loss at the wrong moment."""
+    """Drop only certain message types on some links. This finds more protocol bugs than uniform loss."""
     nodes = list(world.hosts)
     kinds = rng.choice(PICKED)
     leader = leader_of(world)
@@ -130,7 +130,7 @@ async def crash(world: World, rng: random.Random) -> None:
 
 
 async def power(world: World, rng: random.Random) -> None:
-    """Power goes: for one machine, for some, for all."""
+    """Cut the power of one machine, several, or all."""
     hosts = list(world.hosts.values())
     count = rng.choice((1, len(hosts) // 2, len(hosts) // 2 + 1, len(hosts)))
     for host in rng.sample(hosts, count):
@@ -166,7 +166,7 @@ async def hung_disk(world: World, rng: random.Random) -> None:
 
 
 async def client_cut(world: World, rng: random.Random) -> None:
-    """A client loses its network, so that its lease is about to expire when it returns."""
+    """Disconnect a client, so that its lease is about to expire when it reconnects."""
     client, lasts = -rng.randint(1, max(1, world.options.clients)), rng.uniform(0.4, 2.0)
     world.log(0, f"client c{-client} is cut off for {lasts:.2f} s")
     world.after(lasts, world.network.cut([(client, node) for node in world.hosts]))
@@ -180,7 +180,7 @@ async def pause_node(world: World, rng: random.Random) -> None:
 
 
 async def clock_jump(world: World, rng: random.Random) -> None:
-    """The wall clock jumps anywhere; the monotonic one only forward, as after a suspension."""
+    """Jump the wall clock in either direction, and the monotonic clock forward, as after a suspend."""
     host = rng.choice(list(world.hosts.values()))
     forward = rng.choice((0.0, 0.0, rng.uniform(0.6, 4.0)))
     wall = rng.randint(-5_000_000, 5_000_000)
@@ -189,7 +189,7 @@ async def clock_jump(world: World, rng: random.Random) -> None:
 
 
 async def stall(world: World, rng: random.Random) -> None:
-    """The leader is paused, or its clock jumps as after a suspension. Then it is left alone for a while."""
+    """Pause the leader, or jump its clock as after a suspend. Then leave it alone for a while."""
     leader = leader_of(world)
     if leader is None or leader.is_paused:
         return
@@ -215,8 +215,8 @@ async def transfer(world: World, rng: random.Random, to: int | None = None) -> N
 
 
 async def coup(world: World, rng: random.Random) -> None:
-    """The leader hands over, and hears nothing from then on: it leads on in its own eyes, until its
-    check of the quorum fails. Those who ask it now must not be told the past."""
+    """Transfer leadership, then drop all peer messages to the old leader. It believes that it still leads
+    until its quorum check fails, and must not serve stale reads in the meantime."""
     leader = leader_of(world)
     if leader is None or leader.is_paused or leader.node is None:
         return
@@ -228,23 +228,23 @@ async def coup(world: World, rng: random.Random) -> None:
     ballot = leader.node.parts.core.ballot
     lasts = rng.uniform(0.5, 2.0) * world.options.election_timeout_s
 
-    def when_it_stands(tries: int) -> None:
-        stands = any(
+    def cut_on_new_ballot(tries: int) -> None:
+        has_new_ballot = any(
             host.node is not None and host.number != leader.number and host.node.parts.core.ballot > ballot
             for host in world.hosts.values()
         )
-        if stands:
+        if has_new_ballot:
             world.log(leader.number, f"deaf to its peers for {lasts:.2f} s, after its hand-over")
             world.after(lasts, world.network.cut([(heir, leader.number) for heir in heirs]))
         elif tries and world.is_storm:
-            world.after(0.0005, lambda: when_it_stands(tries - 1))
+            world.after(0.0005, lambda: cut_on_new_ballot(tries - 1))
 
-    when_it_stands(400)
+    cut_on_new_ballot(400)
 
 
 async def ambush(world: World, rng: random.Random) -> None:
-    """The leader is cut off just as it proposes something. Later it returns, and may lead again."""
-    if rng.random() < 0.4:  # entries that nobody proposes again
+    """Partition the leader just as it proposes an entry. Later it rejoins, and may lead again."""
+    if rng.random() < 0.4:  # entries that no client retries
         await compact(world, rng)
         await compact(world, rng)
     leader = await world.network.next_proposer()
@@ -263,18 +263,18 @@ async def compact(world: World, rng: random.Random) -> None:
     if leader is None or leader.is_paused or leader.node is None:
         return
     revision = leader.node.space.revision
-    wanted = revision - rng.choice((0, 3, 20, 100))
-    if wanted <= 0:
+    target = revision - rng.choice((0, 3, 20, 100))
+    if target <= 0:
         return
-    world.log(leader.number, f"compact to {wanted}")
+    world.log(leader.number, f"compact to {target}")
     try:
-        leader.node.compact(wanted, lambda _result: None)  # type: ignore[arg-type]
+        leader.node.compact(target, lambda _result: None)  # type: ignore[arg-type]
     except (JournalError, OfferRejected) as error:
         world.log(leader.number, f"compaction refused: {error}")
 
 
 async def outage(world: World, rng: random.Random) -> None:
-    """A node is away for long: the others compact and trim what it lacks, and send it a snapshot."""
+    """Take a node offline until the others have trimmed the log that it lacks, so it needs a snapshot."""
     host = rng.choice(list(world.hosts.values()))
     if any(other.is_out for other in world.hosts.values()):
         return
@@ -300,7 +300,7 @@ async def outage(world: World, rng: random.Random) -> None:
 
 
 async def full_disk(world: World, rng: random.Random) -> None:
-    """A file system fills up: down to the reserve, into it, or for good. Later there is space again."""
+    """Fill a file system to near its reserve, into the reserve, or completely. Free the space later."""
     host = _victim(world, rng)
     life = host.life
     if life is None or life.disk.memory.capacity_bytes is not None:
@@ -355,8 +355,8 @@ async def _again_and_again(world: World, name: str, fault: Fault, mean_s: float)
 
 
 async def storm(world: World) -> None:
-    """Everything that this run has drawn, until the time is over."""
-    await trio.sleep(2 * world.options.election_timeout_s)  # let there be a leader first, mostly
+    """Inject all the faults enabled for this run, for ``storm_s``."""
+    await trio.sleep(2 * world.options.election_timeout_s)  # usually enough to elect a leader first
     with trio.move_on_after(world.options.storm_s):
         async with trio.open_nursery() as nursery:
             for name, fault in KINDS.items():

@@ -1,4 +1,4 @@
-"""The checker of finality: what a leader has confirmed or refused stays so."""
+"""The finality checker: a leader's confirmations and refusals are never contradicted later."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class Finality:
-    """Notes each leader's first answer, and compares it with the final history."""
+    """Records each leader's first confirmed read, and compares it with the final history."""
 
     def __init__(self, world: World) -> None:
         self._world = world

@@ -1,4 +1,4 @@
-"""Quiet clients with default settings, which take themselves for a few of a thousand, through an outage.
+"""An outage scenario: a few quiet clients with default settings, which estimate a fleet of a thousand.
 
 All nodes lose power, and handshakes time out. When they are back, no client may lose its lease.
 """

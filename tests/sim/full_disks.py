@@ -1,6 +1,6 @@
-"""Disks fill up in fair weather, where it can be told what the cluster must still do.
+"""Full disks without any other fault, so that the cluster's availability can be checked precisely.
 
-In a storm (``faults.full_disk``) only safety is checked, and progress afterwards.
+Among other faults (``faults.full_disk``), only safety and progress after healing are checked.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from tests.sim.world import World
 
 NOTICE_S = 1.5
-"""A node looks at its disk every second."""
+"""Time for a node to notice a full disk; it checks every second."""
 ANSWER_S = 2.5
 REFILL_S = 0.02
 PUTS = 40
@@ -30,9 +30,9 @@ REFUSES = "a majority of full disks refuses puts, and takes deletes"
 
 
 async def fill_disks(world: World, rng: random.Random) -> None:
-    """Fill a minority of the disks, sometimes the rest as well; then make room again."""
+    """Fill a minority of the disks, sometimes a majority as well; then free the space."""
     if any(getattr(world.options, name) for name in FAULTS if name != "fill_disks_s"):
-        return  # a setting has spoiled the weather
+        return  # a setting has enabled other faults
     hosts = rng.sample(list(world.hosts.values()), len(world.hosts))
     if rng.random() < world.options.crash_leader:
         hosts.sort(key=lambda host: not _leads(host))
@@ -64,7 +64,7 @@ def _fill(world: World, hosts: list[Host], rng: random.Random) -> None:
 
 
 async def _expect_progress(world: World, client: RecordingClient) -> None:
-    """Put more than a reserve holds."""
+    """Check that puts succeed, writing as much data as the reserve holds."""
     value = bytes(world.options.disk_reserve_bytes // PUTS)
     alarms: set[str] = set()
     for number in range(PUTS):
@@ -80,7 +80,7 @@ async def _expect_progress(world: World, client: RecordingClient) -> None:
 
 async def _expect_refusal(world: World, client: RecordingClient) -> None:
     for _ in range(int(NOTICE_S / REFILL_S)):
-        for host in world.hosts.values():  # a compaction may have made room
+        for host in world.hosts.values():  # a compaction may have freed space
             if host.life is not None and (memory := host.life.disk.memory).capacity_bytes is not None:
                 full_at = memory.size_bytes() + int(world.options.disk_reserve_bytes * 0.9)
                 memory.capacity_bytes = min(memory.capacity_bytes, full_at)

@@ -1,4 +1,4 @@
-"""A node's life, and its next one: start, kill, power loss, pause, graceful stop."""
+"""A simulated machine and its node's lifecycle: start, kill, power loss, pause, graceful stop."""
 
 from __future__ import annotations
 
@@ -44,12 +44,12 @@ from tests.sim.world import SimLog, World
 
 REBUILDS_MAX = 3
 REPAIRABLE = (ACCEPTED, IDENTIFIER, PROMISED, PROMISED_AGAIN)
-"""Damage to one of these is no reason for a node to end, but both copies of a promise."""
+"""Corruption of these records must not stop a node, unless it hits both copies of the promise."""
 NO_BUG = "no task of a node dies of a bug"
 
 
 class Life:
-    """One run of a node's process."""
+    """One lifetime of a node's process, from start to exit."""
 
     def __init__(self, host: Host, number: int, disk: SimDisk) -> None:
         self.host = host
@@ -57,21 +57,21 @@ class Life:
         self.disk = disk
         self.is_alive = True
         self.is_ready = False
-        """Whether ``node`` is there: a space that was damaged is folded anew first."""
+        """True once ``node`` exists. A corrupt key space is rebuilt from the log first."""
         self.node: Node
         self.scope = trio.CancelScope()
         self.deliver: Callable[[Envelope], None] | None = None
         self.hung_up: Callable[[NodeId], None] = lambda _node: None
         self.peers: dict[NodeId, str] = {}
         self.callers: set[int] = set()
-        """Who has a stream to this one and said where it is reached: it can be answered, member or not."""
+        """Peers that opened a stream and gave their address. They can be answered even if not members."""
 
 
 class Host:
     """A machine with a node on it."""
 
     def __init__(self, world: World, number: int, told: Membership, *, joins: bool = False) -> None:
-        """``told``: the first members; or those that a node which ``joins`` is to learn from."""
+        """``told``: the initial members or, if the node ``joins``, the members to learn from."""
         self.world = world
         self.number = number
         self.endpoint = endpoint(number)
@@ -81,21 +81,21 @@ class Host:
         self.life: Life | None = None
         self.lives = 0
         self.is_spoiled = False
-        """Its disk was damaged or lost: no more than a minority may be."""
+        """Its disk was corrupted or lost. This may hold for at most a minority."""
         self.is_old_copy = False
-        """Its disk was put back from a copy."""
+        """Its disk was rolled back to an earlier copy."""
         self.is_lost = False
-        """It cannot be started any more: to be replaced."""
+        """It can no longer start, and must be replaced."""
         self.is_retired = False
         """It was removed from the members, and its operator has switched it off."""
         self.is_out = False
-        """It is away for long, and comes back."""
+        """It is in a long outage, and will return."""
         self.stays_faulty = False
-        """In liveness mode: its faults do not end when their time is over."""
+        """In liveness mode: its faults persist past their scheduled end."""
         self.bad_block: tuple[bytes, bytes] | None = None
-        """The first and last key of what cannot be read."""
+        """The first and last key of an unreadable block."""
         self.ghosts: list[dict[bytes, bytes]] = []
-        """The accepted values that were durable here before the disk was spoiled."""
+        """Copies of the durable accepted values, taken before each corruption or loss of the disk."""
         self._resumed: trio.Event | None = None
         self._held: list[Callable[[], None]] = []
         self._rng = world.rng(f"host/{number}")
@@ -108,7 +108,7 @@ class Host:
         self._make_folder()
 
     def _make_folder(self) -> None:
-        """What ``storage.identity.claim`` does where the folder is new."""
+        """Initialize a new data directory, like ``storage.identity.claim``."""
         self.incarnations += 1
         self.incarnation = self._rng.randbytes(INCARNATION_BYTES)
         identity = Identity("sim", NodeId(self.number), self.incarnation, self.told, self.joins)
@@ -126,18 +126,18 @@ class Host:
 
     @property
     def is_disowned(self) -> bool:
-        """It came back without what it promised, and takes no part any more."""
+        """True if it restarted without its promises, and so no longer participates."""
         return self.incarnations > 1 or self.is_old_copy
 
     def has_met(self, peer: Host) -> bool:
-        """Whether this disk holds which one ``peer`` is, or can never speak for itself again."""
+        """Return whether this disk records the incarnation of ``peer``, or this host is permanently lost."""
         if self.is_lost:
             return True
         memory = self.life.disk.memory if self.life is not None else self.memory
         return number_key(PEER, peer.number) in memory._durable
 
     def knows_farther(self, peer: Host, copy: MemoryStorage) -> bool:
-        """Whether this disk holds that ``peer`` had come farther than ``copy``, or has no say any more."""
+        """Return whether this disk records progress of ``peer`` beyond ``copy``, or this host has no vote."""
         if self.is_lost or self.is_disowned:
             return True
         sealed = (self.life.disk.memory if self.life is not None else self.memory)._durable
@@ -145,15 +145,15 @@ class Host:
         return key in sealed and any(batches > copy.synced for _start, batches in entries(key, sealed[key]))
 
     def remember_disk(self) -> None:
-        """Before it is spoiled."""
+        """Save the accepted values in ``ghosts``, before the disk is corrupted or lost."""
         memory = self.life.disk.memory if self.life is not None else self.memory
         kept = memory._durable.irange(ACCEPTED, family_end(ACCEPTED), inclusive=(True, False))
         self.ghosts.append({key: memory._durable[key] for key in kept})
 
-    # -- life and death ------------------------------------------------------------------
+    # -- starting and stopping -----------------------------------------------------------
 
     def start(self) -> None:
-        """Start the node on what its disk holds, as ``journal.program.node`` does."""
+        """Start the node from its disk, as ``journal.program.node`` does."""
         assert self.life is None
         self.lives += 1
         disk = SimDisk(self.memory, self, self.world.rng(f"disk/{self.number}/{self.lives}"))
@@ -161,7 +161,7 @@ class Host:
         self.world.nursery.start_soon(self._live, life)
 
     async def _live(self, life: Life) -> None:
-        """One process: rebuilds its space some times, where that is damaged, and then gives up."""
+        """Run one process. It rebuilds a corrupt key space up to ``REBUILDS_MAX`` times, then gives up."""
         try:
             with life.scope:
                 for rebuilds in range(REBUILDS_MAX + 1):
@@ -183,7 +183,7 @@ class Host:
                 self.world.violate(NO_BUG, f"node {self.number}: {_where(leaves[0])}")
             raise
         else:
-            if life.is_alive:  # a graceful stop is over
+            if life.is_alive:  # a graceful stop has completed
                 self.world.log(self.number, "STOPPED")
                 self._gone(life, power=False, back_in=True)
 
@@ -226,7 +226,7 @@ class Host:
         life.deliver = None
 
     def _failed(self, life: Life, error: StorageError) -> None:
-        """The process ends because of its disk. Only a disk that was harmed may do that to it."""
+        """Handle an exit due to a storage error, which is a violation unless a disk fault was injected."""
         if not life.is_alive:
             return
         if not (life.disk.has_failed or self.is_spoiled):
@@ -252,14 +252,14 @@ class Host:
         life.deliver = None
         self.life = None
         self.memory = life.disk.die(power=power)
-        if not power:  # the kernel of a machine that lives ends the connections of a dead process
+        if not power:  # if only the process died, the kernel closes its connections
             self.world.network.hang_up(self.number)
         self.resume()
         if back_in:
             self.restart_later()
 
     def kill(self, *, power: bool) -> None:
-        """The process dies now; with ``power`` the machine does, and forgets what was not synced."""
+        """Kill the process now. With ``power``, the machine loses power and with it the unsynced writes."""
         life = self.life
         if life is None:
             return
@@ -268,7 +268,7 @@ class Host:
         life.scope.cancel()
 
     def wipe(self) -> None:
-        """Put an empty disk in, while the node is down."""
+        """Replace the disk with an empty one. The node must be down."""
         assert self.life is None
         self.remember_disk()
         self.memory = MemoryStorage()
@@ -281,7 +281,7 @@ class Host:
             self.world.log(self.number, "WIPED")
 
     def put_back(self, copy: MemoryStorage) -> None:
-        """The disk is that of some time ago again, while the node is down."""
+        """Roll the disk back to ``copy``. The node must be down."""
         assert self.life is None
         self.remember_disk()
         self.memory = copy
@@ -289,7 +289,7 @@ class Host:
         self.world.log(self.number, f"PUT BACK to its synced batch {copy.synced}")
 
     def retire(self) -> None:
-        """The operator switches it off for good."""
+        """Shut the node down permanently."""
         self.is_retired = True
         self.kill(power=False)
 
@@ -302,13 +302,13 @@ class Host:
             self.start()
 
     def make_space(self) -> None:
-        """Its disk is not full any more."""
+        """Undo a full-disk fault."""
         memory = self.life.disk.memory if self.life is not None else self.memory
         if not self.stays_faulty:
             memory.capacity_bytes = None
 
     def is_at(self, place: str) -> bool:
-        """Whether it is found at ``place``: it has the same name wherever it moves, with another port."""
+        """Return whether ``place`` is this host's address. A move changes only the port, which is ignored."""
         return place.partition(":")[0] == self.endpoint.partition(":")[0]
 
     # -- pauses ----------------------------------------------------------------------------
@@ -318,7 +318,7 @@ class Host:
         return self._resumed is not None
 
     def pause(self) -> None:
-        """The process gets no CPU: nothing comes in, nothing ends, no timer fires."""
+        """Suspend the process: no message is delivered, no write completes, no timer fires."""
         if self.life is not None and self._resumed is None:
             self._resumed = trio.Event()
             self.clock.pause()
@@ -340,7 +340,7 @@ class Host:
         self.clock.resume()
 
     def hold(self, act: Callable[[], None]) -> None:
-        """Do it when the node runs again."""
+        """Defer ``act`` until the node resumes."""
         self._held.append(act)
 
     async def wait_resumed(self, or_else: trio.Event | None = None) -> None:

@@ -1,12 +1,12 @@
-"""Planted bugs, and the number of seeds within which a run notices each: the checkers, proven.
+"""Mutation testing of the simulator: planted bugs, each with the number of seeds needed to catch it.
 
-A checker that has never caught anything proves nothing. Each mutant breaks one rule by a patch of the
-production code (or of what it stands on); ``hunt`` runs seed after seed until a run fails. The core's own
-planted bugs (``tests/journal/paxos/planted.py``) are hunted here too, with whole nodes and clients around
-them. They are in ``planted_core`` and ``planted_disks``; ``mutants`` is the command.
+A checker that has never caught anything proves nothing. Each mutant breaks one rule by patching the
+production code (or its environment); ``hunt`` runs one seed after another until a run fails. The Paxos core's
+planted bugs (``tests/journal/paxos/planted.py``) are also run here, with complete nodes and clients. The
+mutants are in the ``planted_*`` modules; ``mutants`` is the command.
 
 ``witnesses.json`` has a cheap seed that catches each one. ``confirm`` tries it first, so tests check every
-mutant at the cost of about one run each, and searches only where a change has made that seed miss.
+mutant at the cost of about one run each, and searches only if a change has made that seed miss.
 """
 
 from __future__ import annotations
@@ -34,13 +34,13 @@ class Mutant:
     name: str
     plant: Plant
     seeds: int
-    """It is noticed within this many."""
+    """It must be caught within this many seeds."""
     settings: tuple[str, ...] = ()
-    """What the runs are told to have, where a drawn run seldom has it."""
+    """Option overrides, for conditions that random runs rarely have."""
     pressure: bool | None = None
-    """Hunt it where much is in flight among leaders that come and go (None: anywhere)."""
+    """True forces runs with many offers in flight and frequent leader changes; None leaves that random."""
     shape: Callable[[Options], Options] = lambda options: options
-    """What else is done to the drawn options."""
+    """A further transformation of the random options."""
 
     def options(self, seed: int) -> Options:
         drawn = draw(seed, pressure=self.pressure, busy=True)
@@ -58,7 +58,7 @@ def mutant(
     pressure: bool | None = None,
     shape: Callable[[Options], Options] = lambda options: options,
 ) -> Callable[[Plant], Plant]:
-    """Plant a bug, and say within how many seeds it is to be noticed."""
+    """Register a planted bug that must be caught within ``seeds`` seeds."""
 
     def add(plant: Plant) -> Plant:
         MUTANTS[plant.__name__] = Mutant(plant.__name__, plant, seeds, settings, pressure, shape)
@@ -68,18 +68,18 @@ def mutant(
 
 
 def only(settings: str) -> Callable[[Options], Options]:
-    """Return a shape with these settings and nothing drawn, for a bug that other faults mostly hide."""
+    """Return a shape with only these settings and no random ones, for a bug that other faults would mask."""
     return lambda options: Options(seed=options.seed).with_settings(settings.split())
 
 
 def core_mutant(name: str, seeds: int, *settings: str, pressure: bool | None = None) -> None:
-    """Plant one of ``tests/journal/paxos/planted.py``."""
+    """Register a bug from ``tests/journal/paxos/planted.py``."""
     MUTANTS[name] = Mutant(name, BUGS[name], seeds, settings, pressure)
 
 
 @dataclass(frozen=True, slots=True)
 class Catch:
-    """What came of a hunt. ``seed`` 0: it got away."""
+    """The result of ``hunt``. ``seed`` is 0 if the mutant survived."""
 
     name: str
     seed: int
@@ -89,7 +89,7 @@ class Catch:
 
 
 def hunt(name: str, *, seeds: int | None = None, first: int = 1) -> Catch:
-    """Run seeds with the bug planted until one fails, that holds without it."""
+    """Run seeds with the bug planted until one fails; that seed must pass without the bug."""
     planted = MUTANTS[name]
     began = time.process_time()
     for seed in range(first, first + (seeds or planted.seeds)):
@@ -135,7 +135,7 @@ def keep_witness(name: str, seed: int) -> None:
 
 
 def confirm(name: str) -> Catch:
-    """Hunt a mutant at its witness first, then as ``make mutants`` does."""
+    """Try a mutant's recorded seed first, then search as ``make mutants`` does."""
     seed = witnesses().get(name, 1)
     if 1 < seed <= MUTANTS[name].seeds and (caught := hunt(name, seeds=1, first=seed)).seed:
         return caught

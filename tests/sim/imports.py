@@ -1,4 +1,4 @@
-"""Bulk imports over thin links, and what they may cost."""
+"""Bulk imports over bandwidth-limited links, and checks of their cost."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ if TYPE_CHECKING:
     from tests.sim.world import World
 
 IMPORTER, BYSTANDER = -2000, -2001
-"""Places in the network."""
+"""Addresses in the simulated network."""
 VALUE_BYTES = (100_000, 1_300_000)
 OVERHEAD_MAX = 1.6
-"""How many times the imported bytes a link may carry when nothing fails."""
+"""The bytes that a link may carry in a run without faults, as a multiple of the imported bytes."""
 
 
 class _NoWindow(SendWindow):
@@ -43,7 +43,7 @@ async def run_import(world: World) -> None:
 
 
 def _is_as_promised(options: Options) -> bool:
-    """Whether each follower gets 10 Mbit/s."""
+    """Return whether each follower gets at least 10 Mbit/s."""
     return options.link_mbit >= 10 * (options.nodes - 1 if options.shared_uplink else 1)
 
 
@@ -63,7 +63,7 @@ async def _write_meanwhile(world: World) -> None:
 
 
 def check_cost(world: World) -> None:
-    """Without faults, an import unseats no leader that has committed, and is sent about once."""
+    """Check that a fault-free import deposes no established leader, and is sent only about once."""
     first_commit_at = world.watch.times[0]
     for line in world.lines:
         if line.text.startswith("leader.lost") and line.time > first_commit_at:

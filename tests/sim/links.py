@@ -1,9 +1,9 @@
-"""Streams between nodes, as ``journal.rpc.peers`` has them: to members and callers that are who they were.
+"""Peer streams and their incarnation handshake, modelled on ``journal.rpc.peers``.
 
-A stream is opened by the first message on its way. Both ends are told who the other one is, and each must
-have that on its disk before anything passes (``Node.admit_peer``); what is sent until then waits, or is lost.
-Who opens it is told, too, what the other end knows of it (``Node.told_of_itself``).
-A change of the members ends the streams of those that come or go, and they are opened again.
+The first message opens a stream. Each end learns the other's incarnation and must store it durably before
+any message is delivered (``Node.admit_peer``); messages sent until then are queued or dropped. The
+initiator also learns what the other end has recorded about it (``Node.told_of_itself``).
+A membership change closes the streams of added and removed nodes, which are then reopened.
 """
 
 from __future__ import annotations
@@ -26,30 +26,30 @@ WAITING_MAX = 100
 
 
 class Stream:
-    """What one life of a node sends to one life of another."""
+    """A stream from one process lifetime (``Life``) of a node to one of another."""
 
     def __init__(self) -> None:
         self.is_open = False
         self.retry_at = 0.0
         self.waiting: list[Envelope] = []
         self.missing = 2
-        """Ends that have not let the other one in yet."""
+        """The number of ends that have not yet admitted the other."""
 
 
 class Streams:
-    """All of them."""
+    """All peer streams of a run."""
 
     def __init__(self, network: Network) -> None:
         self._network = network
         self._streams: dict[tuple[int, int], dict[tuple[int, int], Stream]] = {}
-        """By sender and receiver, then by the lives of both: what a dead process sent may still arrive."""
+        """By sender and receiver, then by both lifetimes: a dead process's messages can still arrive."""
 
     def close(self, sender: int, to: Life) -> None:
         self._streams.pop((sender, to.host.number), None)
         to.callers.discard(sender)
 
     def pass_on(self, sender: Life, to: Life, envelope: Envelope) -> None:
-        """``envelope`` has arrived at ``to``: deliver it, if the stream is open or can be opened."""
+        """Deliver ``envelope``, which has arrived at ``to``, if the stream is open or can be opened."""
         pair = self._streams.setdefault((sender.host.number, to.host.number), {})
         stream = pair.get((sender.number, to.number))
         if stream is None:
@@ -109,7 +109,7 @@ class Streams:
 
 
 class SimTransport:
-    """Implements ``journal.ports.Transport`` for one life of a node."""
+    """Implements ``journal.ports.Transport`` for one process lifetime of a node."""
 
     def __init__(self, network: Network, life: Life) -> None:
         self._network = network

@@ -1,6 +1,6 @@
 """Liveness mode: only a majority is healed, and it must commit.
 
-The other nodes keep the faults that the storm has left them, and get new ones that never end. The idea is
+The other nodes keep their faults from the fault phase, and get new permanent ones. The idea is
 TigerBeetle's: healing everything hides each bug that a restart or a restored link would cure.
 """
 

@@ -1,7 +1,7 @@
 """Makes some slots take long to fold, as a delete of a million keys does.
 
-No virtual time passes within a turn. So a long slot gets empty steps between its real ones; each fills a
-turn, moves the clock that ``Folding`` measures by, and delays the node's next turn by as much.
+No virtual time passes within a turn. So a long slot gets empty steps between its real ones. Each uses up a
+turn, advances the clock that ``Folding`` uses, and delays the node's next turn by the same amount.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ RULE = "nothing of a slot shows until all of it is folded"
 BULK_KEYS = [b"bulk/%d" % number for number in range(4)]
 STEP_S = 0.02
 SHARE = 0.05
-"""Of the real steps, until one of the slot has been long."""
+"""The probability that a real step is followed by the slot's empty steps."""
 EMPTY_STEPS = (0, 10, 20, 50)
-"""Drawn by each node: some finish long before others."""
+"""Possible numbers of empty steps. Each node picks its own, so some finish long before others."""
 
 
 class LongFolds:
-    """Slows down the folds of one life of a node, and is the clock of its ``Folding``."""
+    """Slows down the folds of one node process, and serves as the clock of its ``Folding``."""
 
     def __init__(self, world: World, life: Life) -> None:
         node: Any = life.node
@@ -54,7 +54,7 @@ class LongFolds:
             self._life.node.wake()
 
     def _read(self) -> object:
-        """Return what a reader finds now. Clients seldom come between the last steps."""
+        """Return the state that a read sees now. Clients rarely happen to read between the last steps."""
         space = self._life.node.space
         try:
             return space.revision, list(space.leases), space.get(BULK_KEYS[0])

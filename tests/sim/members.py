@@ -1,9 +1,9 @@
-"""An operator who changes the members while all else goes wrong, by the production client.
+"""A simulated operator that changes the membership during the faults, using the production client.
 
-One step at a time, as a person does: add a learner, promote it, remove somebody (also whoever leads), replace
-who is lost, give somebody another address (where it is found at once, and at the old one as well). There are
-never fewer voters than ``VOTERS_MIN``; what the journal refuses is tried again later.
-A removed node is switched off at once, later, or never: then it must disturb nobody.
+It takes one step at a time: add a learner, promote it, remove a node (possibly the leader), replace a lost
+node, or change a node's address (the node is then reachable at both the old and the new one). There are
+never fewer voters than ``VOTERS_MIN``; refused changes are retried later.
+A removed node is shut down immediately, later, or never; if it keeps running it must not disrupt the cluster.
 """
 
 from __future__ import annotations
@@ -25,22 +25,22 @@ if TYPE_CHECKING:
     from tests.sim.world import World
 
 OPERATOR = -1000
-"""Its place in the network."""
+"""The operator's address in the simulated network."""
 VOTERS_MIN = 3
 MEMBERS_MAX = 8
 MOVES = 0.15
-"""Of the steps."""
+"""The fraction of steps that change an address."""
 PATIENCE = 12
-"""Election timeouts that a step may take."""
+"""The timeout of one step, in election timeouts."""
 
 
 def now(world: World) -> Membership:
-    """The membership that was chosen last, as nobody in the cluster can know."""
+    """Return the most recently chosen membership, using the simulator's global view."""
     return world.watch.memberships[-1][1]
 
 
 async def operate(world: World, rng: random.Random) -> None:
-    """Take step after step until the storm is over."""
+    """Make membership changes until the fault phase ends."""
     moves = world.rng("moves")
     async with connect_client(world, OPERATOR) as journal:
         while world.is_storm:
@@ -85,9 +85,9 @@ async def _add(world: World, journal: Journal) -> None:
     if len(now(world).nodes) >= MEMBERS_MAX:
         return
     number = max(world.hosts) + 1
-    # It is told who the members are now: for a node that joins that is no more than whom to ask.
-    told = Membership(now(world).voters)
-    host = world.hosts[number] = Host(world, number, told, joins=True)
+    # A joining node is given the current members only as seeds to contact.
+    seeds = Membership(now(world).voters)
+    host = world.hosts[number] = Host(world, number, seeds, joins=True)
     host.start()
     await _change(world, journal, AddLearner(NodeId(number), endpoint(number)))
 

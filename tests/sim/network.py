@@ -1,7 +1,7 @@
-"""The network between nodes, and between clients and nodes: it loses, repeats, delays, reorders.
+"""The simulated network between nodes and clients. It loses, duplicates, delays and reorders messages.
 
-A place is a node (its number) or a client (a negative number). A link has a direction: it may be
-cut one way only.
+An address (*place*) is a node's id, or a negative number for a client. Links are directed, so one may be
+cut in one direction only.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 class Network:
-    """Links, and what is wrong with each."""
+    """All links, and their current faults."""
 
     def __init__(self, world: World) -> None:
         self.world = self._world = world
@@ -32,13 +32,13 @@ class Network:
         self._options = world.options
         self._rng = world.rng("network")
         self._cut: dict[tuple[int, int], int] = {}
-        """How many partitions cut a link at present."""
+        """By link, the number of partitions that currently cut it."""
         self._clogged: dict[tuple[int, int], float] = {}
-        """Until when nothing gets through a link; it is kept, and comes then."""
+        """By link, the time until which messages are held back."""
         self._last: dict[tuple[int, int], float] = {}
-        """When the last message on a link arrives: streams keep their order, unless one breaks."""
+        """By link, the arrival time of its last message. A stream preserves order unless it breaks."""
         self._picky: list[tuple[frozenset[tuple[int, int]], frozenset[type]]] = []
-        """Links that lose messages of some kinds only."""
+        """Links that drop only certain message types."""
         self.thin_links: dict[tuple[Life, int], ThinLink] = {}
         self._proposed, self._proposer = trio.Event(), 0
         self.is_faulty = True
@@ -49,16 +49,16 @@ class Network:
     def now(self) -> float:
         return trio.current_time()
 
-    # -- what faults do ------------------------------------------------------------------
+    # -- fault injection -----------------------------------------------------------------
 
     def cut(self, links: Sequence[tuple[int, int]]) -> Callable[[], None]:
-        """Cut links (from, to); returns what mends them again."""
+        """Cut links (from, to); return a function that restores them."""
         for link in links:
             self._cut[link] = self._cut.get(link, 0) + 1
 
         def mend() -> None:
             if not self.is_faulty:
-                return  # what ``heal`` has left is to stay
+                return  # faults that ``heal`` left in place are permanent
             for link in links:
                 if self._cut.get(link, 0) > 1:
                     self._cut[link] -= 1
@@ -68,13 +68,13 @@ class Network:
         return mend
 
     def lose_kinds(self, links: Sequence[tuple[int, int]], kinds: Sequence[type]) -> Callable[[], None]:
-        """Lose all messages of some kinds on links; returns what mends them again."""
+        """Drop all messages of some types on ``links``; return a function that restores them."""
         rule = (frozenset(links), frozenset(kinds))
         self._picky.append(rule)
 
         def mend() -> None:
             if not self.is_faulty:
-                return  # what ``heal`` has left is to stay
+                return  # faults that ``heal`` left in place are permanent
             if rule in self._picky:
                 self._picky.remove(rule)
 
@@ -106,7 +106,7 @@ class Network:
     # -- messages ---------------------------------------------------------------------------
 
     def arrival(self, sender: int, to: int, *, in_order: bool = True) -> float:
-        """Draw when something that is sent now arrives."""
+        """Draw the arrival time of a message that is sent now."""
         options, rng = self._options, self._rng
         now = trio.current_time()
         link = (sender, to)
@@ -130,7 +130,7 @@ class Network:
         return self.is_faulty and self._options.loss > 0 and self._rng.random() < self._options.loss
 
     def post(self, life: Life, envelopes: Sequence[Envelope]) -> None:
-        """Send what the node of ``life`` sent."""
+        """Transmit the envelopes that the node of ``life`` has sent."""
         world, options = self._world, self._options
         for envelope in envelopes:
             world.watch.sent(life, envelope)
@@ -167,7 +167,7 @@ class Network:
         self._world.at(due, lambda: self._deliver(life, envelope))
 
     def hang_up(self, node: int) -> None:
-        """Tell the others that the connections of ``node`` have ended: those whom that reaches."""
+        """Notify every reachable node that the connections of ``node`` have closed."""
         for number, host in sorted(self._world.hosts.items()):
             life = host.life
             if life is not None and number != node and not self.is_lost(node, number):

@@ -1,7 +1,7 @@
 """Clients that send one offer once, to any node, and another client that asks for their outcomes later.
 
-No library retries for them, so each refusal of a node must be true by itself. Some offers have no id: only
-forwarding's own numbers keep those from being applied twice.
+No library retries for them, so every refusal from a node must be accurate on its own. Some offers have no id:
+only the forwarder's own request numbers prevent those from being applied twice.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ async def _offer_once(world: World, place: int, rng: random.Random, sent: list[_
     offer = Offer((Put(NAME.encode(), b"%d" % number),), label=f"{NAME}/{number}")
     client = b""
     if rng.random() < 0.7:
-        # An id that comes back after it was forgotten gets a session which knows nothing of the old one.
+        # Sometimes reuse a client id: after eviction it gets a new session without the old verdicts.
         client = rng.choice(sent).id.client if sent and rng.random() < 0.3 else rng.randbytes(16)
         sent.append(_Sent(OfferId(client, len(sent) + 1), base, offer.label))
     connection = SimConnection(world, place, rng.choice(list(world.hosts.values())), forwards=True)

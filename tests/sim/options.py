@@ -1,8 +1,8 @@
-"""What is drawn for a run, before it begins: swarm testing.
+"""The random configuration of a run, chosen by swarm testing.
 
 Each run draws *which* kinds of faults are on, and how strong each is, instead of running all of
 them a little: many bugs need one kind to be frequent and another to be absent (Groce et al.,
-"Swarm Testing", 2012). The same goes for limits: small ones are where the edges are.
+"Swarm Testing", 2012). Limits are drawn too, because small ones expose edge cases.
 """
 
 from __future__ import annotations
@@ -46,15 +46,15 @@ FAULTS = (
     "client_cut_s",
     "ambush_s",
 )
-"""What goes wrong beside slow disks."""
+"""The options that enable faults, other than slow disks."""
 
 KINDS = ("register", "bank", "counter", "set", "range", "lease", "scan", "many", "read", "outcome", "direct")
-"""What workers may do; a run draws a weight for each."""
+"""The kinds of worker operations; a run draws a weight for each."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Options:
-    """One run. Every field can be set from the command line with ``--set name=value``."""
+    """The configuration of one run. Every field can be set with ``--set name=value``."""
 
     seed: int
     nodes: int = 3
@@ -62,15 +62,15 @@ class Options:
     workers: int = 2
     """Concurrent loops of operations in each client."""
     storm_s: float = 8.0
-    """How long faults happen, in virtual seconds. Then all is healed."""
+    """The duration of the fault phase, in virtual seconds. Afterwards everything is healed."""
     pause_s: float = 0.08
     """The mean pause between two operations of a worker."""
     timeout_s: float = 4.0
-    """How long a client waits for an operation in all."""
+    """A client's total timeout for one operation."""
     values_bytes: int = 16
     weights: tuple[int, ...] = (1,) * len(KINDS)
     tails: int = 1
-    """Tails that follow the history while it is made."""
+    """Live tails per client."""
     slow_tails_s: float = 0.0
     replicas: int = 0
     scenarios: str = ""
@@ -94,20 +94,20 @@ class Options:
     flush_interval_s: float = 0.1
     write_queue_bytes: int = 1_000_000
     log_slots_retained: int = 4096
-    """The log behind is trimmed where it is compacted: who is farther behind needs a snapshot."""
+    """Slots retained despite compaction. A node that lags further needs a snapshot."""
     log_reach_bytes: int = 1 << 27
-    """Of so much of the log the values of older versions are not stored again."""
+    """See ``Limits.log_reach_bytes``."""
     late_bytes: int = 1 << 24
-    """Behind so much of the log the versions that took their places are stored."""
+    """See ``Limits.late_bytes``."""
     log_trim_step_slots: int = 50
     snapshot_chunk_bytes: int = 100_000
     snapshot_step_records: int = 500
     snapshot_idle_s: float = 60.0
     retain_revisions: int = 0
-    """The leader compacts what is older by itself. 0: it does not."""
+    """The leader automatically compacts history older than this many revisions; 0 disables that."""
     disk_reserve_bytes: int = 4096
     scrub_interval_s: int = 3600
-    # Of the journal's format, the same on all nodes.
+    # Format limits (``FOLD_*``), the same on all nodes.
     sessions: int = 10_000
     session_idle_revisions: int = 1_000_000
     recent_bytes: int = 8 * 1024 * 1024
@@ -115,22 +115,22 @@ class Options:
     # -- the network: per message ------------------------------------------------------
     latency_s: float = 0.001
     link_mbit: float = 0.0
-    """The rate of each link between nodes. With one, the nodes have their default limits and timers."""
+    """The bandwidth of each link between nodes. If set, the nodes use their default limits and timers."""
     shared_uplink: bool = False
-    """A node's links divide that rate among them."""
+    """If true, all links of a node share that bandwidth."""
     import_bytes: int = 0
-    """What one more client offers all at once."""
+    """Bytes that an additional client offers all at once."""
     loss: float = 0.0
     repeat: float = 0.0
     reorder: float = 0.0
-    """How many messages are delayed by up to ``reorder_s``, past those sent after them."""
+    """The fraction of messages delayed by up to ``reorder_s``, so that later ones overtake them."""
     reorder_s: float = 0.05
     edge_loss: float = 0.0
-    """Requests or replies between clients and nodes that are lost."""
+    """The fraction of client requests and responses that are lost."""
     edge_late: float = 0.0
-    """Requests that arrive seconds later, when the client has long turned elsewhere."""
+    """The fraction of requests that arrive seconds late, after the client has switched nodes."""
     edge_repeat: float = 0.0
-    """Submits that arrive twice."""
+    """The fraction of submits that arrive twice."""
     one_address: bool = False
     """Clients reach only a load balancer, so nodes forward their calls."""
 
@@ -142,7 +142,7 @@ class Options:
     clog_s: float = 0.0
     crash_s: float = 0.0
     crash_leader: float = 0.5
-    """How many crashes hit the leader."""
+    """The fraction of crashes that target the leader."""
     power_s: float = 0.0
     """Power loss of one node, some or all."""
     sync_error_s: float = 0.0
@@ -153,48 +153,48 @@ class Options:
     pause_node_s: float = 0.0
     clock_jump_s: float = 0.0
     stall_s: float = 0.0
-    """The leader stands still for longer than a lease's term, and too briefly to be replaced."""
+    """The leader stalls for longer than a lease's TTL, but too briefly to be replaced."""
     transfer_s: float = 0.0
     compact_s: float = 0.0
     stop_s: float = 0.0
     outage_s: float = 0.0
-    """A node is away for so long that others trim what it lacks."""
+    """A node is offline for so long that the others trim the log that it needs."""
     install_crash: float = 0.0
-    """How many installations of a snapshot a crash comes into."""
+    """The fraction of snapshot installations that are interrupted by a crash."""
     members_s: float = 0.0
-    """An operator changes the members: grows, shrinks, replaces, removes who leads."""
+    """An operator adds, removes or replaces a member, possibly the leader."""
     damage_s: float = 0.0
     """Records are damaged at rest: flipped bits, lost or swapped records, unreadable blocks."""
     wipe_s: float = 0.0
     """A disk is lost as a whole."""
     wiped_returns: bool = False
-    """A wiped node comes back under its old number, by mistake; else it stays away, to be replaced."""
+    """If true, a wiped node mistakenly restarts under its old id; otherwise it stays down until replaced."""
     put_back_s: float = 0.0
-    """A disk is put back from a copy of some time ago."""
+    """A disk is rolled back to an earlier copy."""
     full_disk_s: float = 0.0
     fill_disks_s: float = 0.0
-    """Disks fill up while nothing else goes wrong (``only_full_disks``): then offers must go on."""
+    """Disks fill up without any other fault (``only_full_disks``); offers must then still succeed."""
     client_death_s: float = 0.0
     down_s: float = 0.5
     """How long a node stays down, on average."""
     disk_s: float = 0.0003
-    """What a synced write takes, on average."""
+    """The mean latency of a synced write."""
     sync_s: float = 0.0
-    """What every synced write takes on top of that, also after the storm."""
+    """A fixed additional latency of every synced write, which persists after the fault phase."""
     clock_rates: float = 0.0
-    """How far a node's clock may run from true, as a fraction."""
+    """The maximum drift of a node's clock rate, as a fraction."""
     spoiled_max: int = 1
-    """How many nodes in all may lose or damage what is on their disks: never more than a minority."""
+    """The total number of nodes whose disks may be lost or corrupted; never more than a minority."""
     keeps_leases: bool = False
-    """Nothing goes wrong but slow disks or stalls: then no lease that is kept alive may be lost."""
+    """The only faults are slow disks or stalls, so no lease that is being renewed may expire."""
     voters_max: int = 5
-    """How far the operator grows the cluster."""
+    """The maximum number of voters that the operator grows the cluster to."""
     lull: float = 0.0
-    """The part of each ``LULL_PERIOD_S`` in which no new fault comes, so that work gets done."""
+    """The fraction of each ``LULL_PERIOD_S`` without new faults, so that the cluster makes progress."""
     power_at_the_end: bool = False
-    """After the storm all nodes lose power once more."""
+    """After the fault phase, all nodes lose power once more."""
     liveness: bool = False
-    """After the storm only a majority is healed at first, and it must commit."""
+    """After the fault phase, only a majority is healed at first, and it must commit."""
 
     @property
     def is_faultless(self) -> bool:
@@ -221,28 +221,28 @@ class Options:
         return replace(self, **changed)
 
     def __str__(self) -> str:
-        plain = Options(seed=self.seed)
+        defaults = Options(seed=self.seed)
         return " ".join(
             f"{field.name}={getattr(self, field.name)}"
             for field in fields(self)
-            if field.name in ("seed", "nodes") or getattr(self, field.name) != getattr(plain, field.name)
+            if field.name in ("seed", "nodes") or getattr(self, field.name) != getattr(defaults, field.name)
         )
 
 
 def draw(seed: int, *, pressure: bool | None = None, busy: bool = False) -> Options:
-    """Draw the options of the run with this seed. ``pressure``: whether much is in flight among
-    leaders that come and go (None: that is drawn, too). ``busy``: neither ``idle`` nor ``slow_hardware``."""
+    """Draw the options for ``seed``. ``pressure``: many offers in flight and frequent leader changes (None:
+    decide at random). ``busy``: exclude ``idle`` and ``slow_hardware`` runs."""
     rng = random.Random(f"synod-sim/options/{seed}")
 
     def on(probability: float, *values: float) -> float:
-        """One of ``values`` with ``probability``, else 0."""
+        """Return one of ``values`` with ``probability``, else 0."""
         value = rng.choice(values)
         return value if rng.random() < probability else 0.0
 
     timeout_s = rng.choice((0.15, 0.3, 0.3, 0.6))
 
     def every(probability: float, *timeouts: float) -> float:
-        """How often a kind of fault comes, in election timeouts: the cluster's own measure of time."""
+        """Draw a fault's mean interval in seconds; ``timeouts`` are multiples of the election timeout."""
         return round(on(probability, *timeouts) * timeout_s, 4)
 
     options = Options(
@@ -333,7 +333,7 @@ def draw(seed: int, *, pressure: bool | None = None, busy: bool = False) -> Opti
             lull=rng.choice((0.0, 0.3)),
         )
     options = _with_disks_and_members(options, rng)
-    # Drawn apart: the runs of before stay what they were.
+    # A separate generator, so that existing seeds keep their other options.
     apart = random.Random(f"synod-sim/put-back/{seed}")
     if not options.members_s and apart.random() < 0.25:
         options = replace(options, put_back_s=round(apart.choice((2, 6)) * options.election_timeout_s, 4))
@@ -362,7 +362,7 @@ def draw(seed: int, *, pressure: bool | None = None, busy: bool = False) -> Opti
 
 
 def _with_disks_and_members(options: Options, rng: random.Random) -> Options:
-    """Draw what takes away logs, disks and members: each in a part of the runs, in all combinations."""
+    """Draw log trimming, disk faults and membership changes independently, so that all combinations occur."""
     timeout_s = options.election_timeout_s
 
     def every(probability: float, *timeouts: float) -> float:
@@ -388,7 +388,7 @@ def _with_disks_and_members(options: Options, rng: random.Random) -> Options:
     return replace(
         options,
         members_s=members_s,
-        # With members that come and go, a minority of the fewest there may be.
+        # With membership changes, one node is a minority of the smallest possible configuration.
         spoiled_max=1 if members_s else (options.nodes - 1) // 2,
         voters_max=max(options.nodes, rng.choice((4, 5))),
         damage_s=every(0.25, 1, 3, 8),
@@ -402,7 +402,7 @@ def _with_disks_and_members(options: Options, rng: random.Random) -> Options:
 
 
 def idle(options: Options) -> Options:
-    """Each worker makes one call; then clients at most hold leases. No write hides an open slot."""
+    """Make each worker do one call, then at most hold leases, so that no later write masks an open slot."""
     rng = random.Random(f"synod-sim/idle/{options.seed}")
     leases = rng.random() < 0.8
     if rng.random() < 0.6 or options.fill_disks_s:
@@ -427,7 +427,7 @@ def idle(options: Options) -> Options:
 
 
 def slow_hardware(options: Options) -> Options:
-    """Default settings on thin or long links and slow disks, with an import."""
+    """Return default settings with low-bandwidth or high-latency links, slow disks, and a bulk import."""
     rng = random.Random(f"synod-sim/slow-hardware/{options.seed}")
     link_mbit, import_mb = rng.choice(((10, 4), (10, 8), (30, 10), (100, 16)))
     return Options(
@@ -455,7 +455,7 @@ def slow_hardware(options: Options) -> Options:
 
 
 def only_lasting_faults(options: Options) -> Options:
-    """The storm is brief, so the lasting faults meet a cluster that has a leader."""
+    """Keep the fault phase brief, so that the permanent faults hit a cluster that has a leader."""
     calm = _with_leases_and_no_faults(options)
     return replace(calm, keeps_leases=False, liveness=True, storm_s=0.5, clients=1, workers=1, tails=0)
 
@@ -465,13 +465,13 @@ def only_slow_disks(options: Options) -> Options:
 
 
 def only_stalls(options: Options) -> Options:
-    """With the usual election timeouts a stalled leader is replaced, and its lease clock never matters."""
+    """Use a long election timeout; otherwise a stalled leader is replaced before its lease clock matters."""
     calm = _with_leases_and_no_faults(options)
     return replace(calm, election_timeout_s=2.0, stall_s=1.0, slow_disk_s=0.0, storm_s=6.0)
 
 
 def only_full_disks(options: Options) -> Options:
-    """The load is light beside the reserve: a node has time to notice, as on a real disk."""
+    """Keep the load small relative to the reserve, so that a node has time to notice, as on a real disk."""
     return replace(
         _with_leases_and_no_faults(options),
         fill_disks_s=0.1,
@@ -489,8 +489,8 @@ def only_full_disks(options: Options) -> Options:
 
 
 def _with_leases_and_no_faults(options: Options) -> Options:
-    plain = Options(seed=options.seed)
-    faults = {name: getattr(plain, name) for name in FAULTS}
+    defaults = Options(seed=options.seed)
+    faults = {name: getattr(defaults, name) for name in FAULTS}
     weights = tuple(
         2 if kind == "lease" else weight for kind, weight in zip(KINDS, options.weights, strict=True)
     )

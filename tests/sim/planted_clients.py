@@ -1,4 +1,4 @@
-"""Planted bugs in what clients are told: leases, locks, outcomes, long folds, etcd. See ``hunt``."""
+"""Planted bugs in client-visible behaviour: leases, locks, outcomes, long folds, etcd. See ``hunt``."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.sim.scenario_options import only_a_fleet
 
 
 def alone(options: Options) -> Options:
-    """Keep only the scenarios. Races between clients need commits, of which a storm allows few."""
+    """Keep only the scenarios. Races between clients need many commits, which faults would prevent."""
     return Options(seed=options.seed, scenarios=options.scenarios, clients=0, disk_s=0.02, storm_s=10.0)
 
 

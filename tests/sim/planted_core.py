@@ -65,7 +65,7 @@ mutant(
 
 @mutant(200, pressure=True)
 def leaves_gaps_unfilled(patch: pytest.MonkeyPatch) -> None:
-    """A new leader proposes what phase 1 found, and no no-ops between."""
+    """A new leader re-proposes the values found in phase 1, but does not fill the gaps with no-ops."""
 
     def recover(self: Leadership) -> None:
         self.next_slot = max(self.next_slot, Slot(self._learner.chosen + 1))
@@ -81,7 +81,7 @@ def leaves_gaps_unfilled(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(100)
 def accepts_two_values_at_one_ballot(patch: pytest.MonkeyPatch) -> None:
-    """A restarted node leads on at the ballot that it led at before."""
+    """A restarted node reuses the ballot at which it led before."""
 
     def init(self: Acceptor, promised: Ballot, *rest: Any) -> None:
         original(self, Ballot(max(promised.round - 1, 0), promised.node), *rest)
@@ -144,7 +144,7 @@ def answers_before_it_is_chosen(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(100)
 def rejects_for_what_is_only_in_flight(patch: pytest.MonkeyPatch) -> None:
-    """The early check takes a proposal for a fact."""
+    """The early check treats an uncommitted proposal as committed."""
 
     def check(self: Admission, part: Any, keys: list[bytes]) -> Sequence[int] | None:
         raw, writers = part.submission.raw, self._writers
@@ -219,7 +219,7 @@ def a_repeated_id_is_applied_again(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(300, "sessions=3", "clients=4")
 def a_client_that_comes_back_is_believed_its_past(patch: pytest.MonkeyPatch) -> None:
-    """What was fixed in af10507, planted again."""
+    """A new session does not record the forgotten floor, so an evicted client's old offers apply again."""
 
     def init(self: Session, floor: int, opened: int) -> None:
         original(self, floor, 0)
@@ -235,13 +235,13 @@ def a_client_that_comes_back_is_believed_its_past(patch: pytest.MonkeyPatch) -> 
     ),
 )
 def new_clients_wait_for_the_commits_of_others(patch: pytest.MonkeyPatch) -> None:
-    """What seeds 767 and 875 found, planted again: no leader moves a journal whose floor is ahead of it."""
+    """The leader does not advance the revision to the forgotten floor. Found by seeds 767 and 875."""
     patch.setattr(FloorKeeper, "tend", lambda self: None)
 
 
 @mutant(40)
 def folds_in_an_order_of_its_own(patch: pytest.MonkeyPatch) -> None:
-    """What is in a node's cache decides in which order keys are deleted."""
+    """The order in which keys are deleted depends on the node's cache."""
 
     def delete(self: Attempt, index: int, keys: list[bytes]) -> Steps[None]:
         assert isinstance(self._space, Aside)
@@ -338,7 +338,7 @@ def a_client_forgets_what_it_has_seen(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(200)
 def a_deadline_means_that_nothing_happened(patch: pytest.MonkeyPatch) -> None:
-    """An offer that is given up on is called refused, though it may be on its way."""
+    """An abandoned offer is reported as refused, though it may still be in flight."""
 
     def abandon(self: Submitter, pending: Any) -> bool:
         original(self, pending)

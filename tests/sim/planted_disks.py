@@ -1,4 +1,4 @@
-"""Planted bugs in changes of the members, snapshots, trimming, and the care of disks. See ``hunt``."""
+"""Planted bugs in membership changes, snapshots, log trimming and disk repair. See ``hunt``."""
 
 from __future__ import annotations
 
@@ -47,14 +47,14 @@ core_mutant("a_new_membership_rules_at_once", 200, *MEMBERS)
 
 @mutant(100, *MEMBERS, "window_slots=32")
 def counts_a_commit_from_two_memberships(patch: pytest.MonkeyPatch) -> None:
-    """Beside the voters of the slot those count that were chosen since, and rule later ones."""
+    """Acks from the voters of a later membership count in addition to those of the slot's own voters."""
 
     def on_accepted(self: Leadership, sender: NodeId, slots: Iterable[Slot], now: float) -> None:
-        told = list(slots)
-        for slot in told:
+        acked = list(slots)
+        for slot in acked:
             if slot in self._in_flight and sender in self._memberships.latest.voter_ids:
                 self._in_flight[slot].acks.add(sender)
-        original(self, sender, told, now)
+        original(self, sender, acked, now)
 
     original = Leadership.on_accepted
     patch.setattr(Leadership, "on_accepted", on_accepted)
@@ -81,8 +81,8 @@ def a_snapshot_without_the_dedupe_table(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(100, *BEHIND, "flush_interval_s=1", "power_s=0.5", "power_at_the_end=yes", "log_trim_step_slots=50")
 def compacts_what_is_not_applied_on_the_disk(patch: pytest.MonkeyPatch) -> None:
-    """The log of slots goes whose folds are in memory only: with the log's own writes, which do not wait for
-    those of the space."""
+    """The log is trimmed for slots whose folds are only in memory: the deletions go with the log's writes,
+    ahead of those of the key space."""
 
     def trim_step(self: Upkeep) -> list[Write]:
         end = Slot(self._space.applied + 1)
@@ -162,7 +162,7 @@ core_mutant("does_not_look_at_identifiers", 200, *SPOILED)
 
 @mutant(60, *WIPED)
 def votes_after_its_disk_was_wiped(patch: pytest.MonkeyPatch) -> None:
-    """Peers take whoever has the number for the node that they knew."""
+    """Peers admit any node with a known id, regardless of its incarnation."""
 
     def admit(self: Identities, peer: NodeId, incarnation: bytes, *rest: Any) -> None:
         if peer in self._known:
@@ -171,7 +171,7 @@ def votes_after_its_disk_was_wiped(patch: pytest.MonkeyPatch) -> None:
 
     original = Identities.admit
     patch.setattr(Identities, "admit", admit)
-    an_old_copy_goes_on(patch)  # which would notice an empty folder, too
+    an_old_copy_goes_on(patch)  # the rollback check would also detect an empty directory
 
 
 @mutant(200, *WIPED, "crash_s=0.5")
@@ -182,20 +182,20 @@ def forgets_on_restart_whom_it_has_met(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(60, *PUT_BACK)
 def an_old_copy_goes_on(patch: pytest.MonkeyPatch) -> None:
-    """A node whose disk was put back from a copy does not mind what its peers know of it."""
+    """A node whose disk was rolled back ignores its peers' evidence of that."""
     patch.setattr("journal.repair.old_copies.holds", lambda *_told: True)
 
 
 @mutant(400, *PUT_BACK, "crash_s=0.8", "power_s=1.2", pressure=True)
 def an_old_copy_undoes_what_was_acknowledged(patch: pytest.MonkeyPatch) -> None:
-    """The same, and only the harm that it does is looked for."""
+    """The same bug with the admission checker disabled, so that only the resulting data loss can catch it."""
     an_old_copy_goes_on(patch)
     patch.setattr(Watch, "let_in", lambda *_lives: None)
 
 
 @mutant(60, *SPOILED)
 def a_damaged_label_ends_the_node(patch: pytest.MonkeyPatch) -> None:
-    """What was fixed, planted again: any damaged entry of the log does."""
+    """Looking up a label in a corrupt log entry stops the node."""
 
     def label_of(self: TailHub, revision: int) -> str:
         found = self.read(type(self._space.revision)(revision - 1), 1).commits if revision else []
@@ -206,7 +206,7 @@ def a_damaged_label_ends_the_node(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(300, *SPOILED)
 def a_space_folded_anew_begins_half_way(patch: pytest.MonkeyPatch) -> None:
-    """What is there of the old space is not removed before the log is folded again."""
+    """The old key space is not fully deleted before it is rebuilt from the log."""
     patch.setattr("journal.repair.rebuild.SPACE_FAMILIES", SPACE_FAMILIES[:1])
 
 
@@ -218,7 +218,7 @@ def a_space_folded_anew_begins_half_way(patch: pytest.MonkeyPatch) -> None:
     ),
 )
 def a_failed_sync_is_tried_again(patch: pytest.MonkeyPatch) -> None:
-    """And works: but what was written before the first try is gone."""
+    """The retried fsync succeeds, but the writes from before the failed one are lost."""
 
     async def write(self: SimDisk, writes: Iterable[Write], *, sync: bool) -> None:
         batch = list(writes)
@@ -238,7 +238,7 @@ def a_failed_sync_is_tried_again(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(100, shape=only_slow_disks)
 def keep_alives_wait_for_the_disk(patch: pytest.MonkeyPatch) -> None:
-    """A lease expires because a disk is slow: it is renewed when the leader's next write has ended."""
+    """A renewal waits for the leader's next disk write, so a slow disk makes leases expire."""
 
     def keep_alive(self: Node, lease: int, reply: Callable[[Any], None], **options: Any) -> None:
         def written() -> None:
@@ -261,7 +261,7 @@ def keep_alives_wait_for_the_disk(patch: pytest.MonkeyPatch) -> None:
     ),
 )
 def keep_alives_wait_behind_offers(patch: pytest.MonkeyPatch) -> None:
-    """What was fixed, planted again: an offer that waits for a disk is taken for a search for the leader."""
+    """The client mistakes an offer that waits for a disk for a search for the leader, and delays renewals."""
 
     async def at_leader(self: Any, call: Any, timeout_s: float, *, is_urgent: bool = False) -> Any:
         return await original(self, call, timeout_s)
@@ -272,6 +272,6 @@ def keep_alives_wait_behind_offers(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(200, shape=only_slow_disks)
 def a_leader_waits_for_its_own_disk(patch: pytest.MonkeyPatch) -> None:
-    """What was fixed, planted again, with the client as it was: offers gather until its write ends."""
+    """The leader holds offers back until its own write completes; combined with the client bug above."""
     patch.setattr("journal.intake.pace.GATHER_S_MAX", 1e9)
     keep_alives_wait_behind_offers(patch)

@@ -1,4 +1,4 @@
-"""Planted bugs in how a cluster goes on with full disks. See ``hunt``."""
+"""Planted bugs in the handling of full disks. See ``hunt``."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def short(options: Options) -> Options:
 
 
 def change_plan(patch: pytest.MonkeyPatch, change: Callable[[Plan, list[NodeId]], Plan]) -> None:
-    """``change`` gets the right plan, and the nodes that are full."""
+    """Tamper with the leader's plan. ``change`` gets the correct plan and the nodes that are full."""
 
     def plan(leader: NodeId, alive: Any, *more: Any) -> Plan:
         return change(full_disks.plan(leader, alive, *more), [node for node in alive if alive[node].full])
@@ -44,7 +44,7 @@ def acknowledges_what_it_has_no_room_for(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(20, shape=short)
 def one_full_disk_stops_all_offers(patch: pytest.MonkeyPatch) -> None:
-    """What was fixed, planted again."""
+    """The leader refuses offers as soon as any one disk is full."""
     change_plan(patch, lambda plan, full: plan._replace(refuses_for=min(full, default=None)))
 
 

@@ -25,7 +25,7 @@ def answers_without_a_fence(patch):
 
 @mutant(100, "nodes=3", shape=idle)
 def fences_with_one_no_op(patch):
-    """As in Raft."""
+    """A new leader commits only one no-op before it serves reads, as in Raft."""
     patch.setattr(Leadership, "_fence_slots", 1)
 
 

@@ -1,4 +1,4 @@
-"""Planted bugs in how much a node does in one turn. See ``hunt``, and ``turns`` for what notices them."""
+"""Planted bugs in a node's per-turn work limits. See ``hunt``, and ``turns`` for the checker."""
 
 from __future__ import annotations
 

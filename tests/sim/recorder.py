@@ -1,4 +1,4 @@
-"""The clients' history in memory: what ``synod.history`` checks, without files between."""
+"""An in-memory recorder of the clients' operation history, for the ``synod.history`` checker."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ class MemoryRecorder(Recorder):
 
     def __init__(self, clock_ns: Callable[[], int], *, keep_events: bool = False) -> None:
         self._clock_ns = clock_ns
-        self._lock = threading.Lock()  # never contended here: ``Recorder.number`` wants one
+        self._lock = threading.Lock()  # never contended here, but ``Recorder.number`` needs one
         self._next_op = 0
         self._running: dict[tuple[str, int], Operation] = {}
         self.history = History()

@@ -1,4 +1,4 @@
-"""What a person sees of a run: a line for one that went well, columns for one that did not."""
+"""Formatting of results: one line for a passing run, and a per-node log in columns for a failing one."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def summary(result: Result) -> str:
 
 
 def failure(result: Result, *, replay: str, lines: int = LINES_SHOWN) -> str:
-    """Everything that is needed to understand and to repeat a failure."""
+    """Return everything that is needed to understand and reproduce a failure."""
     last = result.violations[0].time if result.violations else 0.0
     shown = [line for line in result.lines if line.time <= last + 0.001] or result.lines
     parts = [
@@ -42,7 +42,7 @@ def failure(result: Result, *, replay: str, lines: int = LINES_SHOWN) -> str:
 
 
 def columns(lines: list[Line], nodes: int) -> str:
-    """time | world and clients | node 1 | node 2 | ... (those that joined later, too)"""
+    """Format the log as columns: time | world and clients | node 1 | ..., including nodes added later."""
     nodes = max([nodes, *(line.column for line in lines)])
     names = ["world", *(f"node {number}" for number in range(1, nodes + 1))]
     width = COLUMN_WIDTH if nodes <= 3 else 26

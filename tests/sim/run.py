@@ -1,4 +1,4 @@
-"""One run: a cluster and its clients, a storm, fair weather, and the verdict."""
+"""One simulation run: start a cluster and its clients, inject faults, heal, and check the result."""
 
 from __future__ import annotations
 
@@ -38,12 +38,12 @@ from tests.sim.world import Line, Violation, World
 
 MEASURE_S = 0.1
 VIRTUAL_S_MAX = 2_000.0
-"""A run that has not ended by then hangs somewhere."""
+"""A run that has not ended by then is considered hung."""
 
 
 @dataclass(slots=True)
 class Result:
-    """What came of a run."""
+    """The result of a run."""
 
     options: Options
     violations: list[Violation]
@@ -53,7 +53,7 @@ class Result:
     virtual_s: float = 0.0
     cpu_s: float = 0.0
     details: str = ""
-    """What the history checker says, at length."""
+    """The history checker's full report."""
     events: list[dict[str, Any]] | None = None
 
     @property
@@ -66,14 +66,14 @@ class Result:
 
 
 def simulate(options: Options, *, trace: bool = False, digest: bool = False) -> Result:
-    """Run once. Whatever goes wrong shows as a violation in the result."""
+    """Run one simulation. Every failure is reported as a violation in the result."""
     world = World(options, trace=trace, digest=digest)
     began = time.process_time()
     virtual_s = 0.0
     with _format(options):
         try:
             virtual_s = determinism.run(options.seed, partial(_main, world))
-        except Exception as error:  # of the client library, of trio's, or of the simulator
+        except Exception as error:  # from the client library, trio or the simulator
             text = "".join(traceback.format_exception(error)[-12:])
             world.violations.append(Violation(0.0, "a run ends without an exception", f"{error!r}\n{text}"))
     result = Result(options, world.violations, world.lines, virtual_s=virtual_s)
@@ -172,13 +172,13 @@ async def _course(world: World) -> None:
 
 
 def _compare(world: World) -> None:
-    """What the chain does not cover is the same on all nodes, too: who is remembered, and leases."""
+    """Check that state outside the chain hash is equal on all nodes: compaction, leases, session count."""
     states: dict[int, object] = {}
     for host in needed(world):
         node = host.node
         if node is not None and node.space.applied == world.watch.applied:
             space = node.space
-            leases = {lease: (found.ttl_ms, sorted(found.keys)) for lease, found in space.leases.items()}
+            leases = {lease: (grant.ttl_ms, sorted(grant.keys)) for lease, grant in space.leases.items()}
             states[host.number] = (space.compacted, sorted(leases.items()), space.sessions)
     first = next(iter(states.values()), None)
     for number, state in states.items():
@@ -189,7 +189,7 @@ def _compare(world: World) -> None:
 
 
 async def _clients(world: World, number: int, stop: trio.Event) -> None:
-    """A client, and after its death the next one in its place."""
+    """Run a client, and replace it with a new one whenever it is killed."""
     options = world.options
     rng = world.rng(f"death/{number}")
     place = -1 - number
@@ -227,7 +227,7 @@ async def heal(world: World, faulty: Sequence[Host] = ()) -> None:
 
 
 def needed(world: World) -> list[Host]:
-    """The nodes that must work in fair weather: the members that were not lost with their disks."""
+    """Return the nodes that must work after healing: the members that have not lost their data."""
     numbers = members.now(world).nodes
     return [
         host
@@ -236,11 +236,11 @@ def needed(world: World) -> list[Host]:
     ]
 
 
-# -- fair weather ----------------------------------------------------------------------------------
+# -- after healing ---------------------------------------------------------------------------------
 
 
 class _FairConnector:
-    """Straight to the nodes."""
+    """Connects directly to the nodes, without faults."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -256,8 +256,8 @@ class _FairConnector:
 
 def _progress_limit_s(options: Options) -> float:
     # A node that is still down or stopping comes back within 3 s; then some elections may collide.
-    # A disk that was slow still has to end its last write; a lagging node learns a little at a time.
-    # Who waits for a snapshot may have to wait until another's is given up.
+    # A slow disk must still finish its last write, and a lagging node catches up in small batches.
+    # A node that needs a snapshot may have to wait until another node's snapshot times out.
     limit = 10.0 + 30 * options.election_timeout_s + options.disk_s * 300
     if options.log_slots_retained < 4096:
         limit += 3 * options.snapshot_idle_s
@@ -275,7 +275,7 @@ def _connect_directly(world: World, name: str) -> connect:
 
 
 async def _commit_with_a_majority(world: World) -> None:
-    """Demand more commits than a follower can accept without learning, each within the limit."""
+    """Require more commits than a follower can accept without learning, each within the time limit."""
     options, rng = world.options, world.rng("liveness")
     minority = liveness.choose_minority(world, rng)
     await heal(world, minority)
@@ -293,25 +293,25 @@ async def _commit_with_a_majority(world: World) -> None:
 
 
 async def _converge(world: World, when: str) -> None:
-    """Progress within a bounded time: an offer is accepted, and all nodes come to the same state."""
+    """Check progress within a bounded time: an offer is accepted, and all nodes reach the same state."""
     timeout, limit = world.options.election_timeout_s, _progress_limit_s(world.options)
     began = world.now
     with trio.move_on_after(limit) as scope:
-        # Damage is to be repaired without the help of a write.
+        # Corruption must be repaired without the help of a new write.
         while any(host.node and host.node.parts.core.lost for host in needed(world)):  # noqa: ASYNC110
             await trio.sleep(timeout / 10)
         async with _connect_directly(world, when) as journal:
             if not await _fair_offer(world, journal, when):
                 return
-        while not _settled(world):  # noqa: ASYNC110  # virtual time: nobody waits
+        while not _settled(world):  # noqa: ASYNC110  # polling is free on virtual time
             await trio.sleep(timeout / 10)
     if scope.cancelled_caught:
-        found = members.now(world)
-        stands = "; ".join(f"{host.number}: {_stand(host.node)}" for host in needed(world))
+        config = members.now(world)
+        states = "; ".join(f"{host.number}: {_stand(host.node)}" for host in needed(world))
         world.violate(
             "progress after healing",
-            f"{when}, no agreement within {limit:g} s among voters {sorted(found.voter_ids)} and learners"
-            f" {[int(member.node) for member in found.learners]}, at slot {world.watch.applied}: {stands}",
+            f"{when}, no agreement within {limit:g} s among voters {sorted(config.voter_ids)} and learners"
+            f" {[int(member.node) for member in config.learners]}, at slot {world.watch.applied}: {states}",
         )
     world.log(0, f"settled {when} in {world.now - began:.2f} s")
 
@@ -324,7 +324,7 @@ def _stand(node: Node | None) -> str:
 
 
 async def _fair_offer(world: World, journal: Journal, when: str) -> bool:
-    """Have one offer accepted. A disk that was full a moment ago may still be said to be."""
+    """Get one offer accepted. Retry on ``SpaceFull``, which may still be reported just after healing."""
     while True:
         label = f"fair weather {when} {world.now:.3f}"
         number = world.recorder.number()
@@ -337,7 +337,7 @@ async def _fair_offer(world: World, journal: Journal, when: str) -> bool:
             await trio.sleep(0.2)
         except (JournalError, OfferRejected) as error:
             if isinstance(error, OfferUnknown) and re.search("forgotten this client|is full", str(error)):
-                # Its first try met a deposed leader; its second a full disk, or a tiny table of offer ids.
+                # The first attempt hit a deposed leader, and the retry a full disk or an evicted session.
                 world.recorder.complete("fair", number, unknown=str(error))
                 continue
             world.violate("progress after healing", f"{when}: {error}")
@@ -348,7 +348,7 @@ async def _fair_offer(world: World, journal: Journal, when: str) -> bool:
 
 
 def _settled(world: World) -> bool:
-    """All nodes are up and have folded the same, and abandoned leases are over."""
+    """Return whether all nodes are up and fully caught up, and all abandoned leases have expired."""
     nodes = [host.node for host in needed(world)]
     if None in nodes:
         return False
@@ -358,17 +358,17 @@ def _settled(world: World) -> bool:
 
 
 async def _record_end(world: World) -> None:
-    """Record what every node holds: its whole tail, and all keys."""
+    """Record every node's final state: its whole tail, and all keys."""
     for host in needed(world):
         if not host.is_spoiled or await _mended(world, host):
             await _record_node(world, host)
 
 
 async def _mended(world: World, host: Host) -> bool:
-    """Read all that a node with a damaged disk can tell. What it finds damaged must be repaired from the
-    others, in a bounded time; a disk that cannot be read is the end of it."""
-    patience = 100
-    for _ in range(patience):
+    """Read all data of a node with a corrupted disk; return whether that succeeded. Corrupt records must be
+    repaired from peers within a bounded time. An unreadable disk is accepted as a lost node."""
+    attempts = 100
+    for _ in range(attempts):
         node = host.node
         try:
             if node is not None and node.space.applied == world.watch.applied:
@@ -422,7 +422,7 @@ def _node_of(host: Host) -> Node | None:
 
 
 def _judge(world: World, result: Result) -> None:
-    """What the clients saw, against the history."""
+    """Run the history checker on the clients' recorded operations."""
     try:
         report = check(world.recorder.finished(), clock_rates=world.options.clock_rates)
     except HistoryInvalid as error:
@@ -457,7 +457,7 @@ SEEN = {
     "lasting faults": "LASTING",
     "imports": "IMPORT",
 }
-"""What is counted in the log, for people: what the runs came upon."""
+"""Events that are counted for the coverage summary, each with the prefix of its log line."""
 
 
 def _counts(world: World) -> dict[str, int]:

@@ -1,4 +1,4 @@
-"""Draws which of ``scenarios`` a run has beside its workers."""
+"""Random selection of the ``scenarios`` that run in addition to the workers."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ if TYPE_CHECKING:
 
 DRAWN = ("lock", "quiet", "leases", "one_shots", "etcd", "long_folds")
 SHARE, FLEET_SHARE = 0.2, 0.02
-"""Of the runs that have each of ``DRAWN``, and of those that have only a fleet."""
+"""The fraction of runs that have each of ``DRAWN``, and the fraction that have only a fleet."""
 FLEET_BEFORE_S, FLEET_AFTER_S = 8.0, 25.0
-"""The parts of a fleet's storm before and after its outage."""
+"""The time before and after the outage in a fleet run."""
 
 
 def with_scenarios(options: Options, *, may_be_fleet: bool) -> Options:

@@ -1,4 +1,4 @@
-"""Scenarios: clients beside the workers, each of which exercises one feature. ``--set scenarios=a,b``."""
+"""Scenarios: additional clients, each of which exercises one feature. Select with ``--set scenarios=a,b``."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from tests.sim.workload import run_range_deleter
 from tests.sim.world import World
 
 FIRST_PLACE, PLACES = -5_000, 100
-"""In the network; each scenario has ``PLACES``, counting down."""
+"""Client addresses in the simulated network; each scenario gets ``PLACES`` of them, counting down."""
 
 
 async def _gather_short_leases(_world: World, _place: int) -> None:
-    """Scale gathering down to a storm's leases. ``connect_client`` makes the clients quiet."""
+    """Scale renewal batching down to the simulator's short TTLs. ``connect_client`` makes clients quiet."""
     with patch.multiple(renewals, GATHER_S=0.1, GATHERED_TTL_MS_MIN=900):
         await trio.sleep_forever()
 

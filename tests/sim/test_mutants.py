@@ -1,4 +1,4 @@
-"""The simulator still catches every planted bug: what ``make mutants`` shows, at about one run for each."""
+"""The simulator catches every planted bug. Like ``make mutants``, but at about one run per bug."""
 
 from __future__ import annotations
 
@@ -17,22 +17,22 @@ IN_CI = (
     "sync_is_left_out",
     "takes_deferred_compares_for_true",
 )
-"""Cheap ones, in different parts of a node."""
+"""Cheap mutants that cover different parts of a node."""
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", [*IN_CI, *map(long, sorted(MUTANTS.keys() - IN_CI))])
-def test_a_planted_bug_is_caught(name: str) -> None:
+def test_planted_bug_is_caught(name: str) -> None:
     caught = confirm(name)
     assert caught.seed, f"{name} got away within {MUTANTS[name].seeds} seeds: {caught.rule} {caught.text}"
 
 
-def test_every_planted_bug_has_a_witness() -> None:
+def test_every_planted_bug_has_a_recorded_seed() -> None:
     assert len(MUTANTS) >= 50
     assert witnesses().keys() == MUTANTS.keys(), "run: make mutants ARGS='--keep NAME'"
 
 
-def test_a_bug_that_gets_away_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_surviving_mutant_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(
         MUTANTS, "harmless", Mutant("harmless", lambda _patch: None, 1, shape=only("storm_s=0.1 nodes=1"))
     )

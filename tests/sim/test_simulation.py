@@ -1,4 +1,4 @@
-"""The simulator in ``make test``: a few seeds, the same run twice, and the memory of found bugs."""
+"""Simulator tests for ``make test``: a few seeds, determinism, and regression seeds."""
 
 from __future__ import annotations
 
@@ -29,26 +29,26 @@ FOUND = {
     767: "no new client was served where the clients that were forgotten had been rejected last",
     875: "the same",
 }
-"""Seeds that once found a bug of the journal, and which. A seed means the same run only for as long
-as what is drawn does not change, so each bug has a directed test of its own, too."""
+"""Seeds that once found a journal bug, each with a description. A seed reproduces its run only while the
+random draws are unchanged, so each bug also has its own directed test."""
 
 
 @pytest.mark.parametrize("seed", in_ci(1, SEEDS))
-def test_a_cluster_keeps_its_promises_through_a_storm(seed: int) -> None:
-    settings = ["storm_s=3"]  # a run that costs little
+def test_invariants_hold_under_random_faults(seed: int) -> None:
+    settings = ["storm_s=3"]  # keeps the run cheap
     result = simulate(draw(seed).with_settings(settings))
     assert result.ok, failure(result, replay=replay_command(result.options, settings))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", in_ci(1, FOUND))
-def test_a_seed_that_found_a_bug_holds(seed: int) -> None:
+def test_regression_seed_passes(seed: int) -> None:
     result = simulate(draw(seed))
     assert result.ok, failure(result, replay=replay_command(result.options, []))
 
 
 @pytest.mark.slow
-def test_two_full_disks_of_five_stop_no_offer() -> None:
+def test_offers_succeed_with_two_full_disks_of_five() -> None:
     result = simulate(only_full_disks(draw(5)).with_settings(["nodes=5", "storm_s=6", "clients=1"]))
     assert result.ok, result.violations[0]
     assert result.counts["rests"]
@@ -63,8 +63,8 @@ EVERYTHING = (
 
 @pytest.mark.slow
 @pytest.mark.parametrize("hash_seeds", [("1", "2")])
-def test_the_same_seed_is_the_same_run_whatever_the_hash_seed(hash_seeds: tuple[str, ...]) -> None:
-    """With faults of every kind: what is remembered of members, snapshots and damage is in order, too."""
+def test_run_is_independent_of_hash_seed(hash_seeds: tuple[str, ...]) -> None:
+    """Many kinds of faults are on, to cover iteration order in membership, snapshot and repair state."""
     digests = []
     for hash_seed in hash_seeds:
         command = [sys.executable, "-m", "tests.sim", "--seed", "4", "--digest"]
@@ -85,8 +85,8 @@ def test_the_same_seed_is_the_same_run_whatever_the_hash_seed(hash_seeds: tuple[
 
 
 @pytest.mark.long
-def test_the_same_seed_is_the_same_run_wherever_objects_lie() -> None:
-    """A client dies in this one, and trio cancelled what it was at in the order of addresses."""
+def test_run_is_independent_of_memory_addresses() -> None:
+    """A client is killed in this run, and trio by default cancels its tasks in memory address order."""
     options = draw(145).with_settings(["pause_node_s=1", "down_s=0.1"])
     digests, kept = set(), []
     for number in range(5):
@@ -95,7 +95,7 @@ def test_the_same_seed_is_the_same_run_wherever_objects_lie() -> None:
     assert len(digests) == 1
 
 
-def test_tasks_are_cancelled_in_the_order_of_their_starts() -> None:
+def test_tasks_are_cancelled_in_start_order() -> None:
     cancelled = []
 
     async def wait(number: int) -> None:
@@ -116,15 +116,15 @@ def test_tasks_are_cancelled_in_the_order_of_their_starts() -> None:
     assert cancelled == list(range(100))
 
 
-def test_another_seed_is_another_run() -> None:
+def test_different_seeds_give_different_runs() -> None:
     one, other = (simulate(Options(seed=seed, storm_s=0.1, nodes=1), digest=True) for seed in (1, 2))
     assert one.digest != other.digest
 
 
-# -- what a person sees ---------------------------------------------------------------------------
+# -- reports and the command line -----------------------------------------------------------------
 
 
-def test_a_failure_says_everything_needed_to_repeat_it() -> None:
+def test_failure_report_has_options_violation_and_replay_command() -> None:
     options = Options(seed=7, nodes=3, loss=0.25)
     result = Result(options, [Violation(1.5, "a slot has one value", "slot 3")])
     result.lines = [
@@ -159,7 +159,7 @@ def test_options_are_drawn_from_the_seed_alone_and_can_be_set() -> None:
         draw(5).with_settings(["los=1"])
 
 
-def test_never_more_than_a_minority_is_spoiled() -> None:
+def test_disk_faults_affect_at_most_a_minority() -> None:
     for seed in range(200):
         options = draw(seed)
         voters = 3 if options.members_s else options.nodes

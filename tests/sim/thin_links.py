@@ -1,4 +1,4 @@
-"""Links with a rate, behind the production send queue."""
+"""Bandwidth-limited links, fed by the production send queue."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ if TYPE_CHECKING:
     from tests.sim.host import Life
 
 SOCKET_BYTES = UNSENT_BYTES + UNWRITTEN_BYTES + 64 * 1024
-"""What the sender's buffers and a router's take from the queue before the link has carried it."""
+"""Bytes that socket and router buffers take from the queue before the link has carried them."""
 BURST_BYTES, RECOVERY_ROUND_TRIPS = 2_000_000, 8
-"""With such a backlog TCP overshoots once, and delivers nothing until it has made up for the losses."""
+"""With this backlog TCP overshoots once, and delivers nothing until it has recovered from the losses."""
 
 
 class ThinLink:
-    """One direction between two nodes, for one life of the sender."""
+    """One direction between two nodes, for one process lifetime of the sender."""
 
     def __init__(self, life: Life, to: int, transmit: Callable[[Envelope], None]) -> None:
         self._life, self._to, self._transmit = life, to, transmit

@@ -1,8 +1,8 @@
-"""What a turn of a node costs, counted and never timed: it may not grow with what waits.
+"""Checks that the work in one turn of a node is bounded regardless of backlog. Work is counted, not timed.
 
-Between two turns a node hears its peers and is heard; so a turn without an end moves the leadership. Each
-kind of work has its share of a turn in ``Limits``, and what a node begins when the turn has had that share is
-a violation. The last unit may pass it: an entry is folded as a whole, and a message stepped.
+A node exchanges peer messages only between turns, so an unbounded turn causes an election. Each kind of work
+has a per-turn budget in ``Limits``, and starting more work after the budget is spent is a violation. The
+last unit may exceed the budget, because an entry or a message is processed as a whole.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ RULE = "no turn of a node grows with what waits for it"
 
 EVERYTHING: Final = 1 << 30
 Units = Callable[[Any], int]
-"""How many units of work a call was, by what it returned."""
+"""Maps a call's return value to the units of work that it did."""
 
 
 SHARES: Final[dict[str, int]] = {
@@ -40,11 +40,11 @@ SHARES: Final[dict[str, int]] = {
     "lease_end_keys_max": 5,
     "lease_looks_max": 5,
 }
-"""In place of those of ``Limits``: what a few clients do is more than that."""
+"""Overrides for ``Limits``, small enough for a few clients to exceed them."""
 
 
 def give_small_shares(node: Node) -> None:
-    """Give a node that does not run yet ``SHARES`` of a turn."""
+    """Apply the small budgets of ``SHARES`` to a node that has not started yet."""
     limits = replace(node.config.limits, **SHARES)
     node.config = replace(node.config, limits=limits)
     node.parts.admission._limits = node.parts.leases._limits = node._arrivals._limits = limits
@@ -55,7 +55,7 @@ def give_small_shares(node: Node) -> None:
 
 
 class _CongestedQueue(FairQueue):
-    """Has room for a few batches only, so that clients overtake each other without megabytes of load."""
+    """A queue that holds only a few batches, so clients overtake each other without megabytes of load."""
 
     @property
     def _has_room(self) -> bool:
@@ -70,7 +70,7 @@ def congest(node: Node) -> None:
 
 
 class Turns:
-    """Counts what one life of a node does in each of its turns."""
+    """Counts the work of one node process in each of its turns."""
 
     def __init__(self, world: World, life: Life) -> None:
         self._world = world
@@ -93,7 +93,7 @@ class Turns:
         fail_all, self._has_ended = node._fail_all, False
 
         def ended(error: JournalError) -> None:
-            self._has_ended = True  # it answers everybody at once, and no peer waits for its next turn
+            self._has_ended = True  # a stopping node fails all calls at once, and no peer waits for its turn
             fail_all(error)
 
         node._fail_all = ended  # type: ignore[method-assign]
@@ -101,13 +101,17 @@ class Turns:
         self._count_checks(node, work)
         self._count(node.space, "fold", "offers folded", work, self._folded)
         self._count_steps(node, work)
-        # Twice in a turn: before the fold, and behind it. The first time it may pass its share by an entry.
+        # Proposing runs twice per turn, before and after the fold. The first time may overshoot by an entry.
         proposed_max = 2 * work + limits.entry_work_max
         self._count(
-            admission, "next_entry", "offers proposed", proposed_max, lambda found: found.work if found else 0
+            admission,
+            "next_entry",
+            "offers proposed",
+            proposed_max,
+            lambda proposal: proposal.work if proposal else 0,
         )
         self._count(node.parts.leases._leases, "_look", "looks at leases", EVERYTHING, self._looked)
-        self._count_replies(reads, "add", "reads answered", 2 * answers)  # and as many that came too late
+        self._count_replies(reads, "add", "reads answered", 2 * answers)  # plus as many that timed out
         self._count_replies(admission, "submit", "batches answered", 2 * work + 2 * answers)
 
     def _count(
@@ -118,7 +122,7 @@ class Turns:
         units_max: int,
         units: Units,
     ) -> None:
-        """Have each call of ``owner``'s method ``name`` counted."""
+        """Wrap the method ``name`` of ``owner`` to count its calls."""
         original = getattr(owner, name)
 
         def counted(*arguments: Any, **named: Any) -> Any:
@@ -130,7 +134,7 @@ class Turns:
         setattr(owner, name, counted)
 
     def _count_checks(self, node: Node, work_max: int) -> None:
-        """Have the checks of entries counted, but for those of which the node remembers the outcome."""
+        """Count the validation of entries, except those whose result the node has cached."""
         checked, kind = node._inbox._checked, "offers checked"
         check = checked.check
 
@@ -144,7 +148,7 @@ class Turns:
         checked.check = node.parts.core._acceptor.check_value = counted  # type: ignore[method-assign]
 
     def _count_steps(self, node: Node, work_max: int) -> None:
-        """Have the steps counted in which a slot is folded, each by what it says of itself."""
+        """Count the steps of an incremental fold, using the cost that each step reports."""
         kind, fold_in_steps = "offers folded", node.space.fold_in_steps
 
         def counted(*arguments: Any, **_none: Any) -> Steps[Folded]:
@@ -163,7 +167,7 @@ class Turns:
         node.space.fold_in_steps = counted  # type: ignore[method-assign]
 
     def _count_replies(self, owner: object, name: str, kind: str, units_max: int) -> None:
-        """Have each answer counted that ``owner`` gives to a ``reply`` with which ``name`` was called."""
+        """Count each invocation of the ``reply`` callbacks that are passed to the method ``name``."""
         original = getattr(owner, name)
 
         def called(*arguments: Any, **named: Any) -> Any:
@@ -186,7 +190,7 @@ class Turns:
             self._world.violate(RULE, f"node {node}: {done} {kind} in a turn; its share is {units_max}")
 
     def _looked(self, leases: int) -> int:
-        """Unlike an entry, a look at many leases is divided."""
+        """Check the lease scan's budget strictly: unlike an entry, a scan can be split across turns."""
         done, done_max = self._done["looks at leases"] + leases, self._life.node.config.limits.lease_looks_max
         if done > done_max:
             node = self._life.host.number
@@ -196,7 +200,7 @@ class Turns:
         return leases
 
     def _folded(self, folded: Folded) -> int:
-        """Return what a slot was, and see that it was no more than one may be, but for a single offer."""
+        """Return a slot's work, and check that it is within the per-entry limits unless it has one offer."""
         limits, node = self._life.node.config.limits, self._life.node
         offers = [offer for batch in folded.batches for offer in batch[3]]
         ended = sum(offer[1].endswith(" expired") and offer[6][0][0] == LEASE_REVOKE for offer in offers)

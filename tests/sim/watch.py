@@ -1,9 +1,9 @@
-"""The checkers that are always on. They see all nodes at once, as nobody in the cluster can.
+"""The invariant checkers that are always on. They have a global view of all nodes.
 
-Hooks, not copies: ``started`` when a node comes up from its disk, ``sent`` for every message it
-sends, ``folded`` for every slot it folds, ``answered`` for every reply to a submit. Each raises no
-exception, but notes a ``Violation``, which ends the run. What clients saw is checked at the end, by
-``synod.history``.
+They hook into the production code: ``started`` when a node starts from its disk, ``sent`` for every message
+it sends, ``folded`` for every slot it folds, ``answered`` for every response to a submit. None raises an
+exception; each records a ``Violation``, which ends the run. The clients' observations are checked at the
+end, by ``synod.history``.
 """
 
 from __future__ import annotations
@@ -42,12 +42,12 @@ EXPIRED_LABEL = "lease "
 
 
 class Watch:
-    """Everything that must hold at every moment."""
+    """Checks the invariants that must hold at every moment."""
 
     def __init__(self, world: World) -> None:
         self._world = world
         self.values: dict[int, bytes] = {}
-        """The entry of each slot, as first folded by anybody."""
+        """The entry of each slot, as first folded by any node."""
         self.chains: dict[int, bytes] = {0: bytes(32)}
         self.revisions: dict[int, int] = {0: 0}
         """The revision after each slot."""
@@ -59,26 +59,26 @@ class Watch:
         """At which revision each offer id was applied."""
         self.applied = 0
         self.memberships: list[tuple[int, Membership]] = []
-        """(The first slot that it rules, membership), as the folded entries say, oldest first."""
+        """Pairs of (first slot in effect, membership) from the folded entries, oldest first."""
         self.leases: dict[int, Lease] = {}
         """Leases that clients hold: the production client's own objects."""
         self.grants: dict[int, int] = {}
-        """The revision at which each lease was granted that exists now."""
+        """The grant revision of each existing lease."""
         self._holders: dict[str, Held] = {}
         """The clients that are inside the lock's block."""
         self._fencing_token = 0
         self.told: dict[int, Ballot] = {}
-        """The highest ballot that a node has told anybody it promised, or accepted at."""
+        """By node: the highest ballot in any Promise or Accepted that it has sent."""
         self.told_slots: dict[int, dict[int, Ballot]] = {}
-        """By node: the slots it said it accepted, and at which ballot."""
+        """By node: the slots for which it sent Accepted, and at which ballot."""
         self.proposed: dict[tuple[int, Ballot], bytes] = {}
         self.peaks: dict[str, int] = {}
         self._entry_bytes_max = 64
-        """The largest entry so far, and what is beside it in a record."""
+        """The size of the largest entry so far, plus record overhead."""
         self._recovered: dict[int, int] = {}
         self._inherited: set[tuple[int, Ballot]] = set()
 
-    # -- a node comes up -------------------------------------------------------------------
+    # -- node startup ----------------------------------------------------------------------
 
     def started(self, life: Life) -> None:
         node, number = life.node, life.host.number
@@ -93,7 +93,7 @@ class Watch:
             )
         self._recovered[number] = len(node.parts.core._acceptor.log)
         if life.host.is_disowned:
-            return  # it cannot know: ``let_in`` sees to it that nobody listens
+            return  # it has lost its promises; ``let_in`` checks that no peer admits it
         promised = node.parts.core.ballot
         told = self.told.get(number, Ballot.ZERO)
         if promised < told:
@@ -142,7 +142,7 @@ class Watch:
         space.fold_in_steps = watched_steps  # type: ignore[method-assign]
 
     def let_in(self, sender: Life, to: Life) -> None:
-        """``to`` takes ``sender`` for the node whose number it has."""
+        """Check that ``to``, which has just admitted ``sender`` as a peer, was right to do so."""
         if sender.host.is_disowned and to.host.number != sender.host.number:
             self._world.violate(
                 "a node that lost its disk is not taken for itself",
@@ -193,7 +193,7 @@ class Watch:
         number = life.host.number
         if ballot > self.told.get(number, Ballot.ZERO):
             self.told[number] = ballot
-            # Accepting promises: what is durable is the higher of the two.
+            # An accept implies a promise, so the durable promise must cover the ballots of both.
             sealed = life.disk.memory._durable.get(PROMISED)
             if (sealed is None or _ballot(sealed) < ballot) and not life.host.is_spoiled:
                 self._world.violate(
@@ -227,7 +227,7 @@ class Watch:
             )
 
     def _check_tail(self, life: Life) -> None:
-        """Read as a tail that has just fallen behind the node's memory. Clients seldom hit this moment."""
+        """Read as a tail that just fell behind the node's in-memory buffer. Clients rarely hit this case."""
         if life.host.node is not life.node or life.host.is_spoiled or not life.node.tails._recent:
             return
         tails = life.node.tails
@@ -243,7 +243,7 @@ class Watch:
             self._world.violate("a tail shows what was chosen", f"node {life.host.number}, after {after}")
 
     def _first(self, life: Life, slot: Slot, entry: bytes, folded: Folded) -> None:
-        """Nobody has folded this slot before."""
+        """Check and record a slot that no node has folded before."""
         world = self._world
         voters = self.membership_at(slot).voter_ids
         holders = sum(1 for number in voters if _holds(world.hosts[int(number)], slot, entry))
@@ -286,8 +286,8 @@ class Watch:
                 self._expired(life, int(commit.label.split()[1]))
 
     def _record(self, commit: Commit) -> None:
-        """Record first folds as one tail. It covers what is compacted later, and it tells the history's
-        checker the very moment from which a commit may not be denied, whether or not a client saw it."""
+        """Record first folds as one tail. This covers history that is compacted later, and gives the history
+        checker the exact time from which a commit must not be denied, whether or not a client saw it."""
         recorder = self._world.recorder
         if not self.commits:
             recorder.invoke("folds", 0, "tail", after=0)
@@ -297,7 +297,7 @@ class Watch:
         return next(rules for first, rules in reversed(self.memberships) if first <= slot)
 
     def _expired(self, life: Life, lease: int) -> None:
-        """A lease may not end within a term of a keep-alive that its holder saw confirmed."""
+        """Check that a lease did not expire within one TTL of a keep-alive that its holder saw confirmed."""
         held = self.leases.get(lease)
         if held is not None and self._is_within_term(held):
             self._world.violate(
@@ -306,14 +306,14 @@ class Watch:
             )
 
     def _is_within_term(self, lease: Lease) -> bool:
-        # Clocks are assumed to run at the same rate but for this.
+        # Clocks are assumed to run at the same rate, up to this drift.
         spread = self._world.options.clock_rates
         asked = lease.sure_until - sure_s(lease.ttl_s)
         return self._world.now < max(lease.sure_until, asked + lease.ttl_s * (1 - spread) / (1 + spread))
 
     @contextmanager
     def locked(self, name: str, held: Held) -> Iterator[None]:
-        """Client ``name`` is inside the lock's block: nobody else may be, with a lease that is sure."""
+        """Check mutual exclusion while ``name`` holds the lock: no other holder may have a valid lease."""
         world = self._world
         world.log(0, f"lock taken by {name}, with lease {held.lease.id}")
         is_sure = self._is_within_term(held.lease)
@@ -332,7 +332,7 @@ class Watch:
     # -- answers --------------------------------------------------------------------------------
 
     def answered(self, life: Life, data: bytes, result: list[Verdict] | JournalError) -> None:
-        """A node answers a submit: what it calls accepted must have been folded there, by somebody."""
+        """Check a submit's response: each offer reported as accepted must be committed at that revision."""
         if isinstance(result, JournalError) or not life.is_alive:
             return
         client, _acked, _base, offers = msgpack.unpackb(data)
@@ -352,7 +352,7 @@ class Watch:
     # -- memory ---------------------------------------------------------------------------------
 
     def measure(self) -> None:
-        """No node's memory is past its named limits."""
+        """Check that every node's memory use is within its named limits."""
         for host in self._world.hosts.values():
             node = host.node
             if node is None:
@@ -376,7 +376,7 @@ class Watch:
                 ("offers in flight", node.parts.admission.offers, limits.offers_inflight_max),
                 ("bytes in flight", node.parts.admission.bytes, limits.inflight_bytes_max),
                 ("reads in flight", node.parts.reads.waiting, limits.reads_inflight_max),
-                # What a restart found above the applied slot is in memory until it is learned again.
+                # Values recovered above the applied slot stay in memory until they are learned again.
                 (
                     "accepted slots ahead",
                     len(log) - len(far),
@@ -392,8 +392,8 @@ class Watch:
                 (
                     "bytes waiting for the disk",
                     node.parts.writer.log_bytes,
-                    # Beyond the limit goes the last message that was taken in, and what a new leader proposes
-                    # again.
+                    # The limit may be exceeded by the last admitted message, and by the values that a new
+                    # leader re-proposes.
                     limits.write_queue_bytes_max
                     + limits.learn_bytes_max
                     + (ahead + limits.window_slots_max) * self._entry_bytes_max,
@@ -428,10 +428,10 @@ def _has_accepted_another(life: Life, slot: int, entry: bytes) -> bool:
 
 
 def _holds(host: Any, slot: int, entry: bytes) -> bool:
-    """Whether a power loss now would leave ``entry`` on the disk of ``host``."""
+    """Return whether a power loss now would leave ``entry`` on the disk of ``host``."""
     memory = host.life.disk.memory if host.life is not None else host.memory
     key = number_key(ACCEPTED, slot)
-    # What was there before the disk was spoiled counts: that it went was no fault of who counted on it.
+    # Content from before an injected disk fault counts too: the quorum was valid when it was relied on.
     copies = [memory._durable.get(key), *(ghost.get(key) for ghost in host.ghosts)]
     return any(sealed is not None and sealed[4 + _BALLOT_BYTES :] == entry for sealed in copies)
 

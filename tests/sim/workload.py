@@ -1,6 +1,6 @@
-"""What the clients do: a few keys, many conflicts, every kind of condition and mutation at once.
+"""The client workload: few keys, many conflicts, and every kind of condition and mutation.
 
-The clients are the production ones over a faulty edge; everything they ask and hear is recorded.
+These are production clients over faulty connections. All their requests and responses are recorded.
 """
 
 from __future__ import annotations
@@ -115,7 +115,7 @@ class Worker:
         return self.rng.choice([LINEARIZABLE, LINEARIZABLE, LOCAL, at_least(self.seen)])
 
     async def _offer(self, offer: Offer) -> object:
-        # Some callers are impatient: their offers are withdrawn, or settled behind their backs.
+        # Some callers time out early, so that their offers are withdrawn or decided after they have left.
         if self.rng.random() < 0.1:
             return await self.client.offer(offer, timeout_s=self.rng.random() * 0.3)
         return await self.client.offer(offer)
@@ -128,10 +128,10 @@ class Worker:
         if self.rng.random() < 0.3:
             await self._offer(Offer((Put(key, self._value()),)))
             return
-        found = await self.client.get([key], self._consistency())
-        if found is None:
+        reply = await self.client.get([key], self._consistency())
+        if reply is None:
             return
-        self.seen, (record,) = found
+        self.seen, (record,) = reply
         mutation: Put | Delete = Put(key, self._value())
         if record is not None and self.rng.random() < 0.15:
             mutation = Delete(key)
@@ -141,12 +141,12 @@ class Worker:
             await self._offer(Offer((mutation,), expect=((key, record.mod if record else 0),)))
 
     async def _bank(self) -> None:
-        """Move money; the first to come opens the accounts. The sum never changes."""
+        """Transfer money; the first caller opens the accounts. The total never changes."""
         accounts = self.rng.sample(ACCOUNTS, 2)
-        found = await self.client.get(accounts, self._consistency())
-        if found is None:
+        reply = await self.client.get(accounts, self._consistency())
+        if reply is None:
             return
-        self.seen, records = found
+        self.seen, records = reply
         if None in records:
             opened = tuple(Put(account, b"%d" % BALANCE) for account in ACCOUNTS)
             await self._offer(Offer(opened, expect=tuple((account, 0) for account in ACCOUNTS)))
@@ -163,7 +163,7 @@ class Worker:
             await self._offer(Offer(puts, expect=mods))
 
     async def _counter(self) -> None:
-        """Claim a part of what there is, or give it back: bounds on both sides."""
+        """Claim part of a bounded counter, or give it back, which exercises both bounds."""
         amount = self.claimed or self.rng.randint(1, 4)
         delta = amount if self.claimed else -amount
         adjust = Adjust(COUNTER, {"free": delta}, {"free": 0}, {"free": COUNTER_MAX})
@@ -180,13 +180,13 @@ class Worker:
         await self._offer(Offer((kind(COUNTER, "ports", (self.rng.randrange(8000, 8005),)),)))
 
     async def _range(self) -> None:
-        """Write if nothing of a range has changed, clear a part of it, or add to it."""
+        """Add a key to a range, delete part of the range, or write on condition that it is unchanged."""
         choice = self.rng.random()
         if choice < 0.4:
             await self._offer(Offer((Put(self.rng.choice(ITEMS), self._value()),)))
         elif choice < 0.6:
             first = self.rng.randrange(len(ITEMS) - 4)
-            # Over and over: a single offer that is more than a node may do in one turn.
+            # Repeat the deletions, so that this single offer exceeds a node's budget for one turn.
             clear = [DeleteRange(ITEMS[first], end) for end in ITEMS[first + 1 : first + 4]]
             await self._offer(Offer((*clear * 4, Put(b"cleared", b"x"))))
         else:
@@ -197,7 +197,7 @@ class Worker:
                 await self._offer(Offer((put,), ranges=(ITEM_RANGE,), at=revision))
 
     async def _lease(self) -> None:
-        """Grant a lease that nobody keeps, or revoke it: the keys go with it."""
+        """Grant a lease that is never renewed, or revoke it, which deletes its keys."""
         if self.lease and self.rng.random() < 0.6:
             await self._offer(Offer((LeaseRevoke(self.lease),)))
             self.lease = 0
@@ -227,12 +227,12 @@ class Worker:
         at = None
         if self.seen > 2 and self.rng.random() < 0.2:
             at = self.rng.randrange(max(1, self.seen - 60), self.seen)
-        found = await self.client.get(keys, self._consistency(), at)
-        if found is not None and at is None:
-            self.seen = found[0]
+        reply = await self.client.get(keys, self._consistency(), at)
+        if reply is not None and at is None:
+            self.seen = reply[0]
 
     async def _direct(self) -> None:
-        """A linearizable read at any one node: a follower, a leader that is none any more, anybody."""
+        """Do a linearizable read at a random node, which may be a follower or a deposed leader."""
         host = self.rng.choice(list(self.world.hosts.values()))
         key = self.rng.choice(REGISTERS)
         recorder, name = self.world.recorder, f"{self.client.name}-direct"
@@ -249,7 +249,7 @@ class Worker:
             recorder.complete(name, number, revision=reply.revision, records=records)
 
     async def _outcome(self) -> None:
-        """An offer whose caller goes almost at once, and who asks later what became of it."""
+        """Make an offer that times out almost immediately, so that its outcome is queried later."""
         offer = Offer((Put(self.rng.choice(REGISTERS), self._value()),))
         await self.client.offer(offer, timeout_s=self.rng.random() * 0.02)
 
@@ -258,7 +258,7 @@ class Worker:
 
 
 async def run_client(world: World, recorder: Recorder, place: int, stop: trio.Event) -> None:
-    """A client process: workers, tails, replicas, a lease; until ``stop``."""
+    """Run one client process, with its workers, tails, replicas and lease, until ``stop``."""
     options = world.options
     rng = world.rng(f"workload/{place}")
     name = f"c{-place}"
@@ -300,7 +300,7 @@ async def follow(
     prefixes: tuple[bytes, ...],
     rng: random.Random,
 ) -> None:
-    """A tail, recorded. Where the history it needs is compacted, it starts again from now."""
+    """Run and record a tail. If the history that it needs is compacted, restart at the current revision."""
     after: int | None = 0
     while True:
         try:
@@ -324,7 +324,7 @@ async def follow(
 async def keep_replica(
     world: World, journal: Journal, recorder: Recorder, name: str, rng: random.Random
 ) -> None:
-    """A copy of a part of the space: what it shows at its revision is recorded like a read."""
+    """Maintain a replica of some keys, and record its content at each revision as a read."""
     while True:
         try:
             async with journal.replica(b"item/", b"bank/", timeout_s=None) as replica:
@@ -343,7 +343,7 @@ async def keep_replica(
 
 
 def record_unlabelled(journal: Journal, client: RecordingClient) -> None:
-    """Record the offers that the client library makes by itself, too: those of its leases."""
+    """Also record the offers that the client library makes itself, for its leases."""
     plain = journal.offer
 
     async def offer(offer: Offer, *, timeout_s: Timeout = DEFAULT) -> Revision:
@@ -361,7 +361,7 @@ def record_unlabelled(journal: Journal, client: RecordingClient) -> None:
 
 
 async def hold_lease(world: World, journal: Journal, name: str, rng: random.Random) -> None:
-    """Hold leases with bound keys, by the production client's keeper. ``Watch`` looks at their ends."""
+    """Hold leases with bound keys, renewed by the production client. ``Watch`` checks their expiry."""
     key = f"held/{name}".encode()
     while True:
         try:

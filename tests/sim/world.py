@@ -1,8 +1,8 @@
-"""The world of a run: when things happen, what was seen, and what went wrong.
+"""The shared state of a run: the event queue, the log, and violations.
 
-Everything that happens at a time (a message arrives, a disk write ends, a partition heals) is an
-entry of one heap, the agenda, which one task works off. Times are rounded up to a grid, so that
-what is close happens at once: fewer jumps of the clock, and more coincidences.
+Every timed event (a message arrives, a disk write completes, a partition heals) is an entry in one heap,
+the agenda, which a single task processes. Times are rounded up to a grid, so that nearby events
+happen together: this gives fewer clock jumps and more coincidences.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ NS = 1_000_000_000
 
 
 class Violation(NamedTuple):
-    """Something that must not be, and was."""
+    """A violated invariant."""
 
     time: float
     rule: str
@@ -66,7 +66,7 @@ class World:
         """Everything runs in it; the first violation cancels it."""
         self.is_storm = True
         self.holders_are_cut_off = False
-        """Whether a lasting fault has struck a node that renewals pass through."""
+        """True if a permanent fault has hit a node that lease renewals pass through."""
         self.is_traced = trace
         self.nursery: trio.Nursery
         self._digest = sha256() if digest else None
@@ -80,7 +80,7 @@ class World:
     # -- randomness ---------------------------------------------------------------------
 
     def rng(self, name: str) -> random.Random:
-        """Return a generator for one purpose. Draws of one do not move the others."""
+        """Return a separate generator for one purpose, so that its draws do not affect the others."""
         return random.Random(f"synod-sim/{self.options.seed}/{name}")
 
     # -- time ---------------------------------------------------------------------------
@@ -91,11 +91,11 @@ class World:
 
     @property
     def is_lull(self) -> bool:
-        """Whether the storm takes a break."""
+        """True during a pause in fault injection."""
         return trio.current_time() % LULL_PERIOD_S < self.options.lull * LULL_PERIOD_S
 
     def clock_ns(self) -> int:
-        """Virtual nanoseconds, never the same twice: what happens in one thread has an order."""
+        """Return strictly increasing virtual nanoseconds, so that all events are totally ordered."""
         self._last_ns = max(self._last_ns + 1, int(trio.current_time() * NS))
         return self._last_ns
 
@@ -147,7 +147,7 @@ class World:
             return -math.inf
         return self._heap[0][0] if self._heap else math.inf
 
-    # -- what is seen -------------------------------------------------------------------
+    # -- logging ------------------------------------------------------------------------
 
     def log(self, column: int, text: str) -> None:
         self.lines.append(Line(trio.current_time(), column, text))
@@ -155,7 +155,7 @@ class World:
             self.digest(column, text)
 
     def trace(self, column: int, what: object) -> None:
-        """Log what is too much for every run: messages, writes."""
+        """Log a detail, such as a message or a write, only if tracing is on."""
         if self.is_traced:
             self.log(column, str(what))
         elif self._digest is not None:
@@ -166,7 +166,7 @@ class World:
         return self.is_traced or self._digest is not None
 
     def digest(self, *what: object) -> None:
-        """Let ``what`` count for the hash of all that happened."""
+        """Add ``what`` to the hash of the run."""
         if self._digest is not None:
             self._digest.update(f"{self._last_ns} {what!r}\n".encode())
 
@@ -181,7 +181,7 @@ class World:
         self.end()
 
     def crash_some(self, number: int) -> None:
-        """Node ``number`` begins to install a snapshot: it may die while it does."""
+        """Maybe crash node ``number``, which has just begun to install a snapshot."""
         rng = self.rng(f"install/{number}/{trio.current_time()}")
         if self.is_storm and rng.random() < self.options.install_crash:
             host = self.hosts[number]
@@ -194,7 +194,7 @@ class World:
             self.after(rng.random() * 3 * self.options.disk_s, crash)
 
     def end(self) -> None:
-        """Stop everything. The nodes' writers are shielded: they have to be let go."""
+        """Stop everything. The nodes' writers are shielded from cancellation, so release them explicitly."""
         for host in self.hosts.values():
             if host.life is not None:
                 host.life.is_alive = False
