@@ -46,14 +46,8 @@ def status_of(reply: pb.NodeStatus) -> NodeStatus:
         history_bytes=reply.history_bytes,
         time_ms=reply.time_ms,
         processes=tuple(
-            Heartbeat(
-                process.program,
-                process.name,
-                process.problem,
-                errors=tuple(process.errors),
-                level=process.level,
-            )
-            for process in reply.processes
+            Heartbeat(beat.program, beat.name, beat.problem, errors=tuple(beat.errors), level=beat.level)
+            for beat in reply.processes
         ),
         followed_by_older_clients=tuple(reply.followed_by_older_clients),
         restored_from=reply.restored_from,

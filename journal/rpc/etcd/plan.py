@@ -96,11 +96,7 @@ class Plan:
 
     def _count_ranges(self) -> Steps[None]:
         """Count the keys to delete if the ranges are too many for the fold's per-range limit to suffice."""
-        spans = [
-            (mutation.start, mutation.end)
-            for mutation in self._mutations
-            if isinstance(mutation, DeleteRange)
-        ]
+        spans = [(op.start, op.end) for op in self._mutations if isinstance(op, DeleteRange)]
         for span in spans if len(spans) * FOLD_DELETE_RANGE_KEYS_MAX > DELETED_KEYS_MAX else ():
             for part in self._view.parts(span):
                 self._count_deleted(len(part.rows))

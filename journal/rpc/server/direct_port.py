@@ -213,9 +213,7 @@ class Listener:
                 connection.leave(f"the certificate of {connection.caller} expires: reconnect with a new one")
             elif is_rotated and connection.caller.is_secret:
                 connection.leave("the CA was rotated: reconnect with a certificate from the new one")
-        self._end_http1(
-            lambda bridged: bridged.trusted_until < soon or (is_rotated and bridged.caller.is_secret)
-        )
+        self._end_http1(lambda conn: conn.trusted_until < soon or (is_rotated and conn.caller.is_secret))
         self._strangers.end_old()
         self._expiry = self._edge.loop.call_later(REQUEST_S, self._expire)
 

@@ -21,9 +21,7 @@ def exchange(heartbeats: Heartbeats, request: pb.StatusRequest, caller: Caller, 
             )
             heartbeats.hear(heartbeat, time.monotonic())
         return
-    reply.processes.extend(
-        pb.Heartbeat(**process._asdict()) for process in heartbeats.alive(time.monotonic())
-    )
+    reply.processes.extend(pb.Heartbeat(**beat._asdict()) for beat in heartbeats.alive(time.monotonic()))
     reply.followed_by_older_clients.extend(heartbeats.followed_by_older_clients())
 
 

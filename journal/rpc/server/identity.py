@@ -157,12 +157,10 @@ class IdentityService:
         self._check(token, key_digest)
         who = self._named(token.name or request.name or os.urandom(4).hex(), token.role)
         self._check_not_revoked(who, token)
-        existing = self._node.space.get(issued_key(who.short), None)
+        prior = self._node.space.get(issued_key(who.short), None)
         # A balancer's holds are stored under its name, so it may reuse the name after a restore. An agent's
         # name grants access to its tasks' secrets, so the token must specify it.
-        is_free = existing is None or (
-            who.role is Role.BALANCER and read_issued(existing.value).before_restore
-        )
+        is_free = prior is None or (who.role is Role.BALANCER and read_issued(prior.value).before_restore)
         if not is_free and not token.name:
             raise PermissionDenied(
                 f"{who.short} exists already. To reuse that identity, the token must name it: `synod token"

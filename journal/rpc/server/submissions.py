@@ -45,9 +45,7 @@ def _weight(result: list[Verdict] | JournalError, packed: bool, values: bool) ->
     if packed or Rejected not in map(type, result):
         return len(result)
     # A typed receipt contains its key and the winning offer's label twice: as fields and in its message.
-    size = sum(
-        2 * (len(verdict.key) + len(verdict.label)) for verdict in result if isinstance(verdict, Rejected)
-    )
+    size = sum(2 * (len(item.key) + len(item.label)) for item in result if isinstance(item, Rejected))
     return len(result) + (size + values * _RECEIPT_VALUES_BYTES_MAX) // _BYTES_A_WEIGHT
 
 
