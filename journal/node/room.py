@@ -162,26 +162,18 @@ class Room:
             removed, history = tuple(usage.removed()), usage.history_bytes()
             garbage = sum(disk.bytes_in(*key_range) for key_range in removed)
             available = (capacity if self.free_bytes is None else self.free_bytes) + history + garbage
-            history_max = history_bytes_max(
-                retention, capacity=capacity, available=available, reserve=self._reserve
-            )
-            cut = (
-                0
-                if history_max is None or history <= history_max
-                else usage.revision_within(int(history_max * KEPT_PART))
-            )
+            most = history_bytes_max(retention, capacity=capacity, available=available, reserve=self._reserve)
+            cut = 0 if most is None or history <= most else usage.revision_within(int(most * KEPT_PART))
             share = share_bytes(retention, capacity)
             for_room = cut - (usage.revision_within(int(share * KEPT_PART)) if cut and history > share else 0)
             log_bytes = min(limits.log_bytes_retained, self._reserve // 16 if self.is_low else inf)
             log_from = usage.slot_within(limits.log_slots_retained, int(log_bytes))
-            current_bytes = sum(
+            current = sum(
                 disk.bytes_in(family, family_end(family)) for family in FAMILIES if family != HISTORY
             )
         except RecordDamaged:
             return Survey(capacity)  # the scrub will also find the damage and trigger a repair
-        return Survey(
-            capacity, history, removed, garbage, cut, log_from, max(1, current_bytes + history), for_room
-        )
+        return Survey(capacity, history, removed, garbage, cut, log_from, max(1, current + history), for_room)
 
     @property
     def free_bytes(self) -> int | None:
