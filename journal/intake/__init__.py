@@ -1,10 +1,10 @@
-"""An offer between the door and its slot: checked, admitted, paced; and reads that wait. PURE.
+"""The path of an offer from the API to a slot (validation, admission, batching), and read barriers. PURE.
 
-* ``arrivals``: clients' messages, in their order. ``gate``: what an offer must be.
-* ``entry_check``: what an entry must be before a node accepts it.
-* ``admission``: who waits for what. ``pace``: how many slots are under way at a time.
-* ``fair_queue``: whose batch is next when the links are too slow for all.
-* ``footprint``: the bytes that an offer would make the nodes hold and store.
-* ``compares``: conditions on what keys hold, which the leader evaluates.
-* ``read_barriers``: reads that wait until this node knows what was committed before them.
+* ``arrivals``: the queue of client messages awaiting validation. ``gate``: offer validation.
+* ``entry_check``: validation of an entry before an acceptor accepts it.
+* ``admission``: the leader's queued and in-flight offers. ``pace``: the batching delay between slots.
+* ``fair_queue``: fair queueing between clients on congested links.
+* ``footprint``: limits on the memory and storage that an offer would cost. ``when_full``: full-disk policy.
+* ``compares``: conditions on key contents, evaluated by the leader.
+* ``read_barriers``: reads waiting for this node to apply everything committed before them.
 """

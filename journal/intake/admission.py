@@ -1,31 +1,29 @@
-"""What the leader does with offers between taking them in and answering them. PURE.
+"""The leader's offer pipeline, from submission to response. PURE.
 
-The way of an offer through here::
+The path of an offer::
 
     submit -> queue -> next_entry (the early check) -> in flight in a slot -> folded -> reply
                           |                 |
-                          |                 +-> parked behind a slot, then back into the queue
-                          +-> answered at once: seen before, or doomed
+                          |                 +-> parked until a slot is folded, then queued again
+                          +-> answered immediately: a duplicate, or certain to be rejected
 
 When the links are congested, clients' batches wait in a ``FairQueue`` before they enter the queue.
 
-**The early check never decides anything that the fold would not.** It answers only
-what stays true for ever: a verdict that the space remembers for this offer id, or a
-condition that no later slot can make hold again (``Space.early_verdicts``). Both are facts
-about a prefix of the chosen history, so even a deposed leader that does not know of
-its fall tells the truth. Everything else is proposed, and the fold decides.
+**The early check never gives a verdict that the fold would not.** It answers only with permanent facts: a
+verdict already recorded for this offer id, or a failed condition that no later slot can make true again
+(``Space.early_verdicts``). Both follow from a prefix of the chosen history, so they are correct even on a
+leader that has been deposed without knowing it. Everything else is proposed, and the fold decides.
 
-An offer whose read keys are written by an entry still in flight will most likely be
-rejected, but nobody can say so before that entry is chosen: it may be replaced by a
-no-op under another leader. So the offer waits for that slot and is then checked
-again; it waits at most once, so a hot key cannot hold it for ever. Range conditions
-do not wait: finding them among the keys in flight would cost more than a slot.
+An offer that read keys written by an in-flight entry will probably be rejected, but that is not certain until
+the entry is chosen: another leader may replace it with a no-op. So the offer is parked until that slot is
+folded, and then checked again. It is parked at most once, so a hot key cannot starve it. Range conditions
+never park an offer: matching them against the in-flight keys would cost more than a slot.
 
-An offer that would make the nodes hold or store too much is replaced by one that the fold rejects
+An offer that would cost the nodes too much memory or storage is replaced by one that the fold rejects
 (``footprint``).
 
-Source: the early check is Omega's and Meld's "optimistic certification" run a first
-time at the leader; the second run, in the fold, is the one that counts.
+The early check is the "optimistic certification" of Omega and Meld, run in advance on the leader. Only the
+second run, in the fold, is authoritative.
 """
 
 from __future__ import annotations
@@ -65,13 +63,13 @@ from journal.types import Revision, Slot
 Reply = Callable[[list[Verdict] | JournalError], None]
 
 RETRY_AFTER_MS = 50
-"""What an ``Overloaded`` client is told: about ten times what a full queue takes to move."""
+"""The retry delay in ``Overloaded`` errors: about ten times as long as a full queue takes to advance."""
 
 LARGE_BATCH_BYTES = 64 * 1024
-"""If a client times out and repeats such a batch, sending it to all nodes again would add to the delay."""
+"""A retry of a batch this large is parked while the original is in flight, to avoid replicating it twice."""
 
 MEASURED_WORK = 256
-"""A batch that costs this much more than plain offers would may replace many large values: it is measured."""
+"""A batch with this much more work than plain offers may replace large values, so it is measured."""
 
 
 _KEYED = frozenset((PUT, DELETE, ADJUST, SET_ADD, SET_REMOVE))
@@ -79,11 +77,11 @@ _KEYED = frozenset((PUT, DELETE, ADJUST, SET_ADD, SET_REMOVE))
 
 
 _UNWON = frozenset((Reason.COMPACTED, Reason.FUTURE))
-"""Rejections whose revision nobody won: it says where the journal stands."""
+"""Rejection reasons whose revision describes the journal's position, not a conflicting write."""
 
 
 class Submission:
-    """One client batch on its way, and the verdicts it has so far."""
+    """One pending client batch and its verdicts so far."""
 
     __slots__ = ("missing", "raw", "reply", "revoked", "verdicts")
 
@@ -92,7 +90,7 @@ class Submission:
         self.reply = reply
         self.verdicts: list[Verdict | None] = [None] * len(raw.offers)
         self.missing = len(raw.offers)
-        # Only the space knows what a revocation costs, so no other batch needs to be searched.
+        # A revocation always makes the work ``UNKNOWN``, so other batches need not be searched for one.
         self.revoked = _revoked_by(raw) if raw.work >= UNKNOWN else ()
 
 
@@ -103,34 +101,34 @@ class _Part:
     submission: Submission
     indexes: Sequence[int] | None
     work: int
-    """What they cost (``journal.space.work``); no more than an entry may, but until ``Admission._divide``."""
+    """Their cost (``journal.space.work``). At most ``entry_work_max`` after ``Admission._divide``."""
     waited: bool = False
     footprint_bytes: int = 0
     measuring: Steps[Footprint] | None = None
-    """Of its first offer, where that takes more than one turn."""
+    """The unfinished footprint measurement of its first offer, if that takes more than one turn."""
     replaced_bytes: int | None = None
-    """Of the values that it overwrites or deletes, unless they count as ``work``. None: not known yet."""
+    """Size of the values that it overwrites or deletes, unless counted in ``work``. None until computed."""
 
 
 @dataclass(slots=True)
 class Proposal:
-    """An entry ready to be proposed, and whom its verdicts belong to, batch by batch."""
+    """An entry ready to be proposed, and the submission parts that will receive its verdicts."""
 
     value: bytes
     parts: list[_Part]
     batches: list[list[Any]] = field(default_factory=list)
-    """What ``unpack_offers(value)`` would give: the leader has decoded it already."""
+    """The decoded batches of ``value``, kept to avoid calling ``unpack_offers`` again."""
     keys: list[bytes] = field(default_factory=list)
     """Keys that the entry writes, for the check of later offers."""
     offers: int = 0
-    """How many it carries."""
+    """The number of offers in the entry."""
     work: int = 0
-    """What they cost the nodes that fold it."""
+    """The cost of folding them."""
     is_searching: bool = False
-    """Whether only the space can tell what they cost."""
+    """True if that cost depends on the contents of the key space."""
     proposed_at: float = 0.0
     growth: Growth | None = None
-    """Made when a later offer is measured."""
+    """Created lazily, when the footprint of a later offer is measured."""
 
 
 class Admission:
@@ -138,7 +136,7 @@ class Admission:
     ``inflight_bytes_max``."""
 
     def __init__(self, space: Space, limits: Limits, label_of: Callable[[Revision], str]) -> None:
-        """``label_of`` finds the label of the offer that made a revision: a receipt names who won."""
+        """``label_of`` returns the label of the offer that created a revision, to name it in conflicts."""
         self._space = space
         self._label_of = label_of
         self._limits = limits
@@ -148,24 +146,31 @@ class Admission:
         self._writers: dict[bytes, Slot] = {}  # key -> the last slot in flight that writes it
         self._parked: dict[Slot, list[_Part]] = {}
         self._is_held = False
-        """Whether the queue waits for a fold, because of what the entries in flight write."""
+        """True while the writes of in-flight entries block the queue, until the next one is folded."""
         self.failed: deque[tuple[Submission, JournalError]] = deque()
-        """To be answered (``answer_failed``)."""
+        """Failed submissions that ``answer_failed`` has yet to answer."""
         self.revoking = Counter[int]()
         """The leases that unanswered offers may revoke."""
         self.offers = 0
         self.bytes = 0
         self.waiting_bytes = 0
-        """Packed bytes of whole batches in the queue: tells whether an entry would be well filled."""
+        """Packed size of the undivided batches in the queue. Shows whether they would fill an entry."""
         self.rejected_early: dict[str, int] = {}
-        """How many offers the early check has answered with a rejection, by its reason."""
+        """The number of offers rejected by the early check, per reason."""
         self._lost: deque[tuple[Revision, bytes, str, Rejected]] = deque(maxlen=CONFLICTS_KEPT)
 
     def conflicts(self) -> list[Conflict]:
-        """Return the last rejections, the oldest first."""
+        """Return the most recent rejections, oldest first."""
         return [
-            Conflict(at, client, label, 0 if why.reason in _UNWON else why.revision, why.label, str(why))
-            for at, client, label, why in self._lost
+            Conflict(
+                revision,
+                client,
+                label,
+                0 if rejection.reason in _UNWON else rejection.revision,
+                rejection.label,
+                str(rejection),
+            )
+            for revision, client, label, rejection in self._lost
         ]
 
     @property
@@ -181,7 +186,7 @@ class Admission:
         return self.offers == 0
 
     def submit(self, raw: RawBatch, reply: Reply, *, is_from_client: bool = False) -> None:
-        """Take in a batch. Raises ``Overloaded``; otherwise ``reply`` is called exactly once.
+        """Queue a batch. Either raises ``Overloaded``, or calls ``reply`` exactly once.
 
         The leader's own batches skip the backlog: no later grant may overtake the expiry of a lease.
         """
@@ -215,10 +220,10 @@ class Admission:
             self._queue.append(part)
 
     def next_entry(self, time_ms: int) -> Proposal | None:
-        """Run the early check over the head of the queue and return an entry of what passed.
+        """Run the early check on the head of the queue, and return an entry of the offers that pass.
 
-        None if nothing is to be proposed now; more may be ``waiting``, where much was answered at once. The
-        caller proposes it and calls ``proposed``.
+        The caller proposes the entry and calls ``proposed``. Return None if there is nothing to propose now;
+        more may still be ``waiting`` if the work limit was spent on offers that were answered early.
         """
         limits = self._limits
         blobs: list[bytes] = []
@@ -238,7 +243,7 @@ class Admission:
                 break
             raw = part.submission.raw
             is_deferred = raw.offers[0][2] == DEFERRED_AT and len(raw.offers) == 1
-            if is_deferred:  # it begins an entry, once nothing in flight changes what it compares
+            if is_deferred:  # it must start an entry, with no in-flight write to the keys that it compares
                 self._is_held = not seen and is_written(raw.offers[0], self._writers)
                 if seen or self._is_held:
                     break
@@ -257,7 +262,7 @@ class Admission:
             passed = self._check(part, proposal.keys)
             if passed is None or passed:
                 blob, kept = raw.data, raw.offers
-                if is_deferred:  # only after the early check, which must not reject one copy of it
+                if is_deferred:  # resolve after the early check, which must not reject any one retry
                     kept = [resolved(kept[0], self._space)]
                     blob = pack_raw_offers(raw, kept)
                 elif passed is not None:
@@ -282,7 +287,7 @@ class Admission:
         return proposal
 
     def _park_repeat(self, part: _Part) -> bool:
-        """Park the first part if a copy of it is in flight: the early check can answer it afterwards."""
+        """Park the head of the queue if a duplicate is in flight. The early check can answer it later."""
         for slot, proposal in self._inflight.items():
             if _repeats(part, proposal):
                 self._narrow(part, part.indexes or range(len(part.submission.raw.offers)))
@@ -291,23 +296,23 @@ class Admission:
         return False
 
     def _replaces(self, part: _Part, bytes_max: int) -> int:
-        """Return the bytes that ``part`` replaces. With more than ``bytes_max`` it is to be divided."""
+        """Return the bytes that ``part`` overwrites. Above ``bytes_max``, mark it for division instead."""
         if part.replaced_bytes is None:
             part.replaced_bytes = 0
             if part.work <= self._limits.entry_work_max:
                 offers = part.submission.raw.offers
-                own = offers if part.indexes is None else [offers[index] for index in part.indexes]
-                found = replaced(own, self._space, bytes_max)
-                if found > bytes_max:
+                part_offers = offers if part.indexes is None else [offers[index] for index in part.indexes]
+                size = replaced(part_offers, self._space, bytes_max)
+                if size > bytes_max:
                     part.work = UNKNOWN
                 else:
-                    part.replaced_bytes = found
+                    part.replaced_bytes = size
         return part.replaced_bytes
 
     def _divide(self, proposal: Proposal) -> bool:
-        """Leave as much of the first part in its place as one entry may carry, and put the rest behind it.
+        """Split the head of the queue into a part that fits in one entry and a remainder queued after it.
 
-        One offer is never divided, whatever it costs. False: nothing of the part can be proposed yet.
+        A single offer is never split, whatever its cost. Return False if nothing can be proposed yet.
         """
         part, limits = self._queue[0], self._limits
         in_flight = sum(each.footprint_bytes for other in self._inflight.values() for each in other.parts)
@@ -322,7 +327,7 @@ class Admission:
             offer = submission.raw.offers[index]
             is_resumed = part.measuring is not None
             steps, part.measuring = part.measuring or measure(offer, self._space, pending, own, limits), None
-            # Sent again while it was measured or folded: to measure it again would hold up all behind it.
+            # A retry of an offer that is already decided. Measuring it again would block the queue.
             is_decided = self._space.seen(submission.raw.client, offer[0]) is not None
             footprint = Footprint() if is_decided else _within(steps, work_max - work)
             if footprint is None:
@@ -353,13 +358,13 @@ class Admission:
         return True
 
     def _pending(self, proposal: Proposal, key: bytes) -> Iterator[Growth]:
-        """Yield what the entries in flight, and ``proposal`` as far as it is made, may do to ``key``."""
-        for each in (*self._inflight.values(), proposal) if key in self._writers else (proposal,):
-            each.growth = each.growth or Growth()
-            yield each.growth.follow(each.batches)
+        """Yield the possible growth of ``key`` from in-flight entries and the unfinished ``proposal``."""
+        for entry in (*self._inflight.values(), proposal) if key in self._writers else (proposal,):
+            entry.growth = entry.growth or Growth()
+            yield entry.growth.follow(entry.batches)
 
     def _refuse(self, part: _Part, index: int, limit: str) -> None:
-        """Have a stand-in proposed in place of an offer of ``part``."""
+        """Replace an offer of ``part`` that exceeds ``limit`` with a stand-in that the fold rejects."""
         raw = part.submission.raw
         offers = list(raw.offers)
         offers[index] = stand_in(offers[index], limit)
@@ -367,7 +372,7 @@ class Admission:
         self._narrow(part, range(len(offers)) if part.indexes is None else part.indexes)
 
     def _narrow(self, part: _Part, indexes: Sequence[int]) -> None:
-        """Make a queued part one of these offers only, which are packed again."""
+        """Restrict a queued part to the offers at ``indexes``. They will be repacked."""
         if part.indexes is None:
             self.waiting_bytes -= len(part.submission.raw.data)
         part.indexes = indexes
@@ -384,15 +389,15 @@ class Admission:
             return None
         offers = raw.offers
         indexes: Sequence[int] = range(len(offers)) if part.indexes is None else part.indexes
-        asked = offers if part.indexes is None else [offers[index] for index in indexes]
-        known = self._space.early_verdicts(raw.client, raw.base, asked)
+        candidates = offers if part.indexes is None else [offers[index] for index in indexes]
+        early_verdicts = self._space.early_verdicts(raw.client, raw.base, candidates)
         may_wait = bool(writers) and not part.waited
-        if not known and not may_wait:
-            keys.extend(mutation[1] for offer in asked for mutation in offer[6] if mutation[0] in _KEYED)
+        if not early_verdicts and not may_wait:
+            keys.extend(mutation[1] for offer in candidates for mutation in offer[6] if mutation[0] in _KEYED)
             return part.indexes
         passed: list[int] = []
         for position, index in enumerate(indexes):
-            verdict = known.get(position)
+            verdict = early_verdicts.get(position)
             if verdict is not None:
                 if isinstance(verdict, Rejected):
                     reason = verdict.reason.value.lower()
@@ -416,7 +421,7 @@ class Admission:
         self._writers.update(dict.fromkeys(proposal.keys, slot))
 
     def proposed_at(self, slot: Slot) -> float | None:
-        """Return when what is in flight in ``slot`` was proposed. None: nothing of this leader's is."""
+        """Return the time at which ``slot`` was proposed, or None if it is not in flight from this leader."""
         proposal = self._inflight.get(slot)
         return None if proposal is None else proposal.proposed_at
 
@@ -428,7 +433,7 @@ class Admission:
         return proposal.batches, proposal.is_searching
 
     def folded(self, folded: Folded, value: bytes, now: float, sync_s: float) -> None:
-        """Answer what ``folded.slot`` decided, and wake what was parked behind it."""
+        """Reply with the verdicts of ``folded.slot``, and requeue the offers parked on it."""
         slot = folded.slot
         proposal = self._inflight.pop(slot, None)
         if proposal is not None:
@@ -453,8 +458,8 @@ class Admission:
         self._take_from_backlog()
 
     def fail(self, queued: JournalError, inflight: JournalError) -> None:
-        """Forget everything, to be answered by ``answer_failed`` with an error: ``queued`` for what was never
-        proposed, ``inflight`` for what may yet be chosen."""
+        """Move all pending batches to ``failed``, for ``answer_failed``. The error is ``queued`` for batches
+        that were never proposed, and ``inflight`` for those that may still be chosen."""
         failed: dict[int, tuple[Submission, JournalError]] = {}
         self._queue.extend(self._backlog.take_all())
         for part in [*self._queue, *(part for parts in self._parked.values() for part in parts)]:
@@ -473,14 +478,14 @@ class Admission:
         self.failed.extend(failed.values())
 
     def answer_failed(self, answers_max: int | None = None) -> None:
-        """Answer so many of the batches that failed; None: all."""
+        """Reply to at most ``answers_max`` failed batches, or to all if it is None."""
         for _ in range(len(self.failed) if answers_max is None else min(answers_max, len(self.failed))):
             submission, error = self.failed.popleft()
             self._release(submission)
             submission.reply(error)
         self._take_from_backlog()
 
-    # -- answers ----------------------------------------------------------------
+    # -- responses --------------------------------------------------------------
 
     def _settle(self, submission: Submission, index: int, verdict: Verdict) -> None:
         assert submission.verdicts[index] is None, index
@@ -499,7 +504,7 @@ class Admission:
             submission.reply(list(verdicts))
 
     def _receipt(self, raw: RawBatch, index: int, verdict: Verdict) -> Verdict:
-        """Return a verdict as it is answered. A rejection names who won, and is remembered."""
+        """Return a verdict as sent to the client. A rejection gets the winner's label and is recorded."""
         if not isinstance(verdict, Rejected):
             return verdict
         verdict = explained(verdict)
@@ -519,7 +524,7 @@ class Admission:
 
 
 def _repeats(part: _Part, proposal: Proposal) -> bool:
-    """Say whether ``proposal`` has a batch that begins with the same offer id as ``part``."""
+    """Return whether ``proposal`` has a batch that begins with the same offer id as ``part``."""
     raw = part.submission.raw
     first = raw.client, raw.offers[part.indexes[0] if part.indexes else 0][0]
     return bool(raw.client) and any((batch[0], batch[3][0][0]) == first for batch in proposal.batches)
@@ -530,26 +535,26 @@ def _revoked_by(raw: RawBatch) -> Sequence[int]:
 
 
 def _within(steps: Steps[Footprint], work_max: int) -> Footprint | None:
-    """Take steps until they have cost ``work_max``; return their result, if they came to it."""
+    """Advance ``steps`` for up to ``work_max`` of work. Return their result, or None if unfinished."""
     work = 0
     try:
         while work <= work_max:
             work += next(steps)
-    except StopIteration as over:
-        footprint: Footprint = over.value
+    except StopIteration as finished:
+        footprint: Footprint = finished.value
         return footprint
     return None
 
 
 def _awaited(offer: Any, writers: dict[bytes, Slot]) -> Slot | None:
     """Return the latest slot in flight that writes a key this offer's conditions name."""
-    found: Slot | None = None
+    latest: Slot | None = None
     for key in offer[3]:
         slot = writers.get(key)
-        if slot is not None and (found is None or slot > found):
-            found = slot
+        if slot is not None and (latest is None or slot > latest):
+            latest = slot
     for key, _revision in offer[5]:
         slot = writers.get(key)
-        if slot is not None and (found is None or slot > found):
-            found = slot
-    return found
+        if slot is not None and (latest is None or slot > latest):
+            latest = slot
+    return latest

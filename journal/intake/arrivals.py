@@ -1,8 +1,8 @@
-"""Client messages on their way through the gate: none holds the node up, and none overtakes another. PURE.
+"""The validation queue for client messages. Keeps their order, and keeps the node's loop responsive. PURE.
 
-A message is checked as it arrives, and mostly that takes less than a millisecond. But it may hold two
-megabytes of the smallest mutations, and many may arrive at once. So what is large, and what arrives when much
-was checked since the last turn, waits here for the node's turns, and all that arrives behind it.
+Normally a message is validated on arrival, in under a millisecond. But one may hold two megabytes of tiny
+mutations, and many may arrive at once. So large messages, those over the turn's work budget, and all that
+arrive after them are queued here and validated incrementally in later turns.
 """
 
 from __future__ import annotations
@@ -20,35 +20,37 @@ from journal.security.policy import Caller
 from journal.space.work import Steps
 
 LARGE_BYTES: Final = 64 * 1024
-"""Of a message that is checked in steps."""
+"""Messages larger than this are validated incrementally."""
 JUDGED_OFFERS: Final = 32
-"""Of such a message, at once."""
+"""Offers authorized per step of an incremental validation."""
 
 Judge = Callable[[Caller, bytes, Sequence[Any]], None]
-"""Raises ``PermissionDenied`` where a caller may not make these offers, raw, as the client with this id."""
+"""Authorizes a caller's raw offers under a client id. Raises ``PermissionDenied``."""
 
 
 class Arrivals:
-    """Of one node. ``take`` gets every batch that is right, in the order of their arrival; it may raise."""
+    """One node's validation queue. ``take`` receives each valid batch in arrival order, and may raise."""
 
     def __init__(self, limits: Limits, take: Callable[[RawBatch, Reply], None]) -> None:
         self.judge: Judge | None = None
-        """None: everybody may offer everything."""
+        """The authorization check. If None, all offers are allowed."""
         self._limits = limits
         self._take = take
         self._waiting: deque[tuple[bytes, Reply, Caller | None]] = deque()
         self._bytes = 0
-        self._steps: Steps[RawBatch] | None = None  # of the first one that waits
+        self._steps: Steps[RawBatch] | None = None  # the validation of the first queued message
         self.work_done = 0
-        """Since the last turn. 0: no turn has anything to do here."""
+        """Validation work since the last turn. 0 means that the next turn has nothing to do here."""
 
     def __len__(self) -> int:
-        """Messages that wait."""
+        """Return the number of queued messages."""
         return len(self._waiting)
 
     def add(self, data: bytes, reply: Reply, caller: Caller | None = None) -> None:
-        """Check a message and have it taken, now or in a turn. Raises what is wrong only if that is now, and
-        ``Overloaded`` where too much waits already. ``caller``: None for what the node itself offers."""
+        """Validate a message and pass it to ``take``, now or in a later turn.
+
+        An immediate validation raises its errors; a later one passes them to ``reply``. Raises ``Overloaded``
+        if the queue is full. ``caller`` is None for the node's own offers."""
         if self._waiting or len(data) > LARGE_BYTES or self.work_done >= self._limits.arrivals_work_max:
             if self._bytes + len(data) > self._limits.inflight_bytes_max:
                 raise Overloaded("inflight_bytes_max", self._limits.inflight_bytes_max, RETRY_AFTER_MS)
@@ -63,7 +65,7 @@ class Arrivals:
         self._take(batch, reply)
 
     def work(self) -> None:
-        """Do a turn's share of what waits."""
+        """Validate queued messages, up to one turn's work budget."""
         self.work_done = 0
         while self._waiting and self.work_done < self._limits.arrivals_work_max:
             data, reply, caller = self._waiting[0]
@@ -72,25 +74,25 @@ class Arrivals:
                     self._steps = self._in_steps(data, caller)
                 self.work_done += next(self._steps)
                 continue
-            except StopIteration as over:
-                found: RawBatch | JournalError = over.value
+            except StopIteration as finished:
+                result: RawBatch | JournalError = finished.value
             except JournalError as error:
-                found = error
+                result = error
             self._steps = None
             self._waiting.popleft()
             self._bytes -= len(data)
-            if isinstance(found, JournalError):
-                reply(found)
+            if isinstance(result, JournalError):
+                reply(result)
                 continue
             try:
-                self._take(found, reply)
+                self._take(result, reply)
             except JournalError as error:
                 reply(error)
         if not self._waiting:
             self.work_done = 0
 
     def fail(self, error: JournalError) -> None:
-        """Answer all that waits with ``error``: nothing of it was taken."""
+        """Fail all queued messages with ``error``. None of them was submitted."""
         waiting, self._waiting, self._steps, self._bytes = self._waiting, deque(), None, 0
         for _data, reply, _caller in waiting:
             reply(error)
@@ -99,7 +101,7 @@ class Arrivals:
         batch = yield from unpack_in_steps(data, self._limits)
         if caller is not None and self.judge is not None:
             for start in range(0, len(batch.offers), JUDGED_OFFERS):
-                some = batch.offers[start : start + JUDGED_OFFERS]
-                self.judge(caller, batch.client, some)
-                yield len(some)
+                offers = batch.offers[start : start + JUDGED_OFFERS]
+                self.judge(caller, batch.client, offers)
+                yield len(offers)
         return batch

@@ -1,15 +1,15 @@
-"""Conditions on what keys hold, which the leader evaluates just before it proposes. PURE.
+"""Conditions on the contents of keys, which the leader evaluates just before it proposes. PURE.
 
-The fold knows only "unchanged since revision R". If others write a key all the time, an offer that is
-conditional on it never commits, even if all it needs is that the key exists. And the fold can gain no new
-condition: earlier releases must come to the same verdicts.
+The fold supports only "unchanged since revision R". If a key is written constantly, an offer conditional on
+it never commits, even if it only needs the key to exist. New conditions cannot be added to the fold, because
+earlier releases must reach the same verdicts.
 
-So such an offer is *deferred*: it names its ranges, leaves R open, and carries a test for each range. The
-leader waits until nothing in flight writes them, runs the tests, and fills in its own revision. The fold
-checks that as ever, so a leader that is behind does no harm.
+So such an offer is *deferred*: it lists its ranges with a test for each, and has a placeholder for R. The
+leader waits until no in-flight entry writes those ranges, runs the tests, and sets R to its own revision. The
+fold checks R as usual, so a stale leader is harmless.
 
-The open R is one in the future. If a test fails, or the leader is of an earlier release, the offer is
-proposed as it is, and the fold rejects it. The early check never does: another copy may have passed.
+The placeholder is a future revision. If a test fails, or the leader runs an earlier release, the offer is
+proposed unchanged and the fold rejects it. The early check never rejects it: another attempt may have passed.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from journal.types import Revision
 DEFERRED_AT: Final = INT64_MAX
 COMPARES_MAX: Final = 16
 RANGE_KEYS_MAX, RANGE_BYTES_MAX = 64, 64 * 1024
-"""The leader evaluates an offer's compares within one turn."""
+"""Limits per compared range, because the leader evaluates all of an offer's compares in one turn."""
 
 _RELATIONS: Final[tuple[Callable[[Any, Any], bool], ...]] = (
     operator.eq,
@@ -55,7 +55,7 @@ class Test(NamedTuple):
 
 
 class Compare(NamedTuple):
-    """Whether all keys of a range pass a test. An empty range counts as one absent key."""
+    """Holds if "every key in ``span`` passes ``test``" is ``result``. An empty range is one absent key."""
 
     span: tuple[bytes, bytes]
     test: Test
@@ -65,8 +65,8 @@ class Compare(NamedTuple):
 def deferred(offer: Offer, compares: Sequence[Compare]) -> Offer | None:
     """Return ``offer`` with ``compares`` in place of its reads and ranges; None if they do not fit.
 
-    It must be submitted in a batch of its own. Each test travels as a key of ``reads`` that begins as its
-    range does, so that it needs no further permission.
+    It must be submitted in a batch of its own. Each test is encoded as a key in ``reads``, prefixed with the
+    start of its range so that it needs no extra permission.
     """
     reads = tuple(span[0] + msgpack.packb([*test, result]) for span, test, result in compares)
     ranges = tuple(compare.span for compare in compares)
@@ -76,12 +76,12 @@ def deferred(offer: Offer, compares: Sequence[Compare]) -> Offer | None:
 
 
 def is_written(offer: Sequence[Any], keys: Collection[bytes]) -> bool:
-    """Say whether any of ``keys`` is compared by a deferred offer, in packed form."""
+    """Return whether a deferred offer, in packed form, compares any of ``keys``."""
     return any(start <= key < end for start, end in offer[4][:COMPARES_MAX] for key in keys)
 
 
 def resolved(offer: tuple[Any, ...], space: Space) -> tuple[Any, ...]:
-    """Return a deferred offer, in packed form, as it is to be proposed now."""
+    """Evaluate a deferred offer's compares. Return it with the current revision if they hold, else as is."""
     sequence, label, _at, reads, ranges, expect, mutations = offer
     if 0 < len(reads) == len(ranges) <= COMPARES_MAX and all(
         _holds(key, start, end, space) for key, (start, end) in zip(reads, ranges, strict=True)

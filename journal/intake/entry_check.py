@@ -1,12 +1,11 @@
-"""What an entry must be before this node accepts it, and what was decoded of it then. PURE.
+"""Validation of an entry before this node accepts it, and a cache of the decoded entries. PURE.
 
-A chosen entry that no node can fold would stop them all, for good. So nothing is accepted that is not
-known to fold: an entry of an unknown kind, or offers that the gate would not have let in. A quorum of
-acceptors that keep this rule chooses no such entry, whatever a leader proposes (a leader of a later version,
-a leader with a bad memory, a message that was spoiled on its way).
+A chosen entry that cannot be folded would stop every node permanently. So an acceptor rejects entries of an
+unknown kind, and offers that fail validation (``gate``). Such an entry is never chosen, whatever a leader
+proposes (it may run a later version or have faulty memory, or the message may be corrupted in transit).
 
-What is checked does not depend on this node's own limits: two nodes that are set differently must not
-differ in what they accept. What was decoded is kept for the fold, so that it is done once.
+The check ignores this node's configured limits, so that differently configured nodes accept the same entries.
+The decoded form is cached for the fold, so that each entry is decoded only once.
 """
 
 from __future__ import annotations
@@ -32,18 +31,18 @@ from journal.paxos.messages import AcceptedValue
 from journal.space.work import UNKNOWN
 
 DECODED_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Entries, packed, of which the decoded form is kept until they are folded."""
+"""Cache limit: the total packed size of the entries whose decoded form is kept until they are folded."""
 
 UNLIMITED: Final = Limits(**{field.name: 2**62 for field in fields(Limits)})
 
 Decoded = tuple[Sequence[Any], bool]
-"""The batches of an entry, and whether only the space can tell what they cost (``journal.space.work``)."""
+"""An entry's batches, and whether their cost depends on the key space's contents (``journal.space.work``)."""
 
 
 def check_entry(entry: bytes) -> tuple[Sequence[Any] | None, int]:
-    """Return the decoded batches of ``entry`` (None where it carries no offers), and what their offers cost.
+    """Return the decoded batches of ``entry`` (None if it has no offers), and the cost of their offers.
 
-    Raises ``ProtocolViolation`` where no node could fold it.
+    Raises ``ProtocolViolation`` if the entry cannot be folded.
     """
     kind = kind_of(entry)
     if kind == KIND_OFFERS:
@@ -65,16 +64,16 @@ def check_entry(entry: bytes) -> tuple[Sequence[Any] | None, int]:
 
 
 class Checked:
-    """Checks entries, and remembers what it decoded."""
+    """Validates entries and caches their decoded form."""
 
     def __init__(self) -> None:
         self._decoded: OrderedDict[bytes, Decoded] = OrderedDict()
         self._bytes = 0
         self.work = 0
-        """What all offers cost that were checked since the start (``journal.space.work``)."""
+        """The total cost of all offers validated so far (``journal.space.work``)."""
 
     def check(self, entry: bytes) -> None:
-        """Raise ``ProtocolViolation`` where ``entry`` must not be accepted."""
+        """Raise ``ProtocolViolation`` if ``entry`` must not be accepted."""
         if entry in self._decoded:
             return
         batches, work = check_entry(entry)
@@ -87,9 +86,9 @@ class Checked:
                 self._bytes -= len(dropped)
 
     def prepare(self, entries: Sequence[AcceptedValue], work_max: int) -> bool:
-        """Check some of ``entries`` ahead, until ``work`` has come to ``work_max``; return whether that was
-        all. What is wrong with one is told by ``check``. More than is remembered is not checked ahead.
-        """
+        """Validate ``entries`` in advance until ``work`` reaches ``work_max``. Return False if some remain.
+
+        Errors are left for ``check`` to raise. Does nothing if the entries would not fit in the cache."""
         if sum(len(entry.value) for entry in entries) > DECODED_BYTES_MAX:
             return True
         for entry in entries:
@@ -102,8 +101,8 @@ class Checked:
         return True
 
     def take(self, entry: bytes) -> Decoded | None:
-        """Return what was decoded of ``entry`` and forget it; None if that is not known any more."""
-        found = self._decoded.pop(entry, None)
-        if found is not None:
+        """Remove and return the decoded form of ``entry``, or None if it is not cached."""
+        decoded = self._decoded.pop(entry, None)
+        if decoded is not None:
             self._bytes -= len(entry)
-        return found
+        return decoded

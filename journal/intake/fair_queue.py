@@ -1,12 +1,12 @@
 """A fair queue for batches that arrive faster than the links between nodes can carry them. PURE.
 
 Slots commit in order, so a small write cannot overtake an import once that is proposed. The backlog therefore
-waits here, and only a window of it goes on. Clients get equal numbers of bytes, as in weighted fair
+waits here, and only a window of it is admitted. Clients get equal numbers of bytes, as in weighted fair
 queueing, and each client's batches keep their order. As in FQ-CoDel, a small batch of a client without a
 backlog does not wait at all.
 
-The window is what was committed in the last few seconds, so that is how long a small write waits. A client's
-``SendWindow`` follows the latency instead. Here that would mislead: one entry can be half of the load.
+The window is the number of bytes committed in the last few seconds, which bounds a small write's wait. A
+client's ``SendWindow`` tracks latency instead. Here that would mislead: one entry can be half of the load.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ from typing import Final, Generic, NamedTuple, TypeVar
 T = TypeVar("T")
 
 WINDOW_S: Final = 2.5
-"""Longer than a commit with syncs of 1 s, or the window could not grow there."""
+"""Must exceed the commit latency with 1 s fsyncs, or the window could not grow on such disks."""
 WINDOW_BYTES_MIN: Final = 2 * 1024 * 1024
 DISK_BOUND_WINDOW_BYTES: Final = 16 * 1024 * 1024
-"""Once a full window has waited for nothing but disks. Slow disks would take too long to grow it."""
+"""The minimum window while only disks delay commits. On slow disks it would otherwise grow too slowly."""
 SYNC_S_MAX: Final = 1.05
-"""Longer syncs could hide the time that a window takes on a thin link."""
+"""Cap on the fsync time in ``is_prompt``. Longer ones could mask a window's transfer time on a slow link."""
 SMALL_BYTES: Final = 64 * 1024
 OVERTAKING_BYTES_MAX: Final = 256 * 1024
-"""Of small batches that may pass a full window before the backlog has its next turn."""
+"""Bytes of small batches that may bypass a full window before the backlog is served again."""
 
 
 def backlog_share(limit: int) -> int:
@@ -38,7 +38,7 @@ def backlog_share(limit: int) -> int:
 
 
 def is_prompt(commit_s: float, sync_s: float, syncs: int = 2) -> bool:
-    """Say whether the disks explain a commit's time: its own sync, and one that was under way."""
+    """Return whether a commit's latency is explained by its own fsync and one already in progress."""
     return commit_s <= (syncs + 0.1) * min(sync_s, SYNC_S_MAX)
 
 
@@ -56,7 +56,7 @@ class FairQueue(Generic[T]):
 
     def __init__(self) -> None:
         self.unanswered_bytes = 0
-        """Of the batches that have passed. The owner subtracts each when it is answered."""
+        """Size of the admitted batches. The owner subtracts each batch when it is answered."""
         self._commits: deque[tuple[float, int]] = deque()
         self._committed_bytes = 0
         self._late_at = -inf
@@ -65,7 +65,7 @@ class FairQueue(Generic[T]):
         self._numbers = itertools.count()
         self._virtual_time = 0.0
         self._last: dict[bytes, _Waiting[T]] = {}
-        """Of each client with a backlog."""
+        """The last queued batch of each client with a backlog."""
         self._overtaking_bytes = 0
 
     def note_commit(self, size: int, now: float, *, was_prompt: bool = False) -> None:
@@ -107,7 +107,7 @@ class FairQueue(Generic[T]):
         batches = []
         while self._heap and self._has_room:
             waiting = heapq.heappop(self._heap)
-            # It must advance with every batch, or ever new clients could starve a large one.
+            # Virtual time must advance with every batch, or a stream of new clients could starve a large one.
             share = waiting.size / (len(self._heap) + 1)
             self._virtual_time = max(self._virtual_time + share, waiting.finish - waiting.size)
             self._overtaking_bytes = 0
@@ -115,11 +115,11 @@ class FairQueue(Generic[T]):
         return batches
 
     def take_all(self, is_wanted: Callable[[T], bool] = lambda _batch: True) -> list[T]:
-        """Return batches whatever the window. ``is_wanted`` must choose a client's oldest ones."""
-        wanted = sorted(waiting for waiting in self._heap if is_wanted(waiting.batch))
-        if wanted:
+        """Dequeue matching batches, ignoring the window. A client's matches must be its oldest batches."""
+        selected = sorted(waiting for waiting in self._heap if is_wanted(waiting.batch))
+        if selected:
             self._heap = sorted(waiting for waiting in self._heap if not is_wanted(waiting.batch))
-        return [self._release(waiting) for waiting in wanted]
+        return [self._release(waiting) for waiting in selected]
 
     def _release(self, waiting: _Waiting[T]) -> T:
         if self._last[waiting.client] is waiting:

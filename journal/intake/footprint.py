@@ -1,13 +1,13 @@
-"""How many bytes an offer would make every node hold and store, estimated before it is proposed. PURE.
+"""An offer's footprint: the memory and storage that it would cost each node, estimated in advance. PURE.
 
-An offer's own size says little. Each ``adjust`` or ``set`` records the whole resulting value in the slot's
-outcome, a range delete records every key, and each value that is overwritten or deleted is read and kept as
-history. The outcome is hashed into the chain, so the fold can neither record less nor gain a limit: nodes of
-earlier releases, and replays of their logs, would come to another result. So the leader refuses such offers.
+An offer's own size is a poor guide. Each ``adjust`` or ``set`` records the whole resulting value in the
+slot's outcome, a range delete records every key, and each overwritten or deleted value is read and kept as
+history. The outcome is hashed into the chain, so the fold can neither record less nor add a limit: earlier
+releases, and replays of their logs, would diverge. So the leader enforces the limit before proposing.
 
-It cannot just answer "rejected": an earlier attempt with the same id may be in flight, or a later one may
-pass. It proposes a stand-in with the offer's id and a condition that never holds. The fold of every release
-rejects that and remembers the verdict, so the id is decided exactly once; ``explained`` restores the reason.
+It cannot simply reply "rejected": an earlier attempt with the same id may be in flight, or a later one may
+pass. It proposes a stand-in with the offer's id and a condition that never holds. Every release's fold
+rejects that and records the verdict, so the id is decided exactly once; ``explained`` restores the reason.
 """
 
 from __future__ import annotations
@@ -39,9 +39,9 @@ from journal.space.record import PAYLOAD, VERSION
 from journal.space.work import Steps
 
 ROW_WORK: Final = 6
-"""To read a record of a range takes as long as to check so many plain offers."""
+"""Reading one record of a range costs as much as validating this many plain offers."""
 BYTES_PER_WORK: Final = 2_048
-"""So many bytes of a footprint count as one plain offer (``journal.space.work``): 8 MiB fill an entry."""
+"""This many footprint bytes count as one plain offer (``journal.space.work``), so 8 MiB fill an entry."""
 RECORD_BYTES: Final = 128
 """Added for each record that a range deletes: an empty one costs memory too."""
 ROWS_TOGETHER: Final = 32
@@ -59,11 +59,11 @@ _STAND_IN: Final = b"the leader refused this offer: "
 @dataclass(slots=True)
 class Footprint:
     result_bytes: int = 0
-    """Computed values and deleted keys: what the outcome record holds."""
+    """Size of the computed values and deleted keys, which the outcome record stores."""
     replaced_bytes: int = 0
-    """Existing values that are overwritten or deleted."""
+    """Size of the existing values that are overwritten or deleted."""
     exceeds: str = ""
-    """The name of the limit that it is over, if any. Counting stops there."""
+    """The name of the exceeded limit, if any. Counting stops at that point."""
 
     @property
     def bytes(self) -> int:
@@ -80,7 +80,7 @@ class Footprint:
 
 @dataclass(slots=True)
 class Growth:
-    """How large some offers that are not folded yet can make values, whichever of them are accepted."""
+    """An upper bound on how much pending offers can grow values, whichever of them are accepted."""
 
     _put: dict[bytes, int] = field(default_factory=dict)
     _added: dict[bytes, int] = field(default_factory=dict)
@@ -109,7 +109,7 @@ class Growth:
             self._added[key] = self._added.get(key, 0) + added
 
     def after(self, key: bytes, size: int) -> int:
-        """Return the most bytes that the value of ``key`` has afterwards, if it had ``size`` before."""
+        """Return the maximum size of the value of ``key`` after these offers, given its ``size`` before."""
         return max(size, self._put.get(key, 0)) + self._added.get(key, 0)
 
 
@@ -120,10 +120,10 @@ def measure(
     own: Growth,
     limits: Limits,
 ) -> Steps[Footprint]:
-    """Return the footprint of an offer in packed form, as the space looks now.
+    """Return the footprint of an offer in packed form, against the current key space.
 
-    ``pending`` gives what is proposed before it and may write a key; ``own`` has the offers before it in its
-    batch, and gets this one's mutations. Lease revocations do not count: a lease must be able to end.
+    ``pending`` yields the growth of a key from earlier proposals. ``own`` covers the earlier offers of this
+    batch, and is updated with this one. Lease revocations are not counted: a lease must always be revocable.
     """
     footprint = Footprint()
     sizes: dict[bytes, int] = {}
@@ -145,7 +145,7 @@ def measure(
                 sizes[key] = size
             own.add(mutation)
             if kind == PUT:
-                sizes[key] = 0  # what it was before no longer counts
+                sizes[key] = 0  # the previous value no longer counts
             elif kind in _COMPUTING:
                 footprint.result_bytes += min(own.after(key, sizes[key]), FOLD_VALUE_BYTES_MAX)
         if not footprint.check(limits):
@@ -154,9 +154,9 @@ def measure(
 
 
 def replaced(offers: Sequence[Sequence[Any]], space: Space, bytes_max: int) -> int:
-    """Return the bytes of the values under the keys that ``offers`` name; counting stops past ``bytes_max``.
+    """Return the total size of the current values of the keys that ``offers`` write, up to ``bytes_max``.
 
-    A quick look at every batch. The fold reads the same records, and finds them cached.
+    This cheap check runs on every batch, and warms the cache for the fold, which reads the same records.
     """
     cached, load = space.versions.young.get, space.versions.load
     records = list(map(cached, map(_KEY, chain.from_iterable(map(_MUTATIONS, offers)))))
@@ -173,13 +173,13 @@ def replaced(offers: Sequence[Sequence[Any]], space: Space, bytes_max: int) -> i
 
 
 def _count_range(space: Space, start: bytes, end: bytes, footprint: Footprint, limits: Limits) -> Steps[None]:
-    """Add the live records of a range, as far as the fold would look before it rejects the offer."""
-    live = looked = 0
+    """Add a range's live records to ``footprint``, stopping where the fold would reject the offer."""
+    live = scanned = 0
     position: bytes | None = start
     while (
         position is not None
         and live <= FOLD_DELETE_RANGE_KEYS_MAX
-        and looked - live <= FOLD_SCAN_RECORDS_MAX
+        and scanned - live <= FOLD_SCAN_RECORDS_MAX
         and footprint.check(limits)
     ):
         rows, position = space.versions.rows(position, end, ROWS_TOGETHER)
@@ -189,17 +189,17 @@ def _count_range(space: Space, start: bytes, end: bytes, footprint: Footprint, l
                 live += 1
                 footprint.result_bytes += len(key)
                 footprint.replaced_bytes += len(record[PAYLOAD]) + RECORD_BYTES
-        looked += len(rows)
+        scanned += len(rows)
         yield len(rows) * ROW_WORK + (footprint.bytes - before) // BYTES_PER_WORK
 
 
 def stand_in(offer: Sequence[Any], limit: str) -> tuple[Any, ...]:
-    """Return what is proposed in place of an offer that is over ``limit``."""
+    """Return the always-rejected offer that is proposed in place of one that exceeds ``limit``."""
     return offer[0], offer[1], 0, (), (), ((_STAND_IN + limit.encode(), INT64_MAX),), ()
 
 
 def explained(verdict: Rejected) -> Rejected:
-    """Return a receipt as clients get it: that of a stand-in names the limit."""
+    """Convert the rejection of a stand-in into one that names the exceeded limit. Others are unchanged."""
     if verdict.reason is Reason.EXPECT and verdict.key.startswith(_STAND_IN):
         limit = verdict.key.removeprefix(_STAND_IN).decode(errors="replace")
         return Rejected(Reason.LIMIT, "mutations", field=limit)

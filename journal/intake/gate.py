@@ -1,8 +1,8 @@
-"""The gate: whatever is offered is decoded and checked here, and nowhere else. PURE.
+"""Offer validation: the only place where submitted offers are decoded and checked. PURE.
 
-``unpack_batch`` checks types, order and limits of a packed batch (``offers`` has its form): what passed
-it is trusted by the fold. Nearly all offers are plain and pass ``plain.check``, which takes a fraction of a
-microsecond for each; everything else goes through ``_check_offer``, which names the place that is wrong.
+``unpack_batch`` checks the types, order and limits of a packed batch (``offers`` defines the format), and the
+fold trusts whatever passes. Nearly all offers take the fast path, ``plain.check``, in under a microsecond
+each. The rest go through ``_check_offer``, which names the invalid field.
 """
 
 from __future__ import annotations
@@ -41,13 +41,13 @@ from journal.space import plain
 from journal.space.work import PLAIN, Steps, at_once, work_of
 
 NOT_MSGPACK: Final = (ValueError, TypeError, msgpack.UnpackException, RecursionError)
-"""What msgpack raises over bytes that it cannot decode."""
+"""The exceptions that msgpack raises for undecodable input."""
 DECODED_BYTES: Final = 64
-"""So many bytes of a message, if they are small parts, cost as much to decode as a plain offer to check."""
+"""Decoding this many bytes of small fields costs about as much as validating one plain offer."""
 
 
 def unpack_batch(data: bytes, limits: Limits) -> RawBatch:
-    """Decode a packed batch and check everything in it. Raises ``OfferInvalid`` with the place."""
+    """Decode and validate a packed batch. Raises ``OfferInvalid``, naming the invalid field."""
     _check_length(data, limits)
     try:
         raw = msgpack.unpackb(data, **_safely(limits))
@@ -61,7 +61,7 @@ def unpack_batch(data: bytes, limits: Limits) -> RawBatch:
 
 
 def unpack_in_steps(data: bytes, limits: Limits) -> Steps[RawBatch]:
-    """Do what ``unpack_batch`` does, offer by offer: for messages that would hold a node up."""
+    """Like ``unpack_batch``, but yield after each offer, so that a large message does not block the node."""
     _check_length(data, limits)
     unpacker = msgpack.Unpacker(max_buffer_size=limits.batch_bytes_max, **_safely(limits))
     unpacker.feed(data)
@@ -95,14 +95,14 @@ def _check_length(data: bytes, limits: Limits) -> None:
 
 
 def _safely(limits: Limits) -> dict[str, Any]:
-    """Return how to decode what anybody may send.
+    """Return msgpack options for decoding untrusted input.
 
-    Containers are bounded before they are believed: a header that announces millions of elements must not
-    make the decoder reserve room for them.
+    Container sizes are limited, so that a header that announces millions of elements cannot make the decoder
+    allocate memory for them.
     """
     containers_max = max(limits.batch_offers_max, limits.offer_operations_max, 1024)
     return {
-        "use_list": False,  # tuples: nothing changes them, and the garbage collector lets go of them
+        "use_list": False,  # tuples are immutable, and the garbage collector stops tracking them
         "strict_map_key": False,
         "max_array_len": containers_max,
         "max_map_len": containers_max,
@@ -115,7 +115,7 @@ def _undecodable(error: Exception) -> OfferInvalid:
 
 
 def check_batch(raw: Any, limits: Limits) -> int:
-    """Check a decoded batch, all but its sizes in bytes; return what its offers cost (``space.work``).
+    """Validate a decoded batch, except for byte sizes, and return the cost of its offers (``space.work``).
 
     Raises ``OfferInvalid``.
     """
@@ -129,7 +129,7 @@ def check_batch(raw: Any, limits: Limits) -> int:
 
 
 def check_head(client: Any, acked: Any, base: Any, offers: Sequence[Any], limits: Limits) -> None:
-    """Check all of a batch but its offers. Raises ``OfferInvalid``."""
+    """Validate a batch's header fields and offer count. Raises ``OfferInvalid``."""
     if type(client) is not bytes or len(client) > CLIENT_ID_BYTES_MAX:
         raise OfferInvalid("client", f"must be at most CLIENT_ID_BYTES_MAX={CLIENT_ID_BYTES_MAX} bytes")
     _check_number("acked", acked)
@@ -165,7 +165,7 @@ def _check_offers(client: bytes, acked: int, offers: tuple[Any, ...], limits: Li
 
 
 def _check_sizes(offers: tuple[Any, ...], limits: Limits) -> None:
-    """Measure each offer; only for batches larger than one offer may be."""
+    """Check each offer's packed size. Needed only if the batch exceeds the limit for a single offer."""
     for index, offer in enumerate(offers):
         _check_size(index, len(msgpack.packb(offer)), limits)
 
@@ -219,9 +219,9 @@ def _check_offer(where: str, offer: Any, sequence_min: int, sequence_end: int, l
 
 
 def _is_usual(offer: Any, sequence_min: int, sequence_end: int, limits: Limits) -> bool:
-    """Whether an offer that puts, deletes, and grants and revokes leases is surely right.
+    """Return True if an offer of puts, deletes, lease grants and lease revocations is certainly valid.
 
-    This takes a fraction of the time of ``_check_offer``, which knows all rules and names what is wrong.
+    This is a fast path. ``_check_offer`` is much slower, but applies every rule and names the invalid field.
     """
     if type(offer) is not tuple or len(offer) != 7:
         return False
@@ -388,6 +388,6 @@ def _check_range(where: str, start: Any, end: Any) -> None:
 
 
 def _short(value: Any) -> str:
-    """Errors travel in headers of 8 KB."""
+    """Return a truncated repr, because errors are sent in headers limited to 8 KB."""
     text = repr(value)
     return text if len(text) <= 80 else text[:77] + "..."

@@ -1,16 +1,15 @@
-"""When a leader begins the next slot: at once, or a little later with more in it. PURE.
+"""The leader's batching policy: propose the next slot now, or wait for more offers. PURE.
 
-A slot costs its nodes about the same whatever is in it: a synced write each, four messages, three turns. So
-under load offers should share slots, and alone none should wait. Three rules come to that:
+A slot has a nearly fixed cost: one fsync per node, four messages and three turns. So under load offers should
+share slots, while a lone offer should not wait. There are three rules:
 
-* *Natural batching.* While a write is under way offers gather, though not for long: a quorum without this
-  disk can commit, and a disk that stalls is to stop nobody. So they do while enough slots are in flight.
+* *Natural batching.* Offers accumulate while enough slots are in flight, or a disk write is in progress. The
+  wait for a write is short, because a quorum can commit without this disk and it might be stalled.
 * *A full slot does not wait.*
-* *Company.* Clients that send each offer in a call of its own come back one by one, when those of an earlier
-  slot are answered. The disk is faster than that: a slot for each one or two of them left a
-  node no time to take in more, and so slots stayed small. So where slots have carried
-  the calls of several clients of late, the next one comes a little after the last, or as soon as that many
-  are waiting. A client that is alone, or sends many offers in one message, never waits for others.
+* *Waiting for concurrent clients.* Clients that send one offer per request return one by one as their earlier
+  requests are answered. A fast disk would start a slot for every one or two of them, leaving the node no time
+  to read more requests, so slots would stay small. So if recent slots carried several requests, the next one
+  waits briefly, or until that many are queued. A lone client never waits, however many offers it batches.
 """
 
 from __future__ import annotations
@@ -19,40 +18,40 @@ from math import inf
 from typing import Final
 
 GATHER_S_MAX: Final = 0.02
-"""Offers wait so long at most for a write to end."""
+"""The longest that offers wait for a disk write to finish."""
 
 COMPANY_WAIT_S: Final = 0.0005
-"""How much of a pause each call of the last slots is worth. It is somewhat more than a call takes a node: so
-the more there are, the more come together."""
+"""Delay per request in recent slots. It slightly exceeds a node's time to handle one request, so that batches
+grow with the load."""
 COMPANY_WAIT_S_MAX: Final = 0.005
 COMPANY_MIN: Final = 1.5
-"""With fewer calls a slot there is no pause."""
+"""With fewer requests per slot than this, there is no delay."""
 COMPANY_KEPT: Final = 0.9
-"""How much of the company of earlier slots counts in the next."""
+"""Decay factor, per slot, of the estimated number of concurrent requests."""
 
 
 class Pace:
-    """How long what waits is to wait, and what is known for it of the last slots."""
+    """Computes the batching delay from the number of requests in recent slots."""
 
     def __init__(self, *, slots_max: int, full_bytes: int) -> None:
-        """``slots_max`` in flight are enough; with ``full_bytes`` waiting a slot is well filled."""
+        """Wait while ``slots_max`` slots are in flight, unless ``full_bytes`` are queued."""
         self._slots_max = slots_max
         self._full_bytes = full_bytes
         self._company = 0.0
         self._proposed_at = -inf
 
     def proposed(self, calls: int, now: float) -> None:
-        """A slot with the offers of so many calls was begun."""
+        """Record that a slot was proposed with the offers of ``calls`` requests."""
         self._company = max(float(calls), self._company * COMPANY_KEPT)
         self._proposed_at = now
 
     def wait_s(
         self, now: float, *, bytes: int, slots_in_flight: int, write_s: float | None, calls: int = 1
     ) -> float:
-        """Return how long, from now, what waits is to wait. 0: it is to be proposed; inf: until something
-        happens that brings the node a turn by itself.
+        """Return how much longer the queued offers should wait: 0 to propose now, or inf to wait for an event
+        that wakes the node anyway (a finished write or a chosen slot).
 
-        ``bytes`` wait in ``calls``, and a write has been under way for ``write_s`` (None: none is).
+        ``bytes`` are queued in ``calls`` requests. ``write_s`` is the age of the current disk write, if any.
         """
         if bytes >= self._full_bytes:
             return 0.0

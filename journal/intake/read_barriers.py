@@ -1,10 +1,10 @@
-"""Reads that wait until this node may answer them. PURE.
+"""Read barriers: reads that wait until this node is current enough to serve them. PURE.
 
-A linearizable read waits twice: for a read-index round that the core confirms, then until the slot
-that it names is folded here. Reads that come while a round is on its way share the next one: it must
-begin after they came, and one for each would cost every node two messages a read. A lone read waits
-for nobody. A read of "at least revision R" waits for the fold only. Bounded by ``reads_inflight_max``;
-none waits longer than its deadline, except for a long fold that is under way here.
+A linearizable read waits twice: for the core to confirm a read index (``paxos.reads``), then for that slot
+to be folded here. Reads that arrive during a round share the next one, because a round must start after its
+reads arrived and costs every node two messages. A lone read starts a round immediately. A read of "at least
+revision R" waits only for the fold. The number of reads is bounded by ``reads_inflight_max``, and each fails
+at its deadline unless a long local fold is in progress.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ ReadReply = Callable[[Revision | JournalError], None]
 RETRY_AFTER_MS = 50
 
 ROUNDS_INFLIGHT_MAX = 1
-"""Rounds on their way at once. The core repeats what is lost of one."""
+"""Limit on concurrent read-index rounds. The core retransmits a round's lost messages."""
 
 
 @dataclass(slots=True, eq=False)
@@ -31,14 +31,14 @@ class _Waiting:
     at_least: Revision
     may_skip: Callable[[Slot], bool] | None
     slot: Slot | None = None
-    """What must be folded first; None: the core has not said it yet."""
+    """The read index, which must be folded first. None until the core has confirmed it."""
 
 
 class ReadBarriers:
     """The waiting reads of one node. Every ``reply`` is called exactly once."""
 
     def __init__(self, reads_inflight_max: int, timeout_s: float, answers_max: int) -> None:
-        """``answers_max``: reads that one ``answer`` answers."""
+        """``answers_max`` limits the replies per call of ``answer``."""
         self._reads_max = reads_inflight_max
         self._answers_max = answers_max
         self._timeout_s = timeout_s
@@ -46,7 +46,7 @@ class ReadBarriers:
         self._asked: dict[int, list[_Waiting]] = {}
         self._confirmed: list[_Waiting] = []
         self.ready: deque[_Waiting] = deque()
-        """Confirmed and folded: ``answer`` has left them for the next time."""
+        """Reads that can be served, but exceeded ``answers_max`` in the last call of ``answer``."""
         self._rounds = 0
         self.waiting = 0
 
@@ -59,9 +59,9 @@ class ReadBarriers:
         linearizable: bool,
         may_skip: Callable[[Slot], bool] | None = None,
     ) -> None:
-        """Take in a read. Raises ``Overloaded``.
+        """Queue a read. Raises ``Overloaded``.
 
-        ``may_skip``: says whether the unfolded slots up to one leave the read's answer as it is.
+        ``may_skip`` returns whether the unfolded slots up to a given one cannot change the read's result.
         """
         if self.waiting >= self._reads_max:
             raise Overloaded("reads_inflight_max", self._reads_max, RETRY_AFTER_MS)
@@ -75,11 +75,11 @@ class ReadBarriers:
 
     @property
     def is_due(self) -> bool:
-        """Whether ``next_round`` has one to give."""
+        """True if ``next_round`` would start a round."""
         return bool(self._new) and len(self._asked) < ROUNDS_INFLIGHT_MAX
 
     def next_round(self) -> int | None:
-        """Return the number of a read-index round for what came since the last; None: none is due."""
+        """Start a read-index round for the new reads and return its number, or None if none is due."""
         if not self.is_due:
             return None
         self._rounds += 1
@@ -87,14 +87,14 @@ class ReadBarriers:
         return self._rounds
 
     def confirmed(self, number: int, slot: Slot | None) -> None:
-        """The core's answer to a round. None: no leader could prove itself; it is asked again."""
+        """Record a round's read index. If ``slot`` is None, no leader confirmed it, and the reads retry."""
         reads = self._asked.pop(number, [])
         for read in reads:
             read.slot = slot
         (self._new if slot is None else self._confirmed).extend(reads)
 
     def answer(self, applied: Slot, revision: Revision) -> None:
-        """Answer some of what can be answered from ``applied`` and ``revision``."""
+        """Release up to ``answers_max`` reads whose read index and minimum revision have been applied."""
         if self._confirmed:
             later: list[_Waiting] = []
             for read in self._confirmed:
@@ -108,18 +108,18 @@ class ReadBarriers:
                 self.ready.popleft().reply(revision)
 
     def prolong(self, now: float, revision: Revision) -> None:
-        """Restart the wait of the reads that lack nothing but the fold of a slot that is known."""
+        """Extend the deadline of the reads that are waiting only for the local fold to reach their index."""
         for read in self._confirmed:
             if read.at_least <= revision:
                 read.deadline = now + self._timeout_s
 
     def expire(self, now: float, revision: Revision) -> None:
-        """Answer some of what waited too long with the reason."""
+        """Fail up to ``answers_max`` reads that are past their deadline."""
         late = [read for read in self._all() if read.deadline <= now][: self._answers_max]
         self._finish(late, lambda read: self._why_late(read, revision))
 
     def fail(self, error: JournalError) -> None:
-        """Answer everything with ``error``."""
+        """Fail all reads with ``error``."""
         ready, self.ready = self.ready, deque()
         self._finish([*ready, *self._all()], lambda _read: error)
 
@@ -135,14 +135,14 @@ class ReadBarriers:
         return [*self._new, *(read for reads in self._asked.values() for read in reads), *self._confirmed]
 
     def _finish(self, reads: list[_Waiting], result: Callable[[_Waiting], Revision | JournalError]) -> None:
-        """Forget ``reads``, then answer them: a reply may add new ones."""
+        """Remove ``reads`` before replying to them, because a reply may add new reads."""
         if not reads:
             return
-        gone = set(map(id, reads))
-        self._new = [read for read in self._new if id(read) not in gone]
-        self._confirmed = [read for read in self._confirmed if id(read) not in gone]
-        for number, asked in list(self._asked.items()):
-            self._asked[number] = [read for read in asked if id(read) not in gone]
+        finished_ids = set(map(id, reads))
+        self._new = [read for read in self._new if id(read) not in finished_ids]
+        self._confirmed = [read for read in self._confirmed if id(read) not in finished_ids]
+        for number, round_reads in list(self._asked.items()):
+            self._asked[number] = [read for read in round_reads if id(read) not in finished_ids]
             if not self._asked[number]:
                 del self._asked[number]
         self.waiting -= len(reads)

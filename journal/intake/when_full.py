@@ -1,8 +1,8 @@
-"""Which offers a leader still takes while a disk is full. PURE.
+"""The leader's admission policy while a disk is full. PURE.
 
-Deletes are taken. But stopping a task, or purging a queue, is a write: so the workload names the keys
-that are urgent, and offers that write only those are paid for from an allowance, a small part of the disk's
-reserve. Nothing else can use it up, and each compaction renews it.
+Deletes are admitted. But stopping a task or purging a queue also needs writes, so the workload declares some
+keys urgent. Offers that write only those are charged to an allowance, a small part of the disk's reserve.
+Nothing else can spend it, and each compaction renews it.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from journal.space import Space
 from journal.workload import Workload
 
 ALLOWANCE_PARTS: Final = 16
-"""Of the reserve. A value is written about four times before it comes to rest."""
+"""The allowance is the reserve divided by this. Write amplification is about four."""
 MUTATION_BYTES: Final = 256
-"""What a mutation is charged beside its key and value."""
+"""The overhead charged per mutation, in addition to its key and value."""
 
 
 class Allowance:
@@ -33,9 +33,9 @@ class Allowance:
         self._spent, self._compacted = 0, self._space.compacted
 
     def admits(self, batch: RawBatch, *, deletes: bool) -> bool:
-        """Return whether all of ``batch`` may be taken; if so, it is paid for.
+        """Return whether the whole ``batch`` is admitted, and if so charge it to the allowance.
 
-        ``deletes``: whether there is room for what deletes add to the history.
+        ``deletes`` is true if there is space for the history that deletes add.
         """
         if self._space.compacted != self._compacted:
             self.renew()
@@ -43,7 +43,7 @@ class Allowance:
         for offer in batch.offers:
             growing = [mutation for mutation in offer[-1] if mutation[0] in GROWING]
             if batch.client and self._space.outcome(batch.client, offer[0]) is not None:
-                continue  # it only asks for its verdict again
+                continue  # a retry of a decided offer writes nothing
             if not deletes and len(growing) < len(offer[-1]):
                 return False
             if (
@@ -51,7 +51,7 @@ class Allowance:
                 and growing[0][1] == retention.KEY
                 and _cost(growing[0]) < 2 * MUTATION_BYTES
             ):
-                continue  # the way out is never barred
+                continue  # always allow changing the retention policy, which frees space
             cost += sum(map(_cost, growing))
             if self._spent + cost > self._bytes or not all(map(self._is_urgent, growing)):
                 return False
@@ -59,7 +59,7 @@ class Allowance:
         return True
 
     def _is_urgent(self, mutation: Sequence[Any]) -> bool:
-        if mutation[0] == LEASE_GRANT:  # a process that starts again needs one before it can do anything
+        if mutation[0] == LEASE_GRANT:  # a restarted process needs a lease before it can do anything
             return True
         return self._workload.is_urgent(mutation[1], exists=self._space.get(mutation[1]) is not None)
 

@@ -1,6 +1,6 @@
-"""Damaged records: found, mended from peers, or folded anew. PURE.
+"""Detection and repair of corrupt records. PURE.
 
-* ``scrub``: reads all that is stored, a little at a time. ``care``: what a node does about what was found.
-* ``log``: entries fetched from peers. ``rebuild``: the space folded again from the log.
-* ``old_copies``: how a node notices that its folder was put back from a copy.
+* ``scrub``: incremental background verification of all records. ``care``: picks the repair for each one.
+* ``log``: refetches entries from peers. ``rebuild``: rebuilds the key space by replaying the log.
+* ``old_copies``: detects a data directory that was restored from an old copy.
 """

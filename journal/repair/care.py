@@ -1,15 +1,13 @@
-"""What a node does about its own disk beside using it: find damage, repair it, watch the space left. PURE.
+"""A node's disk supervision: detects and repairs corruption, and monitors free space. PURE.
 
-Damage is found by whoever reads a record (the fold, a read, a tail, a peer that learns), when the node
-starts, and by ``Scrub``, which reads everything once in a while, slowly. What is then done depends
-on what the record is for:
+Corruption is detected at startup, by any reader of a record (the fold, a read, a tail, a peer's Learn), and
+by ``Scrub``, which slowly rereads everything. The response depends on the record:
 
-* a value of the log that is folded: ``LogRepair`` gets it from a peer; until then nobody is served it;
-* a value above that, an identifier, a copy of the promise or of a membership: written again from what
-  this node knows;
-* a record of the space: nothing that was read is believed any more. ``failure`` ends the node, which
-  is begun again with a space that is folded anew from its log (``rebuild``), or fetched;
-* the identity, or a vote of which both records are damaged: the node ends, and must be replaced.
+* A folded log value: ``LogRepair`` fetches it from a peer. Until then it is not served.
+* An unfolded log value, an identifier, or one copy of the promise or a membership: rewritten locally.
+* A key space record: the whole key space is distrusted. ``failure`` stops the node, which restarts and
+  rebuilds the key space from its log (``rebuild``) or fetches a snapshot.
+* The identity, or both records of a vote: the node stops and must be replaced.
 """
 
 from __future__ import annotations
@@ -44,7 +42,7 @@ SPACE_CHECK_INTERVAL_S = 1.0
 
 
 class Core(Protocol):
-    """What the core knows."""
+    """The part of ``Paxos`` that repair reads."""
 
     @property
     def ballot(self) -> Ballot: ...
@@ -54,7 +52,7 @@ class Core(Protocol):
 
 
 class Space(Protocol):
-    """What the space knows."""
+    """The part of the key space that repair reads."""
 
     @property
     def applied(self) -> Slot: ...
@@ -63,7 +61,7 @@ class Space(Protocol):
 
 
 class DiskCare:
-    """Owned by the node, which calls it from its loop and writes and sends what it returns."""
+    """Coordinates scrubbing and repair. The node executes the writes and sends that it returns."""
 
     def __init__(
         self,
@@ -77,14 +75,14 @@ class DiskCare:
         log: Log,
     ) -> None:
         self.failure: RecordDamaged | None = None
-        """What this node cannot go on with."""
+        """Corruption that the node cannot repair while running. The node must stop."""
         self.is_full = False
-        """Less than ``disk_reserve_bytes`` is free: what would grow the space is refused."""
+        """True while less than ``disk_reserve_bytes`` is free. Offers that add data are then refused."""
         self.free_bytes: int | None = None
         self.repair = LogRepair(node, log_store, retry_s)
         self.scrub = Scrub(storage)
         self.found = 0
-        """Damaged records found since the start."""
+        """The number of corrupt records found since startup."""
         self._node = node
         self._log_store = log_store
         self._limits = limits
@@ -99,11 +97,11 @@ class DiskCare:
     # -- damage -----------------------------------------------------------------------------
 
     def notice(self, error: RecordDamaged) -> None:
-        """Somebody has read a damaged record. It is dealt with at the next ``tick``."""
+        """Report a corrupt record, to be handled at the next ``tick``."""
         self._damages.append(error)
 
     def tick(self, now: float, core: Core, space: Space) -> list[Write]:
-        """Return what mends the damage that was found; ``failure`` may be set."""
+        """Return the writes that repair the reported records. May set ``failure``."""
         self.repair.trimmed(space.slots.first)
         damages, self._damages = self._damages, []
         writes: list[Write] = []
@@ -112,12 +110,12 @@ class DiskCare:
         return writes
 
     def is_scrub_due(self, now: float) -> bool:
-        """So many records a second, then a pause until the next pass. Only while the space on the disk is
-        one: not while a snapshot is installed."""
+        """Return whether the next scrub step is due. Steps are rate-limited, with a pause between passes. Do
+        not scrub while a snapshot is being installed, when the stored key space is inconsistent."""
         return now >= self._scrub_at
 
     def scrub_step(self, view: View) -> list[RecordDamaged]:
-        """Look at some records of ``view``; what is found goes to ``scrubbed``. Another thread may do it."""
+        """Verify the next records of ``view``, in any thread. Pass the result to ``scrubbed``."""
         return self.scrub.look_at(view, self._limits.scrub_records_per_step)
 
     def scrubbed(self, found: list[RecordDamaged], now: float) -> None:
@@ -140,8 +138,8 @@ class DiskCare:
             self._tell(error, "it is rewritten from its copy")
             try:
                 return self._log_store.mended_memberships()
-            except RecordDamaged as twice:
-                error = twice
+            except RecordDamaged as both_copies_error:
+                error = both_copies_error
         if family in (STARTS, KNOWN):
             self._tell(error, "it is dropped: old copies may go unnoticed until the peers report it again")
             return [(key, None)]
@@ -156,15 +154,15 @@ class DiskCare:
         if slot > core.chosen:
             held = core.held(slot)
             if held is None:
-                return []  # known lost already, or not this node's
+                return []  # already known to be lost, or never accepted by this node
             self._tell(error, "it is rewritten")
             return self._log_store.writes_for(Effects(accepted=[held]))
         if slot > space.applied:
-            return []  # in a moment it is folded; the next look finds it again
-        whole = self._log_store.held(slot, slot, 1)
-        if whole and space.slots.vouches(slot, whole[0].value):
+            return []  # about to be folded; the next scrub pass will find it again
+        intact = self._log_store.held(slot, slot, 1)
+        if intact and space.slots.vouches(slot, intact[0].value):
             self._tell(error, "it is rewritten")
-            return self._log_store.writes_for(Effects(accepted=whole))
+            return self._log_store.writes_for(Effects(accepted=intact))
         if self.repair.noticed(slot):
             self._tell(error, "it is fetched from the peers")
         return []
@@ -176,13 +174,13 @@ class DiskCare:
     # -- repair ------------------------------------------------------------------------------
 
     def ask(self, now: float, peers: Iterable[NodeId]) -> list[Envelope]:
-        """Return the question that is due."""
+        """Return the repair request that is due, if any."""
         return self.repair.ask(now, peers)
 
     def step(
         self, sender: NodeId, message: RepairMessage, space: Space
     ) -> tuple[list[Envelope], list[Write]]:
-        """Answer a peer whose log is damaged, or take its answer."""
+        """Answer a peer's ``Show``, or apply its ``Shown``. Return the messages to send and the writes."""
         if isinstance(message, Show):
             held = self._log_store.held(message.first, message.last, self._limits.learn_bytes_max)
             return [Envelope(self._node, sender, Shown(tuple(held)))] if held else [], []
@@ -192,10 +190,10 @@ class DiskCare:
             self._log.info("disk.repaired", slots=self.repair.repaired - before, source=sender)
         return [], writes
 
-    # -- space left ----------------------------------------------------------------------------
+    # -- free space ----------------------------------------------------------------------------
 
     def watch_space(self, now: float, free_bytes: int | None) -> None:
-        """Once in a while: how much is free, and whether that is less than the reserve."""
+        """Record the periodic free-space measurement, and update ``is_full`` with hysteresis."""
         self._space_at = now + SPACE_CHECK_INTERVAL_S
         self.free_bytes = free_bytes
         reserve = self._limits.disk_reserve_bytes

@@ -1,12 +1,12 @@
-"""Repair of the log: damaged values of folded slots, fetched again from peers. PURE.
+"""Log repair: refetches the corrupt values of folded slots from peers. PURE.
 
-A slot that is folded has one value for ever, and the chain of hashes says which: whoever has
-another cannot pass it off. So peers are asked what they hold for the slot (``Show``), chosen or
-not. To ask for chosen values only (``Learn``) would not do: this node may be the only one that knows the
-slot chosen, while the rest of the quorum that accepted it waits to learn from this very node.
+A folded slot's value is final, and the local hash chain identifies it, so a wrong value cannot be installed.
+Peers are therefore asked for whatever they hold in the slot, chosen or not (``Show``). Requesting only chosen
+values (``Learn``) could deadlock: this node may be the only one that knows the slot is chosen, while the rest
+of the quorum that accepted it waits to learn it from this node.
 
-Until it is repaired nobody is served from a damaged record, and nothing else waits for it. Slots
-above the folded prefix are the core's business (``paxos.acceptor``).
+A corrupt record is never served, and nothing else waits for its repair. The core handles slots above the
+folded prefix (``paxos.acceptor``).
 """
 
 from __future__ import annotations
@@ -22,19 +22,19 @@ from journal.storage.log import LogStore
 from journal.types import Ballot, NodeId, Slot
 
 REPAIR_SLOTS_MAX = 64
-"""Asked for at once."""
+"""The limit on slots per request."""
 
 Vouch = Callable[[Slot, bytes], bool | None]
-"""Whether an entry is what was folded in a slot; None: that is not known (``Slots.vouches``)."""
+"""Returns whether an entry is the one that was folded in a slot, or None if unknown (``Slots.vouches``)."""
 
 
 class LogRepair:
-    """Which slots of the log are damaged, and who has been asked for them."""
+    """Tracks the corrupt slots of the log, and requests them from peers in rotation."""
 
     def __init__(self, node: NodeId, log: LogStore, retry_s: float) -> None:
         self.damaged: set[Slot] = set()
         self.repaired = 0
-        """Slots repaired since the start."""
+        """The number of slots repaired since startup."""
         self._node = node
         self._log = log
         self._retry_s = retry_s
@@ -42,7 +42,7 @@ class LogRepair:
         self._attempt = self._unanswered = 0
 
     def noticed(self, slot: Slot) -> bool:
-        """The record of ``slot``, which is folded, is damaged. Whether that is news."""
+        """Mark the folded ``slot`` as corrupt. Return whether it was not marked already."""
         if slot in self.damaged:
             return False
         self.damaged.add(slot)
@@ -50,12 +50,12 @@ class LogRepair:
         return True
 
     def trimmed(self, first: Slot) -> None:
-        """The log begins with ``first`` now: what is before it need not be repaired."""
+        """Forget corrupt slots before ``first``, the new start of the trimmed log."""
         if self.damaged:
             self.damaged = {slot for slot in self.damaged if slot >= first}
 
     def ask(self, now: float, peers: Iterable[NodeId]) -> list[Envelope]:
-        """Return the question that is due: the first damaged slots, to the next peer in turn."""
+        """Return the request that is due, if any: the first corrupt slots, addressed to the next peer."""
         if not self.damaged or now < self._retry_at:
             return []
         others = sorted(peer for peer in peers if peer != self._node)
@@ -72,22 +72,22 @@ class LogRepair:
         return [Envelope(self._node, to, Show(first, last))]
 
     def take(self, shown: Shown, vouch: Vouch) -> list[Write]:
-        """Return the records that ``shown`` repairs."""
-        found = []
+        """Verify the values in ``shown``, and return the writes that repair their slots."""
+        records = []
         for slot, ballot, value in shown.entries:
             if slot not in self.damaged:
                 continue
             identifier = self._log.identifier(slot)
-            vouched = vouch(slot, value)
-            if vouched is None:  # the outcome before the first one of the log is trimmed
-                vouched = identifier is not None and identifier.checksum == crc32(value)
-            if not vouched:
-                continue  # accepted by somebody, but never chosen: ask another
-            # As high as what was here: the acceptor does not go back.
-            least = Ballot.ZERO if identifier is None else identifier.ballot
+            is_verified = vouch(slot, value)
+            if is_verified is None:  # the chain cannot tell: the previous slot's outcome was trimmed
+                is_verified = identifier is not None and identifier.checksum == crc32(value)
+            if not is_verified:
+                continue  # the peer accepted it, but it was never chosen: try another peer
+            # Keep at least the old record's ballot: an acceptor never lowers one.
+            old_ballot = Ballot.ZERO if identifier is None else identifier.ballot
             self.damaged.discard(slot)
-            found.append(AcceptedValue(slot, max(ballot, least), value))
-        if found:
-            self.repaired += len(found)
+            records.append(AcceptedValue(slot, max(ballot, old_ballot), value))
+        if records:
+            self.repaired += len(records)
             self._retry_at, self._unanswered = 0.0, 0
-        return self._log.writes_for(Effects(accepted=found)) if found else []
+        return self._log.writes_for(Effects(accepted=records)) if records else []

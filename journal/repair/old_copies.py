@@ -1,24 +1,23 @@
-"""How far the storages of the members had come: what an old copy of a folder is noticed by. PURE.
+"""Rollback detection: notices that a data directory was restored from an old copy. PURE.
 
-A node whose folder was put back from a copy (a virtual machine from its snapshot, a disk from a backup)
-has forgotten what it promised and accepted since, and its incarnation is the one that its peers know
-(``node.identities``). So nodes tell each other how far their storage has come, and the rule is: *nobody
-can know more of a node than the node itself*. One that is told of itself what it does not hold is an old
-copy, and keeps still for good.
+A node restored from a VM snapshot or a disk backup has forgotten its later promises and accepted values, but
+still has the incarnation that its peers expect (``node.identities``). So nodes exchange *storage positions*.
+The invariant: no peer can know a later position of a node than the node's own storage has. A node that
+receives a position of its own that it never reached is an old copy, and stops participating permanently.
 
-* **How far** is the number of batches that were made durable since the folder was made. It rises whatever
-  they hold: slots that are trimmed, snapshots that are installed, a space that is folded anew do not matter.
-  It is told only when it is durable, so a loss of power takes nothing that was told: no false alarm.
-* **After which start.** A copy that is gone on with comes to the same number again, by another way. So each
-  start has a random number, and the folder keeps the last ``STARTS_KEPT`` with the batches that were there at
-  each: (start, batches) names a point on that way, or beside it. That tells of a second copy, too, which runs
-  beside the first.
-* **The node itself judges**: what it holds is never older than what others can have heard of it. A peer that
-  compared what it knows with what a message says would be wrong where the one has overtaken the other.
+* **The position** is the number of batches fsynced since the directory was created. It only increases,
+  regardless of log trimming, snapshot installation or key space rebuilds. It is reported only once it is
+  durable, so a power loss causes no false alarm.
+* **The start id.** A copy that keeps running reaches the same count with different contents. So each process
+  start has a random id, and the directory keeps the last ``STARTS_KEPT`` with the count at each start. A pair
+  (start, batches) then either is or is not in this directory's history. This also detects a clone that runs
+  alongside the original.
+* **The node checks itself**, because its storage is never older than what it has reported. A peer that
+  compared a message with its own records would raise false alarms when messages are reordered.
 
-Who opens a stream is told what the other end knows of it before it may say anything (``rpc.peers``): no vote
-is counted by anybody who knows better. Those who never hear a node know how far it is from the leader, whose
-heartbeats tell it of each member, and keep it on their disks. ``docs/concepts/safety.md`` says what is left.
+A node that opens a stream receives its recorded position before it may send anything (``rpc.peers``), so no
+peer that knows a later position counts its vote. The leader's heartbeats spread every member's position, and
+members store them on disk. ``docs/concepts/safety.md`` describes the remaining risk.
 """
 
 from __future__ import annotations
@@ -40,59 +39,59 @@ from journal.storage.course import (
 from journal.types import NodeId
 
 STARTS_KEPT = 64
-"""Of this node. What others know of it from before the oldest of them is judged by the number alone."""
+"""The number of this node's starts that are kept. Older positions are checked by batch count alone."""
 OLD_COPY = "runs on an old copy of its data"
-"""What the health of such a node says."""
+"""The health status text of such a node."""
 STARTS_KNOWN = 3
-"""Of each member: those after which it had come farthest."""
+"""The number of starts kept for each other member: those with the highest positions."""
 
 
 def holds(starts: Entries, synced: int, start: int, batches: int) -> bool:
-    """Whether a storage with ``synced`` batches has been where it had ``batches``, after ``start``.
+    """Return whether the position (``start``, ``batches``) is in the history of a storage.
 
-    ``starts``: its last ones, each with the batches that were there at it, oldest first.
+    The storage has ``synced`` batches. ``starts`` lists its recent (start id, batches then), oldest first.
     """
     if batches > synced:
         return False
-    for number, at in reversed(starts):
-        if batches > at:
-            return number == start
-    return True  # before the oldest that is kept: nobody can tell
+    for start_id, batches_at_start in reversed(starts):
+        if batches > batches_at_start:
+            return start_id == start
+    return True  # older than the oldest recorded start, so it cannot be checked
 
 
 def old_copies(folders: Mapping[NodeId, tuple[Storage, int]]) -> dict[NodeId, NodeId]:
-    """Return which of these folders are old copies, each with a node whose folder knows better.
+    """Map each node whose directory is an old copy to a node that recorded a later position for it.
 
-    ``folders``: the storage of each node, and how many batches were synced in it. Raises ``RecordDamaged``.
+    ``folders`` maps each node to its storage and its synced batch count. Raises ``RecordDamaged``.
     """
-    found: dict[NodeId, NodeId] = {}
-    for by, (witness, _synced) in sorted(folders.items()):
+    stale: dict[NodeId, NodeId] = {}
+    for witness_node, (witness, _synced) in sorted(folders.items()):
         for node, entries in load_known(witness).items():
             if node in folders:
                 storage, synced = folders[node]
                 starts = load_starts(storage)
                 if not all(holds(starts, synced, *entry) for entry in entries):
-                    found.setdefault(node, by)
-    return found
+                    stale.setdefault(node, witness_node)
+    return stale
 
 
 class Course:
-    """One node's memory of how far storages had come, its own and those of the other members.
+    """One node's record of storage positions: its own, and those of the other members.
 
-    Writes nothing itself: the node owns the one writer.
+    It returns writes instead of applying them, because the node has a single writer.
     """
 
     def __init__(self, storage: Storage, node: NodeId, start: int, log: Log) -> None:
         """``start``: a random number below 2**64."""
         self.reached: dict[NodeId, Reached] = {}
-        """How far each member is known to have come; this node itself from when its start is durable."""
+        """The known position of each member. Includes this node once its start record is durable."""
         self._storage = storage
         self._node = node
         self._start = start
         self._is_begun = False
         try:
             earlier, known = load_starts(storage), load_known(storage)
-        except RecordDamaged as damage:  # it was a second line of defence; the sweep forgets the record
+        except RecordDamaged as damage:  # only a second line of defence; the scrub deletes the record
             log.error("disk.damaged", record=damage.key.hex(), reason=str(damage), action="it is dropped")
             earlier, known = (), {}
         self._starts: Entries = (*earlier, (start, storage.synced))[-STARTS_KEPT:]
@@ -103,7 +102,7 @@ class Course:
     # -- this node ---------------------------------------------------------------------
 
     def start_write(self) -> Write:
-        """Return the record of this start: nothing is told of it before it is durable (``begun``)."""
+        """Return the write that records this start. Call ``begun`` once it is durable."""
         return starts_write(self._starts)
 
     def begun(self) -> None:
@@ -111,23 +110,23 @@ class Course:
         self.advance()
 
     def advance(self) -> None:
-        """Look how far the own storage has come. Call it before anything is told."""
+        """Refresh this node's own position. Call before reporting positions."""
         synced = self._storage.synced
         own = self.reached.get(self._node)
         if self._is_begun and (own is None or own.batches != synced):
             self.reached[self._node] = Reached(self._node, self._start, synced)
 
     def lacks(self, told: Iterable[Reached]) -> Reached | None:
-        """Return what this storage does not hold of what is ``told`` of it; None: it is no old copy."""
+        """Return a position in ``told`` that proves this storage to be an old copy, or None."""
         synced = self._storage.synced
         for reached in told:
-            known = reached.node == self._node
-            if known and not holds(self._starts, synced, reached.start, reached.batches):
+            is_own = reached.node == self._node
+            if is_own and not holds(self._starts, synced, reached.start, reached.batches):
                 return reached
         return None
 
     def describe(self, lacking: Reached, by: NodeId) -> str:
-        """Say to a person what it means that ``by`` knows ``lacking`` of this node."""
+        """Return the operator's error message for node ``by`` having recorded the position ``lacking``."""
         node, synced = self._node, self._storage.synced
         return (
             f"node {node} {OLD_COPY}: node {by} has seen it further ahead (at batch {lacking.batches}, but"
@@ -136,16 +135,16 @@ class Course:
             " --rejoin. If there is no leader, leave its directory as it is, and run `synod quorum`"
         )
 
-    # -- the others --------------------------------------------------------------------
+    # -- other members -----------------------------------------------------------------
 
     def known_of(self, node: NodeId) -> tuple[Reached, ...]:
-        """Return what ``node`` is to be told of itself."""
+        """Return the recorded positions of ``node``, to send to it."""
         return tuple(Reached(node, start, batches) for start, batches in self._known.get(node, ()))
 
     def hear(self, told: Iterable[Reached], members: Collection[NodeId]) -> list[Write]:
-        """Keep what is new of the other members; return what is to be written, whenever something is.
+        """Record newer positions of other members, and return the writes that store them.
 
-        Only members are recorded: who is about to join may lose its folder and try again."""
+        Non-members are ignored, because a joining node may lose its directory and try again."""
         writes: list[Write] = []
         for node, start, batches in told:
             if node == self._node or node not in members:
@@ -161,11 +160,11 @@ class Course:
         return writes
 
     def follow(self, members: Collection[NodeId]) -> list[Write]:
-        """The members have changed: forget who is none any more, as its number is never given again."""
-        gone = [node for node in self._known if node not in members]
-        for node in gone:
+        """Forget the nodes that are no longer ``members``, and return the deletes. Ids are never reused."""
+        removed = [node for node in self._known if node not in members]
+        for node in removed:
             del self._known[node], self.reached[node]
-        return [forgotten_write(node) for node in gone]
+        return [forgotten_write(node) for node in removed]
 
     def _note(self, node: NodeId, entries: Entries) -> None:
         if entries:

@@ -1,17 +1,15 @@
-"""A space with a damaged record, folded anew from the node's own log. PURE but for its writes.
+"""Rebuilds a corrupt key space by replaying the node's own log. PURE except for its writes.
 
-What a damaged record of the space said is not known, and what was read of the others before may have
-come from it. So all of it goes, and the fold runs again over the log, which has checksums and a chain
-of its own. Where the log does not reach (it was trimmed, or is damaged itself) the node begins as one
-that has lagged for long: it learns the rest from its peers, or fetches a snapshot.
+A corrupt record's contents are unknown, and other records may have been derived from it. So the whole key
+space is deleted and the log, which has its own checksums and hash chain, is folded again. If the log is
+trimmed or corrupt, the node continues like a lagging one: it learns the rest or fetches a snapshot.
 
-**Why the applied slot may go back.** It says up to where the log's records are the chosen ones and
-need not be learned. To know less of that than before is what a node knows that was cut off for
-long: its records above are what it has accepted, and that they are, still. The promise, the accepted
-values and their identifiers are not touched, so its vote stays what it was.
+**Why the applied slot may decrease.** It only marks the prefix of the log that is known to be chosen. With a
+lower one, the node is in the same state as after a long partition: the records above it are still accepted
+values. The promise, the accepted values and their identifiers are untouched, so its votes are unchanged.
 
-``REBUILD`` is written, synced, before anything goes, and removed with the last batch. A crash between
-leaves it there, and the next start begins again.
+The ``REBUILD`` marker is fsynced before anything is deleted, and removed in the last batch. After a crash in
+between, the next start finds it and restarts the rebuild.
 """
 
 from __future__ import annotations
@@ -44,18 +42,18 @@ RECORDS_PER_BATCH = 2_000
 
 
 def is_of_space(error: RecordDamaged) -> bool:
-    """Whether ``error`` is about a record that can be had again by folding."""
+    """Return whether ``error`` concerns a record that replaying the log would restore."""
     return error.key[:1] in SPACE_FAMILIES
 
 
 def check_space(storage: Storage) -> None:
-    """Raise ``RecordDamaged`` where records of a space are there, but not the one that says where it stands.
+    """Raise ``RecordDamaged`` if key space records exist but the state record is missing.
 
-    Such a space would be taken for an empty one, and folded into once more.
+    Otherwise the key space would be mistaken for an empty one, and the log applied to it a second time.
     """
     if storage.get(STATE) is not None:
         return
-    for family in (OUTCOME, CURRENT):  # in one batch with a state record, if ever
+    for family in (OUTCOME, CURRENT):  # always written in the same batch as a state record
         if next(iter(storage.iterate(family, family_end(family))), None) is not None:
             raise RecordDamaged(STATE, "it is missing, though other key space records exist")
 
@@ -65,7 +63,7 @@ def needs_rebuild(storage: Storage) -> bool:
 
 
 async def mark(storage: Storage) -> None:
-    """Note durably that the space is not to be believed, and how far the log holds what was chosen."""
+    """Durably mark the key space for a rebuild, recording the slot up to which the log is known chosen."""
     if needs_rebuild(storage):
         return
     packed: bytes = msgpack.packb([_folded(storage)])
@@ -73,14 +71,14 @@ async def mark(storage: Storage) -> None:
 
 
 def _folded(storage: Storage) -> Slot:
-    """Return a slot up to which everything was folded, as far as an intact record says so."""
+    """Return the last slot that an intact record shows to have been folded."""
     try:
         state = read_state(storage)
         if state is not None:
             return state.applied
     except (RecordDamaged, DataFolderError):
         pass
-    # An outcome is in one batch with the state record that says that its slot was folded.
+    # An outcome is written in the same batch as the state record that marks its slot as folded.
     for key, sealed in storage.iterate(OUTCOME, family_end(OUTCOME), reverse=True):
         try:
             unseal(key, sealed)
@@ -91,9 +89,9 @@ def _folded(storage: Storage) -> Slot:
 
 
 async def rebuild(storage: Storage, limits: Limits) -> tuple[Slot, Slot]:
-    """Do what ``mark`` asked for; return (slot up to which it could be folded, slot it stood at before).
+    """Perform the rebuild requested by ``mark``. Return (the new applied slot, the previous applied slot).
 
-    Raises ``StorageFailed``, or ``RecordDamaged`` for the mark itself.
+    Raises ``StorageFailed``, or ``RecordDamaged`` if the marker itself is corrupt.
     """
     sealed = storage.get(REBUILD)
     assert sealed is not None

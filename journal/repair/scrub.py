@@ -1,22 +1,24 @@
-"""The sweep over all records of a node: are they intact, and are those there that others speak of? PURE.
+"""The scrubber: a background scan of all records for corrupt and missing ones. PURE.
 
-A record whose bytes were changed fails its checksum. A record that is *gone* leaves no trace of its own, but
-others tell of most of them, and cost one look each:
+A corrupt record fails its checksum. A *missing* record leaves no trace of its own, but most records are
+implied by others, and can be checked with one lookup:
 
 ===================  ==========================================================================
+this record          implies
+===================  ==========================================================================
 an identifier        its value in the log
-an outcome           the entry of its slot in the log, and the outcome of the slot before
-the state            the outcome of the applied slot, and how many of the last slots have a page
-an older version     the current version of its key (a tombstone goes together with what it ended)
-a slot's page        the same of each version in it
-a current version    the older one that it ended, if that is not compacted
-a binding            its key
+an outcome           the entry of its slot in the log, and the outcome of the previous slot
+the state            the outcome of the applied slot, and the number of recent slots with a page
+an older version     the key's current version (a tombstone is deleted with the versions it ended)
+a slot's page        the current version of each key in it
+a current version    the older version that it replaced, unless that is compacted
+a lease binding      its key
 a recent slot        the keys that it changed
 ===================  ==========================================================================
 
-So what can vanish unnoticed is the current version of a key that has not changed since the last compaction,
-nor in the last ``FOLD_RECENT_BYTES_MAX`` of changes, and that no lease is bound to; and both records of a
-slot that is accepted here and not folded yet. ``docs/concepts/safety.md`` says what notices these.
+Two losses go undetected. One is the current version of a key that has no lease and has not changed since the
+last compaction or in the last ``FOLD_RECENT_BYTES_MAX`` of changes. The other is both records of a slot that
+is accepted but not yet folded. ``docs/concepts/safety.md`` describes what detects these.
 """
 
 from __future__ import annotations
@@ -54,7 +56,7 @@ from journal.types import Slot
 
 SCRUB_BYTES_PER_STEP = 1024 * 1024
 ENDED_BYTES = 64
-"""About what a slot's page takes for each version in it, which is as much work to look at as a record."""
+"""Approximate bytes per version in a slot's page. Checking a version costs as much as checking a record."""
 
 
 class Scrub:
@@ -62,12 +64,12 @@ class Scrub:
 
     def __init__(self, storage: Storage) -> None:
         self.passes = 0
-        """How often it has come to the end."""
+        """The number of completed passes."""
         self._storage = storage
         self._cursor = b"\0"
 
     def step(self, records_max: int) -> list[RecordDamaged]:
-        """Look at the next records; return what is wrong with them."""
+        """Verify the next records, and return the errors found."""
         view = self._storage.view()
         try:
             return self.look_at(view, records_max)
@@ -75,22 +77,22 @@ class Scrub:
             view.close()
 
     def look_at(self, view: View, records_max: int) -> list[RecordDamaged]:
-        """The same in a view that the caller has taken: another thread may do it."""
-        found: list[RecordDamaged] = []
+        """Like ``step``, on the caller's view. May run in another thread."""
+        errors: list[RecordDamaged] = []
         size = count = 0
         for key, value in islice(view.iterate(self._cursor, None), records_max):
             self._cursor = key + b"\0"
             count += 1
             size += len(value)
-            if key[:1] == STAGED:  # a whole is made of it, and checked, before it is used
+            if key[:1] == STAGED:  # a staged snapshot is verified as a whole before it is used
                 self._cursor = bytes([STAGED[0] + 1])
                 break
             try:
                 payload = unseal(key, value)
-                found.extend(gone(view, key, value, payload))
+                errors.extend(gone(view, key, value, payload))
             except RecordDamaged as error:
-                if error.key == key:  # another one that was looked at has its own turn
-                    found.append(error)
+                if error.key == key:  # any other corrupt record is reported when the scan reaches it
+                    errors.append(error)
             if key[:1] == ENDED:
                 count += len(value) // ENDED_BYTES
             if size >= SCRUB_BYTES_PER_STEP or count >= records_max:
@@ -98,13 +100,13 @@ class Scrub:
         if count == 0:
             self.passes += 1
             self._cursor = b"\0"
-        return found
+        return errors
 
 
 def gone(view: View, key: bytes, sealed: bytes, payload: bytes) -> Iterator[RecordDamaged]:
-    """Yield the records that are not there, though the intact record ``key`` speaks of them.
+    """Yield an error for each record that the intact record ``key`` implies, but that is missing.
 
-    Raises ``RecordDamaged`` where it cannot be read itself.
+    Raises ``RecordDamaged`` if a record cannot be decoded.
     """
     family = key[:1]
     if family == IDENTIFIER:
@@ -143,7 +145,7 @@ def gone(view: View, key: bytes, sealed: bytes, payload: bytes) -> Iterator[Reco
 
 
 def _is_in_page(view: View, key: bytes, end: int) -> bool:
-    """Whether the version that ``end`` ended is one of those of which the log has the value."""
+    """Return whether the version of ``key`` replaced at revision ``end`` is listed in a slot's page."""
     page = first_page(view, end - 1)
     return page is not None and (key, end) in zip(page.keys, page.ends, strict=True)
 
@@ -159,8 +161,8 @@ def _compacted(view: View) -> int:
 
 
 def _is_after_compaction(view: View, slot: Slot) -> bool:
-    """Whether all that ``slot`` changed is later than what is compacted: a deletion that is not may have
-    left nothing."""
+    """Return whether all changes of ``slot`` are newer than the compacted revision. A compacted delete may
+    have left no record."""
     key = number_key(OUTCOME, slot)
     sealed = view.get(key)
     return sealed is not None and outcome_head(unseal(key, sealed)).before >= _compacted(view)

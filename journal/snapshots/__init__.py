@@ -1,16 +1,16 @@
-"""Snapshots: the space as records, sent to a node that is too far behind, or kept in a file.
+"""Snapshots of the key space, for catching up a lagging node and for backups.
 
-A snapshot is every record of the space (``records.FAMILIES``) in key order, read from one view of a
-node's storage. The view's state record says which slot it is of. Nothing of the acceptor is in it:
-promises and acceptances are a node's own, and stay where they are.
+A snapshot is every record of the key space (``records.FAMILIES``) in key order, read from one storage view.
+Its state record gives the slot that it reflects. It contains no acceptor state: promises and accepted values
+belong to one node and are never transferred.
 
-* ``records``: which records, how they are packed, and what the whole must come to. PURE.
-* ``serve``: the side that has one. PURE over the storage port, like the space.
-* ``fetch``: the side that wants one, message by message. PURE.
-* ``install``: how a fetched one takes the place of the space, crash or no crash. PURE.
-* ``catchup``: the course of it all on a node. PURE; the node's loop does what it says.
-* ``format``, ``file``: the same records in a file. ``restore``, ``verify``, ``offline``, ``survivors``:
-  offline work on files and folders. ``origin``: which cluster a restored folder came from.
+* ``records``: the records included, their encoding, and the trailer that verifies them. PURE.
+* ``serve``: the sending side. PURE except for reads through the storage interface.
+* ``fetch``: the receiving side. PURE.
+* ``install``: crash-safe replacement of the key space with a fetched snapshot. PURE.
+* ``catchup``: the state machine that drives ``fetch`` and ``install``. PURE; the node's loop does the I/O.
+* ``format``, ``file``: snapshot files. ``restore``, ``verify``, ``offline``, ``survivors``: offline tools for
+  files and data directories. ``origin``: the cluster that a restored directory came from.
 
-``docs/reference/snapshot-format.md`` has the bytes.
+``docs/reference/snapshot-format.md`` specifies the format.
 """

@@ -1,18 +1,17 @@
-"""The course of catching up by a snapshot, on the node that is behind. PURE: its host does what it says.
+"""The state machine for catching up from a snapshot, on the lagging node. PURE: its host does the I/O.
 
 ::
 
-    Learn -> Trimmed: ask for a snapshot
-      idle -> fetching: ask, stage, ask, stage, ... the last chunk
-           -> checking: read it all back
-           -> installing: marker (synced), core on to its slot; remove, copy; state (synced); load
-           -> clearing: remove what is staged -> idle
+    Learn -> Trimmed: request a snapshot
+      idle -> fetching: request and stage chunks until the last one
+           -> checking: read back and verify the staged records
+           -> installing: marker (fsync), advance the core; delete, copy; state record (fsync); load
+           -> clearing: delete the staged records -> idle
 
-Nothing here blocks: each step is a message, a batch for the writer, or a bounded look at staged records
-in one turn of the host's loop. While records are fetched and checked the node goes on as before; while
-they are installed it votes, but folds nothing and does not stand, and its readers see the old state.
-What goes wrong (a view that is gone, a checksum) is answered by throwing the staged records away
-and beginning again, with another peer where one offers itself.
+Nothing here blocks: each step is a message, a batch for the writer, or a bounded read of staged records in
+one turn of the host's loop. The node runs normally while fetching and checking. While installing it still
+votes, but folds nothing and starts no election, and readers see the old state. On any failure (a closed view,
+a bad checksum) the staged records are discarded and the transfer restarts, from another peer if possible.
 """
 
 from __future__ import annotations
@@ -37,49 +36,49 @@ from journal.types import NodeId, Slot
 NOTHING = Slot(0)
 
 STALL_RETRIES = 10
-"""So many unanswered questions, and another peer that has a snapshot is taken instead."""
+"""After this many retry intervals without a response, switch to another peer that has a snapshot."""
 TRIAL_RETRIES, TRIAL_BYTES = 5, 1_000_000
-"""Likewise if a transfer starts more slowly, but once for each peer: this node's link may be the cause."""
+"""Also switch if a transfer starts slower than this, but only once per peer: the local link may be slow."""
 
 UNWRITTEN_MAX = 2
 """Chunks in memory: one is written while the next one is fetched."""
 
 
 class Host(Protocol):
-    """The node."""
+    """The interface that ``CatchUp`` needs from the node."""
 
     @property
     def chosen(self) -> Slot:
-        """How far it knows the chosen slots."""
+        """The end of the node's chosen prefix."""
         ...
 
     @property
     def peers(self) -> list[NodeId]:
-        """Who else is a member."""
+        """The other members."""
         ...
 
     def send(self, to: NodeId, message: Message) -> None: ...
 
     def write(self, writes: list[Write], *, sync: bool, written: Callable[[], None]) -> None:
-        """Store a batch behind all that was queued before; then call ``written``."""
+        """Store a batch after all previously queued ones, then call ``written``."""
         ...
 
     def begin_install(self, end: End, marker: Write, written: Callable[[], None]) -> None:
-        """Queue ``marker``, synced, behind all that the core wants persisted; stop folding, and move the core
-        on to ``end.slot`` in the same turn, so that nothing is accepted at or below it any more."""
+        """Queue ``marker`` for fsync after the core's pending writes. In the same turn, stop folding and
+        advance the core to ``end.slot``, so that it stores no more values at or below that slot."""
         ...
 
     def keep_reading(self) -> None:
-        """The marker is durable: the space is to be read from a view of now until it is loaded again."""
+        """Serve reads from a view taken now, until the key space is reloaded. The marker is durable."""
         ...
 
     def installed(self, end: End) -> None:
-        """All is in place and durable: load the space, and fold on."""
+        """Reload the key space and resume folding. The snapshot is installed and durable."""
         ...
 
 
 class CatchUp:
-    """At most one transfer at a time."""
+    """Fetches and installs snapshots, one transfer at a time."""
 
     def __init__(
         self,
@@ -93,10 +92,10 @@ class CatchUp:
         rng: random.Random,
         log: Log,
     ) -> None:
-        """``found``: what a restart found (``fetch.read_transfer``); ``resume`` goes on with it.
+        """``found`` is the transfer that a restart interrupted (``fetch.read_transfer``); see ``resume``.
 
-        ``needed``: there is no space to go on with, and none can be folded: it takes a snapshot of this
-        slot or a later one.
+        ``needed`` is nonzero if the node has no usable key space and cannot rebuild one. It then needs a
+        snapshot of that slot or a later one.
         """
         self._storage = storage
         self._limits = limits
@@ -107,8 +106,8 @@ class CatchUp:
         self._log = log
         self._fetch: Fetch | None = None
         self._held: Fetch | None = None
-        """What is being installed. Its source is asked for its end again and again: so it keeps the log
-        behind it, which is learned next."""
+        """The transfer being installed. Its last request is repeated as a keep-alive, so that the source
+        retains the log after the snapshot, which this node learns next."""
         self._end: End | None = found.end if found is not None else None
         self._check: Check | None = None
         self._steps: Iterator[list[Write]] = iter(())
@@ -118,16 +117,16 @@ class CatchUp:
         self._trial_ends_at = float("inf")
         self._now = 0.0
         self.fetched = 0
-        """Snapshots that were installed since the start."""
+        """The number of snapshots installed since startup."""
         self.cleared = 0
-        """Transfers, installed or not, whose staged records were removed since the start."""
+        """The number of transfers, installed or not, whose staged records were deleted since startup."""
         self._needed = needed
         self._asked = 0
         self.is_installing = needed > 0 or (found is not None and found.phase is Phase.INSTALLING)
-        """From the marker to the loading, or without a space from the start: nothing is to be folded."""
+        """True from the marker until the reload, or while there is no key space. Nothing may be folded."""
         self.is_paused = False
-        """Set by the host while it has no room: nothing is fetched, so the source soon gives up its view, and
-        the log that it keeps for it. What is staged so far is removed. An installation goes on."""
+        """Set by the host while it lacks disk space. Fetching stops and the staged records are deleted, so
+        the source soon releases its view and the log that it retains. An installation continues."""
 
     @property
     def is_fetching(self) -> bool:
@@ -139,14 +138,14 @@ class CatchUp:
 
     @property
     def replaces(self) -> Slot:
-        """While a snapshot is put into place: its slot. Until that is done the log holds, up to there, what
-        this node had accepted, chosen or not."""
-        is_being_put = self.is_installing and self._end is not None and self._check is None
-        return self._end.slot if is_being_put and self._end is not None else NOTHING
+        """The slot of the snapshot being installed, or 0. Until the installation ends, the log up to that
+        slot may hold accepted values that were never chosen."""
+        is_replacing = self.is_installing and self._end is not None and self._check is None
+        return self._end.slot if is_replacing and self._end is not None else NOTHING
 
     @property
     def described(self) -> str:
-        """What it is about, for people; empty where it is idle."""
+        """A human-readable status; empty when idle."""
         if self.is_installing and self._end is not None and self._check is None:
             return f"installing a snapshot of revision {self._end.revision}"
         if self._check is not None and self._end is not None:
@@ -157,19 +156,21 @@ class CatchUp:
         return "waiting for a snapshot" if self._needed else ""
 
     def resume(self, now: float) -> None:
-        """Go on with what a restart found."""
+        """Continue the transfer that a restart interrupted, if any."""
         self._now = now
-        found, self._found = self._found, None
-        if found is None:
+        transfer, self._found = self._found, None
+        if transfer is None:
             return
-        if found.phase is Phase.FETCHING:
+        if transfer.phase is Phase.FETCHING:
             after = last_staged(self._storage)
-            self._fetch = Fetch(found.source, found.view, after, now, now)
-            self._log.info("snapshot.resumed", source=found.source, after=after[:64].hex())
-        elif found.phase is Phase.INSTALLING:
-            assert found.end is not None
-            self._log.info("snapshot.installing_again", slot=found.end.slot, revision=found.end.revision)
-            self._held = Fetch(found.source, found.view, last_staged(self._storage), now, now)
+            self._fetch = Fetch(transfer.source, transfer.view, after, now, now)
+            self._log.info("snapshot.resumed", source=transfer.source, after=after[:64].hex())
+        elif transfer.phase is Phase.INSTALLING:
+            assert transfer.end is not None
+            self._log.info(
+                "snapshot.installing_again", slot=transfer.end.slot, revision=transfer.end.revision
+            )
+            self._held = Fetch(transfer.source, transfer.view, last_staged(self._storage), now, now)
             self._install()
         else:
             self._clear(lambda: None)
@@ -177,14 +178,14 @@ class CatchUp:
     # -- messages ---------------------------------------------------------------------
 
     def on_trimmed(self, sender: NodeId, message: Trimmed, now: float) -> None:
-        """``sender`` has what this node lacks as a snapshot only."""
+        """Start a fetch, because ``sender`` has trimmed the slots that this node lacks."""
         self._now = now
         if message.first <= self._host.chosen + 1:
-            return  # late: it is learned meanwhile
+            return  # stale: those slots have been learned since
         self.fetch_from(sender, now)
 
     def fetch_from(self, sender: NodeId, now: float) -> None:
-        """Fetch a snapshot from ``sender``, unless one is under way."""
+        """Fetch a snapshot from ``sender``, unless a transfer is already making progress."""
         self._now = now
         if self.is_paused:
             return
@@ -206,8 +207,8 @@ class CatchUp:
     @property
     def _is_stalled(self) -> bool:
         fetch = self._fetch
-        patience = STALL_RETRIES * self._retry_s
-        return fetch is not None and self._check is None and self._now - fetch.heard_at > patience
+        timeout_s = STALL_RETRIES * self._retry_s
+        return fetch is not None and self._check is None and self._now - fetch.heard_at > timeout_s
 
     def _begin(self, source: NodeId) -> None:
         view = self._rng.getrandbits(62) + 1
@@ -223,7 +224,7 @@ class CatchUp:
             self.tick(self._now)
 
     def on_chunk(self, sender: NodeId, chunk: SnapshotChunk, now: float) -> None:
-        """An answer. A damaged one counts as lost. Raises ``ProtocolViolation`` to have it logged."""
+        """Stage a chunk. A corrupt one counts as lost, and raises ``ProtocolViolation`` so it is logged."""
         self._now = now
         fetch = self._fetch
         if fetch is None or sender != fetch.source:
@@ -254,18 +255,18 @@ class CatchUp:
         if fetch is None or sender != fetch.source or message.view != fetch.view:
             return
         if self._check is not None or fetch.ask_at == float("inf"):
-            return  # to a question that was answered
+            return  # refuses a request that has already been answered
         self._log.info("snapshot.refused", source=sender, gone=message.is_gone, reason=message.reason)
         if message.is_gone:
             self._discard(avoid=sender)
         elif not fetch.after:
-            # Nothing is lost with it: whoever else has a snapshot may give it.
+            # Nothing was received yet, so switching to another peer costs nothing.
             self._discard(avoid=sender)
         else:
             fetch.ask_at = now + self._retry_s
 
     def tick(self, now: float) -> None:
-        """Ask (again) what is due."""
+        """Send or resend the requests that are due."""
         self._now = now
         if self._held is not None:
             ask = self._held.ask(now, self._limits.snapshot_idle_s * IN_USE_SHARE / 4)
@@ -285,7 +286,7 @@ class CatchUp:
             if self._needed and self._is_stalled:
                 self._discard(avoid=None)
         elif self._needed and self.is_idle:
-            # Nobody will say that this node lags: its core does not. So it asks one peer after the other.
+            # The core is not lagging, so no Trimmed will arrive. Try each peer in turn instead.
             peers = self._host.peers
             if peers:
                 self._asked += 1
@@ -294,7 +295,7 @@ class CatchUp:
     # -- checking -----------------------------------------------------------------------
 
     def work(self, now: float) -> bool:
-        """Do a bounded piece of what needs no waiting; return whether there is more."""
+        """Verify a bounded number of staged records, and install once done. Return whether more remain."""
         self._now = now
         check, end, fetch = self._check, self._end, self._fetch
         if check is None or end is None or fetch is None:

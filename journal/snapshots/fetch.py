@@ -1,17 +1,15 @@
-"""The node that wants a snapshot: one transfer, message by message. PURE.
+"""The receiving side of a snapshot transfer. PURE.
 
-It asks for one chunk after the other, each time for what follows the last record that it has. So
-nothing waits in memory but two chunks (one is written while the next is fetched), a lost question or
-answer is asked again, and after a break, of the network or of this node, it goes on where it was, as
-long as the other side keeps the view.
+The receiver requests one chunk at a time, naming the last key that it has. So at most two chunks are in
+memory (one is written while the next is fetched), and a lost request or response is simply retried. After a
+network failure or a restart, the transfer resumes as long as the sender still has the view open.
 
-What is received is *staged*: each record under ``STAGED`` and its own key, where nothing reads it.
-``TRANSFER`` says how far that is (``Phase``); with it a restart knows what to do:
+Received records are *staged*: stored under the prefix ``STAGED``, where no reader sees them. The ``TRANSFER``
+record holds the ``Phase``, which determines what happens after a restart:
 
-* ``FETCHING``: go on asking behind the last staged record;
-* ``INSTALLING``: everything was there and was checked; put it into place, again from the start
-  (``install``);
-* ``CLEARING``: what is staged is of no use any more; remove it.
+* ``FETCHING``: continue after the last staged record.
+* ``INSTALLING``: the snapshot is complete and verified. Redo the installation from the start (``install``).
+* ``CLEARING``: the staged records are no longer needed. Delete them.
 """
 
 from __future__ import annotations
@@ -40,13 +38,13 @@ class Phase(enum.IntEnum):
 
 
 class Transfer(NamedTuple):
-    """The record ``TRANSFER``."""
+    """The contents of the ``TRANSFER`` record."""
 
     phase: Phase
     source: NodeId = NodeId(0)
     view: int = 0
     end: End | None = None
-    """While it is installed: what it comes to."""
+    """The snapshot's trailer, set in phase ``INSTALLING``."""
 
     def write(self) -> Write:
         end = b"" if self.end is None else self.end.pack()
@@ -54,7 +52,7 @@ class Transfer(NamedTuple):
 
 
 def read_transfer(reader: Reader) -> Transfer | None:
-    """Return what a restarted node was about. Raises ``RecordDamaged``."""
+    """Return the transfer that was in progress before a restart, if any. Raises ``RecordDamaged``."""
     sealed = reader.get(TRANSFER)
     if sealed is None:
         return None
@@ -67,33 +65,33 @@ def read_transfer(reader: Reader) -> Transfer | None:
 
 @dataclass(slots=True)
 class Fetch:
-    """One transfer from ``source``. ``after``: the last record that was taken in."""
+    """One transfer from ``source``. ``after`` is the key of the last record received."""
 
     source: NodeId
     view: int
     after: bytes
     heard_at: float
-    """When it last brought something."""
+    """The time at which the last chunk arrived."""
     ask_at: float
-    """When to ask (again). Infinity while enough of what was taken in waits to be written."""
+    """The time of the next request or retry. Infinite while received chunks must be written first."""
     unwritten: int = 0
-    """Chunks that were taken in and are not staged yet."""
+    """The number of chunks received but not yet staged."""
     records: int = 0
     bytes: int = 0
     unanswered: int = 0
 
     def ask(self, now: float, retry_s: float) -> SnapshotAsk | None:
-        """Return the question, if it is time to ask it."""
+        """Return the next request, if it is due."""
         if now < self.ask_at:
             return None
         self.ask_at = now + retry_s
         return SnapshotAsk(self.view, self.after)
 
     def take(self, chunk: SnapshotChunk, now: float) -> tuple[list[Write], End | None] | None:
-        """Take in an answer; return (what is to be staged, the end if this was the last chunk).
+        """Process a chunk. Return (the writes that stage it, the trailer if it is the last chunk).
 
-        None: it answers no question of now. Raises ``ProtocolViolation`` for one that is damaged; then
-        it counts as lost.
+        Return None if it does not answer the current request. Raises ``ProtocolViolation`` for a corrupt
+        chunk, which then counts as lost.
         """
         if chunk.view != self.view or chunk.after != self.after or self.ask_at == float("inf"):
             return None
@@ -109,20 +107,20 @@ class Fetch:
 
 
 def last_staged(storage: Storage) -> bytes:
-    """Return the key of the last record that is staged; empty where there is none."""
+    """Return the key of the last staged record; empty if there is none."""
     for key, _value in storage.iterate(STAGED, family_end(STAGED), reverse=True):
         return key[len(STAGED) :]
     return b""
 
 
 def staged(reader: Reader) -> Iterator[Record]:
-    """Yield the staged records under their own keys."""
+    """Yield the staged records, with the ``STAGED`` prefix removed from their keys."""
     for key, value in reader.iterate(STAGED, family_end(STAGED)):
         yield key[len(STAGED) :], value
 
 
 class Check:
-    """Reads back what was staged, some records at a time, and holds it against its end."""
+    """Incrementally reads back the staged records and verifies them against the snapshot's trailer."""
 
     def __init__(self, storage: Storage, end: End) -> None:
         self._records = staged(storage)
@@ -131,9 +129,9 @@ class Check:
         self._state: bytes | None = None
 
     def step(self, records_max: int) -> bool:
-        """Look at up to ``records_max`` records; return whether all of it was found right.
+        """Verify up to ``records_max`` more records. Return True once the whole snapshot is verified.
 
-        Raises ``ProtocolViolation`` or ``RecordDamaged`` where it is not what was announced.
+        Raises ``ProtocolViolation`` or ``RecordDamaged`` if verification fails.
         """
         count = 0
         for key, value in islice(self._records, records_max):

@@ -1,6 +1,6 @@
-"""Snapshot files on the disk: written beside their name, synced, and only then given it.
+"""Snapshot files, created atomically: written under a temporary name, fsynced, and then renamed.
 
-They hold the whole journal, so only their owner can read them, from the first byte on.
+They contain the whole journal, so they are readable only by their owner from the moment of creation.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ from journal.snapshots.format import KIND_END, KIND_HEADER, KIND_RECORDS, MAGIC,
 
 
 class SnapshotWriter:
-    """A context manager: leaving it without an exception, after ``end``, makes the file be there, whole."""
+    """A context manager that publishes the file on exit, if ``end`` was called and nothing was raised."""
 
     def __init__(self, path: Path) -> None:
         """``path`` must not exist. Raises ``OSError``."""
         self._path = path
         self.partial = path.with_name(f".{path.name}.partial-{os.getpid()}")
-        """Where it is written until it is whole."""
+        """The temporary path, used until the file is complete."""
         self._is_whole = False
         self.bytes = 0
         if path.exists():
@@ -32,7 +32,7 @@ class SnapshotWriter:
         self._file = open(self.partial, "xb", opener=partial(os.open, mode=0o600))  # noqa: SIM115
 
     def header(self, header: Header) -> None:
-        """Write what comes first."""
+        """Write the magic number and the header."""
         self._write(MAGIC + pack_block(KIND_HEADER, header.pack()))
 
     def records(self, packed: bytes) -> None:
@@ -41,7 +41,7 @@ class SnapshotWriter:
             self._write(pack_block(KIND_RECORDS, packed))
 
     def end(self, packed: bytes) -> None:
-        """Write what comes last, and make all of it durable."""
+        """Write the trailer and fsync the file."""
         self._write(pack_block(KIND_END, packed))
         self._file.flush()
         os.fsync(self._file.fileno())

@@ -1,13 +1,13 @@
-"""The bytes of a snapshot file: a magic word, then blocks, each under a checksum. PURE.
+"""The snapshot file format: a magic number followed by checksummed blocks. PURE.
 
-``docs/reference/snapshot-format.md`` says the same for readers without Python::
+``docs/reference/snapshot-format.md`` has the language-independent specification::
 
     "SYNODSNP"
-    block header:  what it is a snapshot of (``Header``)
+    block header:  the cluster, slot and revision (``Header``)
     block records  (any number)
-    block end:     what it must come to (``records.End``)
+    block end:     the trailer, with the record count and digest (``records.End``)
 
-A block is the length of its payload (4 bytes), the CRC-32 of kind and payload (4), its kind (1), payload.
+A block is the payload length (4 bytes), the CRC-32 of kind and payload (4), the kind (1), and the payload.
 """
 
 from __future__ import annotations
@@ -29,18 +29,18 @@ KIND_HEADER: Final = 1
 KIND_RECORDS: Final = 2
 KIND_END: Final = 3
 BLOCK_BYTES_MAX: Final = 64 * 1024 * 1024
-"""No block is larger: a length above it is damage, not a reason to take that much memory."""
+"""The maximum block size. A larger length is treated as corruption rather than allocated."""
 
 _BLOCK = Struct(">IIB")
 
 
 class Header(NamedTuple):
-    """What a file is a snapshot of."""
+    """The first block of a snapshot file, which identifies the saved state."""
 
     format: int
     cluster: str
     node: int
-    """Which node it was read from."""
+    """The node that the snapshot was read from."""
     slot: Slot
     revision: Revision
     chain: bytes
@@ -48,7 +48,7 @@ class Header(NamedTuple):
     """The oldest revision that it can be restored to."""
     window_slots_max: int
     time_ms: int
-    """When, by that node's wall clock: for people."""
+    """The creation time by that node's wall clock. Informational."""
 
     def pack(self) -> bytes:
         packed: bytes = msgpack.packb(self)
@@ -56,7 +56,7 @@ class Header(NamedTuple):
 
     @staticmethod
     def unpack(data: bytes) -> Header:
-        """Raise ``ProtocolViolation`` where ``data`` is not what ``pack`` makes."""
+        """Decode the output of ``pack``. Raises ``ProtocolViolation`` if ``data`` is malformed."""
         try:
             header = Header(*msgpack.unpackb(data))
         except (ValueError, TypeError) as error:
@@ -72,40 +72,40 @@ def pack_block(kind: int, payload: bytes) -> bytes:
 
 
 def read_end(file: BinaryIO) -> End:
-    """Return the end of a snapshot, passing over its records. Raises ``SnapshotDamaged``."""
-    Reader(file.read)  # it begins like one
+    """Return a snapshot's trailer, skipping its records. Raises ``SnapshotDamaged``."""
+    Reader(file.read)  # validates the magic number and the header
     while True:
-        at = file.tell()
+        offset = file.tell()
         head = file.read(_BLOCK.size)
         if len(head) < _BLOCK.size:
-            raise SnapshotDamaged(at, "it is truncated: the trailer is missing")
+            raise SnapshotDamaged(offset, "it is truncated: the trailer is missing")
         length, checksum, kind = _BLOCK.unpack(head)
         if kind != KIND_END:
             file.seek(file.tell() + length)
             continue
         payload = file.read(min(length, BLOCK_BYTES_MAX))
         if crc32(payload, crc32(bytes([kind]))) != checksum:
-            raise SnapshotDamaged(at, "its trailer's checksum is wrong")
+            raise SnapshotDamaged(offset, "its trailer's checksum is wrong")
         try:
             return End.unpack(payload)
         except ProtocolViolation as error:
-            raise SnapshotDamaged(at, str(error)) from error
+            raise SnapshotDamaged(offset, str(error)) from error
 
 
 class Reader:
-    """Reads a snapshot from the front to the end, and believes nothing.
+    """Reads a snapshot sequentially, and verifies all of it.
 
-    ``records`` yields what it holds and, when it is through, has held it against the end. Everything
-    raises ``SnapshotDamaged``, with the place in bytes.
+    ``records`` yields the contents and finally checks them against the trailer. Any failure raises
+    ``SnapshotDamaged`` with the byte offset.
     """
 
     def __init__(self, read: Callable[[int], bytes]) -> None:
-        """``read`` returns so many bytes, or fewer at the end."""
+        """``read(n)`` returns n bytes, or fewer at the end of the file."""
         self._read = read
         self._position = 0
         self.count = 0
         self.end: End | None = None
-        """Once all records were read."""
+        """The trailer, set once all records have been read."""
         if self._take(len(MAGIC), "the magic number") != MAGIC:
             raise SnapshotDamaged(0, "it is not a Synod snapshot")
         kind, payload = self._block()
@@ -117,10 +117,10 @@ class Reader:
             raise self._wrong(str(error)) from error
 
     def records(self) -> Iterator[Record]:
-        """Yield (key, sealed value) of every record, in key order."""
+        """Yield (key, checksummed value) for every record, in key order."""
         digest = Digest()
         while True:
-            at = self._position
+            offset = self._position
             kind, payload = self._block()
             try:
                 if kind == KIND_RECORDS:
@@ -133,7 +133,7 @@ class Reader:
                 else:
                     raise ProtocolViolation(f"a block has the unknown kind {kind}")
             except ProtocolViolation as error:
-                raise SnapshotDamaged(at, str(error)) from error
+                raise SnapshotDamaged(offset, str(error)) from error
 
     def _conclude(self, end: End, digest: Digest) -> None:
         self.count = digest.count
@@ -149,17 +149,17 @@ class Reader:
         self.end = end
 
     def _block(self) -> tuple[int, bytes]:
-        at = self._position
+        offset = self._position
         length, checksum, kind = _BLOCK.unpack(self._take(_BLOCK.size, "a block header"))
         if length > BLOCK_BYTES_MAX:
             raise SnapshotDamaged(
-                at, f"a block of {length} bytes is more than BLOCK_BYTES_MAX={BLOCK_BYTES_MAX}"
+                offset, f"a block of {length} bytes is more than BLOCK_BYTES_MAX={BLOCK_BYTES_MAX}"
             )
         payload = self._take(length, "a block")
         actual = crc32(payload, crc32(bytes([kind])))
         if actual != checksum:
             raise SnapshotDamaged(
-                at, f"a block has checksum {checksum:08x}, but its content gives {actual:08x}"
+                offset, f"a block has checksum {checksum:08x}, but its content gives {actual:08x}"
             )
         return kind, payload
 

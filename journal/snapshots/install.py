@@ -1,14 +1,14 @@
-"""Putting a fetched snapshot into the place of the space, so that a crash at any moment does no harm. PURE.
+"""Crash-safe replacement of the key space with a fetched snapshot. PURE.
 
-The marker (``TRANSFER`` in phase ``INSTALLING``) is durable before the first step. From then on the
-node *is* at the snapshot's slot: its core starts there, and what its folder holds of the space is
-rubbish until the last step. The steps only remove what is replaced and copy what is staged; nothing
-staged goes before the end. So they may be begun again from the start after any crash, any number of
-times. PURE: it makes the writes, the node's one writer stores them, in order.
+The marker (``TRANSFER`` in phase ``INSTALLING``) is durable before the first step. From then on the node *is*
+at the snapshot's slot: its core starts there, and the stored key space is invalid until the last step. The
+steps only delete replaced records and copy staged ones, and the staged records are kept until the end. So the
+installation is idempotent, and restarts from the beginning after a crash. This module only produces the
+writes; the node's single writer stores them in order.
 
-What goes: all records of the space, and the log up to the snapshot's slot, chosen or merely accepted:
-a log record at or below the applied slot is believed to be the chosen one (``paxos.effects``).
-What stays: the promise, and what was accepted above.
+It deletes the whole key space, and the log up to the snapshot's slot. Merely accepted values must go too,
+because a log record at or below the applied slot is trusted to be the chosen one (``paxos.effects``). It
+keeps the promise, and the values accepted above that slot.
 """
 
 from __future__ import annotations
@@ -25,21 +25,20 @@ from journal.storage.records import ENDED, LOG_FAMILIES, STAGED, STATE, family_e
 from journal.storage.usage import Sized
 
 STEP_BYTES = 4 * 1024 * 1024
-"""A step ends after so much: LevelDB holds a batch in memory, and twice on the disk."""
+"""The size limit of a step. LevelDB holds a batch in memory, and twice on disk."""
 
 
 def installation(storage: Storage, end: End, records_max: int) -> Iterator[list[Write]]:
-    """Yield the steps: batches to be stored one after the other, each before the next is asked for.
+    """Yield the installation's batches. Store each one before requesting the next.
 
-    The last is to be synced: with it the space is the snapshot's, and the marker says that what is
-    staged may go.
+    The last must be fsynced: it completes the new key space, and moves the marker to ``CLEARING``.
     """
     for start, stop in replaced_ranges(end):
         yield from removals(storage, start, stop, records_max)
     state: bytes | None = None
     records = staged(storage)
     while batch := _some(records, records_max):
-        if batch[-1][0] == STATE:  # the last of all records, by its key
+        if batch[-1][0] == STATE:  # its key sorts last
             state = batch.pop()[1]
         yield list(batch)
     assert state is not None, "what is installed was checked before"
@@ -47,13 +46,13 @@ def installation(storage: Storage, end: End, records_max: int) -> Iterator[list[
 
 
 def has_room_to_install(storage: Storage, disk: Sized, limits: Limits) -> bool:
-    """Whether a copy of what is staged fits on the disk beside the old space."""
+    """Return whether the disk has space for a copy of the staged records, in addition to the old data."""
     free = storage.free_bytes()
     return free is None or free > disk.bytes_in(STAGED, family_end(STAGED)) + limits.disk_reserve_bytes
 
 
 def replaced_ranges(end: End) -> list[tuple[bytes, bytes]]:
-    """Return the ranges of storage that an installation empties first."""
+    """Return the key ranges that an installation deletes first."""
     whole = [(family, family_end(family)) for family in (*FAMILIES, ENDED)]
     return whole + [(family, number_key(family, end.slot + 1)) for family in LOG_FAMILIES]
 
@@ -69,12 +68,12 @@ def _some(records: Iterator[tuple[bytes, bytes]], records_max: int) -> list[tupl
 
 
 def removals(storage: Storage, start: bytes, stop: bytes, records_max: int) -> Iterator[list[Write]]:
-    """Yield the removal of every record from ``start`` up to ``stop``, some at a time."""
+    """Yield batches that delete every record from ``start`` up to ``stop``."""
     keys = (key for key, _value in storage.iterate(start, stop))
     while batch := list(islice(keys, records_max)):
         yield [(key, None) for key in batch]
 
 
 def clearing(storage: Storage, records_max: int) -> Iterator[list[Write]]:
-    """Yield the removal of what is staged."""
+    """Yield batches that delete the staged records."""
     yield from removals(storage, STAGED, family_end(STAGED), records_max)

@@ -1,8 +1,8 @@
-"""A snapshot file from the data folders of nodes that do not run, be they all that is left of a cluster.
+"""Creates a snapshot file from the data directories of stopped nodes, even a minority of a lost cluster.
 
-The folders are not written to: what is done is done to copies beside the file, which share the tables with
-them where the file system can (LevelDB never changes a table). So a node may be started on its folder
-afterwards, and what was tried here costs nothing. The rules are in ``survivors``.
+The directories are never modified. The work is done on scratch copies next to the output file, which
+hard-link LevelDB's immutable tables if possible. So a node can still be started on its directory afterwards.
+``survivors`` has the rules for combining the directories.
 """
 
 from __future__ import annotations
@@ -41,13 +41,13 @@ from journal.witness import describe_mark
 
 _TABLES = (".ldb", ".sst")
 _LOOK_BACK_SLOTS = 1_000
-"""So far the last entry with a time is looked for."""
+"""The number of slots to search backwards for the last entry with a timestamp."""
 OnProgress = Callable[[str], None]
 
 
 @dataclass(frozen=True, slots=True)
 class FolderFacts:
-    """What one folder had."""
+    """The node, applied slot and revision found in one data directory."""
 
     path: Path
     node: NodeId
@@ -57,23 +57,23 @@ class FolderFacts:
 
 @dataclass(frozen=True, slots=True)
 class Salvage:
-    """What was saved, and what may be missing in it."""
+    """A report of what was saved, and of what may be missing from it."""
 
     header: Header
     records: int
     bytes: int
     folders: tuple[FolderFacts, ...]
     undecided: int
-    """So many of the last revisions are of entries that were accepted and not known to be chosen."""
+    """The number of final revisions that come from entries accepted but not known to be chosen."""
     others: tuple[NodeId, ...]
-    """The nodes that could have agreed on more without those of the folders (old copies do not count); none:
-    nothing acknowledged is missing."""
+    """The missing voters, if they formed a quorum and so could have chosen more (old copies count as
+    missing). If empty, no acknowledged write is lost."""
     old_copies: Mapping[NodeId, NodeId]
-    """The nodes whose folder was put back from an old copy, each with one whose folder knows better."""
+    """Maps each node whose directory is an old copy to a node that recorded a later position for it."""
     last_ms: int
-    """When the last entry was written, by the clock of who led then; 0: that is not known."""
+    """The time of the last entry, by the clock of its leader; 0 if unknown."""
     damaged: Slot | None
-    """What follows from this slot on could not be read."""
+    """The corrupt slot, if any, at which recovery stopped."""
 
 
 @dataclass(slots=True)
@@ -84,16 +84,16 @@ class _Opened:
     survivor: Survivor
     revision: Revision
     synced: int
-    """Batches that were synced in it."""
+    """The directory's synced batch count."""
 
 
 async def save_folders(
     folders: Sequence[Path], file: Path, on_progress: OnProgress = lambda _text: None
 ) -> Salvage:
-    """Write a snapshot of all that ``folders``, each of another node of one cluster, tell together.
+    """Write a snapshot of the history recovered from ``folders``, which belong to different cluster members.
 
-    Raises ``DataFolderError`` where a folder is not such a one, or its node runs; ``FolderDamaged``,
-    ``RecordDamaged``, ``StorageFailed`` or ``OSError``.
+    Raises ``DataFolderError`` if a directory is invalid or its node is running. Also raises
+    ``FolderDamaged``, ``RecordDamaged``, ``StorageFailed`` or ``OSError``.
     """
     scratch = file.with_name(f".{file.name}.scratch-{os.getpid()}")
     opened: list[_Opened] = []
@@ -107,13 +107,13 @@ async def save_folders(
             _require_one_cluster(opened)
         return await _save(opened, file, on_progress)
     finally:
-        for each in opened:
-            each.storage.close()
+        for directory in opened:
+            directory.storage.close()
         shutil.rmtree(scratch, ignore_errors=True)
 
 
 def _borrow(folder: Path, copy: Path) -> None:
-    """Make ``copy`` hold what ``folder`` does. Raises ``DataFolderError`` where it is no data, or in use."""
+    """Copy ``folder`` to ``copy``. Raises ``DataFolderError`` if it is not a data directory, or is in use."""
     if not (folder / "CURRENT").exists():
         nodes = sorted(path.parent.name for path in folder.glob("*/CURRENT")) if folder.is_dir() else []
         inside = f"; it contains nodes' directories: {', '.join(nodes)}" if nodes else ""
@@ -124,7 +124,7 @@ def _borrow(folder: Path, copy: Path) -> None:
             if not path.is_file() or path.name == "LOCK":
                 continue
             if path.suffix in _TABLES:
-                with contextlib.suppress(OSError):  # another file system, or one without links
+                with contextlib.suppress(OSError):  # a different file system, or no hard links
                     os.link(path, copy / path.name)
                     continue
             shutil.copyfile(path, copy / path.name)
@@ -132,10 +132,10 @@ def _borrow(folder: Path, copy: Path) -> None:
 
 @contextlib.contextmanager
 def _locked(folder: Path) -> Iterator[None]:
-    """Hold the lock that LevelDB holds while a node runs."""
+    """Hold LevelDB's lock on ``folder``, which a running node would hold."""
     try:
         lock = (folder / "LOCK").open("r+b")
-    except FileNotFoundError:  # a copy without it: nobody runs there
+    except FileNotFoundError:  # a copy without a lock file: no node is running on it
         yield
         return
     except PermissionError:
@@ -153,7 +153,7 @@ def _locked(folder: Path) -> Iterator[None]:
 
 
 async def _open(folder: Path, copy: Path) -> _Opened:
-    """Open a copy, and look at it as its node would."""
+    """Open a copy, and recover its state as its node would at startup."""
     try:
         storage = await trio.to_thread.run_sync(lambda: LevelDBStorage(copy, create=False))
     except FolderDamaged as error:
@@ -174,8 +174,8 @@ async def _open(folder: Path, copy: Path) -> _Opened:
         first = identity.first
         if first is None:
             raise DataFolderError(f"{folder} does not record the initial members: start its node once")
-        found = LogStore(storage, Limits()).recover(applied, first, Limits().window_slots_max)
-        survivor = Survivor(identity.node, applied, found.accepted, found.lost, found.memberships)
+        recovery = LogStore(storage, Limits()).recover(applied, first, Limits().window_slots_max)
+        survivor = Survivor(identity.node, applied, recovery.accepted, recovery.lost, recovery.memberships)
         revision = Revision(0 if state is None else state.revision)
         return _Opened(folder, storage, identity, survivor, revision, synced)
     except BaseException:
@@ -201,7 +201,7 @@ def _require_one_cluster(opened: Sequence[_Opened]) -> None:
 
 
 async def _save(opened: Sequence[_Opened], file: Path, on_progress: OnProgress) -> Salvage:
-    survivors = [each.survivor for each in opened]
+    survivors = [member.survivor for member in opened]
     best = opened[survivors.index(furthest(survivors))]
     first = best.identity.first
     assert first is not None
@@ -215,8 +215,8 @@ async def _save(opened: Sequence[_Opened], file: Path, on_progress: OnProgress) 
                 raise
             on_progress(f"{best.path}: the space is damaged, and is rebuilt from the log")
             await mark(storage)
-            folded, stood = await rebuild(storage, Limits())
-            if folded < stood:  # the log does not reach back so far
+            folded, previously_applied = await rebuild(storage, Limits())
+            if folded < previously_applied:  # the log does not reach back far enough
                 raise
             last_ms = await _go_on(best, survivors)
             header, records, size = await _write(storage, best.identity, first, file, on_progress)
@@ -224,11 +224,12 @@ async def _save(opened: Sequence[_Opened], file: Path, on_progress: OnProgress) 
         why = str(error).removeprefix(f"record {error.key!r} is damaged: ")
         raise RecordDamaged(error.key, f"{why} ({best.path})") from None
     memberships = LogStore(storage, Limits()).recover(header.slot, first, header.window_slots_max).memberships
-    old = old_copies({each.identity.node: (each.storage, each.synced) for each in opened})
-    whole = [each.identity.node for each in opened if each.identity.node not in old]
-    others = could_agree_without(whole, memberships, Slot(header.slot + 1))
+    old = old_copies({member.identity.node: (member.storage, member.synced) for member in opened})
+    current = [member.identity.node for member in opened if member.identity.node not in old]
+    others = could_agree_without(current, memberships, Slot(header.slot + 1))
     facts = [
-        FolderFacts(each.path, each.identity.node, each.survivor.applied, each.revision) for each in opened
+        FolderFacts(member.path, member.identity.node, member.survivor.applied, member.revision)
+        for member in opened
     ]
     damaged = rest(survivors).damaged
     undecided = header.revision - best.revision
@@ -236,7 +237,7 @@ async def _save(opened: Sequence[_Opened], file: Path, on_progress: OnProgress) 
 
 
 async def _go_on(best: _Opened, survivors: Sequence[Survivor]) -> int:
-    """Fold what was accepted behind what is folded; return when the last entry was written."""
+    """Fold the accepted entries after the applied slot. Return the time of the last entry."""
     storage, limits = best.storage, Limits()
     check_space(storage)
     space = Space.load(storage, log_reach_bytes=limits.log_reach_bytes)
@@ -253,7 +254,7 @@ async def _go_on(best: _Opened, survivors: Sequence[Survivor]) -> int:
 
 
 def _last_time(log: LogStore, applied: Slot) -> int:
-    """Return when the last entry of offers was written; 0 where the log does not say."""
+    """Return the timestamp of the last entry with offers, or 0 if none is found in the log."""
     for slot in range(applied, max(0, applied - _LOOK_BACK_SLOTS), -1):
         with contextlib.suppress(RecordDamaged, ProtocolViolation):
             for entry in log.read(Slot(slot), Slot(slot), 1):

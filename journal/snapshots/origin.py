@@ -1,4 +1,4 @@
-"""Where a restored node's data came from: a small file in its folder, beside the database."""
+"""A small file in a restored data directory that records which cluster the data came from."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ ORIGIN = "restored.json"
 
 
 class Origin(NamedTuple):
-    """Of a restored folder."""
+    """The source of a restored data directory."""
 
     cluster: str
-    """The id of the cluster that the snapshot was of."""
+    """The id of the cluster that the snapshot was taken from."""
     revision: int
-    """Records that were last changed at or before this revision are the old cluster's."""
+    """Records last changed at or before this revision came from the old cluster."""
 
 
 def write_origin(folder: Path, origin: Origin) -> None:
@@ -25,7 +25,7 @@ def write_origin(folder: Path, origin: Origin) -> None:
 
 
 def read_origin(folder: Path) -> Origin | None:
-    """Return None if the folder was not restored, or does not say so: a node runs without knowing."""
+    """Return the origin, or None if the file is missing or unreadable. A node can run without it."""
     try:
         fields = json.loads((folder / ORIGIN).read_bytes())
         return Origin(str(fields["cluster"]), int(fields["revision"]))

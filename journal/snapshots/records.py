@@ -1,9 +1,8 @@
-"""Which records a snapshot has, how they travel, and what all of them must come to. PURE.
+"""The records in a snapshot, their encoding, and the trailer that verifies them. PURE.
 
-Records travel packed one behind the other: length of the key and of the value (4 bytes each,
-big-endian), key, value. Values are sealed (``storage.records``), as on the disk: whoever unseals
-one later still finds a flipped bit, wherever it was flipped. ``Digest`` is over the same bytes of
-all records, so it does not depend on how they were cut into chunks.
+Records are packed back to back: key length and value length (4 bytes each, big-endian), key, value. Values
+keep their on-disk checksum (``storage.records``), so corruption is detected end to end. ``Digest`` hashes the
+packed bytes of all records, so it does not depend on chunk boundaries.
 """
 
 from __future__ import annotations
@@ -39,23 +38,22 @@ from journal.storage.state import read_state
 from journal.types import Ballot, NodeId, Revision, Slot
 
 FAMILIES: Final = tuple(sorted((BINDING, MEMBERSHIP, CURRENT, LEASE, RECENT, SESSION, HISTORY, SWEPT, STATE)))
-"""Everything that the fold depends on. The dedupe table (``SESSION``) too: without it an offer that was
-decided before the snapshot would be applied again after it. The log and what was recorded about its
-outcome are not: nobody can be served from a part of it."""
+"""The key families in a snapshot: everything that the fold depends on. That includes the deduplication table
+(``SESSION``), or an offer decided before the snapshot could be applied again after it. The log and its
+outcomes are excluded, since a partial log could not be served from."""
 
 _LENGTHS = Struct(">II")
 _CHUNK = Struct(">QI")  # view, length of ``after``
 Record = tuple[bytes, bytes]
-"""(key, sealed value)."""
+"""(key, checksummed value)."""
 
 
 def walk(view: Reader, after: bytes = b"", families: Iterable[bytes] = FAMILIES) -> Iterator[Record]:
     """Yield the records of a snapshot that follow the key ``after``, in key order.
 
-    History begins where compaction has come to: what it removed before is no record any more, but
-    LevelDB would pass over each removal. What is told by the log is made whole, older versions and those that
-    are late: who gets the snapshot has no log of before. Raises ``RecordDamaged`` where something of that
-    cannot be read.
+    History starts at the compaction cursor, to spare LevelDB from scanning the tombstones before it. Versions
+    whose values are stored only in the log (older ones, and current ones not yet written) are expanded into
+    full records, because the receiver will not have that log. Raises ``RecordDamaged`` if one is unreadable.
     """
     begin = after + b"\0" if after else b""
     for family in sorted(families):
@@ -77,7 +75,7 @@ def _family(view: Reader, family: bytes, start: bytes, stop: bytes) -> Iterator[
 
 
 def history(view: Reader, start: bytes = HISTORY) -> Iterator[Record]:
-    """Yield the older versions from the key ``start`` on, each whole, wherever it is kept."""
+    """Yield the older versions from the key ``start`` on as full records, wherever they are stored."""
     state = read_state(view)
     compacted = Revision(0) if state is None else state.compacted
     return ended.history(view, start, compacted)
@@ -89,7 +87,7 @@ def pack_record(key: bytes, value: bytes) -> bytes:
 
 def unpack_records(data: bytes) -> list[Record]:
     """Return the records packed in ``data``. Raises ``ProtocolViolation``."""
-    found: list[Record] = []
+    records: list[Record] = []
     position, size = 0, len(data)
     while position < size:
         if size - position < _LENGTHS.size:
@@ -99,9 +97,9 @@ def unpack_records(data: bytes) -> list[Record]:
         middle, end = position + key_bytes, position + key_bytes + value_bytes
         if end > size:
             raise ProtocolViolation("packed records are truncated in a record")
-        found.append((data[position:middle], data[middle:end]))
+        records.append((data[position:middle], data[middle:end]))
         position = end
-    return found
+    return records
 
 
 class Digest:
@@ -114,7 +112,7 @@ class Digest:
         self._hash = sha256()
 
     def add(self, key: bytes, packed: bytes) -> None:
-        """Add the record ``key``, which must follow all others. Raises ``ProtocolViolation``."""
+        """Add a record, whose ``key`` must sort after all earlier ones. Raises ``ProtocolViolation``."""
         if key <= self.last:
             raise ProtocolViolation(f"record {key!r} of a snapshot comes after {self.last!r}")
         self.count += 1
@@ -122,27 +120,27 @@ class Digest:
         self._hash.update(packed)
 
     def digest(self) -> bytes:
-        """Return the 32 bytes of everything added so far."""
+        """Return the SHA-256 of all records added so far."""
         return self._hash.digest()
 
 
 class End(NamedTuple):
-    """What a whole snapshot must come to. It travels with the last chunk."""
+    """A snapshot's trailer, sent with the last chunk: its record count, digest and position in the log."""
 
     records: int
-    """How many."""
+    """The number of records."""
     digest: bytes
     slot: Slot
     """The last slot folded into it."""
     revision: Revision
     chain: bytes
     ballot: Ballot
-    """At or above every ballot at which one of its slots was chosen: the sender's promise."""
+    """The sender's promise, which is at or above every ballot at which one of these slots was chosen."""
     memberships: tuple[tuple[Slot, Membership], ...]
-    """(The first slot that it rules, membership) of those that rule after ``slot``, oldest first."""
+    """(first slot it governs, membership) for the slots after ``slot``, oldest first."""
 
     def history(self, first: Membership) -> tuple[tuple[Slot, Membership], ...]:
-        """Return what a core is to start with at this slot; ``first`` is the cluster's first membership."""
+        """Return the memberships for starting a core at this slot. ``first`` is the cluster's first one."""
         return ((Slot(1), first), *(entry for entry in self.memberships if entry[0] > 1))
 
     def pack(self) -> bytes:
@@ -161,7 +159,7 @@ class End(NamedTuple):
 
     @staticmethod
     def unpack(data: bytes) -> End:
-        """Raise ``ProtocolViolation`` where ``data`` is not what ``pack`` makes."""
+        """Decode the output of ``pack``. Raises ``ProtocolViolation`` if ``data`` is malformed."""
         try:
             count, digest, slot, revision, chain, (round_, node), memberships = msgpack.unpackb(data)
             return End(
@@ -182,7 +180,7 @@ def make_chunk(view: int, after: bytes, records: bytes, end: bytes) -> SnapshotC
 
 
 def check_chunk(chunk: SnapshotChunk) -> list[Record]:
-    """Return the records of a chunk. Raises ``ProtocolViolation`` where it is damaged or out of order."""
+    """Return the records of a chunk. Raises ``ProtocolViolation`` if it is corrupt or out of order."""
     expected = _checksum(chunk.view, chunk.after, chunk.records, chunk.end)
     if chunk.checksum != expected:
         raise ProtocolViolation(

@@ -1,29 +1,27 @@
-"""New node folders from a snapshot file: a new cluster with the old one's space.
+"""Restore: creates the data directories of a new cluster from a snapshot file.
 
-It is another cluster, with an id of its own: a client or a node of the old one is refused, because
-both may live, and their histories part here. The space comes whole, with its history, its leases
-and what it remembers of clients. The memberships do not: the new one's first is of the nodes that are made.
+By default the new cluster has a new id, and rejects the old one's clients and nodes: both clusters may be
+running, and their histories diverge here. The whole key space is restored, including history, leases and
+client sessions. Memberships are not: the new cluster's first one consists of the nodes being created.
 
-**A point in time.** Restored to an older revision, the space is what a reader of that revision saw; what
-came after is undone, and its history begins there. Three things are not kept by revision, and are
-made so that no promise is broken:
+**Point-in-time restore.** With an older revision, the key space is what a reader of that revision saw, and
+its history starts there. Three things are not versioned, and are set so that every guarantee still holds:
 
-* *what is remembered of clients* is forgotten, and everything first sent before the journal stood at that
-  revision is refused as expired: what was decided before is never decided again (``journal.space.sessions``);
-* *a lease* that a key is bound to lives on if it lives in the snapshot; else it is granted anew for
-  ``RESTORED_LEASE_TTL_MS``, so that the key goes soon if nobody keeps it alive;
-* *the chain* starts from a hash of the old one and the revision: the slots in between have no meaning here.
+* *Client sessions* are dropped, and any offer first sent before the journal reached that revision is rejected
+  as expired. So no offer is decided twice (``journal.space.sessions``).
+* *A lease* with a bound key is kept if it exists in the snapshot. Otherwise it is granted again for
+  ``RESTORED_LEASE_TTL_MS``, so that the key soon expires unless the lease is renewed.
+* *The hash chain* restarts from a hash of the old chain and the revision, since the later slots are undone.
 
-**Old programs.** Where the new cluster is at an address of the old one, programs come that have followed
-that one. Those that say of which history they are (``journal.witness``) are refused. To others, revisions of
-the old history that came after the backup would soon be revisions of the new one, with other content. So the
-revision may be *raised*: the new history begins above all that the old one can have come to. A tail from
-before is told that its revision is compacted, an offer whose fate is open that it is expired, and no number
-means two things.
+**Old clients.** If the new cluster reuses an address, the old cluster's clients will connect to it. Those
+that identify their history (``journal.witness``) are rejected. For the others, old revisions from after the
+backup would soon be reused with different content. So the revision can be *raised*, to start the new history
+above anything that the old one can have reached. An old tail then gets "compacted", an unresolved offer gets
+"expired", and no revision has two meanings.
 
-**The same id.** A restore that keeps the id keeps every certificate valid. Its history is told from all
-others by a mark (``journal.witness``), and begins at a revision that grows with the mark's time: above the
-lost history, and above whatever an earlier restore has come to since.
+**Keeping the id.** A restore that keeps the cluster id keeps every certificate valid. A *mark* distinguishes
+its history from all others (``journal.witness``). Its first revision is derived from the mark's timestamp, so
+it is above the lost history and above anything that an earlier restore has reached.
 """
 
 from __future__ import annotations
@@ -68,9 +66,9 @@ from journal.witness import MARKED_AT_MAX, marked_at, new_mark
 BATCH_RECORDS = 2_000
 RESTORED_LEASE_TTL_MS = 60_000
 RAISE_BY = 1_000_000_000
-"""More than a journal comes to between two backups: eleven days of a thousand offers a second."""
+"""More revisions than a journal adds between two backups: eleven days at a thousand offers per second."""
 REVISIONS_A_SECOND = 100_000
-"""More than a journal keeps up. Times the seconds since 1970, it is still exact as a float."""
+"""More than a journal can sustain. Multiplied by the Unix time, it is still exact as a float."""
 
 _PAGE_KEYS = 1_000
 
@@ -89,15 +87,14 @@ async def restore(
     mark: str = "",
     puts: Mapping[bytes, bytes] | None = None,
 ) -> Header:
-    """Make ``folders``, by node, of a new ``cluster`` with the space of ``file``; return its header.
+    """Create the ``folders`` (by node) of a new ``cluster`` from the snapshot ``file``; return its header.
 
-    ``at``: as it was at that revision. ``raise_by``: the new history begins so much above that. Each folder
-    is there whole or not at all. ``check`` sees the restored space before any folder is there, and refuses it
-    by raising. ``is_presence`` picks the keys that say that a program is connected: none is to the new
-    cluster, so their leases expire as soon as it has a leader. ``mark``: from ``next_mark``; the id may
-    then be the old one, and ``raise_by`` is set by it. ``puts``: keys that a raised history has from its
-    first revision. Raises ``SnapshotDamaged``, ``DataFolderError``, ``RevisionCompacted``,
-    ``RevisionInFuture`` or ``OSError``.
+    Each directory is created atomically. ``at`` selects an older revision, and ``raise_by`` starts the new
+    history that much higher. ``check`` sees the restored key space before any directory is published, and may
+    reject it by raising. ``is_presence`` selects the keys that show a program to be connected; none is yet,
+    so their leases expire as soon as there is a leader. ``mark`` (from ``next_mark``) allows keeping the old
+    id, and determines ``raise_by``. ``puts`` are keys to create at the first revision of a raised history.
+    Raises ``SnapshotDamaged``, ``DataFolderError``, ``RevisionCompacted``, ``RevisionInFuture``, ``OSError``.
     """
     for path in folders.values():
         if path.exists() and any(path.iterdir()):
@@ -113,9 +110,9 @@ async def restore(
         raise RevisionInFuture(at, header.revision)
     if at is not None and at < header.compacted:
         raise RevisionCompacted(at, header.compacted)
-    then = header.revision if at is None else at
+    revision = header.revision if at is None else at
     if mark:
-        raise_by = marked_at(mark) * REVISIONS_A_SECOND - then
+        raise_by = marked_at(mark) * REVISIONS_A_SECOND - revision
         assert raise_by > 0
     assert raise_by or not puts
     first = Membership(tuple(Member(NodeId(node), endpoint) for node, endpoint in sorted(endpoints.items())))
@@ -130,12 +127,12 @@ async def restore(
                 partial, cluster=cluster, node=NodeId(node), create=True, first=first, mark=mark
             )
             try:
-                if then == header.revision and not raise_by:
+                if revision == header.revision and not raise_by:
                     await _copy(file, storage)
                 else:
                     scratch = partial.with_name(f".{path.name}.scratch")
-                    await _copy_past(file, storage, then, raise_by, scratch)
-                    await _put(storage, puts or {}, Revision(then + raise_by))
+                    await _copy_past(file, storage, revision, raise_by, scratch)
+                    await _put(storage, puts or {}, Revision(revision + raise_by))
                 if is_presence is not None:
                     await _expire(storage, is_presence)
                 if check is not None and node == min(folders):
@@ -143,7 +140,7 @@ async def restore(
             finally:
                 storage.close()
             if not mark:
-                write_origin(partial, Origin(header.cluster, then))
+                write_origin(partial, Origin(header.cluster, revision))
             if path.exists():
                 path.rmdir()
             partial.rename(path)
@@ -154,12 +151,12 @@ async def restore(
 
 
 def next_mark(header: Header, known: str, now: float) -> str:
-    """Return a mark for a restore: later than the snapshot's own and than ``known``, whatever the clock.
+    """Return a history mark later than the snapshot's own and than ``known``, even if the clock is wrong.
 
-    Raises ``DataFolderError`` where no mark is that late.
+    Raises ``DataFolderError`` if that would exceed the latest possible mark.
     """
     last_s = max(header.revision // REVISIONS_A_SECOND, marked_at(known))
-    # A clock that is behind does not tell how far the lost history can have come.
+    # A clock that is behind gives no bound on how far the lost history advanced, so add a margin.
     is_behind = now < max(last_s, header.time_ms // 1000)
     at_s = max(int(now), last_s + (RAISE_BY // REVISIONS_A_SECOND if is_behind else 1))
     if at_s > MARKED_AT_MAX:
@@ -169,14 +166,14 @@ def next_mark(header: Header, known: str, now: float) -> str:
 
 
 async def _put(storage: Storage, puts: Mapping[bytes, bytes], revision: Revision) -> None:
-    """Create keys at the first revision, in the place of any without a lease that have their names."""
+    """Create keys at the first revision, replacing any existing ones (which must have no lease)."""
     for key, value in puts.items():
-        made = succeed(ABSENT, revision, revision, 1, 0, value, revision)
-        await storage.write([(CURRENT + key, seal(CURRENT + key, made[4]))], sync=True)
+        stored = succeed(ABSENT, revision, revision, 1, 0, value, revision)
+        await storage.write([(CURRENT + key, seal(CURRENT + key, stored[4]))], sync=True)
 
 
 async def _copy(file: Path, storage: Storage) -> None:
-    """Store all records of ``file`` but the memberships. The state comes last, by its key."""
+    """Store all records of ``file`` except the memberships. The state record sorts last."""
     with reading(file) as reader:
         records = (record for record in reader.records() if record[0][:1] not in _DROPPED)
         while batch := list(islice(records, BATCH_RECORDS)):
@@ -189,19 +186,19 @@ async def _copy(file: Path, storage: Storage) -> None:
         await storage.write([trimmed_write(state.applied)], sync=True)
 
 
-async def _expire(storage: Storage, picks: Callable[[bytes], bool]) -> None:
-    """Leave the leases of some keys 1 ms. The leader then ends them as any other, by a commit."""
+async def _expire(storage: Storage, selects: Callable[[bytes], bool]) -> None:
+    """Set a 1 ms TTL on the leases of the selected keys. The leader then expires them by a normal commit."""
     writes: list[Write] = []
-    for lease, found in Space.load(storage).leases.items():
-        if any(map(picks, found.keys)):
+    for lease, lease_state in Space.load(storage).leases.items():
+        if any(map(selects, lease_state.keys)):
             key = number_key(LEASE, lease)
-            writes.append((key, seal(key, NUMBER.pack(1) + NUMBER.pack(found.granted_revision))))
+            writes.append((key, seal(key, NUMBER.pack(1) + NUMBER.pack(lease_state.granted_revision))))
     if writes:
         await storage.write(writes, sync=True)
 
 
 def comes_back(file: Path, endpoints: Iterable[str]) -> bool:
-    """Whether one of ``endpoints`` is an address of the cluster that ``file`` is of: its programs come there.
+    """Return whether ``endpoints`` reuse an address of the snapshot's cluster, whose clients would connect.
 
     Raises ``SnapshotDamaged`` or ``OSError``.
     """
@@ -215,7 +212,7 @@ _DROPPED = (MEMBERSHIP, MEMBERSHIP_AGAIN)
 
 
 async def _copy_past(file: Path, storage: Storage, at: Revision, raise_by: int, scratch: Path) -> None:
-    """Store the space as it was at ``at``, read from a copy of the whole in ``scratch``."""
+    """Store the key space as of revision ``at``, using a full copy of the snapshot in ``scratch``."""
     shutil.rmtree(scratch, ignore_errors=True)
     await trio.Path(scratch).mkdir(mode=0o700)
     whole = LevelDBStorage(scratch)
@@ -233,9 +230,9 @@ async def _copy_past(file: Path, storage: Storage, at: Revision, raise_by: int, 
 
 
 def past(whole: Storage, at: Revision, raise_by: int = 0) -> Iterator[Write]:
-    """Yield the records of the space in ``whole`` as it was at revision ``at``, the state last.
+    """Yield the records of the key space in ``whole`` as of revision ``at``, with the state record last.
 
-    With ``raise_by`` it stands so much above ``at``, and nothing below that can be read or built upon.
+    The new revision is ``at + raise_by``. Earlier revisions cannot be read or used in conditions.
     """
     space = Space.load(whole)
     bound: dict[int, None] = {}
@@ -243,21 +240,23 @@ def past(whole: Storage, at: Revision, raise_by: int = 0) -> Iterator[Write]:
     while start is not None:
         items, start = space.scan(start, b"", at, _PAGE_KEYS, 1 << 20)
         for key, record in items:
-            made = succeed(ABSENT, record.create, record.mod, record.version, record.lease, record.value, at)
-            yield CURRENT + key, seal(CURRENT + key, made[4])
+            stored = succeed(
+                ABSENT, record.create, record.mod, record.version, record.lease, record.value, at
+            )
+            yield CURRENT + key, seal(CURRENT + key, stored[4])
             if record.lease:
                 bound[record.lease] = None
                 binding = number_key(BINDING, record.lease) + key
                 yield binding, seal(binding, b"")
-    living = {lease for lease, found in space.leases.items() if found.granted_revision <= at}
+    living = {lease for lease, lease_state in space.leases.items() if lease_state.granted_revision <= at}
     for lease in sorted(living | bound.keys()):
-        found = space.leases.get(lease)
-        ttl_ms = RESTORED_LEASE_TTL_MS if found is None else found.ttl_ms
-        granted = at if found is None else min(at, found.granted_revision)
+        lease_state = space.leases.get(lease)
+        ttl_ms = RESTORED_LEASE_TTL_MS if lease_state is None else lease_state.ttl_ms
+        granted = at if lease_state is None else min(at, lease_state.granted_revision)
         key = number_key(LEASE, lease)
         yield key, seal(key, NUMBER.pack(ttl_ms) + NUMBER.pack(granted))
     chain = sha256(b"synod restore" + space.chain + NUMBER.pack(at)).digest()
-    # What was decided at or before ``at`` had a base below it.
+    # Every offer decided at or before ``at`` had a lower base revision, so the floor expires its retries.
     begin = Revision(at + raise_by)
     state = State(
         space.applied,

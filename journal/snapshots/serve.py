@@ -1,9 +1,8 @@
-"""The node that has a snapshot: it answers questions from views of its storage. PURE over the port.
+"""The sending side of a snapshot transfer: serves chunks from storage views. PURE except for storage reads.
 
-A view is taken with the first question and costs nothing but the disk that overwritten records
-keep; commits go on beside it. The asker names it by a number of its own, so asking again after
-a lost answer finds the same view, and all that it gets is of one moment. Views are few, and one that
-nobody asks for ends: the asker is told that it is gone, and begins again.
+The first request opens a view. Commits continue meanwhile, and the view costs only the disk space of
+overwritten records. The requester picks the view's id, so a retry finds the same view and all chunks are
+consistent. The number of views is limited and idle ones are closed; their requester must then start again.
 """
 
 from __future__ import annotations
@@ -25,24 +24,24 @@ from journal.storage.state import State, read_state
 from journal.types import Ballot, NodeId, Slot
 
 IN_USE_SHARE = 1 / 12
-"""Of ``snapshot_idle_s``: a view that was asked for so lately is in use, whatever its asker is known to have.
-While a peer installs a snapshot it says that it knows the snapshot's slot, and learns little more."""
+"""A view requested within this fraction of ``snapshot_idle_s`` is in use, whatever progress its requester
+reports. A peer that is still installing a snapshot already reports the snapshot's slot as chosen."""
 
 _BALLOT = Struct(">QI")  # as in ``storage.log``
 
 
 class SnapshotPart(NamedTuple):
-    """What a client that saves a snapshot is given at a time."""
+    """One response to a client that is saving a snapshot."""
 
     header: Header
     records: bytes
-    """Packed."""
+    """Packed records."""
     end: End | None
-    """With the last part."""
+    """The trailer, in the last part only."""
 
 
 class Source:
-    """One view, read in key order. Also what a snapshot file is written from."""
+    """Reads one view in key order, as chunks for a peer or for a snapshot file."""
 
     def __init__(self, view: View, state: State, first: Membership, window_slots_max: int) -> None:
         """``first`` is the cluster's first membership. The view is closed with ``close``."""
@@ -60,12 +59,12 @@ class Source:
     def chunk(self, after: bytes, bytes_max: int) -> tuple[bytes, bytes]:
         """Return (packed records that follow ``after``, the packed ``End`` if they are the last).
 
-        Raises ``RecordDamaged``: nobody is given what this node could not believe itself.
+        Raises ``RecordDamaged`` rather than serving a corrupt record.
         """
         if self._position != after:
             self._records = walk(self._view, after)
             self._ahead = next(self._records, None)
-        self._position = None  # a record that cannot be read ends the walk: who asks again begins another
+        self._position = None  # an unreadable record ends the iterator, so a retry must start a new one
         digest = self._digest
         packed: list[bytes] = []
         size = 0
@@ -79,24 +78,24 @@ class Source:
             packed.append(record)
             size += len(record)
             last = key
-            if key > digest.last:  # the answer may be asked for again
+            if key > digest.last:  # a retried chunk must not be hashed twice
                 digest.add(key, record)
             self._ahead = next(self._records, None)
         self._position = last
         return b"".join(packed), b"" if self._ahead is not None else self._end().pack()
 
     def has_read(self, key: bytes) -> bool:
-        """Whether ``key`` is at or before the last record that was read."""
+        """Return whether ``key`` is at or before the last record read."""
         return key <= self._digest.last
 
     def _end(self) -> End:
         history = MembershipHistory([(Slot(1), self._first), *self._memberships()])
-        following = Slot(self.state.applied + 1)
-        rules: list[tuple[Slot, Membership]] = []
+        next_slot = Slot(self.state.applied + 1)
+        memberships: list[tuple[Slot, Membership]] = []
         for first, membership in history.entries:
-            if first <= following:
-                rules = []
-            rules.append((first, membership))
+            if first <= next_slot:
+                memberships = []
+            memberships.append((first, membership))
         return End(
             self._digest.count,
             self._digest.digest(),
@@ -104,7 +103,7 @@ class Source:
             self.state.revision,
             self.state.chain,
             self._promised(),
-            tuple(rules),
+            tuple(memberships),
         )
 
     def _memberships(self) -> Iterator[tuple[Slot, Membership]]:
@@ -120,7 +119,7 @@ class Source:
 
     @contextmanager
     def being_read(self) -> Iterator[Source]:
-        """While it is read, perhaps in another thread, ``close`` waits until that is done."""
+        """Defer ``close`` until the ``with`` block ends, since another thread may be reading the view."""
         assert not self._is_read, "one reader at a time"
         self._is_read = True
         try:
@@ -138,7 +137,7 @@ class Source:
 
 
 class Server:
-    """The views of all askers."""
+    """The open snapshot views, one per requester."""
 
     def __init__(self, storage: Storage, limits: Limits, first: Membership, window_slots_max: int) -> None:
         self._storage = storage
@@ -150,7 +149,7 @@ class Server:
         self._finished: set[NodeId] = set()
 
     def source(self) -> Source | None:
-        """Take a view now; None where nothing is folded yet. The caller closes it."""
+        """Open a view, or return None if nothing is folded yet. The caller must close it."""
         view = self._storage.view()
         state = read_state(view)
         if state is None:
@@ -159,12 +158,12 @@ class Server:
         return Source(view, state, self._first, self._window)
 
     def open_for(self, asker: NodeId, ask: SnapshotAsk, now: float) -> Source | SnapshotRefused:
-        """Return the view that a question is about; ``chunk`` answers from it."""
+        """Find or open the view for a request, to pass to ``chunk``; or return a refusal."""
         view, source = self._open.get(asker, (None, None))
         if source is None or view != ask.view:
             if ask.after:
                 return SnapshotRefused(ask.view, True, "the view is no longer open")
-            self._close(asker)  # it has begun again
+            self._close(asker)  # the requester has restarted its transfer
             if self._finished and len(self._open) >= self._limits.snapshot_views_max:
                 self._close(min(self._finished, key=self._used.__getitem__))
             if len(self._open) >= self._limits.snapshot_views_max:
@@ -180,32 +179,32 @@ class Server:
         return source
 
     def chunk(self, source: Source, ask: SnapshotAsk) -> SnapshotChunk:
-        """Return the answer to a question. It reads much: another thread may do it. Raises ``StorageError``
-        where the own storage fails."""
+        """Return the chunk for a request. Slow, so it may run in another thread. Raises ``StorageError`` if
+        the local storage fails."""
         records, end = source.chunk(ask.after, self._limits.snapshot_chunk_bytes_max)
         return make_chunk(ask.view, ask.after, records, end)
 
     def answer(self, asker: NodeId, ask: SnapshotAsk, now: float) -> SnapshotChunk | SnapshotRefused:
-        """Return the answer to a question, at once."""
-        found = self.open_for(asker, ask, now)
-        return self.chunk(found, ask) if isinstance(found, Source) else found
+        """Answer a request synchronously."""
+        source = self.open_for(asker, ask, now)
+        return self.chunk(source, ask) if isinstance(source, Source) else source
 
     def finished(self, asker: NodeId) -> None:
-        """Note that a client was sent the end. It may ask again, but only until another needs its place."""
+        """Note that a client was sent the trailer. Its view stays open for retries, but may be evicted."""
         if asker in self._open:
             self._finished.add(asker)
 
     def caught_up(self, known: Mapping[NodeId, Slot], enough: int, now: float) -> None:
-        """Give up the views of those that are known to be at ``enough`` and past the view, and ask for it no
-        more: they need neither it nor the log that it keeps, and others may wait for their places."""
+        """Close the idle views of peers that have reached both ``enough`` and the view's slot. They no longer
+        need the view or the log that it retains, and other requesters may be waiting."""
         in_use_s = self._limits.snapshot_idle_s * IN_USE_SHARE
         for asker, (_view, source) in list(self._open.items()):
-            is_there = known.get(asker, 0) >= max(source.state.applied, enough)
-            if is_there and now - self._used[asker] >= in_use_s:
+            has_caught_up = known.get(asker, 0) >= max(source.state.applied, enough)
+            if has_caught_up and now - self._used[asker] >= in_use_s:
                 self._close(asker)
 
     def tick(self, now: float) -> None:
-        """Give up the views that nobody has asked for within ``snapshot_idle_s``."""
+        """Close the views that have had no request for ``snapshot_idle_s``."""
         for asker in [
             asker for asker, used in self._used.items() if now - used >= self._limits.snapshot_idle_s
         ]:
@@ -217,11 +216,11 @@ class Server:
 
     @property
     def oldest_slot(self) -> Slot | None:
-        """The oldest slot that a view is of: the log after it must stay, for who installs it."""
+        """The slot of the oldest open view. The log after it must be retained for the receiver."""
         return min((source.state.applied for _view, source in self._open.values()), default=None)
 
     def close(self) -> None:
-        """Give up all views."""
+        """Close all views."""
         for asker in list(self._open):
             self._close(asker)
 

@@ -1,14 +1,13 @@
-"""What the folders of some nodes of a cluster tell together, when the other nodes are gone. PURE.
+"""Recovers a history from the data directories of the surviving nodes, after the others are lost. PURE.
 
-A folder says for certain what was chosen up to the slot that its node had folded. Above it are entries that
-the node had accepted and did not know to be chosen. Some of them were, and clients may have been told so: so
-the history goes on with them, as a new leader would go on (Paxos Made Simple, section 2.3): of each slot the
-value of the highest ballot, up to the first slot of which nobody has any.
+A directory's slots are certainly chosen up to its applied slot. Above that are entries that the node accepted
+without knowing whether they were chosen. Some may have been chosen and acknowledged, so recovery continues
+as a new leader would (Paxos Made Simple, section 2.3): it takes each slot's highest-ballot value, up to the
+first slot that no survivor has a value for.
 
-Whether that is all depends on who is there. Where the nodes that are gone were too few to agree on anything
-by themselves, each majority had one of these folders in it: nothing that was acknowledged is missing, and by
-the rule above no slot has another value than was chosen. Where they could agree alone, nobody can know what
-they did.
+If the lost nodes were not a quorum, every quorum included a survivor. Then no acknowledged write is missing,
+and the rule above yields the chosen value of every chosen slot. If the lost nodes were a quorum, they may
+have chosen values that cannot be recovered.
 """
 
 from __future__ import annotations
@@ -25,65 +24,65 @@ from journal.types import NodeId, Slot
 
 @dataclass(frozen=True, slots=True)
 class Survivor:
-    """What the folder of one node says."""
+    """The Paxos state found in one node's data directory."""
 
     node: NodeId
     applied: Slot
     """All slots up to here are chosen, and folded."""
     accepted: Sequence[AcceptedValue]
-    """Of slots above, in slot order; there may be gaps."""
+    """Accepted values above ``applied``, in slot order; there may be gaps."""
     lost: Sequence[LostValue] = ()
-    """Slots above in which it accepted what is damaged by now."""
+    """Slots above ``applied`` whose accepted value is corrupt."""
     memberships: Sequence[tuple[Slot, Membership]] = ()
-    """(First slot that it rules, membership), oldest first."""
+    """(first slot it governs, membership), oldest first."""
 
 
 @dataclass(frozen=True, slots=True)
 class Rest:
-    """How the history goes on behind what was folded."""
+    """The recovered entries after the highest applied slot."""
 
     entries: tuple[AcceptedValue, ...]
-    """Accepted by somebody, perhaps chosen; slot after slot."""
+    """Values of consecutive slots, each accepted by some survivor and possibly chosen."""
     damaged: Slot | None
-    """The slot at which it ends because the entry that counts may be a damaged one."""
+    """The slot, if any, at which recovery stopped because its highest-ballot value may be a corrupt one."""
 
 
 def furthest(survivors: Sequence[Survivor]) -> Survivor:
-    """Return who has folded most; of several the first."""
-    return max(survivors, key=lambda each: each.applied)
+    """Return the survivor with the highest applied slot; the first one in a tie."""
+    return max(survivors, key=lambda survivor: survivor.applied)
 
 
 def rest(survivors: Sequence[Survivor]) -> Rest:
-    """Return what follows the last slot that any of them has folded."""
+    """Return the recoverable entries after the highest slot that any survivor has applied."""
     best: dict[Slot, AcceptedValue] = {}
     bounds: dict[Slot, LostValue] = {}
-    for each in survivors:
-        for record in each.accepted:
+    for survivor in survivors:
+        for record in survivor.accepted:
             if record.slot not in best or best[record.slot].ballot < record.ballot:
                 best[record.slot] = record
-        for damaged in each.lost:
+        for damaged in survivor.lost:
             if damaged.slot not in bounds or bounds[damaged.slot].ballot < damaged.ballot:
                 bounds[damaged.slot] = damaged
     entries: list[AcceptedValue] = []
     slot = Slot(furthest(survivors).applied + 1)
     while True:
-        found, bound = best.get(slot), bounds.get(slot)
-        if bound is not None and (found is None or found.ballot < bound.ballot):
+        value, bound = best.get(slot), bounds.get(slot)
+        if bound is not None and (value is None or value.ballot < bound.ballot):
             return Rest(tuple(entries), slot)
-        if found is None:
+        if value is None:
             return Rest(tuple(entries), None)
-        entries.append(found)
+        entries.append(value)
         slot = Slot(slot + 1)
 
 
 def could_agree_without(
     nodes: Collection[NodeId], memberships: Sequence[tuple[Slot, Membership]], following: Slot
 ) -> tuple[NodeId, ...]:
-    """Return the voters that are not among ``nodes``, if they could choose the entries of slot ``following``
-    and later by themselves; else nobody. ``memberships``: as far as ``nodes`` know them.
+    """Return the voters outside ``nodes`` if they alone form a quorum for slot ``following`` or a later one;
+    otherwise an empty tuple. ``memberships`` are those known to ``nodes``.
 
-    A membership that these do not know was chosen under one that they do: so if the others were too few
-    under that one, there is none.
+    Any unknown membership would have been chosen under a known one. So if the other voters are not a quorum
+    of any known membership, there is no unknown one.
     """
     for membership in MembershipHistory(memberships).since(following):
         others = membership.voter_ids - set(nodes)

@@ -1,17 +1,17 @@
-"""Is everything there, and is it what it should be? Looked at offline, in a folder or a snapshot file.
+"""Offline integrity check of a data directory or a snapshot file.
 
-What is checked, and what each finds:
+The checks, and what each detects:
 
-* every record's seal: flipped bits, records under a wrong key;
-* the identity, the state, the promise: that they decode;
-* the chain: that each slot's outcome follows from the one before it and from the log's entry, up to
-  the state: an entry or an outcome that was exchanged, with a good checksum too;
-* the fold: where the log reaches back to slot 1, it is folded again, and must come to the very same
-  records: a record that was lost, added or never written;
-* what points at what: history that a trail leads to and that is missing, or that nothing leads to; keys
-  and leases that do not agree; log records at or below the applied slot that are missing.
+* Every record's checksum: flipped bits, and records under the wrong key.
+* The identity and state records must decode.
+* The hash chain: each slot's outcome must follow from the previous one and the log entry, up to the state
+  record. This detects a substituted entry or outcome, even one with a valid checksum.
+* Replay: if the log starts at slot 1, folding it again must produce identical records. This detects a record
+  that was lost, added or never written.
+* References: missing or orphaned older versions, mismatches between keys and leases, and missing log records
+  at or below the applied slot.
 
-It only reads. A folder must not be in use.
+It only reads. A data directory must not be in use.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ from journal.storage.state import State, read_state
 from journal.types import Slot
 
 FINDINGS_MAX = 100
-"""So many are told in full; the rest are counted."""
+"""This many findings are reported in full; the rest are only counted."""
 
 NAMES = {
     records.IDENTITY: "identity",
@@ -81,7 +81,7 @@ OnProgress = Callable[[str], None]
 
 @dataclass(slots=True)
 class Report:
-    """What was looked at, and what is wrong with it."""
+    """The result of a verification: the checks performed and the problems found."""
 
     name: str
     kind: str
@@ -89,12 +89,12 @@ class Report:
     facts: dict[str, object] = field(default_factory=dict)
     records: int = 0
     checked: list[str] = field(default_factory=list)
-    """What was checked, in words."""
+    """Descriptions of the checks performed."""
     skipped: list[str] = field(default_factory=list)
-    """What could not be, and why."""
+    """The checks that were skipped, with reasons."""
     findings: list[str] = field(default_factory=list)
     more: int = 0
-    """Findings beyond those that are told."""
+    """The number of findings beyond ``FINDINGS_MAX``."""
 
     def find(self, text: str) -> None:
         if len(self.findings) < FINDINGS_MAX:
@@ -108,8 +108,8 @@ class Report:
 
 
 async def verify(path: Path, on_progress: OnProgress = lambda _text: None) -> Report:
-    """Look at a snapshot file or a node's data folder. Raises ``DataFolderError`` or ``OSError`` where
-    there is nothing to look at."""
+    """Verify a snapshot file or a node's data directory. Raises ``DataFolderError`` or ``OSError`` if
+    ``path`` cannot be opened as either."""
     if _is_file(path):
         return await verify_file(path, on_progress)
     report = Report(str(path), "folder")
@@ -134,7 +134,7 @@ def _is_file(path: Path) -> bool:
 
 
 async def verify_file(path: Path, on_progress: OnProgress = lambda _text: None) -> Report:
-    """Look at a snapshot file: blocks and whole, then its records as a space."""
+    """Verify a snapshot file: its blocks and trailer, and then its records as a key space."""
     report = Report(str(path), "snapshot")
     with tempfile.TemporaryDirectory(prefix="synod-verify-") as scratch:
         storage = LevelDBStorage(Path(scratch) / "db")
@@ -175,7 +175,7 @@ async def verify_file(path: Path, on_progress: OnProgress = lambda _text: None) 
 async def verify_folder(
     storage: Storage, report: Report, on_progress: OnProgress = lambda _text: None
 ) -> None:
-    """Look at a node's storage. Reads only; adds to ``report``."""
+    """Verify a node's storage without modifying it, and add the results to ``report``."""
     on_progress("records")
     try:
         state = _verify_records(storage, report, set(NAMES))
@@ -223,7 +223,7 @@ def _shown(key: bytes) -> str:
 
 
 def _verify_records(storage: Storage, report: Report, known: set[bytes]) -> State | None:
-    """Look at the seal of every record."""
+    """Verify every record's family and checksum. Return the state record, if it is readable."""
     damaged = 0
     for key, sealed in storage.iterate(b"", None):
         report.records += 1
@@ -263,7 +263,7 @@ def _verify_identity(storage: Storage, report: Report) -> None:
 
 
 def _payload(storage: Storage, key: bytes) -> bytes | None:
-    """Return the payload of an intact record; None for one that is missing or (told already) damaged."""
+    """Return a record's payload, or None if it is missing or corrupt (which is already reported)."""
     sealed = storage.get(key)
     try:
         return None if sealed is None else unseal(key, sealed)
@@ -275,7 +275,7 @@ def _payload(storage: Storage, key: bytes) -> bytes | None:
 
 
 def _verify_chain(storage: Storage, report: Report, state: State | None) -> bool:
-    """Follow the chain from slot to slot; return whether the log is whole, from slot 1 on."""
+    """Verify the hash chain slot by slot. Return whether the log is complete from slot 1 on."""
     applied = 0 if state is None else state.applied
     first = applied + 1
     for key, _sealed in storage.iterate(records.OUTCOME, family_end(records.OUTCOME)):
@@ -343,7 +343,7 @@ def _verify_link(report: Report, slot: Slot, before: Outcome, outcome: Outcome, 
         report.find(f"slot {slot}: entry and outcome do not give the chain that the outcome names")
 
 
-# -- what points at what --------------------------------------------------------------------------
+# -- references -----------------------------------------------------------------------------------
 
 
 def _verify_references(storage: Storage, report: Report, state: State | None) -> None:
@@ -351,13 +351,13 @@ def _verify_references(storage: Storage, report: Report, state: State | None) ->
         for key, _sealed in walk(storage, families=FAMILIES):
             report.find(f"{_shown(key)}: it exists without a state record")
         return
-    led_to: dict[tuple[bytes, int], int] = {}  # (key, end) -> the ordinal that must be there
+    referenced: dict[tuple[bytes, int], int] = {}  # (key, end revision) -> the expected ordinal
     bound: dict[bytes, int] = {}
     for key, sealed in _present(storage, report):
         record = _decoded(report, key, sealed)
         if record is None:
             continue
-        _lead(led_to, key[1:], record, state)
+        _lead(referenced, key[1:], record, state)
         if record[MODIFIED] > state.revision:
             report.find(f"{_shown(key)}: it was modified at revision {record[MODIFIED]}, after the state's")
         if record[BOUND_TO]:
@@ -367,19 +367,21 @@ def _verify_references(storage: Storage, report: Report, state: State | None) ->
         record = _decoded(report, key, sealed)
         end = int(number_of(key[:9]))
         if record is not None:
-            _lead(led_to, key[9:], record, state)
+            _lead(referenced, key[9:], record, state)
             history[key[9:], end] = record[ORDINAL]
         else:
             history[key[9:], end] = -1
-    _verify_pages(storage, report, state, led_to, history)
-    for (name, end), ordinal in led_to.items():
-        found = history.pop((name, end), None)
-        if found is None:
+    _verify_pages(storage, report, state, referenced, history)
+    for (name, end), ordinal in referenced.items():
+        stored_ordinal = history.pop((name, end), None)
+        if stored_ordinal is None:
             report.find(
                 f"history of {name!r} up to revision {end}: it is missing, though a record leads to it"
             )
-        elif found not in (ordinal, -1):
-            report.find(f"history of {name!r} up to revision {end}: it is record {found}, not {ordinal}")
+        elif stored_ordinal not in (ordinal, -1):
+            report.find(
+                f"history of {name!r} up to revision {end}: it is record {stored_ordinal}, not {ordinal}"
+            )
     for (name, end), ordinal in history.items():
         if end > state.compacted and ordinal != -1:
             report.find(f"history of {name!r} up to revision {end}: no record leads to it")
@@ -388,7 +390,7 @@ def _verify_references(storage: Storage, report: Report, state: State | None) ->
 
 
 def _present(storage: Storage, report: Report) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the record of each key as of now, also where it is told by the log."""
+    """Yield the current record of each key, including those stored only in the log."""
     try:
         yield from present(storage)
     except RecordDamaged as error:
@@ -401,10 +403,10 @@ def _verify_pages(
     storage: Storage,
     report: Report,
     state: State,
-    led_to: dict[tuple[bytes, int], int],
+    referenced: dict[tuple[bytes, int], int],
     history: dict[tuple[bytes, int], int],
 ) -> None:
-    """Add the older versions of which the log has the values to the others, and find their values."""
+    """Add the older versions whose values are in the log to ``history``, and check that they are readable."""
     try:
         for key, sealed in storage.iterate(
             number_key(records.ENDED, state.compacted + 1), family_end(records.ENDED)
@@ -413,7 +415,7 @@ def _verify_pages(
             for name, end, head in zip(page.keys, page.ends, page.heads, strict=True):
                 record = parse(head)
                 if end > state.compacted:
-                    _lead(led_to, name, record, state)
+                    _lead(referenced, name, record, state)
                     history[name, end] = record[ORDINAL]
         for _record in whole_history(storage):
             pass
@@ -427,7 +429,7 @@ def _decoded(report: Report, key: bytes, sealed: bytes) -> Stored | None:
     try:
         unseal(key, sealed)
     except RecordDamaged:
-        return None  # told already
+        return None  # already reported
     try:
         return decode(key, sealed)
     except RecordDamaged as error:
@@ -435,10 +437,10 @@ def _decoded(report: Report, key: bytes, sealed: bytes) -> Stored | None:
         return None
 
 
-def _lead(led_to: dict[tuple[bytes, int], int], key: bytes, record: Stored, state: State) -> None:
-    """Note which record ended where ``record`` begins: its trail leads there."""
+def _lead(referenced: dict[tuple[bytes, int], int], key: bytes, record: Stored, state: State) -> None:
+    """Note the older version that ``record`` replaced, which must exist unless it is compacted."""
     if record[ORDINAL] > 1 and record[MODIFIED] > state.compacted:
-        led_to[key, record[MODIFIED]] = record[ORDINAL] - 1
+        referenced[key, record[MODIFIED]] = record[ORDINAL] - 1
 
 
 def _verify_leases(storage: Storage, report: Report, bound: dict[bytes, int]) -> None:
@@ -461,9 +463,9 @@ def _verify_leases(storage: Storage, report: Report, bound: dict[bytes, int]) ->
 async def _verify_fold(storage: Storage, report: Report, state: State) -> None:
     """Fold the whole log again, and compare record by record."""
     with tempfile.TemporaryDirectory(prefix="synod-verify-") as scratch:
-        again = LevelDBStorage(Path(scratch) / "db")
+        replayed = LevelDBStorage(Path(scratch) / "db")
         try:
-            space = Space(again)
+            space = Space(replayed)
             for slot in range(1, state.applied + 1):
                 entry = _payload(storage, number_key(records.ACCEPTED, slot))
                 assert entry is not None, "the log was found whole"
@@ -472,33 +474,33 @@ async def _verify_fold(storage: Storage, report: Report, state: State) -> None:
                 except JournalError as error:
                     report.find(f"slot {slot}: it cannot be folded: {error}")
                     return
-                await again.write(folded.writes, sync=False)
+                await replayed.write(folded.writes, sync=False)
                 space.flushed(folded.slot)
-            _compare(storage, again, report, state)
+            _compare(storage, replayed, report, state)
         finally:
-            again.close()
+            replayed.close()
     report.checked.append(f"the fold of {state.applied} slots")
 
 
-def _compare(storage: Storage, again: Storage, report: Report, state: State) -> None:
+def _compare(storage: Storage, replayed: Storage, report: Report, state: State) -> None:
     families = [family for family in FAMILIES if family not in (records.SWEPT, records.STATE)]
-    there = _intact(walk(storage, families=families), report)
-    expected = walk(again, families=families)
-    one, other = next(there, None), next(expected, None)
-    while one is not None or other is not None:
-        if other is None or (one is not None and one[0] < other[0]):
-            assert one is not None
-            report.find(f"{_shown(one[0])}: the log does not produce it")
-            one = next(there, None)
-        elif one is None or other[0] < one[0]:
-            if storage.get(other[0]) is None and not _is_forgotten(*other, state):
-                report.find(f"{_shown(other[0])}: it is missing, though the log produces it")
-            other = next(expected, None)
+    stored = _intact(walk(storage, families=families), report)
+    expected = walk(replayed, families=families)
+    actual_record, expected_record = next(stored, None), next(expected, None)
+    while actual_record is not None or expected_record is not None:
+        if expected_record is None or (actual_record is not None and actual_record[0] < expected_record[0]):
+            assert actual_record is not None
+            report.find(f"{_shown(actual_record[0])}: the log does not produce it")
+            actual_record = next(stored, None)
+        elif actual_record is None or expected_record[0] < actual_record[0]:
+            if storage.get(expected_record[0]) is None and not _is_forgotten(*expected_record, state):
+                report.find(f"{_shown(expected_record[0])}: it is missing, though the log produces it")
+            expected_record = next(expected, None)
         else:
-            if one[1] != other[1]:
-                report.find(f"{_shown(one[0])}: it differs from what the log produces")
-            one, other = next(there, None), next(expected, None)
-    if read_state(again) != settled_state(state):
+            if actual_record[1] != expected_record[1]:
+                report.find(f"{_shown(actual_record[0])}: it differs from what the log produces")
+            actual_record, expected_record = next(stored, None), next(expected, None)
+    if read_state(replayed) != settled_state(state):
         report.find("state: it differs from what the log produces")
 
 
@@ -507,12 +509,12 @@ def _intact(stored: Iterator[tuple[bytes, bytes]], report: Report) -> Iterator[t
         try:
             unseal(key, sealed)
         except RecordDamaged:
-            continue  # told already
+            continue  # already reported
         yield key, sealed
 
 
 def _is_forgotten(key: bytes, sealed: bytes, state: State) -> bool:
-    """Whether compaction may have removed a record: history that has ended, a tombstone of before."""
+    """Return whether compaction may have deleted this record: an old enough version or tombstone."""
     if key[:1] == records.HISTORY:
         return int(number_of(key[:9])) <= state.compacted
     if key[:1] == records.CURRENT:
