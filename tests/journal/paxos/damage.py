@@ -1,7 +1,7 @@
-"""Disks that damage what is on them: the harness's disk over the real log store and its records.
+"""Disk corruption for the Paxos harness, using the real log store and record format.
 
-Each record is what production writes, in memory storage; ``Spoiler`` flips bits of them, loses
-them, or swaps two. What a restart makes of it is ``LogStore.recover``, as in production.
+``RecordDisk`` keeps production records in memory storage, and can flip their bits, delete them or swap two.
+A restart recovers through ``LogStore.recover``, as in production.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ PARTNERS = {ACCEPTED: IDENTIFIER, IDENTIFIER: ACCEPTED, PROMISED: PROMISED_AGAIN
 
 
 class RecordDisk(Disk):
-    """Keeps real records. The fields of ``Disk`` stay what was written: what the checker compares with."""
+    """A disk with real records. The fields of ``Disk`` keep the uncorrupted data, for the checker."""
 
     def __init__(self, first_membership: Membership) -> None:
         super().__init__(first_membership)
@@ -39,40 +39,40 @@ class RecordDisk(Disk):
 
     def recovered(self, window: int) -> Recovered:
         """Raises ``VoteLost``."""
-        memberships = super().recovered(window).memberships  # a record of the fold's: not of interest here
-        found = self.log.recover(self.applied, self.first_membership, window)
-        if found.mended:
-            self.storage.write_now(list(found.mended), sync=True)
-        return Recovered(found.promised, self.applied, found.accepted, memberships, found.lost)
+        memberships = super().recovered(window).memberships  # written by the fold, so not under test here
+        recovery = self.log.recover(self.applied, self.first_membership, window)
+        if recovery.mended:
+            self.storage.write_now(list(recovery.mended), sync=True)
+        return Recovered(recovery.promised, self.applied, recovery.accepted, memberships, recovery.lost)
 
     def persist(self, effects: Effects) -> None:
         super().persist(effects)
         self.storage.write_now(self.log.writes_for(effects), sync=True)
 
     def read(self, first: Slot, last: Slot) -> tuple[AcceptedValue, ...]:
-        found: tuple[AcceptedValue, ...] = ()
+        records: tuple[AcceptedValue, ...] = ()
         try:
-            found = tuple(self.log.read(first, last, 1 << 30))
+            records = tuple(self.log.read(first, last, 1 << 30))
         except RecordDamaged:
             pass
-        if len(found) < last - first + 1:
-            self.damaged.add(Slot(first + len(found)))
-        return found
+        if len(records) < last - first + 1:
+            self.damaged.add(Slot(first + len(records)))
+        return records
 
     def show(self, first: Slot, last: Slot) -> tuple[AcceptedValue, ...]:
         return tuple(self.log.held(first, last, 1 << 30))
 
     def repairs(self, message: Message, node: NodeId, peers: Iterable[NodeId], now: float) -> list[Envelope]:
-        """What the node does beside the core (``journal.repair``)."""
+        """Run log repair alongside the core, as a node does (``journal.repair``)."""
         if self.repair is None:
             self.repair = LogRepair(node, self.log, retry_s=0.2)
         for slot in self.damaged:
             self.repair.noticed(slot)
         self.damaged.clear()
         if isinstance(message, Shown):
-            # In place of the space's chain: what was written here first, before it was damaged.
-            right = self.repair.take(message, lambda slot, value: self.records[slot].value == value)
-            self.storage.write_now(right, sync=True)
+            # There is no hash chain here, so verify against the originally written value.
+            writes = self.repair.take(message, lambda slot, value: self.records[slot].value == value)
+            self.storage.write_now(writes, sync=True)
         return self.repair.ask(now, peers)
 
     def flip(self, key: bytes, bit: int) -> None:
@@ -81,8 +81,8 @@ class RecordDisk(Disk):
         self.storage.write_now([(key, bytes(sealed))], sync=True)
 
     def lose(self, key: bytes) -> bool:
-        """Lose a record, if its partner would show that it was there. Both without a trace is more than
-        the format promises to notice: see ``journal.storage.log``."""
+        """Delete a record, unless its partner is missing too. The format does not promise to detect the loss
+        of both: see ``journal.storage.log``."""
         if self.storage.get(PARTNERS[key[:1]] + key[1:]) is None:
             return False
         self.storage.write_now([(key, None)], sync=True)
@@ -103,7 +103,7 @@ class RecordDisk(Disk):
         self.flip(number_key(IDENTIFIER, slot), 77)
 
     def heavier(self, rng: random.Random) -> None:
-        """Damage something: mostly values and identifiers, seldom the promise."""
+        """Corrupt one random record: usually a value or an identifier, occasionally the promise."""
         keys = self.keys((ACCEPTED, IDENTIFIER))[-24:]  # those that may be above the applied slot
         if rng.random() < 0.1:
             keys = self.keys((PROMISED, PROMISED_AGAIN))
@@ -120,7 +120,7 @@ class RecordDisk(Disk):
 
 
 class DamageStorm(Storm):
-    """A storm in which disks damage records too: those of a minority, which stays the same."""
+    """A ``Storm`` that also corrupts records on a fixed set of ``victims`` nodes."""
 
     def __init__(self, seed: int, *, victims: int, **settings: object) -> None:
         super().__init__(seed, disk_class=RecordDisk, **settings)  # type: ignore[arg-type]
@@ -135,7 +135,7 @@ class DamageStorm(Storm):
             host.disk.heavier(self.rng)
             self.damages += 1
         if host.up and self.rng.random() < 0.7:
-            # It is noticed when it is read: what a node that runs has in memory is whole.
+            # Restart so that the corruption is read: a running node's in-memory state is intact.
             host.crash(keep=self.rng.randrange(len(host.unsynced) + 1))
             host.start()
 

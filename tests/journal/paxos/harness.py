@@ -1,10 +1,9 @@
-"""A whole cluster of cores in one thread: disks, a network and a clock that the test owns.
+"""A single-threaded cluster of Paxos cores, with simulated disks, network and clock.
 
-Each ``Host`` is the smallest honest shell around a core: it carries out ``Effects`` in the
-order that ``journal/paxos/effects.py`` demands, on a disk of which a crash loses all that
-was not synced. The ``Cluster`` holds every envelope that was sent until the test (or
-``run``, with random delays from a seed) delivers, repeats or drops it. The ``Checker``
-watches everything that happens and raises ``AssertionError`` as soon as agreement is broken.
+Each ``Host`` is a minimal correct shell around a core. It executes ``Effects`` in the order required by
+``journal/paxos/effects.py``, on a disk that loses unsynced writes in a crash. The ``Cluster`` holds each sent
+envelope until the test (or ``run``, with seeded random delays) delivers, duplicates or drops it. The
+``Checker`` observes everything, and raises ``AssertionError`` as soon as a safety property is violated.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ def members(*nodes: int) -> tuple[Member, ...]:
 
 @dataclass
 class Disk:
-    """What survives a crash."""
+    """A node's durable state, which survives a crash."""
 
     first_membership: Membership
     promised: Ballot = Ballot.ZERO
@@ -57,22 +56,22 @@ class Disk:
         return tuple(self.records[Slot(slot)] for slot in range(first, last + 1))
 
     def show(self, first: Slot, last: Slot) -> tuple[AcceptedValue, ...]:
-        """Return what is held, chosen or not."""
+        """Return the stored values in this range of slots, chosen or not."""
         return tuple(record for slot, record in sorted(self.records.items()) if first <= slot <= last)
 
     def repairs(self, message: Message, node: NodeId, peers: Iterable[NodeId], now: float) -> list[Envelope]:
-        """For a disk that has something to repair: see what came, and say whom to ask."""
+        """Hook for disks that repair themselves: process ``message`` and return any repair requests."""
         return []
 
 
 class Checker:
-    """What must hold whatever happens. It sees all hosts at once, as nobody in the cluster can."""
+    """Asserts the safety invariants, using a global view of all hosts."""
 
     def __init__(self) -> None:
         self.values: dict[Slot, bytes] = {}
-        """The chosen value of each slot, as first seen by anybody."""
+        """The chosen value of each slot, as first reported by any host."""
         self.told: Slot = Slot(0)
-        """The last slot that any host has folded: what clients may have been told of."""
+        """The highest slot that any host has folded, and so may have acknowledged to a client."""
         self.ballots: dict[Ballot, NodeId] = {}
         self.proposed: dict[tuple[Slot, Ballot], bytes] = {}
         self.promised: dict[NodeId, Ballot] = {}
@@ -109,7 +108,7 @@ class Checker:
 
 
 class Host:
-    """One node: a core, its disk, and what was drained but is not durable yet."""
+    """One node: a core, its disk, and the drained effects that are not yet durable."""
 
     def __init__(self, cluster: Cluster, node: NodeId, disk: Disk) -> None:
         self.cluster = cluster
@@ -137,8 +136,8 @@ class Host:
         self.core = cluster.core_class(config, recovered, rng=rng, now=cluster.now)
 
     def crash(self, keep: int = 0) -> None:
-        """Lose everything not synced, but for the first ``keep`` drains: a crash may come between
-        the sync and what is sent after it."""
+        """Crash, losing all unsynced drains except the first ``keep``. Those model a crash after the fsync
+        but before the messages that waited for it are sent."""
         for effects, folded in self.unsynced[:keep]:
             self._write(effects, folded)
         self.unsynced.clear()
@@ -169,7 +168,7 @@ class Host:
         self.cluster.checker.persisted(self.node, self.disk)
 
     def sync(self) -> None:
-        """Make all that was drained durable, then do what waited for it."""
+        """Make all drained writes durable, then send the messages that waited for them."""
         batches, self.unsynced = self.unsynced, []
         for effects, folded in batches:
             self._write(effects, folded)
@@ -237,7 +236,7 @@ class Cluster:
         self.disk_class = disk_class
         self.sync_at_once = sync_at_once
         self.apply_probability = apply_probability
-        """How often the applied slot reaches the disk with a batch."""
+        """The probability that a batch also persists the applied slot."""
         self.learn_entries_max = 1_000
         self.config = PaxosConfig(node=NodeId(1), **settings)  # type: ignore[arg-type]
         self.membership = Membership(
@@ -246,11 +245,11 @@ class Cluster:
         self.now = 1_000.0
         self.checker = Checker()
         self.network: list[Envelope] = []
-        """What was sent and is neither delivered nor lost, oldest first."""
+        """Envelopes in transit, oldest first."""
         self.sent: list[Envelope] = []
-        """Everything that was ever sent, for a test that delivers what is long past."""
+        """Every envelope ever sent, so that tests can replay old ones."""
         self.cut: set[tuple[int, int]] = set()
-        """Links (from, to) that lose everything."""
+        """Links (from, to) that drop every message."""
         self.delay_s = (0.001, 0.005)
         self.loss = 0.0
         self.repeat = 0.0
@@ -273,7 +272,7 @@ class Cluster:
         return core
 
     def drained(self, node: NodeId, effects: Effects) -> None:
-        """For a subclass that wants to know."""
+        """Hook for subclasses, called with each host's drained effects."""
 
     # -- the network -----------------------------------------------------------------
 
@@ -297,13 +296,13 @@ class Cluster:
         self.cut.clear()
 
     def deliver(self, envelope: Envelope) -> None:
-        """Hand ``envelope`` over, wherever it came from; a node that is down loses it."""
+        """Deliver ``envelope``, or drop it if its destination is down."""
         host = self.hosts.get(envelope.to)
         if host is not None and host.up:
             host.step(envelope)
 
     def deliver_all(self, only: Callable[[Envelope], bool] = lambda _envelope: True) -> int:
-        """Deliver what is in the network in order, and what that causes, until nothing is left."""
+        """Deliver matching envelopes in order, including any that they trigger, until none is left."""
         count = 0
         while True:
             envelope = next((envelope for envelope in self.network if only(envelope)), None)
@@ -315,12 +314,12 @@ class Cluster:
             assert count < 100_000, "the cores talk without end"
 
     def talk(self, *nodes: int, kinds: tuple[type, ...] | None = None, sync: bool = True) -> None:
-        """Let ``nodes`` hear each other, and only each other, until they have no more to say.
+        """Deliver messages among ``nodes`` only, until none is left.
 
-        ``kinds``: only messages of these classes; the rest stays in the network.
+        With ``kinds``, deliver only messages of these classes. All others stay in the network.
         """
         while True:
-            heard = self.deliver_all(
+            progress = self.deliver_all(
                 lambda e: (
                     e.sender in nodes and e.to in nodes and (kinds is None or isinstance(e.message, kinds))
                 )
@@ -329,8 +328,8 @@ class Cluster:
                 for node in nodes:
                     if self.hosts[node].up and self.hosts[node].unsynced:
                         self.hosts[node].sync()
-                        heard += 1
-            if not heard:
+                        progress += 1
+            if not progress:
                 return
 
     def lose(
@@ -348,7 +347,7 @@ class Cluster:
         return lost
 
     def stand(self, node: int, *voters: int, kinds: tuple[type, ...] | None = None) -> None:
-        """``node`` times out, when all leaders have long been silent, and only ``voters`` hear it."""
+        """Let all leaders time out, and run an election for ``node`` in which only ``voters`` take part."""
         self.now += 5.0
         self.time_out(node)
         self.talk(node, *voters, kinds=kinds)
@@ -356,7 +355,7 @@ class Cluster:
     # -- time --------------------------------------------------------------------------
 
     def run(self, seconds: float, *, until: Callable[[], bool] | None = None, step_s: float = 0.01) -> bool:
-        """Let time pass; envelopes arrive after random delays. True as soon as ``until`` holds."""
+        """Advance time, delivering envelopes after random delays. Return True as soon as ``until`` holds."""
         end = self.now + seconds
         while self.now < end:
             if until is not None and until():
@@ -375,9 +374,9 @@ class Cluster:
         return until is not None and until()
 
     def time_out(self, node: int) -> None:
-        """Let so much time pass that ``node`` bears its silence no longer, and tick it alone."""
+        """Advance the clock to the election timeout of ``node``, and tick only that node."""
         core = self[node]
-        if core.role is Role.LEADER:  # it must notice first that it hears nobody
+        if core.role is Role.LEADER:  # it must first fail check-quorum and step down
             self.now += 2 * self.config.election_timeout_s
             self.hosts[node].tick()
         elif core.role is Role.CANDIDATE:  # it must give up first
@@ -396,7 +395,7 @@ class Cluster:
                 self._due.append((self.now + rng.uniform(*self.delay_s), self._sent, envelope))
         self.network.clear()
 
-    # -- what tests ask ------------------------------------------------------------------
+    # -- helpers for tests ---------------------------------------------------------------
 
     def leaders(self) -> list[int]:
         return [n for n, host in sorted(self.hosts.items()) if host.core and host.core.role is Role.LEADER]
@@ -422,8 +421,8 @@ class Cluster:
         return leader
 
     def propose(self, value: bytes, seconds: float = 10.0) -> Slot:
-        """Propose at whoever leads until it is chosen, like a client that offers again when the
-        leadership moved; return the slot."""
+        """Propose at the current leader until the value is chosen, retrying after leader changes as a client
+        would. Return the slot."""
         end = self.now + seconds
         while self.now < end:
             assert self.run(end - self.now, until=lambda: self.leader() is not None), "no leader"
@@ -442,5 +441,5 @@ class Cluster:
         return slot if self.checker.values.get(slot) == value else None
 
     def settled(self) -> bool:
-        """Whether all hosts that are up have folded all that anybody has."""
+        """Return whether every running host has folded the highest slot folded anywhere."""
         return all(host.folded == self.checker.told for host in self.hosts.values() if host.up)

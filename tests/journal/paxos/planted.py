@@ -1,7 +1,7 @@
-"""Bugs to plant, one for each rule that keeps the agreement safe.
+"""Injected bugs (mutation tests), one for each safety or liveness rule of the Paxos core.
 
-Each function takes pytest's ``monkeypatch`` and breaks one rule of the core (or of the
-shell). ``test_planted_bugs.py`` shows for each that the tests notice.
+Each function takes pytest's ``monkeypatch`` and breaks one rule of the core or the shell.
+``test_planted_bugs.py`` checks that the scenario of the same name detects it.
 """
 
 from __future__ import annotations
@@ -122,7 +122,7 @@ def promise_leaves_out_what_it_accepted(patch: pytest.MonkeyPatch) -> None:
 
 @bug
 def learning_lowers_the_ballot_of_what_it_accepted(patch: pytest.MonkeyPatch) -> None:
-    """And takes a learned value at a made-up low ballot, as an answer from a careless log would be."""
+    """Store a learned value at an arbitrary low ballot, as if the sender had not kept the real one."""
 
     def learn(self: Learner, record: AcceptedValue) -> None:
         record = record._replace(ballot=Ballot(1, NodeId(1)))
@@ -231,7 +231,7 @@ def chooses_below_a_quorum(patch: pytest.MonkeyPatch) -> None:
 
 @bug
 def a_new_membership_rules_at_once(patch: pytest.MonkeyPatch) -> None:
-    """Each node lets it rule from where *it* stands: slots in flight change their quorum."""
+    """Apply the newest membership to every slot, so that slots in flight change their quorum."""
 
     def at(self: MembershipHistory, slot: int) -> Membership:
         return self._memberships[-1]
@@ -334,7 +334,7 @@ def numbers_reads_from_one_after_every_restart(patch: pytest.MonkeyPatch) -> Non
     patch.setattr(FollowerReads, "__init__", init)
 
 
-# -- being live ------------------------------------------------------------------------
+# -- liveness --------------------------------------------------------------------------
 
 
 @bug
@@ -380,7 +380,7 @@ def waits_for_ever_for_what_a_dead_promiser_knew(patch: pytest.MonkeyPatch) -> N
 
 @bug
 def a_refused_leader_leads_on(patch: pytest.MonkeyPatch) -> None:
-    """It goes on leading, though a node that it needs will not follow its ballot any more."""
+    """Ignore Nacks, although a voter needed for the quorum has promised a higher ballot."""
     patch.setattr(Paxos, "on_nack", lambda self, sender, message: None)
 
 
@@ -426,9 +426,9 @@ def believes_a_record_with_a_bad_checksum(patch: pytest.MonkeyPatch) -> None:
 @bug
 def drops_what_follows_a_damaged_record(patch: pytest.MonkeyPatch) -> None:
     def recover(self: LogStore, *args: Any) -> Recovery:
-        found = original(self, *args)
-        first = min((slot for slot, _ballot in found.lost), default=1 << 60)
-        return found._replace(accepted=tuple(r for r in found.accepted if r.slot < first), lost=())
+        recovery = original(self, *args)
+        first = min((slot for slot, _ballot in recovery.lost), default=1 << 60)
+        return recovery._replace(accepted=tuple(r for r in recovery.accepted if r.slot < first), lost=())
 
     original = LogStore.recover
     patch.setattr(LogStore, "recover", recover)
@@ -463,7 +463,7 @@ def counts_everybody_who_promised_as_empty(patch: pytest.MonkeyPatch) -> None:
         lost = self.lost.get(slot, {})
         ballot = Ballot.ZERO if best is None else best.ballot
         above = {node for node, bound in lost.items() if bound > ballot}
-        return len(above) < membership.quorum  # and those who have not promised are forgotten
+        return len(above) < membership.quorum  # wrongly ignores the voters that have not promised
 
     patch.setattr(Phase1, "is_settled", is_settled)
 
@@ -489,7 +489,7 @@ def votes_on_without_a_promise(patch: pytest.MonkeyPatch) -> None:
         try:
             return original(self, mended)
         except VoteLost:
-            return Ballot(1, NodeId(1))  # that of what it finds accepted, say
+            return Ballot(1, NodeId(1))  # a guess, such as the ballot of its accepted values
 
     original = LogStore._promised
     patch.setattr(LogStore, "_promised", promised)

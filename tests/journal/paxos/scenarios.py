@@ -1,10 +1,10 @@
-"""Short stories of what may go wrong, one for each planted bug (``planted.py``), by its name.
+"""Scripted failure scenarios, one for each planted bug and named after it (``planted.py``).
 
-A scenario must pass with the core as it is, and must fail with its bug planted. In most the
-failing is done by the harness's ``Checker``, which compares what every node believes.
+A scenario must pass on the unmodified core and fail with its bug planted. Most failures are raised by the
+harness's ``Checker``, which compares the state of all nodes.
 
-"old" is what an earlier leader proposes, "new" what its successor does. The first leader is
-node 1 unless said otherwise; ``stand(2, 3)`` means that node 2 is elected with the vote of 3.
+"old" is the value of an earlier leader, and "new" that of its successor. The first leader is node 1 unless
+noted; ``stand(2, 3)`` elects node 2 with the vote of node 3.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ def nodes(cluster: Cluster) -> range:
 
 
 def chosen_by_1_and_2(cluster: Cluster, value: bytes = b"old") -> None:
-    """Node 1 leads and chooses ``value``; 2 accepted it but does not know that; 3 knows nothing."""
+    """Choose ``value`` under leader 1. Node 2 accepts it without learning that it is chosen; 3 misses it."""
     cluster.stand(1, 2)
     cluster.lose()
     assert cluster.hosts[1].propose(value) is not None
@@ -73,7 +73,7 @@ def accepts_below_its_promise() -> None:
         cluster.deliver(envelope)
     cluster.talk(1, 3)
     assert cluster.checker.values == {1: b"new"}
-    assert cluster[1].role is Role.FOLLOWER  # it was told so
+    assert cluster[1].role is Role.FOLLOWER  # it received a Nack
 
 
 @scenario
@@ -164,8 +164,8 @@ def promise_leaves_out_what_it_accepted() -> None:
 
 
 def stray_value_at_3(cluster: Cluster) -> None:
-    """Node 3 led at 1.3 and accepted "stray" alone; then 1 led at 2.1 and chose "good" with 2,
-    which does not know that it is chosen."""
+    """Node 3 alone accepts "stray" at ballot 1.3. Then node 1 gets "good" chosen at 2.1 with node 2, which
+    does not learn that it is chosen."""
     cluster.stand(3, 2)
     cluster.hosts[3].propose(b"stray")
     cluster.lose()
@@ -186,7 +186,7 @@ def learning_lowers_the_ballot_of_what_it_accepted() -> None:
     assert cluster[2].chosen == 1
     cluster.hosts[2].crash()
     cluster.hosts[2].start()
-    assert cluster[2].chosen == 0  # what it accepted is all it has
+    assert cluster[2].chosen == 0  # only its accepted value survived the crash
     cluster.stand(3, 2)
     assert cluster.checker.values == {1: b"good"}
     assert cluster[3].chosen == 1
@@ -197,24 +197,24 @@ def learning_lowers_the_ballot_of_what_it_accepted() -> None:
 
 @scenario
 def prepares_before_its_own_promise_is_durable() -> None:
-    """Pre-vote answers that come twice let the restarted node stand at once, at the same ballot."""
+    """Duplicated pre-vote replies let the restarted node start phase 1 again with the same ballot."""
     cluster = Cluster(3, sync_at_once=False)
     cluster.stand(1, kinds=())
     cluster.deliver_all(lambda e: isinstance(e.message, PreVote))
-    twice = cluster.lose(to=1, kind=PreVoteReply)
-    for envelope in twice:
+    duplicates = cluster.lose(to=1, kind=PreVoteReply)
+    for envelope in duplicates:
         cluster.deliver(envelope)
     for _ in range(3):
         cluster.deliver_all(lambda e: e.to != 1)
         cluster.hosts[2].sync()
         cluster.hosts[3].sync()
         cluster.deliver_all(lambda e: e.to == 1)
-    cluster.hosts[1].propose(b"old")  # leads already, if its Prepare went out too early
+    cluster.hosts[1].propose(b"old")  # succeeds only if its Prepare was sent too early
     cluster.lose()
     cluster.hosts[1].crash()
     cluster.hosts[1].start()
     cluster.time_out(1)
-    for envelope in twice:
+    for envelope in duplicates:
         cluster.deliver(envelope)
     cluster.talk(1, 2, 3)
     cluster.hosts[1].propose(b"new")
@@ -340,7 +340,7 @@ def chooses_below_a_quorum() -> None:
 
 @scenario
 def a_new_membership_rules_at_once() -> None:
-    """Slot 1 says that 1, 4 and 5 rule from slot 3 on; slot 2 still belongs to 1, 2 and 3."""
+    """Slot 1 makes 1, 4 and 5 the voters from slot 3 on. Slot 2 still needs a quorum of 1, 2 and 3."""
     cluster = Cluster(3, learners=2, window_slots_max=2)
     second = pack_membership(Membership(members(1, 4, 5)).pack())
     chosen_by_1_and_2(cluster, second)
@@ -359,8 +359,8 @@ def a_new_membership_rules_at_once() -> None:
 
 @scenario
 def proposes_under_a_membership_that_has_not_promised() -> None:
-    """Slot 1 says that 2, 4 and 5 rule from slot 3 on. Node 4 is elected by them and chooses slot 3.
-    Node 2 knows nothing of it: it is elected by 1, 2 and 3, and must ask 4 or 5 before slot 3."""
+    """Slot 1 makes 2, 4 and 5 the voters from slot 3 on. They elect node 4, which gets slot 3 chosen. Node 2
+    misses this, is elected by the old voters, and needs a promise from 4 or 5 before proposing slot 3."""
     cluster = Cluster(3, learners=2, window_slots_max=2)
     second = pack_membership(Membership(members(2, 4, 5)).pack())
     cluster.stand(1, 3)
@@ -409,15 +409,15 @@ def follower_chooses_without_a_ballot_match() -> None:
     cluster.hosts[1].tick()
     cluster.deliver_all(lambda e: e.to == 3 and isinstance(e.message, Heartbeat))
     assert cluster[3].chosen == 0
-    cluster.talk(1, 3)  # it asks
+    cluster.talk(1, 3)  # node 3 sends a Learn
     assert cluster[3].chosen == 1
     assert cluster.checker.values == {1: b"good"}
 
 
 @scenario
 def shell_answers_learn_before_it_has_persisted() -> None:
-    """Node 2 has "old" of 1.3 on its disk, and "new" of 2.1 on the way there when it learns that
-    slot 1 is chosen and is asked for it."""
+    """Node 2 has "old" (ballot 1.3) on disk and "new" (2.1) still unsynced, when it learns that slot 1 is
+    chosen and receives a Learn for it."""
     cluster = Cluster(3, sync_at_once=False)
     cluster.stand(3, 2)
     cluster.hosts[3].propose(b"old")
@@ -448,7 +448,7 @@ def shell_answers_learn_before_it_has_persisted() -> None:
 
 
 def deposed_without_knowing(cluster: Cluster) -> None:
-    """Node 1 still believes that it leads; 2 leads with 3, and chose a value since."""
+    """Node 1 still considers itself leader, although 2 has since been elected by 3 and committed a value."""
     cluster.stand(1, 2)
     cluster.lose()
     for _ in range(3):
@@ -524,12 +524,12 @@ def numbers_reads_from_one_after_every_restart() -> None:
     assert cluster.checker.answers == {(NodeId(2), 2): Slot(1)}
 
 
-# -- being live ----------------------------------------------------------------------------
+# -- liveness ------------------------------------------------------------------------------
 
 
 @scenario
 def grants_pre_votes_while_a_leader_lives() -> None:
-    """Links 1-3 are down both ways; 1 leads with 2. Node 3 must neither depose it nor freeze."""
+    """The link between leader 1 and node 3 is down. Node 3 must not depose the leader, and must keep up."""
     cluster = Cluster(3)
     leader = cluster.elect(1)
     ballot = cluster[leader].ballot
@@ -549,7 +549,7 @@ def learns_from_the_leader_only() -> None:
 
 @scenario
 def leads_on_without_hearing_a_quorum() -> None:
-    """Everybody hears the leader, and it hears nobody: it must make room."""
+    """The leader can send but not receive. It must step down so that another node can lead."""
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.cut_link(2, 1, both=False)
@@ -584,8 +584,8 @@ def sends_prepares_only_once() -> None:
 
 @scenario
 def waits_for_ever_for_what_a_dead_promiser_knew() -> None:
-    """Node 1 chose slot 1 with 2, said so to 2 and died. 3 is elected by 2 and must learn slot 1;
-    then 2 comes back having forgotten that it is chosen, as a node may."""
+    """Node 1 gets slot 1 chosen, announces that to 2 and crashes. Node 3 is elected by 2 and must learn slot
+    1. Then 2 restarts and no longer knows that the slot is chosen, which is legal."""
     cluster = Cluster(3, apply_probability=0.0)
     cluster.stand(1, 2)
     cluster.hosts[1].propose(b"old")
@@ -604,13 +604,13 @@ def waits_for_ever_for_what_a_dead_promiser_knew() -> None:
 
 @scenario
 def a_refused_leader_leads_on() -> None:
-    """Node 3 promised a candidacy of its own that went no further, and 2 is down: 1 needs 3. The
-    leader wins it back at once, with a higher ballot."""
+    """Node 3 has promised its own abandoned ballot and 2 is down, so leader 1 needs 3. It must regain that
+    vote promptly, with a higher ballot."""
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.run(1.0)
     cluster.hosts[2].crash()
-    cluster[3]._stand()  # as after a TakeOver, or a pre-vote of long ago
+    cluster[3]._stand()  # as after a TakeOver or a delayed pre-vote
     cluster.hosts[3].drain()
     cluster.lose(sender=3)
     cluster.hosts[3].crash()
@@ -625,7 +625,7 @@ def a_transfer_never_gives_up() -> None:
     cluster.elect(1)
     cluster.propose(b"before")
     cluster.run(0.5)
-    cluster.cut_link(1, 2, both=False)  # 2 cannot hear that it shall take over
+    cluster.cut_link(1, 2, both=False)  # the TakeOver cannot reach node 2
     cluster[1].transfer(NodeId(2), cluster.now)
     assert not cluster[1].can_propose
     assert cluster.hosts[1].propose(b"meanwhile") is None
@@ -645,14 +645,14 @@ def hands_over_to_a_node_that_lacks_entries() -> None:
     cluster[1].transfer(NodeId(2), cluster.now)
     cluster.hosts[1].drain()
     assert cluster.run(1.0, until=lambda: cluster[2].role is not Role.FOLLOWER)
-    assert cluster[2].chosen == 1  # before it stood
+    assert cluster[2].chosen == 1  # it caught up before starting phase 1
 
 
 # -- damaged records ---------------------------------------------------------------------
 
 
 def with_records(nodes: int = 3) -> Cluster:
-    """A cluster on disks of real records, whose applied slot never reaches them."""
+    """Return a cluster whose disks hold real records, and never persist the applied slot."""
     return Cluster(nodes, disk_class=RecordDisk, apply_probability=0.0)
 
 
@@ -668,7 +668,7 @@ def restart(cluster: Cluster, node: int) -> None:
 
 
 def damaged_on_2(*slots: int, identifiers: bool = False) -> Cluster:
-    """Nodes 1 and 2 have chosen slots 1 to 3, then the disk of 2 damaged some of them."""
+    """Return a cluster in which 1 and 2 chose slots 1 to 3, and ``slots`` were then corrupted on node 2."""
     cluster = with_records()
     cluster.stand(1, 2)
     for value in (b"one", b"two", b"three"):
@@ -684,7 +684,7 @@ def damaged_on_2(*slots: int, identifiers: bool = False) -> Cluster:
 
 
 def chosen_anew(cluster: Cluster) -> None:
-    """Node 3, which knows nothing, leads with the promise of 2, then hears 1 as well."""
+    """Elect node 3, which has no values, with the promise of 2; then reconnect 1. No value may change."""
     cluster.stand(3, 2)
     cluster.hosts[3].propose(b"new")
     cluster.talk(2, 3)
@@ -702,7 +702,7 @@ def believes_a_record_with_a_bad_checksum() -> None:
     cluster = damaged_on_2()
     disk_of(cluster, 1).damage_value(2)
     cluster.hosts[2].crash()
-    cluster.run(3.0)  # node 3 asks 1 for what is chosen
+    cluster.run(3.0)  # node 3 learns the chosen values from 1
     cluster.hosts[2].start()
     assert cluster.run(20.0, until=lambda: cluster.leader() is not None and cluster.settled())
     assert cluster.hosts[3].folded >= 3
@@ -728,7 +728,7 @@ def says_nothing_of_lost_slots_in_a_promise() -> None:
 
 
 def two_values() -> Cluster:
-    """Node 3 accepted "old" of its own ballot; later "new" was chosen there by 1 and 2."""
+    """Node 3 alone accepts "old" at its own ballot. Later, 1 and 2 choose "new" in the same slot."""
     cluster = with_records()
     cluster.stand(3, 2)
     cluster.hosts[3].propose(b"old")
@@ -778,7 +778,7 @@ def reads_the_lower_copy_of_its_promise() -> None:
     late = cluster.lose(sender=1, to=3, kind=Accept)
     older = disk_of(cluster, 3).storage.get(PROMISED)
     cluster.stand(2, 3, kinds=ELECTION)
-    disk_of(cluster, 3).storage.write_now([(PROMISED, older)], sync=True)  # as a lost write leaves it
+    disk_of(cluster, 3).storage.write_now([(PROMISED, older)], sync=True)  # simulates a lost write
     restart(cluster, 3)
     for envelope in late:
         cluster.deliver(envelope)

@@ -1,10 +1,9 @@
-"""A storm: from a seed, everything that may go wrong, in any order. Then fair weather.
+"""A storm: a seeded random sequence of faults and operations, followed by a recovery check.
 
-During the storm envelopes are delivered out of order, late (even those of long ago), twice
-or never; nodes crash with unsynced writes and start again; links are cut one way or both;
-writes stay unsynced for long; leaders are elected, deposed and told to hand over; reads
-and membership changes are asked for. The harness's ``Checker`` watches all of it. Then all
-is healed, and the cluster must make progress and agree.
+During the storm, envelopes are reordered, delayed, duplicated and dropped; nodes crash with unsynced writes
+and restart; links are cut in one or both directions; fsyncs are delayed; leaders are elected, deposed and
+transferred; and reads and membership changes are requested. The harness's ``Checker`` checks safety
+throughout. Then all faults are healed, and the cluster must make progress and converge.
 """
 
 from __future__ import annotations
@@ -57,7 +56,7 @@ class Storm:
         self.numbers += 1
         return self.numbers
 
-    # -- what may happen -------------------------------------------------------------
+    # -- random actions --------------------------------------------------------------
 
     def deliver(self) -> None:
         for _ in range(self.rng.randrange(1, 8)):
@@ -67,7 +66,7 @@ class Storm:
                 self.cluster.deliver(self.cluster.network.pop(index))
 
     def deliver_in_group(self) -> None:
-        """A few nodes hear only each other for a while, as a leader and half of its followers may."""
+        """Deliver messages only within a random group of nodes for a while, as in a partition."""
         nodes = sorted(self.cluster.hosts)
         group = set(self.rng.sample(nodes, min(len(nodes), self.rng.randrange(2, len(nodes) + 2))))
         for _ in range(self.rng.randrange(1, 6)):
@@ -80,7 +79,7 @@ class Storm:
                     self.cluster.hosts[node].sync()
 
     def agree(self) -> None:
-        """One proposes, another accepts, and the rest of what is under way is lost."""
+        """Propose on one node, run phase 2 with one other, and sometimes drop a node's pending messages."""
         host, other = self.host(), self.host()
         if host is not None:
             host.propose(b"value %d" % self.number())
@@ -89,7 +88,7 @@ class Storm:
                 self.cluster.lose(to=self.host().node)
 
     def stand_in_group(self) -> None:
-        """One times out, and the group elects it or not."""
+        """Time out one node, and let a random group try to elect it."""
         self.time_out()
         self.deliver_in_group()
 
@@ -172,7 +171,7 @@ class Storm:
         host = self.host()
         if not self.memberships or host is None or not host.core.can_propose:
             return
-        # One change of a voter at a time; the way a node joins is another matter.
+        # Add or remove one voter at a time. Joining as a learner is not modelled here.
         core = host.core
         if len(core._memberships.since(core.chosen + 1)) > 1 or core.slots_in_flight:
             return
@@ -203,7 +202,7 @@ class Storm:
         (change_membership, 4),
     )
 
-    # -- the course of it ------------------------------------------------------------
+    # -- running a storm -------------------------------------------------------------
 
     def rage(self, steps: int) -> None:
         acts = [act for act, _odds in self.ODDS]
@@ -219,7 +218,7 @@ class Storm:
                 assert leads == node, f"ballot {host.core.ballot} is led by nodes {leads} and {node}"
 
     def calm(self) -> None:
-        """Fair weather: progress, and agreement of all."""
+        """Heal all faults, and check that the cluster commits, converges and answers reads."""
         cluster = self.cluster
         cluster.heal()
         for host in cluster.hosts.values():

@@ -1,4 +1,4 @@
-"""Moves: one member to another address, and all of them while nobody ran. Who agrees stays the same."""
+"""Address changes, for one member or for a whole stopped cluster. Neither changes the voters."""
 
 from __future__ import annotations
 
@@ -26,9 +26,7 @@ def relocation(membership: Membership, *moved: int, since: int = 1) -> Relocatio
 
 
 @given(NODES, st.integers(0, 8), st.data())
-def test_a_move_changes_an_address_and_nothing_else(
-    nodes: list[int], learners: int, data: st.DataObject
-) -> None:
+def test_move_changes_only_the_members_address(nodes: list[int], learners: int, data: st.DataObject) -> None:
     split = min(learners, len(nodes) - 1)
     before = Membership(members(*nodes[split:]), members(*nodes[:split]), (NodeId(99),))
     node = NodeId(data.draw(st.sampled_from(nodes)))
@@ -49,7 +47,7 @@ def test_a_move_changes_an_address_and_nothing_else(
         (1, "new:0", "must be host:port"),
     ],
 )
-def test_what_is_no_move(node: int, endpoint: str, why: str) -> None:
+def test_invalid_move_is_rejected(node: int, endpoint: str, why: str) -> None:
     with pytest.raises(ValueError, match=why):
         changed(Membership(members(1, 2), members(3), (NodeId(9),)), Move(NodeId(node), endpoint))
 
@@ -65,35 +63,39 @@ def test_the_members_are_where_the_operator_says_until_the_journal_says_it() -> 
     assert history.relocation is not None, "an old entry that this node had missed has the old addresses"
     assert history.latest.endpoints() == {1: at(1), 2: at(2), 3: at(3), 4: "node-4:7400"}
 
-    said = changed(history.latest, Move(NodeId(4), at(4)))
-    history.add(Slot(80), said)
+    recorded = changed(history.latest, Move(NodeId(4), at(4)))
+    history.add(Slot(80), recorded)
     assert history.relocation is None
-    back = changed(said, Move(NodeId(1), "node-1:7400"))
-    history.add(Slot(120), back)
-    assert history.latest == back, "what moves back later is believed"
+    moved_back = changed(recorded, Move(NodeId(1), "node-1:7400"))
+    history.add(Slot(120), moved_back)
+    assert history.latest == moved_back, "what moves back later is believed"
 
 
-def test_planted_a_note_that_is_never_over_undoes_what_moves_later(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_planted_override_that_never_ends_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Relocation, "is_over", lambda self, first, membership: False)
     with pytest.raises(AssertionError):
         test_the_members_are_where_the_operator_says_until_the_journal_says_it()
 
 
-def test_after_a_restart_it_is_found_in_the_journal_that_the_note_is_over() -> None:
+def test_restart_detects_from_the_journal_that_the_override_has_ended() -> None:
     first = Membership(members(1, 2, 3))
-    note = relocation(first, 1, 2, 3)
-    said = note.applied(first)
-    known = [(Slot(1), first), (Slot(40), said), (Slot(80), changed(said, Move(NodeId(1), "node-1:7400")))]
-    history = MembershipHistory(known, note)
+    override = relocation(first, 1, 2, 3)
+    recorded = override.applied(first)
+    memberships = [
+        (Slot(1), first),
+        (Slot(40), recorded),
+        (Slot(80), changed(recorded, Move(NodeId(1), "node-1:7400"))),
+    ]
+    history = MembershipHistory(memberships, override)
     assert history.relocation is None
-    assert history.entries == known
-    history.add(Slot(40), said)  # learned again
+    assert history.entries == memberships
+    history.add(Slot(40), recorded)  # learned again
 
 
-def test_who_is_moved_again_goes_by_the_latest_note() -> None:
+def test_second_relocation_overrides_the_first() -> None:
     first = Membership(members(1, 2, 3))
-    said = relocation(first, 1, 2, 3).applied(first)
-    again = Relocation(Slot(40), said.endpoints(), first.endpoints())
-    history = MembershipHistory([(Slot(1), first), (Slot(40), said)], again)
+    recorded = relocation(first, 1, 2, 3).applied(first)
+    second = Relocation(Slot(40), recorded.endpoints(), first.endpoints())
+    history = MembershipHistory([(Slot(1), first), (Slot(40), recorded)], second)
     assert history.relocation is not None
     assert history.latest.endpoints() == first.endpoints()

@@ -1,4 +1,4 @@
-"""Directed runs of a whole cluster: what one would tell of Paxos, each as a test."""
+"""Basic Paxos behaviour on a whole cluster: election, commit, transfer and failover."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from journal.types import NodeId, Slot
 from tests.journal.paxos.harness import Cluster
 
 
-def test_three_nodes_elect_one_leader_and_choose() -> None:
+def test_three_nodes_elect_one_leader_and_choose_values() -> None:
     cluster = Cluster(3)
     leader = cluster.elect()
     assert cluster.propose(b"first") == Slot(33)  # after the fence
@@ -18,7 +18,7 @@ def test_three_nodes_elect_one_leader_and_choose() -> None:
     assert all(cluster[node].leader == leader for node in (1, 2, 3))
 
 
-def test_a_quorum_of_one_works_alone() -> None:
+def test_single_node_cluster_commits_and_serves_reads() -> None:
     cluster = Cluster(1)
     assert cluster.run(0.1, until=lambda: cluster.leader() == 1)
     assert cluster.propose(b"alone") == Slot(33)
@@ -26,7 +26,7 @@ def test_a_quorum_of_one_works_alone() -> None:
     assert cluster.checker.answers == {(NodeId(1), 1): Slot(33)}
 
 
-def test_a_leader_hands_over() -> None:
+def test_leader_transfers_leadership() -> None:
     cluster = Cluster(3)
     old = cluster.elect()
     cluster.propose(b"before")
@@ -37,7 +37,7 @@ def test_a_leader_hands_over() -> None:
     assert cluster.run(1.0, until=cluster.settled)
 
 
-def test_a_killed_leader_is_succeeded_and_nothing_chosen_is_lost() -> None:
+def test_failover_after_leader_crash_keeps_all_chosen_values() -> None:
     cluster = Cluster(3)
     first = cluster.elect()
     for number in range(100):

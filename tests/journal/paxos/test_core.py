@@ -1,4 +1,4 @@
-"""What the core takes and refuses at its edges: settings, recovery, and messages no node sends."""
+"""The core's input handling: settings, recovered state, and invalid or stale messages."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ BROKEN_MEMBERSHIP = bytes([KIND_MEMBERSHIP]) + b"nonsense"
         ("retry_interval_s", float("nan")),
     ],
 )
-def test_settings_are_checked(field: str, value: float) -> None:
+def test_invalid_settings_are_rejected(field: str, value: float) -> None:
     config = replace(PaxosConfig(node=NodeId(1)), **{field: value})  # type: ignore[arg-type]
     with pytest.raises(ValueError, match=field):
         config.validate()
@@ -63,7 +63,7 @@ def core(recovered: Recovered) -> Paxos:
     return Paxos(PaxosConfig(node=NodeId(1)), recovered, rng=random.Random(1), now=0.0)
 
 
-def test_recovery_takes_what_storage_found() -> None:
+def test_core_starts_from_the_recovered_state() -> None:
     membership = Membership(members(1, 2, 3))
     held = tuple(AcceptedValue(Slot(slot), Ballot(4, NodeId(2)), b"v") for slot in (3, 5, 6))
     paxos = core(Recovered(Ballot(4, NodeId(2)), Slot(4), held, ((Slot(1), membership),)))
@@ -74,14 +74,14 @@ def test_recovery_takes_what_storage_found() -> None:
     assert not paxos.drain()
 
 
-def test_what_was_accepted_was_promised() -> None:
+def test_recovery_raises_the_promise_to_the_highest_accepted_ballot() -> None:
     membership = Membership(members(1, 2, 3))
     held = (AcceptedValue(Slot(1), Ballot(7, NodeId(3)), b"v"),)
     paxos = core(Recovered(Ballot(4, NodeId(2)), Slot(0), held, ((Slot(1), membership),)))
     assert paxos.ballot == Ballot(7, NodeId(3))
 
 
-def test_a_broken_membership_is_proposed_by_nobody() -> None:
+def test_malformed_membership_cannot_be_proposed() -> None:
     cluster = Cluster(1)
     cluster.elect()
     with pytest.raises(ProtocolViolation, match="does not decode"):
@@ -120,7 +120,7 @@ B11, B12, B22 = Ballot(1, NodeId(1)), Ballot(1, NodeId(2)), Ballot(2, NodeId(2))
         (2, 1, Nack(B11, B11), "lower promise"),
     ],
 )
-def test_what_no_correct_node_sends_is_refused_and_changes_nothing(
+def test_protocol_violation_is_rejected_without_changing_state(
     sender: int, to: int, message: Message, why: str
 ) -> None:
     cluster = led_by_1()
@@ -141,12 +141,12 @@ def test_a_message_for_another_node_is_refused() -> None:
 @pytest.mark.parametrize(
     "accepted",
     [
-        (AcceptedValue(Slot(2), Ballot(9, NodeId(3)), b"x"),),  # above the ballot that is promised
+        (AcceptedValue(Slot(2), Ballot(9, NodeId(3)), b"x"),),  # above the promised ballot
         (AcceptedValue(Slot(3), B11, b"x"), AcceptedValue(Slot(2), B11, b"y")),  # out of order
-        (AcceptedValue(Slot(1), B11, b"x"),),  # below what it says is chosen
+        (AcceptedValue(Slot(1), B11, b"x"),),  # inside the reported chosen prefix
     ],
 )
-def test_promises_that_no_acceptor_makes(accepted: tuple[AcceptedValue, ...]) -> None:
+def test_candidate_rejects_malformed_promise(accepted: tuple[AcceptedValue, ...]) -> None:
     cluster = led_by_1()
     cluster.stand(3, 2, kinds=())
     cluster[3]._stand()
@@ -164,14 +164,14 @@ def test_promises_that_no_acceptor_makes(accepted: tuple[AcceptedValue, ...]) ->
         (2, 1, Accepted(B11, (Slot(1), Slot(99)))),  # of slots that are chosen, or were never proposed
         (2, 1, Promise(B11, Slot(1), Slot(0), ())),  # phase 1 is over
         (2, 1, Nack(Ballot(0, NodeId(1)), B11)),  # of an earlier leadership
-        (2, 1, PreVoteReply(B22, True, B11, Slot(0))),  # nothing was asked
+        (2, 1, PreVoteReply(B22, True, B11, Slot(0))),  # unsolicited
         (2, 1, ReadIndexReply(5, Slot(1))),
         (1, 2, TakeOver(Ballot(0, NodeId(1)), Slot(1))),
         (3, 2, Learned(Slot(1), (AcceptedValue(Slot(1), B11, b"one"),))),  # known already
         (3, 2, Learned(Slot(9), (AcceptedValue(Slot(9), B11, b"nine"),))),  # with a hole before it
     ],
 )
-def test_what_is_late_or_was_never_asked_for_changes_nothing(sender: int, to: int, message: Message) -> None:
+def test_stale_or_unsolicited_message_changes_nothing(sender: int, to: int, message: Message) -> None:
     cluster = led_by_1()
     paxos = cluster[to]
     before = (paxos.ballot, paxos.chosen, dict(paxos._acceptor.log), paxos.role, paxos.leader)
@@ -180,13 +180,13 @@ def test_what_is_late_or_was_never_asked_for_changes_nothing(sender: int, to: in
     assert not paxos.drain().must_persist
 
 
-def test_who_does_not_lead_says_so_to_who_asks() -> None:
+def test_follower_refuses_read_index_request() -> None:
     cluster = led_by_1()
     cluster.hosts[2].step(Envelope(NodeId(3), NodeId(2), ReadIndex(5)))
     assert [envelope.message for envelope in cluster.network] == [ReadIndexReply(5, None)]
 
 
-def test_one_accepted_speaks_for_all_slots_of_a_drain() -> None:
+def test_one_accepted_covers_all_slots_of_a_drain() -> None:
     cluster = Cluster(3)
     cluster.stand(1, 2, 3)
     for number in range(5):
@@ -202,7 +202,7 @@ def test_one_accepted_speaks_for_all_slots_of_a_drain() -> None:
     assert [envelope.message for envelope in answers] == own
 
 
-def test_the_window_bounds_what_is_in_flight() -> None:
+def test_window_limits_slots_in_flight() -> None:
     cluster = Cluster(3, window_slots_max=4)
     cluster.stand(1, 2, 3)
     slots = [cluster.hosts[1].propose(b"%d" % number) for number in range(6)]
@@ -212,7 +212,7 @@ def test_the_window_bounds_what_is_in_flight() -> None:
     assert cluster[1].can_propose
 
 
-def test_values_are_not_kept_once_chosen() -> None:
+def test_chosen_values_are_dropped_from_memory() -> None:
     cluster = Cluster(3)
     cluster.elect()
     for number in range(50):

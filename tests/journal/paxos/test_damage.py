@@ -1,4 +1,4 @@
-"""Damaged records: what can be recovered is, what cannot makes the journal wait, nothing is ever wrong.
+"""Corrupt records: the cluster recovers if it can and otherwise blocks, but never chooses a wrong value.
 
 The exhaustive tests follow Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage"
 (FAST 2018), section 5.1: three nodes, four entries, every combination of damaged ones.
@@ -39,7 +39,7 @@ WHOLE, VALUE, IDENTIFIER, BOTH = range(4)
 
 @cache
 def recovered(damages: tuple[int, ...], accepted: tuple[AcceptedValue, ...] = ENTRIES) -> Recovered:
-    """What a node finds that has accepted ``accepted``, with ``damages`` to the record of each."""
+    """Return the recovered state of a node that accepted ``accepted``, with ``damages`` applied to each."""
     disk = RecordDisk(MEMBERSHIP)
     disk.persist(Effects(promised=Ballot(1, NodeId(1)), accepted=list(accepted)))
     for record, damage in zip(accepted, damages, strict=True):
@@ -51,9 +51,9 @@ def recovered(damages: tuple[int, ...], accepted: tuple[AcceptedValue, ...] = EN
 
 
 def recover(found: dict[int, Recovered]) -> tuple[dict[int, list[bytes]], dict[int, Paxos]]:
-    """Start a core on each of ``found``; the first one stands; let them talk until all is said.
+    """Start a core on each state in ``found``, elect the first, and deliver messages until none is left.
 
-    Returns what each chose, in order. The shell is as small as can be: 4,096 clusters go through it.
+    Return each node's chosen values, and the cores. The shell is minimal because it runs 4,096 clusters.
     """
     cores = {
         node: Paxos(PaxosConfig(node=NodeId(node)), state, rng=random.Random(node), now=0.0)
@@ -84,7 +84,7 @@ def recover(found: dict[int, Recovered]) -> tuple[dict[int, list[bytes]], dict[i
                 drain(envelope.to)
 
     now = cores[candidate]._silence.ends_at
-    for _ in range(3):  # it stands; and what was refused or not answered is asked again
+    for _ in range(3):  # the first tick starts the election; later ones retry unanswered requests
         cores[candidate].tick(now)
         drain(candidate)
         talk()
@@ -106,7 +106,7 @@ def check(damages: dict[int, tuple[int, ...]], *, is_lost: tuple[bool, ...]) -> 
 
 @pytest.mark.long
 def test_every_combination_of_damaged_entries() -> None:
-    """Protocol-aware recovery's own test: 4,096 cases, of which 2,401 keep a copy of each entry."""
+    """The FAST 2018 paper's test: 4,096 cases, of which 2,401 keep an intact copy of every entry."""
     patterns = list(itertools.product((WHOLE, VALUE), repeat=4))
     cases = recoverable = 0
     for combination in itertools.product(patterns, repeat=3):
@@ -120,8 +120,8 @@ def test_every_combination_of_damaged_entries() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("stride", [23, long(1)], ids=["some", "all"])
 def test_every_combination_where_identifiers_are_damaged_too(stride: int) -> None:
-    """Two entries, four kinds of damage each: 4,096 cases again. All have promised no more than the
-    ballot that a whole copy has, so even without identifiers one whole copy is enough."""
+    """Two entries with four kinds of damage each: again 4,096 cases. No node has promised above the ballot
+    of the intact copies, so one intact copy is enough even without identifiers."""
     patterns = list(itertools.product((WHOLE, VALUE, IDENTIFIER, BOTH), repeat=2))
     for combination in list(itertools.product(patterns, repeat=3))[::stride]:
         padded = [(*damage, WHOLE, WHOLE) for damage in combination]
@@ -131,13 +131,13 @@ def test_every_combination_where_identifiers_are_damaged_too(stride: int) -> Non
         check(dict(zip(NODES, padded, strict=True)), is_lost=is_lost)
 
 
-# What two leaders may have left in a slot: (ballot of it on node 1, 2, 3), the value's number is the
-# ballot's. Zero: nothing. The last column: whether, and as what, it may have been chosen.
+# The states that two leaders can leave in a slot: the ballot round accepted on nodes 1, 2 and 3, or 0 for
+# none. Each value is numbered after its round.
 HISTORIES = [
     history
     for history in itertools.product((0, 1, 2), repeat=3)
-    # The second leader had a quorum of promises: if it could see the first one's value it repeated it.
-    # Here it did not see it, so the first one's value is on one node at most.
+    # The second leader would have proposed the first one's value if phase 1 had found it. It proposed its
+    # own, so the first value is on at most one node.
     if sum(ballot == 1 for ballot in history) <= 1
 ]
 
@@ -145,24 +145,24 @@ HISTORIES = [
 @pytest.mark.slow
 @pytest.mark.parametrize("promisers", [(1, 2, 3), (1, 2), long((1, 3)), long((2, 3))], ids=str)
 def test_every_history_of_a_slot_and_every_damage_to_it(promisers: tuple[int, ...]) -> None:
-    """Whatever was chosen, or may have been, is chosen again, or the slot waits: never anything else."""
+    """A value that may have been chosen is either chosen again or blocks the slot. It is never replaced."""
     waits = 0
     for history in HISTORIES:
-        # At 2.2 a quorum may have accepted; then that value is chosen. Nodes that are not heard count.
+        # The value of ballot 2.2 is chosen if a quorum accepted it, even if some of that quorum is down.
         may_be_chosen = sum(ballot == 2 for ballot in history) >= 2
         for damages in itertools.product((WHOLE, VALUE, IDENTIFIER, BOTH), repeat=3):
-            found = {}
+            states = {}
             for node, ballot, damage in zip(NODES, history, damages, strict=True):
                 if node in promisers:
-                    found[node] = one_slot(ballot, damage)
-            chosen, cores = recover(found)
+                    states[node] = one_slot(ballot, damage)
+            chosen, cores = recover(states)
             values = {value for entries in chosen.values() for value in entries}
             assert len(values) <= 1
             if may_be_chosen:
                 assert values <= {b"value 2"}, (history, damages)
             else:
                 assert values <= {b"value 1", b"value 2", NOOP}, (history, damages)
-            leader = cores[min(found)]
+            leader = cores[min(states)]
             waits += leader.waits_for is not None
             if not any(damages) and any(history):
                 assert leader.can_propose
@@ -217,8 +217,8 @@ def test_storms_that_damage_a_minority(seeds: range, weather: str) -> None:
 @pytest.mark.parametrize(
     "seeds", [range(STORMS // 10), long(range(STORMS // 10, STORMS))], ids=["first", "rest"]
 )
-def test_storms_that_damage_all_nodes_are_never_wrong(seeds: range) -> None:
-    """Progress cannot be promised here; agreement must hold all the same."""
+def test_storms_that_damage_all_nodes_preserve_safety(seeds: range) -> None:
+    """Liveness is not guaranteed here, but agreement must still hold."""
     for seed in seeds:
         storm = DamageStorm(seed, victims=3)
         try:
@@ -227,11 +227,11 @@ def test_storms_that_damage_all_nodes_are_never_wrong(seeds: range) -> None:
             raise AssertionError(f"DamageStorm({seed}, victims=3).rage(300) fails: {error}") from error
 
 
-# -- directed ------------------------------------------------------------------------------
+# -- scripted cases ------------------------------------------------------------------------
 
 
 def chosen_by_1_and_2() -> Cluster:
-    """Node 1 leads and has chosen a value; 2 accepted it, and knows no more; 3 has heard nothing."""
+    """Return a cluster in which leader 1 got a value chosen with node 2, and node 3 received nothing."""
     cluster = Cluster(3, disk_class=RecordDisk, apply_probability=0.0)
     cluster.stand(1, 2)
     cluster.hosts[1].propose(b"precious")
@@ -251,7 +251,7 @@ def restart(cluster: Cluster, node: int) -> None:
     cluster.hosts[node].start()
 
 
-def test_a_damaged_acceptance_is_not_taken_for_an_empty_slot() -> None:
+def test_corrupt_accepted_value_is_not_treated_as_an_empty_slot() -> None:
     cluster = chosen_by_1_and_2()
     disk(cluster, 2).damage_value(1)
     restart(cluster, 2)
@@ -259,7 +259,7 @@ def test_a_damaged_acceptance_is_not_taken_for_an_empty_slot() -> None:
     cluster.stand(3, 2)
     assert cluster[3].role is Role.LEADER
     assert cluster[3].waits_for == 1 and not cluster[3].can_propose
-    # Node 1 comes back to it: its copy settles the matter.
+    # Node 1 reconnects, and its intact copy unblocks the slot.
     assert cluster.run(10.0, until=lambda: cluster.settled() and cluster.leader() is not None)
     assert cluster.checker.values == {1: b"precious"}
     assert not cluster[2].lost
@@ -267,8 +267,8 @@ def test_a_damaged_acceptance_is_not_taken_for_an_empty_slot() -> None:
     assert not cluster[2].lost, "what was learned repaired the record"
 
 
-def test_a_lone_damaged_acceptance_gives_way_to_those_who_hold_nothing() -> None:
-    """Node 1 accepted its own proposal, and nobody else did: a quorum of empty slots shows that."""
+def test_corrupt_slot_is_reused_once_a_quorum_reports_it_empty() -> None:
+    """Only node 1 accepted its own proposal. A quorum of empty slots proves that it was not chosen."""
     cluster = Cluster(3, disk_class=RecordDisk)
     cluster.stand(1, 2)
     cluster.hosts[1].propose(b"never chosen")
@@ -282,7 +282,7 @@ def test_a_lone_damaged_acceptance_gives_way_to_those_who_hold_nothing() -> None
     assert cluster.checker.values[Slot(1)] in (NOOP, b"next")
 
 
-def test_the_leaders_next_accept_repairs_a_record() -> None:
+def test_retransmitted_accept_repairs_a_corrupt_record() -> None:
     cluster = Cluster(3, disk_class=RecordDisk)
     cluster.stand(1, 2, 3)
     cluster.hosts[1].propose(b"value")
@@ -292,15 +292,15 @@ def test_the_leaders_next_accept_repairs_a_record() -> None:
     disk(cluster, 2).damage_value(1)
     restart(cluster, 2)
     assert list(cluster[2].lost) == [1]
-    for envelope in accepts:  # at the very ballot that it was accepted at
+    for envelope in accepts:  # at the same ballot as the corrupt record
         cluster.deliver(envelope)
     assert not cluster[2].lost
     restart(cluster, 2)
     assert not cluster[2].lost
 
 
-def test_a_learner_that_knows_ends_the_wait() -> None:
-    """Both voters that are left have damaged copies, and a learner has folded the entry."""
+def test_learner_with_the_chosen_value_unblocks_a_corrupt_slot() -> None:
+    """Neither remaining voter has an intact copy, but a learner has folded the entry."""
     cluster = Cluster(3, learners=1, disk_class=RecordDisk, apply_probability=0.0)
     cluster.stand(1, 2, 4)
     cluster.hosts[1].propose(b"precious")
@@ -329,7 +329,7 @@ def test_a_node_that_lost_both_copies_of_its_promise_stays_down() -> None:
     assert cluster.checker.values[Slot(1)] == b"precious"
 
 
-def test_lost_slots_travel_in_pages() -> None:
+def test_promise_pages_include_lost_slots() -> None:
     values = [AcceptedValue(Slot(slot), Ballot(1, NodeId(1)), b"x" * 10) for slot in range(1, 9)]
     disk = RecordDisk(MEMBERSHIP)
     disk.persist(Effects(promised=Ballot(1, NodeId(1)), accepted=values))
@@ -357,6 +357,6 @@ def test_lost_slots_travel_in_pages() -> None:
     assert pages[-1].last is None and pages[-1].first == 9
 
 
-def test_log_store_and_core_agree_on_an_empty_disk() -> None:
+def test_empty_disk_recovers_no_accepted_or_lost_values() -> None:
     found = LogStore(MemoryStorage(), Limits()).recover(Slot(0), MEMBERSHIP, 32)
     assert found.lost == () and found.accepted == ()

@@ -1,4 +1,4 @@
-"""The chosen prefix moved on by a snapshot: case by case, and in storms with trimmed logs."""
+"""``Paxos.install``: advancing the chosen prefix by a snapshot, in scripted cases and random storms."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ TWO = NodeId(2)
 
 
 def behind() -> Cluster:
-    """Node 3 of three was cut off while the others chose ten slots."""
+    """Return a three-node cluster in which node 3 was partitioned while the others chose ten slots."""
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.propose(b"first")
@@ -53,7 +53,7 @@ def install(cluster: Cluster, node: int, source: int, **changes: object) -> Slot
     return slot
 
 
-def test_the_prefix_moves_on_and_the_node_learns_what_follows() -> None:
+def test_install_advances_the_chosen_prefix_and_later_slots_are_learned() -> None:
     cluster = behind()
     assert cluster[3].chosen == 1
     slot = install(cluster, 3, 2)
@@ -64,7 +64,7 @@ def test_the_prefix_moves_on_and_the_node_learns_what_follows() -> None:
     assert cluster.checker.values[last] == b"after"
 
 
-def test_what_is_known_already_changes_nothing() -> None:
+def test_install_of_an_old_snapshot_changes_nothing() -> None:
     cluster = behind()
     leader = cluster.leader()
     assert leader is not None
@@ -73,7 +73,7 @@ def test_what_is_known_already_changes_nothing() -> None:
     assert (cluster[leader].chosen, cluster[leader].ballot, cluster[leader].role) == before
 
 
-def test_the_senders_promise_is_promised_and_never_a_lower_one() -> None:
+def test_install_raises_the_promise_to_the_senders_but_never_lowers_it() -> None:
     cluster = behind()
     core = cluster[3]
     core.install(Slot(5), Ballot(50, TWO), (), cluster.now)
@@ -84,7 +84,7 @@ def test_the_senders_promise_is_promised_and_never_a_lower_one() -> None:
     assert core.drain().promised is None
 
 
-def test_what_is_accepted_above_stays_and_is_reported() -> None:
+def test_install_keeps_and_reports_values_accepted_above_the_snapshot() -> None:
     cluster = behind()
     core = cluster[3]
     ballot = Ballot(60, TWO)
@@ -100,7 +100,7 @@ def test_what_is_accepted_above_stays_and_is_reported() -> None:
     assert all(promise.chosen == 5 for promise in promises), "and that the rest is chosen"
 
 
-def test_what_was_announced_above_is_chosen_at_once() -> None:
+def test_install_chooses_announced_slots_above_the_snapshot() -> None:
     cluster = behind()
     core = cluster[3]
     ballot = Ballot(60, TWO)
@@ -112,7 +112,7 @@ def test_what_was_announced_above_is_chosen_at_once() -> None:
     assert [record.slot for record in core.drain().chosen] == [6, 7]
 
 
-def test_a_leader_or_candidate_steps_down() -> None:
+def test_install_makes_a_leader_or_candidate_step_down() -> None:
     cluster = behind()
     leader = cluster.leader()
     assert leader is not None
@@ -126,7 +126,7 @@ def test_a_leader_or_candidate_steps_down() -> None:
     assert [*roles, candidate.role] == [Role.CANDIDATE, Role.FOLLOWER]
 
 
-def test_the_memberships_that_rule_come_with_it() -> None:
+def test_install_adopts_the_snapshots_memberships() -> None:
     cluster = behind()
     core = cluster[3]
     later = Membership(members(1, 2, 3, 4), retired=(NodeId(9),))
@@ -135,7 +135,7 @@ def test_the_memberships_that_rule_come_with_it() -> None:
     assert core.newest_membership == (9, later)
 
 
-def test_who_abstains_votes_but_does_not_stand() -> None:
+def test_abstaining_node_votes_but_starts_no_election() -> None:
     cluster = Cluster(3)
     cluster[3].abstains = True
     for _ in range(3):
@@ -151,7 +151,7 @@ def test_who_abstains_votes_but_does_not_stand() -> None:
     cluster.elect(3)
 
 
-def test_an_acknowledged_slot_below_it_does_no_harm() -> None:
+def test_stale_accept_below_the_snapshot_is_not_acknowledged() -> None:
     """An old leader's Accept for a slot that the snapshot covers is refused: its ballot is too low."""
     cluster = behind()
     install(cluster, 3, 2)
@@ -174,10 +174,10 @@ class TrimmedDisk(Disk):
     """The memberships chosen up to ``base``."""
 
     def recovered(self, window: int) -> Recovered:
-        found = super().recovered(window)
+        recovered = super().recovered(window)
         chosen = [(Slot(slot + window), membership) for slot, membership in self.ruled]
-        memberships = (found.memberships[0], *chosen, *found.memberships[1:])
-        return found._replace(applied=max(self.applied, self.base), memberships=memberships)
+        memberships = (recovered.memberships[0], *chosen, *recovered.memberships[1:])
+        return recovered._replace(applied=max(self.applied, self.base), memberships=memberships)
 
     def read(self, first: Slot, last: Slot) -> tuple[AcceptedValue, ...]:
         return super().read(first, last) if first > self.base else ()
@@ -193,7 +193,7 @@ class TrimmedDisk(Disk):
 
 
 class SnapshotStorm(Storm):
-    """A storm in which logs are trimmed, and who lacks what was trimmed gets a snapshot."""
+    """A storm that also trims logs, and installs snapshots on lagging nodes."""
 
     installed = 0
 
@@ -242,7 +242,7 @@ class SnapshotStorm(Storm):
         self.installed += 1
 
     def calm(self) -> None:
-        """In fair weather too the shells bring snapshots to who lacks what is trimmed."""
+        """Heal all faults, and keep sending snapshots to nodes that lack trimmed slots."""
         cluster = self.cluster
         cluster.heal()
         for host in cluster.hosts.values():
@@ -282,7 +282,7 @@ def test_the_storms_install_snapshots() -> None:
 
 
 class ForgetsAbove(Paxos):
-    """Planted: what was accepted above the snapshot is forgotten with the rest."""
+    """Planted bug: installing also drops the values accepted above the snapshot."""
 
     def install(
         self, chosen: Slot, ballot: Ballot, memberships: Iterable[tuple[Slot, Membership]], now: float
@@ -293,7 +293,7 @@ class ForgetsAbove(Paxos):
 
 
 class InstallsTooFar(Paxos):
-    """Planted: a slot that is not chosen is taken for chosen."""
+    """Planted bug: installing marks one slot too many as chosen."""
 
     def install(
         self, chosen: Slot, ballot: Ballot, memberships: Iterable[tuple[Slot, Membership]], now: float
@@ -302,13 +302,13 @@ class InstallsTooFar(Paxos):
 
 
 class ForgetsTrimmed(TrimmedDisk):
-    """Planted: a node that begins its space anew forgets that what it trimmed is chosen."""
+    """Planted bug: a node that rebuilds its key space forgets that its trimmed slots are chosen."""
 
     def recovered(self, window: int) -> Recovered:
-        found = super().recovered(window)
+        recovered = super().recovered(window)
         accepted = tuple(self.records[slot] for slot in sorted(self.records))
         self.applied = NOTHING
-        return found._replace(applied=NOTHING, accepted=accepted)
+        return recovered._replace(applied=NOTHING, accepted=accepted)
 
 
 @pytest.mark.slow
@@ -319,7 +319,7 @@ class ForgetsTrimmed(TrimmedDisk):
 )
 def test_a_planted_bug_is_caught(core_class: type[Paxos], disk_class: type[TrimmedDisk]) -> None:
     def search() -> None:
-        for seed in range(660, 5_000):  # a rare bug needs many; the search ends at the first failure
+        for seed in range(660, 5_000):  # a rare bug needs many seeds; the search ends at the first failure
             SnapshotStorm(seed, core_class=core_class, disk_class=disk_class).rage(500)
 
     with pytest.raises((AssertionError, KeyError)):

@@ -1,4 +1,4 @@
-"""The cluster goes on whenever a quorum can: through bad links, loss, crashes and lag.
+"""Liveness: the cluster makes progress whenever a quorum can, despite bad links, loss, crashes and lag.
 
 Time is virtual; ``Cluster.run`` delivers with random delays from a seed.
 """
@@ -17,12 +17,12 @@ from tests.journal.paxos.harness import Cluster, members
 
 
 def leaderships(cluster: Cluster) -> int:
-    """How many ballots were promised to anybody: each is an election that disturbed the cluster."""
+    """Return the highest promised round, as a count of the elections so far."""
     return max(host.disk.promised.round for host in cluster.hosts.values())
 
 
 def steady(cluster: Cluster, seconds: float) -> None:
-    """For that long the leader that is there stays, and offers go on being chosen."""
+    """Assert that values keep being chosen for ``seconds``, under the same leader and ballot."""
     leader, ballot = cluster.leader(), leaderships(cluster)
     assert leader is not None
     end = cluster.now + seconds
@@ -34,7 +34,7 @@ def steady(cluster: Cluster, seconds: float) -> None:
 
 
 @pytest.mark.parametrize("seed", in_ci(2, range(5)))
-def test_a_cluster_elects_once(seed: int) -> None:
+def test_healthy_cluster_keeps_its_first_leader(seed: int) -> None:
     cluster = Cluster(5, seed=seed)
     start = cluster.now
     cluster.elect()
@@ -55,21 +55,21 @@ ONE_WAY = {
 
 @pytest.mark.parametrize("seconds", [5.0, long(10.0)])
 @pytest.mark.parametrize("story", sorted(ONE_WAY))
-def test_links_that_are_down_do_not_make_leaders_churn(story: str, seconds: float) -> None:
+def test_partial_partitions_cause_no_leader_churn(story: str, seconds: float) -> None:
     cluster = Cluster(3)
     cluster.elect(1)
     for one, other in ONE_WAY[story]:
         cluster.cut_link(one, other, both=False)
     steady(cluster, seconds)
     cluster.heal()
-    steady(cluster, 3.0)  # and who was away comes back without disturbing
+    steady(cluster, 3.0)  # the reconnected node does not disrupt the leader either
     assert cluster.run(2.0, until=cluster.settled)
 
 
 @pytest.mark.parametrize(
     "story", ["the leader and one have lost each other", "the leader is not heard by one"]
 )
-def test_who_is_cut_off_from_the_leader_learns_from_others(story: str) -> None:
+def test_node_partitioned_from_the_leader_learns_from_other_followers(story: str) -> None:
     cluster = Cluster(3)
     cluster.elect(1)
     for one, other in ONE_WAY[story]:
@@ -93,7 +93,7 @@ LOST_QUORUM = {
 
 @pytest.mark.parametrize("seconds", [5.0, long(10.0)])
 @pytest.mark.parametrize("story", sorted(LOST_QUORUM))
-def test_a_leader_without_a_quorum_makes_room(story: str, seconds: float) -> None:
+def test_leader_without_a_quorum_is_replaced(story: str, seconds: float) -> None:
     """The cases of "Omni-Paxos" (2023), section 2, in which other protocols get no leader at all."""
     cluster = Cluster(5)
     cluster.elect(1)
@@ -105,7 +105,7 @@ def test_a_leader_without_a_quorum_makes_room(story: str, seconds: float) -> Non
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_loss_repetition_and_delay(seed: int) -> None:
+def test_cluster_commits_despite_loss_duplication_and_delay(seed: int) -> None:
     cluster = Cluster(3, seed=seed)
     cluster.loss, cluster.repeat, cluster.delay_s = 0.2, 0.2, (0.001, 0.08)
     for number in range(40):
@@ -114,28 +114,28 @@ def test_loss_repetition_and_delay(seed: int) -> None:
     assert cluster.run(10.0, until=cluster.settled)
 
 
-def test_one_of_three_down_goes_on_and_two_stop() -> None:
+def test_three_nodes_tolerate_one_failure_but_not_two() -> None:
     cluster = Cluster(3)
     leader = cluster.elect()
     down = [node for node in (1, 2, 3) if node != leader]
     cluster.hosts[down[0]].crash()
     steady(cluster, 5.0)
     cluster.hosts[down[1]].crash()
-    told = cluster.checker.told
-    assert not cluster.run(5.0, until=lambda: cluster.checker.told > told)
-    assert cluster.leaders() == []  # check-quorum: who can do nothing does not claim to lead
+    committed = cluster.checker.told
+    assert not cluster.run(5.0, until=lambda: cluster.checker.told > committed)
+    assert cluster.leaders() == []  # check-quorum made the leader step down
     cluster.hosts[down[1]].start()
     cluster.propose(b"again", seconds=5.0)
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_a_leader_that_died_and_hung_up_is_replaced_at_once(seed: int) -> None:
-    """Long before the silence that a follower bears: the connection's end says what happened."""
+def test_closed_connection_to_a_dead_leader_triggers_a_fast_election(seed: int) -> None:
+    """The followers do not wait for the full election timeout."""
     cluster = Cluster(5, seed=seed)
     leader = cluster.elect()
     cluster.run(0.5)
     cluster.hosts[leader].crash()
-    cluster.run(0.05)  # a connection ends behind the last that came over it
+    cluster.run(0.05)  # a connection closes only after its last message has arrived
     for node in {1, 2, 3, 4, 5} - {leader}:
         cluster[node].hung_up(NodeId(leader), cluster.now)
     start = cluster.now
@@ -143,8 +143,8 @@ def test_a_leader_that_died_and_hung_up_is_replaced_at_once(seed: int) -> None:
     assert cluster.now - start < 0.5 * cluster.config.election_timeout_s
 
 
-def test_who_is_hung_up_on_again_and_again_does_not_disturb_a_leader_that_lives() -> None:
-    """Nor does anybody who hears that some other node hung up."""
+def test_repeated_disconnects_do_not_depose_a_live_leader() -> None:
+    """Neither do disconnects from nodes other than the leader."""
     cluster = Cluster(3)
     cluster.elect(1)
     leader, ballot = cluster.leader(), leaderships(cluster)
@@ -157,8 +157,8 @@ def test_who_is_hung_up_on_again_and_again_does_not_disturb_a_leader_that_lives(
     assert cluster.leader() == leader and leaderships(cluster) == ballot
 
 
-def test_all_crash_at_once_and_know_nothing_of_what_is_chosen() -> None:
-    """The applied slot never reached a disk: all is proposed again, window by window."""
+def test_chosen_values_survive_a_full_crash_that_loses_the_applied_slot() -> None:
+    """The applied slot is never persisted, so every value is proposed again, window by window."""
     cluster = Cluster(3, apply_probability=0.0, window_slots_max=8, message_bytes_max=100)
     cluster.elect()
     for number in range(300):
@@ -174,7 +174,7 @@ def test_all_crash_at_once_and_know_nothing_of_what_is_chosen() -> None:
     assert {slot: cluster.checker.values[slot] for slot in before} == before
 
 
-def test_a_node_that_was_away_catches_up_in_bounded_steps() -> None:
+def test_restarted_node_catches_up_in_bounded_steps() -> None:
     cluster = Cluster(3, window_slots_max=8, learn_slots_max=20)
     cluster.elect(1)
     cluster.hosts[3].crash()
@@ -182,13 +182,13 @@ def test_a_node_that_was_away_catches_up_in_bounded_steps() -> None:
         cluster.propose(b"%d" % number)
     cluster.hosts[3].start()
     assert cluster.run(3.0, until=cluster.settled)
-    asked = [envelope.message for envelope in cluster.sent if isinstance(envelope.message, Learn)]
-    assert asked
-    assert all(learn.last - learn.first < 20 for learn in asked)
+    requests = [envelope.message for envelope in cluster.sent if isinstance(envelope.message, Learn)]
+    assert requests
+    assert all(learn.last - learn.first < 20 for learn in requests)
 
 
 @pytest.mark.usefixtures("unfenced")
-def test_a_lagging_acceptor_does_not_take_what_is_far_ahead() -> None:
+def test_lagging_acceptor_ignores_slots_far_ahead() -> None:
     """It would have to keep it in memory, and to report it in a promise."""
     cluster = Cluster(3, window_slots_max=4, accept_ahead_windows_max=2)
     cluster.elect(1)
@@ -196,7 +196,7 @@ def test_a_lagging_acceptor_does_not_take_what_is_far_ahead() -> None:
     for _ in range(100):
         cluster.hosts[1].propose(b"value")
         cluster.talk(1, 2)
-        # Node 3 gets every Accept but the first, and no answer to its questions.
+        # Node 3 gets every Accept but the first, and no response to its Learn requests.
         for envelope in cluster.lose(to=3):
             if isinstance(envelope.message, Accept) and envelope.message.slot != 1:
                 cluster.deliver(envelope)
@@ -208,7 +208,7 @@ def test_a_lagging_acceptor_does_not_take_what_is_far_ahead() -> None:
 
 
 @pytest.mark.usefixtures("unfenced")
-def test_accepts_are_sent_again_a_bounded_amount_at_once() -> None:
+def test_accept_retransmissions_are_limited_by_a_byte_budget() -> None:
     cluster = Cluster(3, window_slots_max=32, message_bytes_max=1000)
     cluster.elect(1)
     cluster.isolate(1)
@@ -225,7 +225,7 @@ def test_accepts_are_sent_again_a_bounded_amount_at_once() -> None:
 
 
 def test_ticking_at_the_deadlines_is_enough() -> None:
-    """``next_deadline`` names every moment at which a core has something to do by itself."""
+    """``next_deadline`` covers every timer of the core."""
     cluster = Cluster(3)
     for _ in range(200):
         cluster.now = max(cluster.now, min(cluster[node].next_deadline() for node in (1, 2, 3)))
@@ -252,12 +252,12 @@ def test_a_voter_is_added_and_the_leader_removed() -> None:
     assert cluster[1].role is Role.FOLLOWER
     cluster.hosts[1].crash()
     steady(cluster, 5.0)
-    cluster.hosts[4].crash()  # its vote counts: of three, two are left
+    cluster.hosts[4].crash()  # two of the three new voters remain
     cluster.elect()
     cluster.propose(b"after")
 
 
-def test_a_removed_node_stands_for_nothing() -> None:
+def test_removed_node_starts_no_election() -> None:
     cluster = Cluster(3, window_slots_max=2)
     leader = cluster.elect(1)
     cluster.propose(pack_membership(Membership(members(1, 2)).pack()))
@@ -268,26 +268,26 @@ def test_a_removed_node_stands_for_nothing() -> None:
     assert cluster[1].ballot == ballot
     assert cluster[3].role is Role.FOLLOWER
     cluster.propose(b"three")
-    assert cluster.run(5.0, until=cluster.settled)  # and it may go on reading
+    assert cluster.run(5.0, until=cluster.settled)  # it can still learn chosen values
 
 
-def test_a_late_bid_to_take_over_is_ignored() -> None:
+def test_stale_take_over_is_ignored() -> None:
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.run(0.5)
     cluster.elect(2)
-    bids = [envelope for envelope in cluster.sent if isinstance(envelope.message, TakeOver)]
-    assert bids
+    take_overs = [envelope for envelope in cluster.sent if isinstance(envelope.message, TakeOver)]
+    assert take_overs
     cluster.run(1.0)
     ballot = cluster[2].ballot
-    for envelope in bids:
+    for envelope in take_overs:
         cluster.deliver(envelope)
     cluster.run(5.0)
     assert cluster[2].ballot == ballot
     assert cluster.leader() == 2
 
 
-def test_a_transfer_is_quick_and_refuses_nobody_for_long() -> None:
+def test_leadership_transfer_completes_quickly() -> None:
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.run(0.5)
@@ -296,7 +296,7 @@ def test_a_transfer_is_quick_and_refuses_nobody_for_long() -> None:
     assert cluster.now - start < 0.2
 
 
-def test_transfers_that_cannot_be_give_their_reason() -> None:
+def test_impossible_transfer_is_rejected_with_a_reason() -> None:
     cluster = Cluster(3, learners=1)
     cluster.elect(1)
     cluster.run(0.5)
@@ -315,7 +315,7 @@ def test_transfers_that_cannot_be_give_their_reason() -> None:
         cluster[1].transfer(NodeId(3), cluster.now)
 
 
-def test_reads_anywhere_while_leaders_come_and_go() -> None:
+def test_reads_on_any_node_are_answered_across_leader_changes() -> None:
     cluster = Cluster(3)
     cluster.elect()
     number = 0
@@ -333,7 +333,7 @@ def test_reads_anywhere_while_leaders_come_and_go() -> None:
     cluster.run(2.0)
     asked = {key for key in cluster.checker.reads if cluster.hosts[key[0]].up}
     unanswered = asked - cluster.checker.answers.keys()
-    # A node that crashed forgot what it was asked; every other read got an answer or a no.
+    # A crashed node forgets its pending reads. Every other read either succeeded or failed.
     assert len(unanswered) <= 6
     assert sum(1 for slot in cluster.checker.answers.values() if slot is not None) >= 6
 
@@ -346,7 +346,7 @@ def test_a_read_without_a_leader_fails_within_an_election_timeout() -> None:
     assert cluster.checker.answers[NodeId(1), 7] is None
 
 
-def test_the_same_seed_tells_the_same_story() -> None:
+def test_same_seed_gives_the_same_run() -> None:
     def story(seed: int) -> tuple[list[object], dict[Slot, bytes]]:
         cluster = Cluster(5, seed=seed)
         cluster.loss = 0.1

@@ -1,4 +1,4 @@
-"""Memberships: their packed form, and which one rules a slot."""
+"""Membership encoding and validation, and the lookup of a slot's membership."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ NODES = st.lists(st.integers(1, 2**32 - 1), min_size=1, max_size=9, unique=True)
 
 
 @given(NODES, st.integers(0, 8), st.text(max_size=30))
-def test_packing_there_and_back(nodes: list[int], learners: int, endpoint: str) -> None:
+def test_membership_encoding_round_trips(nodes: list[int], learners: int, endpoint: str) -> None:
     split = min(learners, len(nodes) - 1)
     membership = Membership(
         tuple(Member(NodeId(node), endpoint) for node in nodes[split:]),
@@ -29,14 +29,14 @@ def test_packing_there_and_back(nodes: list[int], learners: int, endpoint: str) 
 
 
 @given(st.binary(max_size=40))
-def test_any_bytes_are_a_membership_or_a_violation(data: bytes) -> None:
+def test_arbitrary_bytes_decode_or_raise_protocol_violation(data: bytes) -> None:
     try:
         Membership.unpack(data)
     except ProtocolViolation:
         pass
 
 
-def test_other_entries_carry_none() -> None:
+def test_other_entry_kinds_have_no_membership() -> None:
     assert membership_of(NOOP) is None
     assert membership_of(pack_offers(1, [])) is None
 
@@ -51,7 +51,7 @@ def test_other_entries_carry_none() -> None:
         ((2**32,), (), "must be 1 to"),
     ],
 )
-def test_what_is_no_membership(voters: tuple[int, ...], learners: tuple[int, ...], why: str) -> None:
+def test_invalid_membership_is_rejected(voters: tuple[int, ...], learners: tuple[int, ...], why: str) -> None:
     with pytest.raises(ValueError, match=why):
         Membership(members(*voters), members(*learners))
 
@@ -60,7 +60,7 @@ FIRSTS = st.lists(st.integers(1, 60), min_size=1, max_size=6, unique=True).map(s
 
 
 @given(FIRSTS, st.integers(0, 70), st.integers(0, 70))
-def test_history_against_naive(firsts: list[int], slot: int, forgotten: int) -> None:
+def test_membership_history_matches_naive_lookup(firsts: list[int], slot: int, forgotten: int) -> None:
     known = [(Slot(first), Membership(members(first))) for first in firsts]
     history = MembershipHistory(known)
 

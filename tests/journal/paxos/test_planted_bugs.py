@@ -15,12 +15,12 @@ def test_every_bug_has_its_scenario() -> None:
 
 
 @pytest.mark.parametrize("name", sorted(SCENARIOS))
-def test_the_core_as_it_is_passes(name: str) -> None:
+def test_scenario_passes_on_the_unmodified_core(name: str) -> None:
     SCENARIOS[name]()
 
 
 @pytest.mark.parametrize("name", sorted(BUGS))
-def test_the_planted_bug_is_noticed(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_scenario_detects_its_planted_bug(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     BUGS[name](monkeypatch)
     with pytest.raises(AssertionError):
         SCENARIOS[name]()

@@ -1,4 +1,4 @@
-"""Quorum arithmetic against twins so naive that they are plainly right."""
+"""Quorum arithmetic, checked against naive reference implementations."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ VOTERS = st.frozensets(NODES, min_size=1, max_size=7)
 
 
 def naive_is_quorum(answers: set[NodeId], voters: frozenset[NodeId]) -> bool:
-    """More of the voters said yes than did not."""
+    """Return whether more voters responded than did not."""
     yes = [voter for voter in voters if voter in answers]
     no = [voter for voter in voters if voter not in answers]
     return len(yes) > len(no)
@@ -43,7 +43,7 @@ def test_quorum_reached_against_naive(reached: dict[NodeId, int], voters: frozen
 
 
 def test_any_two_quorums_share_a_voter() -> None:
-    """What all of Paxos rests on."""
+    """Quorum intersection, on which the safety of Paxos depends."""
     for count in range(1, 8):
         voters = frozenset(NodeId(node) for node in range(1, count + 1))
         quorums = [

@@ -1,4 +1,4 @@
-"""Repeats back off, unanswered bytes are bounded, and a hopeless candidate stops nobody."""
+"""Retransmission backoff, limits on unacknowledged bytes, and timeouts on slow or lossy links."""
 
 import pytest
 
@@ -27,7 +27,7 @@ def count(cluster, kind):
     return sum(isinstance(envelope.message, kind) for envelope in cluster.sent)
 
 
-def test_a_large_entry_is_repeated_ever_more_slowly():
+def test_large_accept_is_retransmitted_with_backoff():
     cluster = Cluster(2)
     cluster.elect(1)
     lose_always(cluster, Accepted, to=1)
@@ -59,7 +59,7 @@ def test_bytes_in_flight_are_bounded():
 
 
 @pytest.mark.parametrize(("overtook", "learns"), [(False, 1), (True, 0)])
-def test_entries_that_a_heartbeat_overtook_are_not_asked_for(overtook, learns):
+def test_follower_does_not_request_entries_that_a_heartbeat_overtook(overtook, learns):
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.run(1)
@@ -69,7 +69,7 @@ def test_entries_that_a_heartbeat_overtook_are_not_asked_for(overtook, learns):
     assert (count(cluster, Learn), cluster[2].known_chosen) == (learns, ahead)
 
 
-def test_a_promise_that_takes_many_timeouts_to_fetch_wins_the_first_ballot():
+def test_slow_paged_promise_does_not_time_out_the_election():
     cluster = Cluster(3, message_bytes_max=1)
     cluster.stand(1, 2, 3)
     for number in range(20):
@@ -103,7 +103,7 @@ def test_an_older_candidate_gets_all_pages_at_once(paged, pages):
     assert count(cluster, Promise) == pages
 
 
-def test_voters_that_are_far_behind_depose_no_stalled_leader():
+def test_lagging_voters_do_not_depose_a_stalled_leader():
     cluster = Cluster(5, window_slots_max=2)
     cluster.elect(1)
     for node in (4, 5):
@@ -127,7 +127,7 @@ def test_entries_that_were_lost_together_cost_one_timeout():
     assert cluster.run(2.5, until=lambda: cluster[1].chosen == slots[-1])
 
 
-def test_a_follower_asks_a_new_leader_at_once_for_what_the_old_one_never_sent():
+def test_pending_learn_is_resent_to_a_new_leader_immediately():
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.run(1)
@@ -139,7 +139,7 @@ def test_a_follower_asks_a_new_leader_at_once_for_what_the_old_one_never_sent():
 
 
 @pytest.mark.parametrize(("size", "leaders"), [(1, []), (1_000_000, [1])])
-def test_a_leader_allows_for_its_entries_in_the_buffers_of_the_network(size, leaders):
+def test_check_quorum_allows_for_entries_in_network_buffers(size, leaders):
     cluster = Cluster(3)
     cluster.elect(1)
     cluster[2].abstains = cluster[3].abstains = True
@@ -152,7 +152,7 @@ def test_a_leader_allows_for_its_entries_in_the_buffers_of_the_network(size, lea
 @pytest.mark.parametrize(
     ("size", "inherited", "held"), [(5, False, 0), (5, True, FAR_SLOTS_MAX), (FAR_BYTES_MAX // 32, True, 32)]
 )
-def test_far_ahead_a_follower_accepts_only_inherited_values_and_not_all(size, inherited, held):
+def test_lagging_follower_accepts_only_inherited_values_up_to_a_limit(size, inherited, held):
     cluster = Cluster(3, window_slots_max=2)
     cluster.elect(1)
     slots, value = range(100, 103 + held), b"v" * size
@@ -189,7 +189,7 @@ def test_after_bulk_data_a_follower_waits_longer_for_a_distant_leader(size, lead
     assert cluster[2].leader == leader
 
 
-def test_a_leader_whose_entries_only_trickle_is_replaced_but_not_its_equally_slow_successor():
+def test_slow_leader_is_replaced_but_its_equally_slow_successor_is_not():
     def trickle():
         """Let a slot be chosen now and then, so that there is no stall. Return the leader's ballot."""
         number = cluster.elect()
@@ -210,7 +210,7 @@ def test_a_leader_whose_entries_only_trickle_is_replaced_but_not_its_equally_slo
     assert "slow commits" in cluster[first.node].step_down_reason
 
 
-def test_an_idle_leader_allows_for_tcp_on_long_links():
+def test_check_quorum_allows_for_tcp_stalls_on_high_latency_links():
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.run(0.5)
@@ -221,7 +221,7 @@ def test_an_idle_leader_allows_for_tcp_on_long_links():
     assert cluster.leaders() == [1]
 
 
-def test_a_leader_that_heard_no_majority_lets_others_stand_first():
+def test_leader_that_lost_its_quorum_delays_its_next_election():
     cluster = Cluster(3)
     cluster.elect(1)
     cluster[2].abstains = cluster[3].abstains = True

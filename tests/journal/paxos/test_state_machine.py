@@ -1,9 +1,9 @@
-"""Hypothesis drives a whole cluster through anything, shrinks what breaks it, and ends in fair weather.
+"""Randomized cluster tests: Hypothesis injects faults and shrinks failures; then the cluster must recover.
 
-The network loses, repeats, reorders and delays at Hypothesis's will; crashes keep only what
-was persisted. ``harness.Checker`` asserts throughout: one value a slot, chosen in order and
-never changed, promises that never go back, no two values at one ballot, no stale read. The
-storms below do the same from plain seeds: less clever, and much faster.
+The network loses, duplicates, reorders and delays messages, and crashes lose unsynced writes.
+``harness.Checker`` asserts throughout: one value per slot, chosen in order and never changed; promises that
+never decrease; one value per ballot; no stale reads. The storms below do the same from plain seeds, without
+shrinking but much faster.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ ANY = st.integers(0, 10_000)
 
 
 class ClusterMachine(RuleBasedStateMachine):
-    """Numbers drawn are taken modulo what there is to choose from, so no rule runs dry."""
+    """Random numbers are reduced modulo the number of choices, so that every draw is valid."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -113,7 +113,7 @@ class ClusterMachine(RuleBasedStateMachine):
 
     @rule(choice=ANY, heard_by=ANY)
     def win(self, choice: int, heard_by: int) -> None:
-        """One stands and another hears it: most of what is interesting begins so."""
+        """Run an election between two nodes, which is how most interesting histories start."""
         host = self.pick(choice)
         if host is not None:
             nodes = sorted(self.cluster.hosts)
@@ -143,7 +143,7 @@ class ClusterMachine(RuleBasedStateMachine):
         if host is not None:
             host.start()
 
-    # -- what the shells want ------------------------------------------------------------
+    # -- requests from the shell ---------------------------------------------------------
 
     @rule(choice=ANY, count=st.integers(1, 3))
     def propose(self, choice: int, count: int) -> None:
@@ -154,7 +154,7 @@ class ClusterMachine(RuleBasedStateMachine):
 
     @rule(choice=ANY, other=ANY)
     def agree(self, choice: int, other: int) -> None:
-        """One proposes and another accepts; nobody is told that it is chosen."""
+        """Run phase 2 between two nodes, without announcing that the value is chosen."""
         host = self.pick(choice)
         if host is not None:
             nodes = sorted(self.cluster.hosts)
@@ -199,7 +199,7 @@ class ClusterMachine(RuleBasedStateMachine):
         if voters:
             host.propose(pack_membership(Membership(members(*sorted(voters))).pack()))
 
-    # -- what must hold --------------------------------------------------------------------
+    # -- invariants ------------------------------------------------------------------------
 
     @invariant()
     def one_leader_a_ballot(self) -> None:
@@ -222,14 +222,14 @@ class ClusterMachine(RuleBasedStateMachine):
 
 
 @pytest.mark.parametrize("examples", [25, long(60)])
-def test_a_cluster_holds_through_anything(examples: int) -> None:
+def test_cluster_stays_safe_under_random_faults_and_recovers(examples: int) -> None:
     run_state_machine_as_test(
         ClusterMachine, settings=settings(max_examples=examples, stateful_step_count=60)
     )
 
 
 STORMS = int(os.environ.get("SYNOD_PAXOS_STORMS", "40"))
-"""How many seeds of each weather; set it high to search for long."""
+"""The number of seeds per configuration. Raise it for a longer search."""
 
 WEATHERS = {
     "three": {},

@@ -1,13 +1,13 @@
-"""Transcripts: stories told as commands and what the cores then say, with golden output.
+"""Golden transcripts: scripted commands, and the messages and writes that the cores produce.
 
-After etcd-io/raft's data-driven tests. A file in ``testdata`` is made of blocks::
+Modelled on etcd-io/raft's data-driven tests. A file in ``testdata`` consists of blocks::
 
     # comments
     > command argument...
-    what came of it, line by line
+    the expected output, line by line
 
-Run with ``SYNOD_REWRITE=1`` to write the files anew, and read the difference before you
-commit it. The commands are the methods of ``Story`` below.
+Run with ``SYNOD_REWRITE=1`` to regenerate the files, and review the diff before you commit it. The commands
+are the methods of ``Story`` below.
 """
 
 from __future__ import annotations
@@ -97,7 +97,7 @@ def send(envelope: Envelope) -> str:
 
 
 class TracingCluster(Cluster):
-    """Writes down what the hosts do."""
+    """A cluster that logs each host's effects as transcript lines."""
 
     lines: list[str]
 
@@ -145,12 +145,12 @@ class Story:
         self.cluster.lines = self.lines
 
     def time_out(self, node: str) -> None:
-        """NODE: it has not heard a leader for too long. The others have not either."""
+        """NODE: expire its election timer, long enough after the last heartbeat for others to vote."""
         self.cluster.now += 5.0
         self.cluster.time_out(int(node))
 
     def elect(self, node: str, *voters: str) -> None:
-        """NODE VOTER...: NODE times out and these elect it; of all they say, only the outcome is told."""
+        """NODE VOTER...: elect NODE with these voters, and print only the outcome."""
         self.time_out(node)
         self.talk(node, *voters)
         self.lose()
@@ -160,21 +160,21 @@ class Story:
         ]
 
     def tick(self, node: str, seconds: str) -> None:
-        """NODE SECONDS: that much time passes, and NODE looks at its clock."""
+        """NODE SECONDS: advance the clock and tick NODE."""
         self.cluster.now += float(seconds)
         self.cluster.hosts[int(node)].tick()
 
     def talk(self, *arguments: str) -> None:
-        """NODE... [Kind...]: the nodes hear each other until they have no more to say."""
+        """NODE... [Kind...]: deliver messages (of these kinds) among the nodes until none is left."""
         nodes = {int(argument) for argument in arguments if argument.isdigit()}
         kinds = {argument for argument in arguments if not argument.isdigit()}
 
-        def heard(envelope: Envelope) -> bool:
+        def matches(envelope: Envelope) -> bool:
             named = not kinds or type(envelope.message).__name__ in kinds
             return envelope.sender in nodes and envelope.to in nodes and named
 
         while True:
-            envelope = next(filter(heard, self.cluster.network), None)
+            envelope = next(filter(matches, self.cluster.network), None)
             if envelope is None:
                 return
             self.cluster.network.remove(envelope)
@@ -185,7 +185,7 @@ class Story:
         self.cluster.deliver(envelope)
 
     def lose(self, *arguments: str) -> None:
-        """[FROM TO] [Kind]: these, of what is in the network, never arrive."""
+        """[FROM TO] [Kind]: drop the matching messages from the network."""
         nodes = [int(argument) for argument in arguments if argument.isdigit()]
         kinds = [argument for argument in arguments if not argument.isdigit()]
         for envelope in list(self.cluster.network):
@@ -196,11 +196,11 @@ class Story:
             self.cluster.network.remove(envelope)
 
     def cut(self, one: str, other: str) -> None:
-        """A B: from now on nothing gets from A to B, nor back."""
+        """A B: cut the link between A and B in both directions."""
         self.cluster.cut_link(int(one), int(other))
 
     def sync(self, node: str) -> None:
-        """NODE: what it has persisted so far is durable now."""
+        """NODE: fsync its pending writes."""
         self.cluster.hosts[int(node)].sync()
 
     def crash(self, node: str) -> None:
@@ -214,7 +214,7 @@ class Story:
             self.lines.append("  refused")
 
     def propose_voters(self, node: str, *voters: str) -> None:
-        """NODE VOTER...: propose a membership of these."""
+        """NODE VOTER...: propose a membership with these voters."""
         membership = Membership(members(*(int(voter) for voter in voters)))
         self.cluster.hosts[int(node)].propose(pack_membership(membership.pack()))
 
@@ -242,7 +242,7 @@ class Story:
 
 
 def replay(text: str) -> str:
-    """Return ``text`` with the output of each command as it is now."""
+    """Return ``text`` with each command's output regenerated."""
     story = Story()
     out: list[str] = []
     for line in text.splitlines():
@@ -258,12 +258,12 @@ def replay(text: str) -> str:
 def test_transcript(path: Path, request: pytest.FixtureRequest) -> None:
     if path.stem != "fence":  # the others each show one other rule, without its no-ops
         request.getfixturevalue("unfenced")
-    told = path.read_text(encoding="utf-8")
-    now = replay(told)
+    expected = path.read_text(encoding="utf-8")
+    actual = replay(expected)
     if os.environ.get("SYNOD_REWRITE") == "1":
-        path.write_text(now, encoding="utf-8")
+        path.write_text(actual, encoding="utf-8")
         return
-    assert now.splitlines() == told.splitlines(), "SYNOD_REWRITE=1 writes the transcript anew"
+    assert actual.splitlines() == expected.splitlines(), "SYNOD_REWRITE=1 writes the transcript anew"
 
 
 def test_there_are_transcripts() -> None:
