@@ -258,7 +258,7 @@ class Space:
             return folded
 
     def _fold(
-        self, ground: Space | Aside, slot: Slot, entry: bytes, batches: Sequence[Any] | None
+        self, view: Space | Aside, slot: Slot, entry: bytes, batches: Sequence[Any] | None
     ) -> Steps[Folded]:
         assert slot == self.applied + 1, (slot, self.applied)
         assert not self._is_broken, "an earlier fold failed: load the space again"
@@ -279,7 +279,7 @@ class Space:
             self._sessions.forget_idle(before, writes)
             for index, batch in enumerate(batches):
                 revision, decided, skipped = yield from self._fold_batch(
-                    ground, (slot, index), batch, revision, superseded, computed, writes
+                    view, (slot, index), batch, revision, superseded, computed, writes
                 )
                 verdicts.append(decided)
                 not_applied.append(skipped)
@@ -292,7 +292,7 @@ class Space:
         elif kind != 0:
             raise ProtocolViolation(f"slot {slot} holds an entry of unknown kind {kind}")
 
-        if ground is self:
+        if view is self:
             body = msgpack.packb([not_applied, computed])
             chain = chain_link(self.chain, (before, revision), slot, entry, body)
         else:
@@ -300,14 +300,14 @@ class Space:
             chain = yield from chain_link_in_steps(self.chain, (before, revision), slot, entry, body)
         outcome = OUTCOME_HEAD.pack(chain, before, revision) + body
         self.slots.folded(revision, len(entry))
-        changed = ground.changed.records
+        changed = view.changed.records
         if changed:
             key = number_key(RECENT, slot)
             payload = msgpack.packb([revision, *changed])
             writes.append((key, seal(key, payload)))
         key = number_key(OUTCOME, slot)
         writes.append((key, seal(key, outcome)))
-        if ground is not self:
+        if view is not self:
             yield len(body) // (8 * VALUE_BYTES)
         floor = self.slots.floor(self._log_reach_bytes)
         changes = SlotChanges(slot, revision, changed, superseded, outcome)
@@ -316,15 +316,15 @@ class Space:
             writes,
             floor=floor,
             entry_bytes=len(entry),
-            is_aside=ground is not self,
+            is_aside=view is not self,
         )
         # No yield from here on: the slot's changes become visible together.
         if changed:
             dropped = self._recent.add(slot, revision, list(changed), len(payload))
             writes.extend((number_key(RECENT, old), None) for old in dropped)
-        if isinstance(ground, Aside):
-            ground.lease_table.finish()
-            self.changed = ground.changed
+        if isinstance(view, Aside):
+            view.lease_table.finish()
+            self.changed = view.changed
         self.revision = revision
         self.chain = chain
         self.applied = slot
@@ -346,7 +346,7 @@ class Space:
 
     def _fold_batch(
         self,
-        ground: Space | Aside,
+        view: Space | Aside,
         place: tuple[Slot, int],
         batch: Sequence[Any],
         before: Revision,
@@ -373,8 +373,8 @@ class Space:
         repeated: set[int] = set()
         revision: int = before
         compacted = self.compacted
-        records, load = ground.versions.young, ground.versions.load
-        changed, conditions = ground.changed.records, ground.conditions
+        records, load = view.versions.young, view.versions.load
+        changed, conditions = view.changed.records, view.conditions
         index, count = 0, len(offers)
         while index < count:
             if not may_repeat:
@@ -398,7 +398,7 @@ class Space:
             yield OFFER
             rejected = yield from conditions.check(offer, compacted, revision)
             if rejected is None:
-                attempt = Attempt(ground, revision + 1)
+                attempt = Attempt(view, revision + 1)
                 rejected = yield from attempt.apply(offer[6])
             if rejected is None:
                 revision += 1
