@@ -95,9 +95,7 @@ class AsyncJournal(Facade, Awaiting):
         interruption.begin()
         try:
             yield value
-        except (
-            GeneratorExit
-        ):  # garbage-collected, or inside a generator being closed: awaiting is not allowed
+        except GeneratorExit:  # garbage-collected, or in a generator being closed: it must not await
             interruption.end()
             block.abandon()
             raise

@@ -76,7 +76,7 @@ class NotTrusted(WrongCluster):
 
 
 class Level(Enum):
-    """How fresh a read must be."""
+    """The consistency level of a read."""
 
     LINEARIZABLE = "linearizable"
     """Reflects every offer that was acknowledged before the read began."""
@@ -119,7 +119,7 @@ class ScanReply(NamedTuple):
     items: Page
     """The page's (key, record) pairs."""
     next_key: bytes | None
-    """Where the next page starts; None after the last page."""
+    """The start key of the next page; None after the last page."""
 
 
 class TailMessage(NamedTuple):

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from journal.text import printable
 
 TTL_S = 10.0
-"""How long a node lists a process after its last heartbeat."""
+"""The time for which a node lists a process after its last heartbeat."""
 API_PROGRAMS = ("api", "blox", "mesos", "marathon")
 """Programs whose identity has the role ``api``."""
 PROGRAMS = ("scheduler", "controller", *API_PROGRAMS, "agent", "balancer")

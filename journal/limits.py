@@ -19,7 +19,7 @@ FOLD_SESSION_IDLE_REVISIONS_MAX = 1_000_000
 """A client's session is evicted after this many revisions without an offer from it."""
 
 FOLD_SESSION_WINDOW_OFFERS_MAX = 65_536
-"""How far a client's sequence may run ahead of its lowest unacknowledged one."""
+"""Maximum distance between a client's sequence number and its lowest unacknowledged one."""
 
 FOLD_DELETE_RANGE_KEYS_MAX = 10_000
 """Keys that one ``delete_range`` may delete; more is rejected."""
@@ -129,7 +129,7 @@ class Limits:
     its old value is read from the log (``older``) instead of being stored again. 1: old values are always
     stored."""
     late_bytes: int = 48 * 1024 * 1024
-    """How much log is folded before a value that replaced another gets its own record, unless it was
+    """Log bytes folded before a value that replaced another gets its own record, unless it was
     overwritten again by then (``unstored``). A starting node reads this much of the log. 1: at once, as
     always on a node that was the only member when it started."""
     snapshot_chunk_bytes_max: int = 512 * 1024

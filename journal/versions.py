@@ -15,7 +15,7 @@ class Record(NamedTuple):
     mod: Revision
     """The revision that modified it last."""
     version: int
-    """How many revisions modified it since it was created: 1 for a new key."""
+    """The number of revisions that wrote it since it was created: 1 for a new key."""
     lease: int
     """The lease that it is bound to; 0: none."""
     value: bytes

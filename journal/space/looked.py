@@ -20,9 +20,7 @@ class Looked:
     __slots__ = ("_bounds",)
 
     def __init__(self) -> None:
-        self._bounds: list[
-            bytes
-        ] = []  # start, end, start, end, ...: strictly increasing, so ranges never touch
+        self._bounds: list[bytes] = []  # start, end, start, end, ...: strictly increasing
 
     def parts(self, start: bytes, end: bytes) -> list[tuple[bytes, bytes, bool]]:
         """Split the range into ordered parts: (start, end, whether the part is in the set)."""

@@ -115,22 +115,20 @@ def main(arguments: Sequence[str] | None = None) -> int:
     console = Console(stderr=options.json)
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.ERROR))
     version = f"{sys.version_info.major}.{sys.version_info.minor}{', compiled' if plain.IS_COMPILED else ''}"
-    baselines: dict[str, dict[str, dict[str, float]]] = (
-        json.loads(COSTS.read_text()) if COSTS.exists() else {}
-    )
+    saved: dict[str, dict[str, dict[str, float]]] = json.loads(COSTS.read_text()) if COSTS.exists() else {}
     now = {case: measure(*size) for case, size in CASES.items()}
     if options.json:
-        print(json.dumps({"python": version, "now": now, "kept": baselines.get(version)}))
+        print(json.dumps({"python": version, "now": now, "kept": saved.get(version)}))
     if options.keep:
-        COSTS.write_text(json.dumps({**baselines, version: now}, indent=1, sort_keys=True) + "\n")
+        COSTS.write_text(json.dumps({**saved, version: now}, indent=1, sort_keys=True) + "\n")
         console.print(f"kept for Python {version}")
         return 0
-    if version not in baselines:
+    if version not in saved:
         console.print(f"bench-check: nothing is kept for Python {version}: ARGS=--keep keeps what is counted")
         return 2
     regressed = []
     for case, costs in now.items():
-        before = baselines[version].get(case, {})
+        before = saved[version].get(case, {})
         if not options.json:
             show(console, case, costs, before)
         if sum(costs.values()) > sum(before.values()) * (1 + SLACK):

@@ -176,7 +176,7 @@ class Options:
     """Disks fill up without any other fault (``only_full_disks``); offers must then still succeed."""
     client_death_s: float = 0.0
     down_s: float = 0.5
-    """How long a node stays down, on average."""
+    """The mean downtime of a crashed node."""
     disk_s: float = 0.0003
     """The mean latency of a synced write."""
     sync_s: float = 0.0

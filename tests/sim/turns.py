@@ -104,11 +104,7 @@ class Turns:
         # Proposing runs twice per turn, before and after the fold. The first time may overshoot by an entry.
         proposed_max = 2 * work + limits.entry_work_max
         self._count(
-            admission,
-            "next_entry",
-            "offers proposed",
-            proposed_max,
-            lambda proposal: proposal.work if proposal else 0,
+            admission, "next_entry", "offers proposed", proposed_max, lambda entry: entry.work if entry else 0
         )
         self._count(node.parts.leases._leases, "_look", "looks at leases", EVERYTHING, self._looked)
         self._count_replies(reads, "add", "reads answered", 2 * answers)  # plus as many that timed out

@@ -47,7 +47,7 @@ COUNTER_MAX = 10
 ITEMS = [b"item/%02d" % i for i in range(12)]
 ITEM_RANGE = prefix_range(b"item/")
 SLACK_S = 0.5
-"""How much longer than its timeout an operation may take."""
+"""The time by which an operation may exceed its timeout."""
 
 
 def client_config(options: Options) -> ClientConfig:

@@ -388,9 +388,7 @@ class Play:
         keys = seen(quiet, self.twin.compacted)
         assert seen(rough, self.twin.compacted) == keys
         for key, _sealed in keys:
-            assert [stored_key for stored_key, _ in present(rough, key)] == [
-                stored_key for stored_key, _ in keys if stored_key >= key
-            ]
+            assert [name for name, _ in present(rough, key)] == [name for name, _ in keys if name >= key]
         begin = HISTORY + NUMBER.pack(self.twin.compacted + 1)
         records = [record for record in history(quiet, begin) if record[0] > begin]
         assert list(history(rough)) == list(history(rough, begin)) == records

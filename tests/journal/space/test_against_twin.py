@@ -17,9 +17,7 @@ from tests.journal.space.stories import DIRECTED, play, stories, take_small_step
 @pytest.mark.slow
 @pytest.mark.parametrize("story", DIRECTED.values(), ids=DIRECTED)
 @pytest.mark.parametrize("memory", [long("roomy"), "short"])
-def test_directed_story_agrees_with_model(
-    story: list[tuple[str, Any]], memory: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_directed_story(story: list[tuple[str, Any]], memory: str, monkeypatch: pytest.MonkeyPatch) -> None:
     if memory == "roomy":
         play(story)
         return
@@ -95,9 +93,7 @@ def test_offers_of_evicted_sessions_expire_as_in_model(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("examples", [10, long(100)])
-def test_range_check_by_scan_is_exact_for_old_revisions(
-    examples: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_range_check_by_scan_is_exact(examples: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """The index of recent keys holds only two or three slots, so most range checks fall back to a scan."""
     monkeypatch.setattr("journal.space.recent.FOLD_RECENT_BYTES_MAX", 200)
 

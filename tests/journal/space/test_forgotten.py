@@ -80,9 +80,7 @@ def test_planted_floor_at_current_revision_applies_withdrawn_offer(monkeypatch: 
     assert world.offer(put(), client=b"x", first=1, acked=1, base=1) == [2], "and its caller was told: never"
 
 
-def test_new_client_is_admitted_once_revision_reaches_forgotten_floor(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_new_client_is_admitted_at_the_forgotten_floor(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("journal.space.sessions.FOLD_SESSIONS_MAX", 1)
     world = withdrawn_and_forgotten()
     assert world.space.forgotten_floor == 2

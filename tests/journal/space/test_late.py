@@ -52,13 +52,8 @@ def test_deferred_version_is_readable_without_a_stored_record() -> None:
     assert stored_value(world, b"a") == b"1"
     assert (state_of(world).settled, state_of(world).pages) == (1, 2)
     for _ in range(2):
-        record = world.space.get(b"a")
-        assert record is not None and (record.value, record.create, record.mod, record.version) == (
-            b"3",
-            1,
-            3,
-            3,
-        )
+        row = world.space.get(b"a")
+        assert row is not None and (row.value, row.create, row.mod, row.version) == (b"3", 1, 3, 3)
         world.crash()
     [(key, sealed)] = present(world.storage)
     assert value_of(decode(key, sealed)) == b"3"

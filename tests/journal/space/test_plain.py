@@ -43,9 +43,7 @@ def test_compiled_module_matches_current_source(as_read: ModuleType) -> None:
 
 @pytest.mark.system
 @pytest.mark.parametrize("changed", SOURCES)
-def test_source_change_after_compilation_is_detected(
-    as_read: ModuleType, tmp_path: Path, changed: str
-) -> None:
+def test_stale_compiled_module_is_detected(as_read: ModuleType, tmp_path: Path, changed: str) -> None:
     for name in (*SOURCES, NOTE):
         shutil.copy(HERE / name, tmp_path)
     check_compiled(tmp_path)
@@ -141,9 +139,7 @@ def test_record_with_truncated_trail_is_reported_as_damaged() -> None:
 @pytest.mark.slow
 @examples(50, 500)
 @given(st.lists(offers(), min_size=1, max_size=8).map(tuple), st.sets(st.sampled_from(KEYS), max_size=1))
-def test_may_propose_is_the_same_compiled_and_interpreted(
-    as_read: ModuleType, found: tuple[Any, ...], written: set[bytes]
-) -> None:
+def test_compiled_propose_agrees(as_read: ModuleType, found: tuple[Any, ...], written: set[bytes]) -> None:
     records = {key: history(3, deleted=False, lease=0) for key in KEYS}
     results = []
     for form in (plain, as_read):

@@ -268,9 +268,7 @@ keys = st.sampled_from([b"a", b"b", b"bb", b"c", b"d"])
 
 @examples(50, 200)
 @given(st.lists(st.tuples(st.lists(keys, min_size=1, max_size=3), st.booleans()), max_size=60), st.data())
-def test_recent_keys_agree_with_a_naive_model(
-    slots: list[tuple[list[bytes], bool]], data: st.DataObject
-) -> None:
+def test_recent_keys_match_a_model(slots: list[tuple[list[bytes], bool]], data: st.DataObject) -> None:
     recent, modified = RecentKeys(), dict.fromkeys([b"a", b"b", b"bb", b"c", b"d"], 0)
     for number, (changed, ask) in enumerate(slots, 1):
         modified.update(dict.fromkeys(changed, number))

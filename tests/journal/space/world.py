@@ -90,11 +90,7 @@ class World:
         """Return the verdicts that report acceptance at a revision that is not visible yet."""
         space = self.space
         sessions = space._sessions._sessions.items()
-        verdicts = [
-            space.outcome(client, sequence)
-            for client, session in sessions
-            for sequence in range(session.last + 1)
-        ]
+        verdicts = [space.outcome(client, n) for client, session in sessions for n in range(session.last + 1)]
         return [verdict for verdict in verdicts if isinstance(verdict, int) and verdict > space.revision]
 
     def _seen(self) -> Any:
