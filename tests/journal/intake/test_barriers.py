@@ -1,4 +1,4 @@
-"""Reads that wait: which share a round of the core, and that each is answered once."""
+"""Read barriers: reads share read-index rounds, and each is answered exactly once."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from journal.types import Revision, Slot
 
 
 class Reads:
-    """Barriers, and what each read was answered."""
+    """A ``ReadBarriers`` instance that records each read's reply by name."""
 
     def __init__(self, reads_max: int = 100) -> None:
         self.barriers = ReadBarriers(reads_max, timeout_s=5.0, answers_max=100)
@@ -24,7 +24,7 @@ class Reads:
         self.barriers.add(reply, now, at_least=Revision(0), linearizable=linearizable)
 
 
-def test_a_lone_read_has_its_round_at_once() -> None:
+def test_lone_read_starts_a_round_immediately() -> None:
     reads = Reads()
     assert not reads.barriers.is_due and reads.barriers.next_round() is None
     reads.add("a")
@@ -38,8 +38,8 @@ def test_a_lone_read_has_its_round_at_once() -> None:
     assert reads.answers == {"a": 8} and reads.barriers.waiting == 0
 
 
-def test_reads_that_come_while_a_round_is_on_its_way_share_the_next_and_never_join_it() -> None:
-    """What a round confirms is from before they came: it says nothing of what was answered since."""
+def test_reads_arriving_during_a_round_share_the_next_round() -> None:
+    """A round's read index predates them, so it could miss writes acknowledged in between."""
     reads = Reads()
     reads.add("a")
     first = reads.barriers.next_round()
@@ -53,7 +53,7 @@ def test_reads_that_come_while_a_round_is_on_its_way_share_the_next_and_never_jo
     assert reads.barriers.is_due
     second = reads.barriers.next_round()
     assert second is not None and second != first
-    reads.barriers.confirmed(first, Slot(1))  # once more: it is nobody's now
+    reads.barriers.confirmed(first, Slot(1))  # a duplicate confirmation releases nothing
     reads.barriers.answer(Slot(9), Revision(9))
     assert set(reads.answers) == {"a"}
     reads.barriers.confirmed(second, Slot(2))
@@ -61,7 +61,7 @@ def test_reads_that_come_while_a_round_is_on_its_way_share_the_next_and_never_jo
     assert set(reads.answers) == {"a", "b", "c"}
 
 
-def test_a_round_that_failed_or_whose_reads_are_gone_holds_nobody_up() -> None:
+def test_failed_or_expired_round_does_not_block_later_reads() -> None:
     reads = Reads()
     reads.add("a")
     first = reads.barriers.next_round()

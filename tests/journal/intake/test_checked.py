@@ -1,5 +1,5 @@
-"""An entry that no node could fold is not accepted, so it is not chosen. If one is there anyway, the node
-stops and says so."""
+"""Acceptors reject entries that cannot be folded, so they are never chosen. If one is chosen anyway, the
+node stops with a clear error."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ BAD = {
 
 
 @pytest.mark.parametrize("entry", BAD.values(), ids=BAD.keys())
-def test_what_cannot_be_folded_is_refused(entry: bytes) -> None:
+def test_malformed_entry_is_rejected(entry: bytes) -> None:
     with pytest.raises(ProtocolViolation):
         check_entry(entry)
     checked = Checked()
@@ -64,7 +64,7 @@ def test_what_cannot_be_folded_is_refused(entry: bytes) -> None:
 
 
 @given(st.integers(0, len(GOOD) - 1), st.integers(1, 255))
-def test_a_spoiled_entry_is_refused_or_folds(position: int, flip: int) -> None:
+def test_corrupted_entry_is_either_rejected_or_foldable(position: int, flip: int) -> None:
     entry = bytearray(GOOD)
     entry[position] ^= flip
     try:
@@ -75,14 +75,14 @@ def test_a_spoiled_entry_is_refused_or_folds(position: int, flip: int) -> None:
 
 
 @pytest.mark.parametrize("mutation", [[], [0], [0, b"k"], [0, b"k", None, 0], [0, b"k", "v", 0]], ids=repr)
-def test_what_was_never_checked_does_not_fold_to_anything(mutation: list[Any]) -> None:
-    """Compiled or not: else the process would end without a word, or fold what lies behind in its memory."""
+def test_fold_raises_on_an_unvalidated_malformed_mutation(mutation: list[Any]) -> None:
+    """The compiled fold must raise too, rather than crash the process or read out of bounds."""
     entry = offers([1, [[b"", 0, 0, [[0, "", 0, [], [], [], [mutation]]]]]])
     with pytest.raises(UNREADABLE):
         Space(MemoryStorage()).fold(Slot(1), entry)
 
 
-def test_what_was_decoded_is_used_once_and_not_for_ever() -> None:
+def test_decoded_entries_are_cached_for_one_use_within_a_size_limit() -> None:
     checked = Checked()
     for entry in (NOOP, pack_compaction(Revision(3))):
         checked.check(entry)
@@ -92,8 +92,8 @@ def test_what_was_decoded_is_used_once_and_not_for_ever() -> None:
     assert decoded is not None and checked.take(GOOD) is None
     batches, is_searching = decoded
     assert is_searching, "among them are ranges"
-    there, again = Space(MemoryStorage()), Space(MemoryStorage())
-    assert there.fold(Slot(1), GOOD, batches).chain == again.fold(Slot(1), GOOD).chain
+    with_cache, without_cache = Space(MemoryStorage()), Space(MemoryStorage())
+    assert with_cache.fold(Slot(1), GOOD, batches).chain == without_cache.fold(Slot(1), GOOD).chain
     big = [
         pack_offers(n, [pack_batch(b"", 0, 0, [pack_offer(0, Offer((Put(b"k", b"x" * 900_000),)))])])
         for n in range(9)
@@ -113,7 +113,7 @@ async def _propose_what_no_node_folds(cluster: Any) -> Slot:
     return Slot(slot)
 
 
-async def test_a_bad_entry_of_a_leader_is_not_chosen(autojump_clock: MockClock) -> None:
+async def test_invalid_entry_proposed_by_a_leader_is_not_chosen(autojump_clock: MockClock) -> None:
     async with running(3) as cluster:
         await submit(await cluster.leader(), put("a"))
         leader = await cluster.leader()
@@ -139,10 +139,10 @@ async def test_a_bad_entry_of_a_leader_is_not_chosen(autojump_clock: MockClock) 
         await submit(await cluster.leader(), put("b"))
 
 
-async def test_planted_without_the_check_every_node_stops_and_says_why(
+async def test_planted_without_the_check_every_node_stops_with_a_clear_error(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Also what becomes of an entry that was chosen all the same."""
+    """This also covers an invalid entry that was chosen despite the check."""
     original = Acceptor.__init__
 
     def init(self: Acceptor, *rest: Any) -> None:

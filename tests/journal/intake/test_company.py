@@ -1,4 +1,4 @@
-"""When a slot is begun: alone an offer waits for nobody, in company a little."""
+"""Batching on a running node: a lone client never waits, and concurrent clients wait briefly."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ async def leader_at_rest(cluster: Cluster) -> Node:
 
 
 async def rounds(leader: Node, clients: int, count: int) -> tuple[float, Slot]:
-    """Have each client offer ``count`` times, one call after the other; return (seconds, slots) that took."""
+    """Have each client submit ``count`` offers in sequence. Return the (seconds, slots) used."""
     began, slot = trio.current_time(), leader.space.applied
 
     async def client(number: int) -> None:
         for turn in range(count):
             assert len(await submit(leader, put(f"{number}/{turn}"))) == 1
-            # Answers reach clients one by one, and so their next calls come one by one.
+            # Responses reach the clients one by one, so their next requests are staggered too.
             await trio.sleep(0.0001 * number)
 
     async with trio.open_nursery() as nursery:
@@ -34,7 +34,7 @@ async def rounds(leader: Node, clients: int, count: int) -> tuple[float, Slot]:
     return trio.current_time() - began, Slot(leader.space.applied - slot)
 
 
-async def test_a_lone_client_never_waits_for_company(autojump_clock: MockClock) -> None:
+async def test_lone_client_has_no_batching_delay(autojump_clock: MockClock) -> None:
     async with running(1) as cluster:
         leader = await leader_at_rest(cluster)
         seconds, slots = await rounds(leader, 1, 50)
@@ -42,22 +42,22 @@ async def test_a_lone_client_never_waits_for_company(autojump_clock: MockClock) 
         assert seconds < COMPANY_WAIT_S_MAX / 5
 
 
-async def test_clients_that_come_one_by_one_share_slots(autojump_clock: MockClock) -> None:
-    """Without the wait the disk, which takes no time here, has a slot for each of them."""
+async def test_staggered_clients_share_slots(autojump_clock: MockClock) -> None:
+    """Without the batching delay, this zero-latency disk would give each request its own slot."""
     async with running(1) as cluster:
         leader = await leader_at_rest(cluster)
         _seconds, slots = await rounds(leader, 8, 50)
         assert slots < 8 * 50 / 4
 
 
-async def test_clients_that_are_all_back_wait_no_longer(autojump_clock: MockClock) -> None:
+async def test_batching_delay_ends_once_all_clients_have_submitted(autojump_clock: MockClock) -> None:
     async with running(1) as cluster:
         leader = await leader_at_rest(cluster)
         seconds, _slots = await rounds(leader, 8, 50)
         assert seconds < 50 * 8 * COMPANY_WAIT_S / 2
 
 
-async def test_company_is_forgotten(autojump_clock: MockClock) -> None:
+async def test_batching_delay_decays_when_the_load_drops(autojump_clock: MockClock) -> None:
     async with running(1) as cluster:
         leader = await leader_at_rest(cluster)
         await rounds(leader, 8, 10)
@@ -66,8 +66,8 @@ async def test_company_is_forgotten(autojump_clock: MockClock) -> None:
         assert seconds < COMPANY_WAIT_S_MAX / 5
 
 
-async def test_the_wait_ends_by_itself(autojump_clock: MockClock) -> None:
-    """Nothing else gives the node a turn before its next tick."""
+async def test_batching_delay_expires_without_another_event(autojump_clock: MockClock) -> None:
+    """Only the delay's own timer can wake the node before its next tick."""
     async with running(1, tick_interval_s=5.0) as cluster:
         leader = await leader_at_rest(cluster)
         await rounds(leader, 8, 5)

@@ -1,4 +1,4 @@
-"""A small offer must not make the nodes hold or store much: the leader has it rejected by a named limit."""
+"""Footprint limits: a small offer that would cost much memory or storage is rejected, naming the limit."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def adding(count, key=b"big"):
 
 
 class Leader:
-    """A leader's intake and its space. What is proposed stays in flight until ``fold``."""
+    """A leader's admission and key space. Proposals stay in flight until ``fold`` is called."""
 
     def __init__(self, limits=SMALL):
         self.limits = limits
@@ -101,14 +101,14 @@ class Leader:
     ],
     ids=["add", "remove", "adjust"],
 )
-def test_computing_on_a_large_value_is_limited_and_the_rest_of_the_batch_goes_on(mutation):
+def test_offer_over_the_result_limit_is_rejected_without_affecting_its_batch(mutation):
     leader = Leader()
     leader.decide(Offer((large(),)))
     within, over = (Offer(tuple(map(mutation, numbers))) for numbers in (range(9), range(9, 20)))
     assert leader.decide(within, over, Offer((Put(b"next", b""),))) == [2, RESULT, 3]
 
 
-def test_a_value_counts_that_the_same_offer_or_batch_or_an_entry_in_flight_puts():
+def test_footprint_counts_values_put_by_the_same_offer_batch_or_in_flight_entry():
     assert Leader().decide(Offer((large(), *adding(11).mutations))) == [RESULT]
     assert Leader().decide(Offer((large(),)), adding(11)) == [1, RESULT]
     leader = Leader()
@@ -116,7 +116,7 @@ def test_a_value_counts_that_the_same_offer_or_batch_or_an_entry_in_flight_puts(
     assert leader.decide(adding(11)) == [RESULT]
 
 
-def test_a_value_counts_as_it_grows_and_not_after_it_is_replaced():
+def test_footprint_follows_a_value_as_it_grows_or_is_replaced():
     leader = Leader()
     leader.decide(Offer((large(),)))
     assert leader.decide(Offer((large(size=0), *adding(500).mutations))) == [2]
@@ -141,7 +141,7 @@ def test_replacing_many_large_values_is_limited(mutations):
     assert leader.decide(*[Offer((Delete(b"k/%03d" % number),)) for number in range(25)]) == [*range(26, 51)]
 
 
-def test_overlapping_ranges_count_once_and_a_lease_always_ends():
+def test_overlapping_ranges_count_once_and_lease_revocation_is_exempt():
     leader = Leader()
     leader.decide(Offer((LeaseGrant(7, 1_000),)))
     leader.fill(40, lease=7)
@@ -157,7 +157,7 @@ def test_a_long_range_is_measured_over_several_turns():
     assert leader.turns > 5
 
 
-def test_a_turn_reads_few_records_of_a_range_so_that_keep_alives_pass():
+def test_range_measurement_yields_often_enough_not_to_block_keep_alives():
     leader = Leader(Limits())
     for thousand in range(5):
         leader.decide(Offer(tuple(Put(b"k/%d/%03d" % (thousand, number), b"") for number in range(1_000))))
@@ -175,7 +175,7 @@ def test_an_offer_that_was_decided_is_not_measured_again():
     assert leader.turns == 1
 
 
-def test_large_offers_are_spread_over_entries_of_which_few_are_in_flight():
+def test_large_offers_are_spread_over_entries_with_few_in_flight():
     leader = Leader()
     verdicts = leader.propose(Offer((large(),)), *[Offer((Adjust(b"big", {"n": 1}),))] * 400)
     assert len(leader.in_flight) <= 2
@@ -206,7 +206,7 @@ def test_small_offers_over_large_values_are_spread_over_entries(mutation, togeth
     assert max(leader.older) < 9_000 * KB
 
 
-def test_an_id_keeps_its_verdict_whatever_the_value_becomes():
+def test_retried_offer_keeps_its_verdict_after_the_value_changes_size():
     leader = Leader()
     leader.decide(Offer((large(),)))
     assert leader.decide(adding(11), client=b"refused") == [RESULT]
@@ -240,7 +240,7 @@ def test_no_accepted_offer_records_more_than_the_limit(seed):
     assert max(leader.outcomes) < most + KB
 
 
-async def test_all_nodes_reject_it_alike_and_tell_why_later(autojump_clock):
+async def test_all_nodes_record_the_same_limit_rejection(autojump_clock):
     async with running(3) as cluster:
         leader = await cluster.leader()
         await submit(leader, Offer((large(size=500 * KB),)))
@@ -251,7 +251,7 @@ async def test_all_nodes_reject_it_alike_and_tell_why_later(autojump_clock):
 
 
 @pytest.mark.parametrize("recent_bytes", [1, 10_000 * KB], ids=["from the log", "from memory"])
-async def test_a_tail_gets_computed_values_in_portions(autojump_clock, recent_bytes):
+async def test_tail_reads_of_computed_values_respect_the_size_limit(autojump_clock, recent_bytes):
     async with running(1, replace(SMALL, tail_recent_bytes_max=recent_bytes)) as cluster:
         leader = await cluster.leader()
         await submit(leader, Offer((large(),)))

@@ -1,4 +1,4 @@
-"""The sweep misses what is gone, and nothing that is rightly not there."""
+"""The scrubber detects missing records, and does not report ones that were legitimately deleted."""
 
 from __future__ import annotations
 
@@ -38,14 +38,14 @@ LIMITS = Limits(
 
 
 def sweep(storage: MemoryStorage) -> list[RecordDamaged]:
-    scrub, found = Scrub(storage), []
+    scrub, errors = Scrub(storage), []
     while not scrub.passes:
-        found += scrub.step(31)
-    return found
+        errors += scrub.step(31)
+    return errors
 
 
 async def story(cluster: Cluster) -> MemoryStorage:
-    """Keys made, changed, deleted and made again; leases; compaction in the middle of a slot; trimming."""
+    """Create, update, delete and recreate keys, with a lease, a mid-slot compaction and log trimming."""
     leader = await cluster.leader()
     for number in range(60):
         name = b"key%d" % (number % 11)
@@ -64,7 +64,7 @@ async def story(cluster: Cluster) -> MemoryStorage:
     return storage
 
 
-async def test_what_is_whole_is_found_whole_while_it_is_compacted(autojump_clock: MockClock) -> None:
+async def test_scrub_reports_nothing_on_intact_storage_during_compaction(autojump_clock: MockClock) -> None:
     async with running(1, LIMITS) as cluster:
         await story(cluster)
         node = cluster.nodes[1]
@@ -73,7 +73,7 @@ async def test_what_is_whole_is_found_whole_while_it_is_compacted(autojump_clock
         assert node.parts.care.found == 0 and not cluster.failures
 
 
-async def test_a_deletion_that_is_compacted_within_its_slot_is_not_missed(autojump_clock: MockClock) -> None:
+async def test_delete_compacted_mid_slot_is_not_reported_as_missing(autojump_clock: MockClock) -> None:
     async with running(1, LIMITS) as cluster:
         leader = await cluster.leader()
         await submit(leader, put("gone"))
@@ -89,32 +89,32 @@ async def test_a_deletion_that_is_compacted_within_its_slot_is_not_missed(autoju
 
 @pytest.mark.slow
 @pytest.mark.parametrize("family", [IDENTIFIER, ACCEPTED, OUTCOME, HISTORY, ENDED, BINDING, RECENT, CURRENT])
-async def test_what_is_gone_is_missed(autojump_clock: MockClock, family: bytes) -> None:
+async def test_scrub_detects_missing_records(autojump_clock: MockClock, family: bytes) -> None:
     async with running(1, LIMITS) as cluster:
         storage = await story(cluster)
         compacted = cluster.nodes[1].space.compacted
         await cluster.kill(1)
-    missed: Counter[bool] = Counter()
+    detected: Counter[bool] = Counter()
     assert sweep(storage) == []
     for key, sealed in list(storage.iterate(family, family_end(family))):
         storage.write_now([(key, None)], sync=True)
-        found = {error.key for error in sweep(storage)}
+        reported = {error.key for error in sweep(storage)}
         storage.write_now([(key, sealed)], sync=True)
-        if family == ENDED:  # what is missed is the version, wherever it was kept, or one of the last pages
-            assert {older[:1] for older in found} <= {HISTORY, ENDED}
+        if family == ENDED:  # the report names either the missing version or a missing recent page
+            assert {older[:1] for older in reported} <= {HISTORY, ENDED}
         else:
-            assert found <= {key}
-        missed[bool(found)] += 1
+            assert reported <= {key}
+        detected[bool(reported)] += 1
         if family in (ACCEPTED, OUTCOME):
-            assert found, key
+            assert reported, key
         if family == CURRENT and int.from_bytes(sealed[12:20], "big") > compacted + 3:
-            assert found, key  # it was changed since the compaction
+            assert reported, key  # it was changed since the compaction
     if family in (IDENTIFIER, RECENT, BINDING):
-        assert not missed[True], "it is not needed, or nothing speaks of it"
+        assert not detected[True], "it is not needed, or nothing speaks of it"
     else:
-        assert missed[True] > (2 if family in (ENDED, HISTORY) else 5)
+        assert detected[True] > (2 if family in (ENDED, HISTORY) else 5)
     assert sweep(storage) == []
-    # Both records of a slot at once: the outcome speaks of them.
+    # If both records of a slot are lost, the outcome record reveals it.
     if family == IDENTIFIER:
         slot = next(iter(storage.iterate(ACCEPTED, family_end(ACCEPTED))))[0][1:]
         storage.write_now([(ACCEPTED + slot, None), (IDENTIFIER + slot, None)], sync=True)

@@ -1,4 +1,4 @@
-"""What holds the whole journal is closed to other users, also while it is being written."""
+"""Snapshot files and scratch copies are inaccessible to other users, even while being written."""
 
 from __future__ import annotations
 
@@ -27,12 +27,12 @@ def mode(path: Path) -> int:
     return path.stat().st_mode & 0o777
 
 
-def test_a_snapshot_is_private_before_its_first_byte(tmp_path: Path) -> None:
+def test_snapshot_file_is_private_from_creation(tmp_path: Path) -> None:
     with SnapshotWriter(tmp_path / "file") as writer:
         assert mode(writer.partial) == 0o600
 
 
-def test_a_snapshot_of_folders_and_their_copies_are_private(tmp_path: Path) -> None:
+def test_offline_snapshot_and_its_scratch_copies_are_private(tmp_path: Path) -> None:
     folder, seen = made(tmp_path / "one", 1, folded=3), set[int]()
     trio.run(
         save_folders,

@@ -1,4 +1,4 @@
-"""Snapshots of the folders of nodes that do not run, and what is refused."""
+"""Offline snapshots from the data directories of stopped nodes, and rejection of invalid directories."""
 
 from __future__ import annotations
 
@@ -28,49 +28,51 @@ def files(folder: Path) -> Mapping[str, bytes]:
     return {path.name: path.read_bytes() for path in sorted(folder.iterdir())}
 
 
-def test_one_folder_is_saved_with_what_it_had_accepted_and_not_touched(tmp_path: Path) -> None:
+def test_offline_snapshot_includes_accepted_entries_and_leaves_the_directory_unchanged(
+    tmp_path: Path,
+) -> None:
     folder = made(tmp_path / "one", 1, folded=5, accepted=2)
     before = files(folder)
-    found = save(tmp_path / "file", folder)
-    assert (found.header.revision, found.undecided, found.others) == (7, 2, (2, 3))
+    salvage = save(tmp_path / "file", folder)
+    assert (salvage.header.revision, salvage.undecided, salvage.others) == (7, 2, (2, 3))
     assert files(folder) == before
     with reading(tmp_path / "file") as reader:
         assert len([key for key, _value in reader.records() if key.startswith(CURRENT)]) == 7
     assert sorted(path.name for path in tmp_path.iterdir()) == ["file", "one"]
 
 
-def test_several_folders_tell_more_than_each_of_them(tmp_path: Path) -> None:
+def test_offline_snapshot_combines_entries_from_several_directories(tmp_path: Path) -> None:
     one = made(tmp_path / "one", 1, folded=5, accepted=1)
     two = made(tmp_path / "two", 2, folded=3, accepted=5, round_=2)
-    found = save(tmp_path / "file", two, one)
-    assert found.header.node == 1
-    assert (found.header.revision, found.undecided, found.others, found.damaged) == (8, 3, (), None)
+    salvage = save(tmp_path / "file", two, one)
+    assert salvage.header.node == 1
+    assert (salvage.header.revision, salvage.undecided, salvage.others, salvage.damaged) == (8, 3, (), None)
 
 
-def test_folders_that_were_put_back_from_old_copies_do_not_make_a_majority(tmp_path: Path) -> None:
-    """All that is there is of a node that knows more of the others than their folders hold."""
+def test_directories_restored_from_old_copies_do_not_count_towards_a_majority(tmp_path: Path) -> None:
+    """Node 3 has recorded a later storage position for node 1 than node 1's directory holds."""
     one, two, three = (made(tmp_path / f"{node}", node, folded=5) for node in (1, 2, 3))
     assert not save(tmp_path / "whole", one, two, three).old_copies
 
     async def went_on() -> None:
         storage = LevelDBStorage(three, create=False)
         course = Course(storage, NodeId(3), 30, get_logger())
-        told = [Reached(NodeId(1), 10, 99), Reached(NodeId(2), 20, 3)]
-        await storage.write(course.hear(told, [NodeId(1), NodeId(2)]), sync=True)
+        positions = [Reached(NodeId(1), 10, 99), Reached(NodeId(2), 20, 3)]
+        await storage.write(course.hear(positions, [NodeId(1), NodeId(2)]), sync=True)
         storage.close()
 
     trio.run(went_on)
-    found = save(tmp_path / "file", one, two, three)
-    assert (found.old_copies, found.others) == ({1: 3}, ())
-    text = "\n".join(what_may_be_missing(found))
+    salvage = save(tmp_path / "file", one, two, three)
+    assert (salvage.old_copies, salvage.others) == ({1: 3}, ())
+    text = "\n".join(what_may_be_missing(salvage))
     assert "The directory of node 1 is an old copy: node 3 has seen it further ahead." in text
     assert "there was no majority without nodes 2 and 3" in text
-    found = save(tmp_path / "two", one, three)
-    assert found.others == (1, 2)
-    assert "nodes 1 and 2 could have committed more without node 3" in "\n".join(what_may_be_missing(found))
+    salvage = save(tmp_path / "two", one, three)
+    assert salvage.others == (1, 2)
+    assert "nodes 1 and 2 could have committed more without node 3" in "\n".join(what_may_be_missing(salvage))
 
 
-def test_a_damaged_space_is_folded_anew(tmp_path: Path) -> None:
+def test_corrupt_key_space_is_rebuilt_from_the_log(tmp_path: Path) -> None:
     folder = made(tmp_path / "one", 1, folded=5)
     storage = LevelDBStorage(folder, create=False)
     key, _value = next(storage.iterate(CURRENT, family_end(CURRENT)))
@@ -79,7 +81,7 @@ def test_a_damaged_space_is_folded_anew(tmp_path: Path) -> None:
     assert save(tmp_path / "file", folder).header.revision == 5
 
 
-def test_what_is_no_folder_to_save_from_is_refused_and_said(tmp_path: Path) -> None:
+def test_invalid_directories_are_rejected_with_a_reason(tmp_path: Path) -> None:
     one = made(tmp_path / "one", 1, folded=1)
     refused: list[tuple[type[JournalError], str, tuple[Path, ...]]] = [
         (
@@ -102,7 +104,7 @@ def test_what_is_no_folder_to_save_from_is_refused_and_said(tmp_path: Path) -> N
         assert not (tmp_path / "file").exists()
 
 
-def test_folders_from_before_and_after_a_restore_are_not_mixed(tmp_path: Path) -> None:
+def test_directories_from_before_and_after_a_restore_cannot_be_mixed(tmp_path: Path) -> None:
     old, new = made(tmp_path / "old", 1, folded=3, accepted=4), made(tmp_path / "new", 2, folded=5)
     storage = LevelDBStorage(new)
     identity = read_identity(storage, "new")

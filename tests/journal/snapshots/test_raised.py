@@ -1,4 +1,4 @@
-"""A restored journal may begin above all that the old one came to: no number means two things."""
+"""Restoring with a raised revision, so that no revision number of the old history is reused."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ BY = 1_000
 
 
 def old_world() -> World:
-    """Four revisions of one client, whose last two are lost: the backup is of the second."""
+    """Return the state at the backup, revision 2. The tests treat revisions 3 and 4 as lost."""
     world = World()
     for number in range(2):
         world.offer(Offer((Put(b"k%d" % number, b"v"),)), client=b"old", first=number + 1)
@@ -32,22 +32,22 @@ def old_world() -> World:
 def raised(world: World, at: int = 2) -> World:
     storage = MemoryStorage()
     storage.write_now(list(past(world.storage, Revision(at), BY)), sync=True)
-    found = World(storage=storage)
-    found.chains = [found.space.chain] * (found.space.applied + 1)
-    return found
+    restored = World(storage=storage)
+    restored.chains = [restored.space.chain] * (restored.space.applied + 1)
+    return restored
 
 
-def test_nothing_old_is_taken_for_new() -> None:
+def test_raised_restore_rejects_offers_and_reads_from_the_old_history() -> None:
     world = raised(old_world())
     space = world.space
     assert (space.revision, space.compacted) == (2 + BY, 2 + BY)
     assert space.get(b"k1") == old_world().space.get(b"k1"), "what was read before is what is there"
 
-    # An offer that was first sent at a lost revision: nobody knows whether it was decided there.
+    # An offer first sent in the old history expires, since it may have been decided there.
     for sequence, base in ((2, 1), (3, 2), (3, 3), (3, 4)):
         [verdict] = world.offer(Offer((Put(b"x", b""),)), client=b"old", first=sequence, base=base)
         assert isinstance(verdict, Expired)
-    # Conditions on what was read at a lost revision, or at one that is not told any more.
+    # Conditions on a lost or no longer readable revision are rejected.
     for at in (2, 3, 4):
         [verdict] = world.offer(Offer((Put(b"x", b""),), reads=(b"k1",), at=Revision(at)), base=2 + BY)
         assert isinstance(verdict, Rejected)
@@ -57,12 +57,12 @@ def test_nothing_old_is_taken_for_new() -> None:
     [rejected] = world.offer(Offer((Put(b"k0", b""),), expect=((b"k0", Revision(4)),)), base=2 + BY)
     assert isinstance(rejected, Rejected)
 
-    # Who comes new, and who read anew, is served.
+    # New clients, and clients that have read again, succeed.
     assert world.offer(Offer((Put(b"k0", b"n"),), expect=((b"k0", Revision(1)),)), base=2 + BY) == [3 + BY]
     assert world.offer(Offer((Put(b"x", b""),)), client=b"new", first=1, base=2 + BY) == [4 + BY]
 
 
-def test_a_file_tells_whose_programs_come_back(tmp_path: Path) -> None:
+def test_restore_detects_reuse_of_the_old_clusters_addresses(tmp_path: Path) -> None:
     file = tmp_path / "saved"
     save(old_world().storage, file)
     [member] = FIRST.voters

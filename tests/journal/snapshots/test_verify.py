@@ -1,4 +1,4 @@
-"""What ``verify`` notices: each kind of damage, planted once, and nothing where nothing is wrong."""
+"""``verify`` detects each kind of injected damage, and reports nothing on intact data. Also tests restore."""
 
 from __future__ import annotations
 
@@ -52,19 +52,19 @@ def entry(number: int, *offers: Offer) -> bytes:
 
 
 def entries(compact: bool) -> list[bytes]:
-    found = [entry(0, Offer((LeaseGrant(5, 60_000), Put(b"leased", b"x", 5))))]
+    values = [entry(0, Offer((LeaseGrant(5, 60_000), Put(b"leased", b"x", 5))))]
     for number in range(1, 40):
-        found += [entry(number, Offer((Put(b"key%d" % (number % 5), b"v%d" % number),)))]
-    found.append(entry(40, Offer((Delete(b"key2"),))))
-    found.append(NOOP)
+        values += [entry(number, Offer((Put(b"key%d" % (number % 5), b"v%d" % number),)))]
+    values.append(entry(40, Offer((Delete(b"key2"),))))
+    values.append(NOOP)
     if compact:
-        found.append(pack_compaction(Revision(20)))
-        found.append(entry(41, Offer((Put(b"last", b"x"),))))
-    return found
+        values.append(pack_compaction(Revision(20)))
+        values.append(entry(41, Offer((Put(b"last", b"x"),))))
+    return values
 
 
 async def fill(storage: Storage, *, compact: bool = False, trim: bool = False, reach: int = 1) -> Space:
-    """Make what a node that ran leaves behind; ``reach``: of so many bytes older versions are in its log."""
+    """Fill ``storage`` as a running node would. ``reach`` sets ``log_reach_bytes``."""
     await claim(storage, "a node", cluster="old", node=NodeId(1), create=True, first=FIRST)
     log, space = LogStore(storage, Limits()), Space.load(storage, log_reach_bytes=reach)
     for slot, value in enumerate(entries(compact), 1):
@@ -90,7 +90,7 @@ async def looked(storage: Storage) -> Report:
 
 @pytest.mark.parametrize("reach", [1, 100, 1_000])
 @pytest.mark.parametrize(("compact", "trim"), [(False, False), (True, False), (True, True)])
-async def test_what_is_whole_is_found_whole(compact: bool, trim: bool, reach: int) -> None:
+async def test_intact_storage_has_no_findings(compact: bool, trim: bool, reach: int) -> None:
     storage = MemoryStorage()
     space = await fill(storage, compact=compact, trim=trim, reach=reach)
     assert bool(list(storage.iterate(ENDED, family_end(ENDED)))) is (reach > 100)
@@ -102,7 +102,7 @@ async def test_what_is_whole_is_found_whole(compact: bool, trim: bool, reach: in
     assert bool(report.skipped) is trim
 
 
-async def test_an_empty_node_is_whole() -> None:
+async def test_empty_node_has_no_findings() -> None:
     storage = MemoryStorage()
     await claim(storage, "a node", cluster="old", node=NodeId(1), create=True, first=FIRST)
     assert (await looked(storage)).findings == []
@@ -110,13 +110,13 @@ async def test_an_empty_node_is_whole() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("reach", [long(1), 1_000])
-async def test_every_single_flipped_bit_is_noticed(reach: int) -> None:
+async def test_flipped_bit_in_any_record_is_detected(reach: int) -> None:
     storage = MemoryStorage()
     await fill(storage, compact=True, reach=reach)
     records = list(storage.iterate(b"", None))
     for index, (key, sealed) in enumerate(records):
         if index % 5 and key[:1] in (OUTCOME, ACCEPTED, SESSION, b"g", b"m"):
-            continue  # a sample of the many
+            continue  # these families are large, so test only a sample
         flipped = bytearray(sealed)
         flipped[index % len(flipped)] ^= 1 << (index % 8)
         storage.write_now([(key, bytes(flipped))], sync=True)
@@ -129,14 +129,14 @@ async def test_every_single_flipped_bit_is_noticed(reach: int) -> None:
 @pytest.mark.parametrize(
     "family", [CURRENT, HISTORY, ENDED, LEASE, BINDING, OUTCOME, ACCEPTED, IDENTITY, STATE]
 )
-async def test_a_record_that_is_gone_is_missed(family: bytes, trim: bool) -> None:
+async def test_missing_record_is_detected(family: bytes, trim: bool) -> None:
     storage = MemoryStorage()
     await fill(storage, compact=True, trim=trim, reach=1_000 if family in (ENDED, ACCEPTED) else 1)
     keys = [key for key, _sealed in storage.iterate(family, family_end(family))]
-    # A key that has no history is missed by nothing but the fold.
+    # Only a replay of the whole log detects the loss of a key that has no history.
     if trim and family == CURRENT:
         keys = [key for key in keys if key in (b"kkey1", b"kleased")]
-    if family == ENDED:  # of what is compacted nobody speaks any more
+    if family == ENDED:  # nothing references a compacted page
         keys = [key for key in keys if number_of(key) > 20]
     for key in keys[:: max(1, len(keys) // 4)]:
         sealed = storage.get(key)
@@ -145,7 +145,7 @@ async def test_a_record_that_is_gone_is_missed(family: bytes, trim: bool) -> Non
         storage.write_now([(key, sealed)], sync=True)
 
 
-async def test_sessions_that_are_gone_are_missed_by_the_fold() -> None:
+async def test_missing_session_is_detected_by_replaying_the_log() -> None:
     storage = MemoryStorage()
     await fill(storage)
     keys = [key for key, _sealed in storage.iterate(SESSION, family_end(SESSION))]
@@ -153,8 +153,7 @@ async def test_sessions_that_are_gone_are_missed_by_the_fold() -> None:
     assert any("session" in text and "missing" in text for text in (await looked(storage)).findings)
 
 
-async def test_forgeries_with_good_checksums_are_noticed() -> None:
-    """Records that are whole in themselves, but are not what was written."""
+async def test_wrong_records_with_valid_checksums_are_detected() -> None:
     for forge in ("value", "entry", "outcome", "state", "history", "junk", "unknown", "old outcome"):
         storage = MemoryStorage()
         await fill(storage)
@@ -167,14 +166,14 @@ async def test_forgeries_with_good_checksums_are_noticed() -> None:
             value = unseal(key, storage.get(key) or b"")[:12] + entry(7, Offer((Put(b"key2", b"other"),)))
         elif forge == "outcome":
             key = number_key(OUTCOME, 9)
-            found = bytearray(unseal(key, storage.get(key) or b""))
-            found[3] ^= 1
-            value = bytes(found)
+            payload = bytearray(unseal(key, storage.get(key) or b""))
+            payload[3] ^= 1
+            value = bytes(payload)
         elif forge == "state":
             key = STATE
-            found = bytearray(unseal(key, storage.get(key) or b""))
-            found[10] ^= 1
-            value = bytes(found)
+            payload = bytearray(unseal(key, storage.get(key) or b""))
+            payload[10] ^= 1
+            value = bytes(payload)
         elif forge == "history":
             key = HISTORY + (1000).to_bytes(8, "big") + b"key1"
             value = unseal(CURRENT + b"key1", storage.get(CURRENT + b"key1") or b"")
@@ -189,7 +188,7 @@ async def test_forgeries_with_good_checksums_are_noticed() -> None:
         assert (await looked(storage)).findings, forge
 
 
-async def test_findings_are_told_up_to_a_number_and_counted_beyond() -> None:
+async def test_findings_beyond_the_limit_are_only_counted() -> None:
     storage = MemoryStorage()
     await fill(storage)
     storage.write_now([(b"k%03d" % number, b"bad!x") for number in range(300)], sync=True)
@@ -197,10 +196,10 @@ async def test_findings_are_told_up_to_a_number_and_counted_beyond() -> None:
     assert len(report.findings) == 100 and report.more >= 200
 
 
-# -- files and folders ------------------------------------------------------------------------------
+# -- snapshot files and restore ---------------------------------------------------------------------
 
 
-async def test_a_snapshot_file_and_what_is_restored_from_it_are_whole(tmp_path: Path) -> None:
+async def test_snapshot_file_and_restored_directories_pass_verification(tmp_path: Path) -> None:
     storage = MemoryStorage()
     space = await fill(storage, compact=True)
     file = tmp_path / "saved.synod"
@@ -222,7 +221,7 @@ async def test_a_snapshot_file_and_what_is_restored_from_it_are_whole(tmp_path: 
         for at in range(space.compacted, space.revision + 1):
             assert again.scan(b"", b"", at, 100, 1 << 20) == space.scan(b"", b"", at, 100, 1 << 20)
         restored.close()
-    # Its node is of the new cluster, with the members that were named.
+    # The restored directory belongs to the new cluster.
     opened = await open_folder(folders[1], cluster="new", node=NodeId(1), create=False)
     opened.close()
     with pytest.raises(DataFolderError, match="belongs to cluster 'new'"):
@@ -246,7 +245,7 @@ async def test_a_point_in_time_is_restored(tmp_path: Path) -> None:
         restored.close()
 
 
-async def test_what_cannot_be_restored_says_why_and_leaves_nothing(tmp_path: Path) -> None:
+async def test_failed_restore_gives_a_reason_and_leaves_no_files(tmp_path: Path) -> None:
     storage = MemoryStorage()
     space = await fill(storage, compact=True)
     file = tmp_path / "saved.synod"
@@ -273,6 +272,6 @@ async def test_what_cannot_be_restored_says_why_and_leaves_nothing(tmp_path: Pat
         await restore(file, folders, cluster="new", endpoints=endpoints)
 
 
-async def test_no_data_is_said(tmp_path: Path) -> None:
+async def test_verify_rejects_a_directory_without_data(tmp_path: Path) -> None:
     with pytest.raises(DataFolderError, match="holds no data"):
         await verify(tmp_path)

@@ -1,4 +1,4 @@
-"""Any state, sent or saved and put into another place, goes on as if nothing had happened."""
+"""A key space transferred or saved as a snapshot behaves exactly like the original afterwards."""
 
 from __future__ import annotations
 
@@ -71,14 +71,14 @@ def send(source: MemoryStorage, target: MemoryStorage) -> End:
 
 
 def move_by_messages(playing: Play) -> None:
-    """The rough world, wherever it stands, gets all that the quiet one has."""
+    """Replace the state of the ``rough`` replica with a snapshot of the ``quiet`` reference replica."""
     send(playing.quiet.storage, playing.rough.storage)
     playing.rough.pending = []
     playing.rough.space = playing.rough._load()
 
 
 def move_what_is_late(playing: Play) -> None:
-    """The rough world gets all that it had itself."""
+    """Replace the ``rough`` replica with its own snapshot, taken while some values are only in its log."""
     rough = playing.rough
     rough.crash()
     rough.flush()
@@ -89,7 +89,7 @@ def move_what_is_late(playing: Play) -> None:
 
 
 class Moved(Play):
-    """What was committed before the move cannot be told at the new place: the log stays behind."""
+    """Skips comparing commits: those before the snapshot are unavailable, as the log is not transferred."""
 
     def compare_commits(self) -> None:
         pass
@@ -120,7 +120,7 @@ def play_with_a_move(story: list[tuple[str, Any]], cut: int, move: Move, **twin:
 @pytest.mark.slow
 @pytest.mark.parametrize("story", DIRECTED.values(), ids=DIRECTED)
 @pytest.mark.parametrize("midway", [True, long(False)], ids=["midway", "elsewhere"])
-def test_a_sent_space_goes_on_like_the_one_it_came_from_directed(
+def test_transferred_key_space_behaves_like_the_original_in_scripted_cases(
     midway: bool, story: list[tuple[str, Any]]
 ) -> None:
     for cut in range(len(story) + 1):
@@ -131,14 +131,16 @@ def test_a_sent_space_goes_on_like_the_one_it_came_from_directed(
 @pytest.mark.slow
 @examples(10, 40)
 @given(stories, st.integers(0, 14))
-def test_a_sent_space_goes_on_like_the_one_it_came_from(story: list[tuple[str, Any]], cut: int) -> None:
+def test_transferred_key_space_behaves_like_the_original(story: list[tuple[str, Any]], cut: int) -> None:
     play_with_a_move(story, cut, move_by_messages)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("story", DIRECTED.values(), ids=DIRECTED)
 @pytest.mark.parametrize("midway", [True, long(False)], ids=["midway", "elsewhere"])
-def test_so_does_one_of_which_the_log_had_a_part_directed(midway: bool, story: list[tuple[str, Any]]) -> None:
+def test_snapshot_includes_values_stored_only_in_the_log_in_scripted_cases(
+    midway: bool, story: list[tuple[str, Any]]
+) -> None:
     for cut in range(len(story) + 1):
         if (cut == (len(story) + 1) // 2) == midway:
             play_with_a_move(story, cut, move_what_is_late)
@@ -146,12 +148,14 @@ def test_so_does_one_of_which_the_log_had_a_part_directed(midway: bool, story: l
 
 @examples(10, 40)
 @given(stories, st.integers(0, 14))
-def test_so_does_one_of_which_the_log_had_a_part(story: list[tuple[str, Any]], cut: int) -> None:
+def test_snapshot_includes_values_stored_only_in_the_log(story: list[tuple[str, Any]], cut: int) -> None:
     play_with_a_move(story, cut, move_what_is_late)
 
 
 @pytest.mark.parametrize("count", [12, long(40)])
-def test_also_where_clients_are_forgotten(count: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_transferred_key_space_behaves_like_the_original_with_session_eviction(
+    count: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(sessions, "FOLD_SESSIONS_MAX", 2)
     monkeypatch.setattr(sessions, "FOLD_SESSION_IDLE_REVISIONS_MAX", 3)
 
@@ -165,7 +169,7 @@ def test_also_where_clients_are_forgotten(count: int, monkeypatch: pytest.Monkey
 
 @examples(6, 25)
 @given(stories, st.integers(0, 14))
-def test_a_saved_space_goes_on_like_the_one_it_came_from(
+def test_saved_key_space_behaves_like_the_original(
     tmp_path_factory: pytest.TempPathFactory, story: list[tuple[str, Any]], cut: int
 ) -> None:
     path = tmp_path_factory.getbasetemp() / "saved.synod"
@@ -183,8 +187,8 @@ def test_a_saved_space_goes_on_like_the_one_it_came_from(
 
 
 @pytest.mark.parametrize("missing", [CURRENT, HISTORY, SESSION, LEASE, BINDING, RECENT, STATE])
-def test_each_family_is_needed(missing: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bugs: a snapshot without one of the families is noticed by what follows."""
+def test_snapshot_needs_every_key_family(missing: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Planted bugs: omitting any family from the snapshot makes the later comparisons fail."""
     from journal.snapshots import records
 
     families = tuple(family for family in records.FAMILIES if family != missing)
@@ -193,7 +197,7 @@ def test_each_family_is_needed(missing: bytes, monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr("journal.space.recent.FOLD_RECENT_BYTES_MAX", 300)
     with pytest.raises((AssertionError, ProtocolViolation, RecordDamaged, KeyError, ValueError)):
         cuts = [(cut, story) for story in DIRECTED.values() for cut in range(len(story) + 1)]
-        for cut, story in sorted(cuts, key=lambda case: len(case[1]) - case[0] != 1):  # late ones show most
+        for cut, story in sorted(cuts, key=lambda case: len(case[1]) - case[0] != 1):  # late cuts fail first
             play_with_a_move(story, cut, move_by_messages)
 
         @settings(max_examples=300, deadline=None, database=None, derandomize=True)
@@ -204,13 +208,15 @@ def test_each_family_is_needed(missing: bytes, monkeypatch: pytest.MonkeyPatch) 
         search()
 
 
-# -- a point in time ---------------------------------------------------------------------------------
+# -- point-in-time restore ---------------------------------------------------------------------------
 
 
 @pytest.mark.slow
 @examples(15, 60)
 @given(stories, st.integers(0, 100))
-def test_a_point_in_time_is_what_a_reader_of_it_saw(story: list[tuple[str, Any]], chosen: int) -> None:
+def test_point_in_time_restore_matches_a_read_at_that_revision(
+    story: list[tuple[str, Any]], chosen: int
+) -> None:
     playing = Play()
     playing.prelude()
     for kind, detail in story:
@@ -226,7 +232,7 @@ def test_a_point_in_time_is_what_a_reader_of_it_saw(story: list[tuple[str, Any]]
     for key, record in then.scan(b"", b"", None, 1000, 1 << 20)[0]:
         if record.lease:
             assert key in then.leases[record.lease].keys
-    # What was first sent before then is refused; who comes new is served.
+    # An offer first sent before that revision expires, and a new client's offer succeeds.
     if at:
         world.chains = [then.chain] * (then.applied + 1)
         [old] = world.offer(Offer((Put(b"x", b"1"),)), client=b"old", first=1, base=at - 1)
@@ -241,7 +247,7 @@ def test_a_point_in_time_is_what_a_reader_of_it_saw(story: list[tuple[str, Any]]
     assert then.get(b"x", at) == whole.get(b"x", at)
 
 
-# -- what is damaged on the way ------------------------------------------------------------------------
+# -- corruption in transit -----------------------------------------------------------------------------
 
 
 def some_world() -> World:
@@ -252,7 +258,7 @@ def some_world() -> World:
     return world
 
 
-def test_every_flipped_bit_of_a_chunk_is_noticed() -> None:
+def test_every_flipped_bit_of_a_chunk_is_detected() -> None:
     world = some_world()
     server = Server(world.storage, LIMITS, FIRST, 32)
     chunk = server.answer(NodeId(2), SnapshotAsk(7, b""), 0.0)
@@ -268,7 +274,7 @@ def test_every_flipped_bit_of_a_chunk_is_noticed() -> None:
 
 
 @pytest.mark.parametrize("stride", [5, long(1)])
-def test_every_flipped_bit_and_every_cut_of_a_file_is_noticed(stride: int, tmp_path: Path) -> None:
+def test_flipped_bits_and_truncation_of_a_file_are_detected(stride: int, tmp_path: Path) -> None:
     path = tmp_path / "saved.synod"
     save(some_world().storage, path)
     data = path.read_bytes()
@@ -288,8 +294,8 @@ def test_every_flipped_bit_and_every_cut_of_a_file_is_noticed(stride: int, tmp_p
         read_all(path)
 
 
-def test_a_missing_block_is_noticed(tmp_path: Path) -> None:
-    """Each block is whole, but one of them is not there: only count and checksum of the whole tell."""
+def test_missing_block_is_detected(tmp_path: Path) -> None:
+    """The remaining blocks are intact, so only the trailer's count and digest reveal the loss."""
     path = tmp_path / "saved.synod"
     save(some_world().storage, path)
     data = path.read_bytes()
@@ -319,8 +325,8 @@ def test_an_interrupted_save_leaves_nothing(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == [], "without its end it is nothing"
 
 
-def test_a_snapshot_does_not_end_where_a_record_cannot_be_read() -> None:
-    """Who asks again (a client does, five times) is told the same, and not that this was all."""
+def test_unreadable_record_fails_the_snapshot_instead_of_truncating_it() -> None:
+    """A retry (clients make five) gets the same error, and not a trailer."""
     world = World(log_reach_bytes=1 << 30, late_bytes=1)
     for value in (b"1", b"2"):
         world.offer(Offer((Put(b"k", value),)), client=b"c", first=int(value))
@@ -341,7 +347,7 @@ def test_a_snapshot_does_not_end_where_a_record_cannot_be_read() -> None:
 # -- views ------------------------------------------------------------------------------------------------
 
 
-def test_a_finished_view_gives_way_only_when_its_place_is_needed() -> None:
+def test_finished_view_is_evicted_only_at_the_view_limit() -> None:
     server = Server(some_world().storage, Limits(snapshot_views_max=2), FIRST, 32)
 
     def is_given(asker: int) -> bool:
@@ -353,7 +359,7 @@ def test_a_finished_view_gives_way_only_when_its_place_is_needed() -> None:
     assert is_given(3) and not is_given(4)
 
 
-def test_views_are_few_and_end_when_nobody_asks() -> None:
+def test_views_are_limited_and_close_when_idle() -> None:
     world = some_world()
     limits = Limits(snapshot_views_max=2, snapshot_idle_s=10.0, snapshot_chunk_bytes_max=100)
     server = Server(world.storage, limits, FIRST, 32)
@@ -363,7 +369,7 @@ def test_views_are_few_and_end_when_nobody_asks() -> None:
     refused = server.answer(NodeId(3), SnapshotAsk(1, b""), 1.0)
     assert isinstance(refused, SnapshotRefused) and not refused.is_gone
     assert "snapshot_views_max=2" in refused.reason
-    # The same question has the same answer, whatever was written meanwhile.
+    # A retry gets the same response, despite later writes.
     world.offer(Offer((Put(b"k0", b"other"),)))
     world.flush()
     assert server.answer(NodeId(1), SnapshotAsk(1, b""), 5.0) == first
@@ -371,7 +377,7 @@ def test_views_are_few_and_end_when_nobody_asks() -> None:
     assert server.open == 1
     gone = server.answer(NodeId(2), SnapshotAsk(1, unpack_records(first.records)[-1][0]), 12.0)
     assert isinstance(gone, SnapshotRefused) and gone.is_gone
-    # Who begins again gives up the old view.
+    # Restarting a transfer closes the requester's old view.
     assert isinstance(server.answer(NodeId(1), SnapshotAsk(9, b""), 13.0), SnapshotChunk)
     assert server.open == 1
     ahead = server.answer(NodeId(1), SnapshotAsk(9, b"zzz"), 13.0)
@@ -380,15 +386,15 @@ def test_views_are_few_and_end_when_nobody_asks() -> None:
     assert server.open == 0 and server.oldest_slot is None
 
 
-def test_a_view_ends_when_its_asker_is_known_to_have_caught_up() -> None:
-    """Found by the simulator (seed 332): the third waited until the first two had been idle for long."""
+def test_view_closes_once_its_requester_has_caught_up() -> None:
+    """Otherwise a third requester would have to wait for the first two views to time out."""
     world = some_world()
     server = Server(world.storage, LIMITS, FIRST, 32)
     for node in (2, 3):
         assert isinstance(server.answer(NodeId(node), SnapshotAsk(1, b""), 0.0), SnapshotChunk)
     slot = world.space.applied
     server.caught_up({NodeId(2): Slot(slot - 1)}, 0, 9.0)
-    server.caught_up({NodeId(2): slot, NodeId(3): slot}, slot + 1, 9.0)  # the log behind it is needed
+    server.caught_up({NodeId(2): slot, NodeId(3): slot}, slot + 1, 9.0)  # the log after it is still needed
     assert server.open == 2
     server.caught_up({NodeId(2): Slot(slot + 1), NodeId(3): Slot(slot - 1)}, slot + 1, 0.1)
     assert server.open == 2, "it is still asked for: it is being installed"
@@ -397,6 +403,6 @@ def test_a_view_ends_when_its_asker_is_known_to_have_caught_up() -> None:
     server.close()
 
 
-def test_nothing_is_sent_of_a_space_that_is_empty() -> None:
+def test_empty_key_space_refuses_snapshot_requests() -> None:
     answer = Server(MemoryStorage(), LIMITS, FIRST, 32).answer(NodeId(2), SnapshotAsk(1, b""), 0.0)
     assert isinstance(answer, SnapshotRefused) and not answer.is_gone

@@ -18,12 +18,12 @@ from journal.storage.memory import MemoryStorage
 
 @pytest.fixture(params=["memory", "leveldb"])
 def storage(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Storage]:
-    found: Storage = MemoryStorage() if request.param == "memory" else LevelDBStorage(tmp_path / "db")
-    yield found
-    found.close()
+    storage: Storage = MemoryStorage() if request.param == "memory" else LevelDBStorage(tmp_path / "db")
+    yield storage
+    storage.close()
 
 
-async def test_what_is_written_is_read(storage: Storage) -> None:
+async def test_written_values_can_be_read_back(storage: Storage) -> None:
     assert storage.get(b"a") is None
     await storage.write([(b"a", b"1"), (b"b", b""), (b"\x00", b"\xff" * 100_000)], sync=True)
     assert storage.get(b"a") == b"1"
@@ -56,7 +56,7 @@ async def test_ranges_are_half_open_in_both_directions(storage: Storage) -> None
     assert keys(b"b", b"b") == []
 
 
-async def test_an_iterator_sees_the_moment_it_was_made(storage: Storage) -> None:
+async def test_iterator_does_not_see_later_writes(storage: Storage) -> None:
     await storage.write([(b"a", b"1"), (b"b", b"1"), (b"c", b"1")], sync=False)
     unstarted = storage.iterate(b"", None)
     started = storage.iterate(b"", None)
@@ -69,7 +69,7 @@ async def test_an_iterator_sees_the_moment_it_was_made(storage: Storage) -> None
     assert list(storage.iterate(b"", None)) == [(b"a", b"2"), (b"bb", b"2"), (b"c", b"2")]
 
 
-async def test_a_view_is_of_its_moment(storage: Storage) -> None:
+async def test_view_does_not_see_later_writes(storage: Storage) -> None:
     await storage.write([(b"a", b"1"), (b"b", b"1"), (b"c", b"1")], sync=False)
     view = storage.view()
     await storage.write([(b"a", b"2"), (b"b", None), (b"d", b"2")], sync=True)
@@ -95,7 +95,7 @@ async def test_a_view_is_of_its_moment(storage: Storage) -> None:
     later.close()
 
 
-async def test_a_view_of_a_closed_storage_says_so(storage: Storage) -> None:
+async def test_closed_storage_refuses_new_views(storage: Storage) -> None:
     with_view = storage.view()
     storage.close()
     with pytest.raises(StorageFailed):
@@ -115,7 +115,7 @@ async def test_size_grows(storage: Storage) -> None:
     assert storage.size_bytes() >= before + 90_000
 
 
-async def test_a_closed_storage_says_so(storage: Storage) -> None:
+async def test_closed_storage_rejects_reads_and_writes(storage: Storage) -> None:
     await storage.write([(b"a", b"1")], sync=True)
     under_way = storage.iterate(b"", None)
     storage.close()
@@ -131,7 +131,7 @@ async def test_a_closed_storage_says_so(storage: Storage) -> None:
 
 @pytest.fixture
 def folders(tmp_path: Path) -> Iterator[Path]:
-    """Folders that no example has used yet."""
+    """Fresh directories, one for each Hypothesis example."""
     return (tmp_path / f"db{number}" for number in count())
 
 
@@ -146,10 +146,10 @@ batches = st.lists(
 
 @settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(batches)
-async def test_both_are_the_same_map(
+async def test_memory_and_leveldb_storage_behave_like_a_dict(
     folders: Iterator[Path], written: list[tuple[list[Write], bool]]
 ) -> None:
-    """Any batches leave both storages, and a plain dict, with the same content, reopened too."""
+    """After any batches, both storages have the same contents as a dict. LevelDB is reopened first."""
     path = next(folders)
     memory, leveldb = MemoryStorage(), LevelDBStorage(path)
     expected: dict[bytes, bytes] = {}
@@ -163,15 +163,13 @@ async def test_both_are_the_same_map(
                 expected[key] = value
     leveldb.close()
     reopened = LevelDBStorage(path, create=False)
-    for found in (memory, reopened):
-        assert list(found.iterate(b"", None)) == sorted(expected.items())
-        assert list(found.iterate(b"", None, reverse=True)) == sorted(expected.items(), reverse=True)
+    for storage in (memory, reopened):
+        assert list(storage.iterate(b"", None)) == sorted(expected.items())
+        assert list(storage.iterate(b"", None, reverse=True)) == sorted(expected.items(), reverse=True)
     reopened.close()
 
 
-async def test_synced_batches_are_counted_as_long_as_the_storage_is_there(
-    storage: Storage, tmp_path: Path
-) -> None:
+async def test_synced_batch_count_survives_a_restart(storage: Storage, tmp_path: Path) -> None:
     assert storage.synced == 0
     for sync in (True, False, True):
         await storage.write([(b"a", b"1")], sync=sync)

@@ -1,4 +1,4 @@
-"""The ballast on a real small disk, beside a program that takes every free byte."""
+"""The ballast on a real small disk, shared with a neighbour: a program that takes every free byte."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def disk(tmp_path):
 
 @pytest.fixture
 def neighbour(disk, monkeypatch):
-    """The other program, which runs while the ballast waits. It stops when its ``side_effect`` is cleared."""
+    """The neighbour fills the disk during each ballast probe. Clear ``side_effect`` to stop it."""
     sleep = Mock(side_effect=lambda _seconds: use_up(disk))
     monkeypatch.setattr(ballast, "time", Mock(sleep=sleep))
     return sleep
@@ -58,7 +58,7 @@ def test_opening_gets_the_ballast_only_after_the_neighbour_has_stopped(disk, sto
         assert reopened.get(b"a") == VALUE
 
 
-def test_a_write_that_found_no_space_succeeds_after_reopening(disk, storage, neighbour):
+def test_write_that_hit_a_full_disk_succeeds_after_reopening(disk, storage, neighbour):
     neighbour.side_effect = None
     storage.reclaim(b"a", b"b", is_empty=False)  # with an empty log, opening needs almost no space
     (disk / "gap").write_bytes(VALUE)
@@ -72,12 +72,14 @@ def test_a_write_that_found_no_space_succeeds_after_reopening(disk, storage, nei
         assert reopened.get(b"b") == 2 * VALUE
 
 
-def test_the_nodes_own_writes_are_not_taken_for_the_neighbours(disk, storage, neighbour):
+def test_own_writes_are_not_mistaken_for_another_program_filling_the_disk(disk, storage, neighbour):
     neighbour.side_effect = lambda _seconds: storage.write_now([(b"b", VALUE[:100_000])], sync=True)
     assert storage.reclaim(b"a", b"b", is_empty=False)
 
 
-async def test_an_hour_beside_the_neighbour_leaves_ballast(disk, neighbour, monkeypatch, autojump_clock):
+async def test_ballast_survives_an_hour_of_retries_on_a_disk_that_keeps_filling(
+    disk, neighbour, monkeypatch, autojump_clock
+):
     async def open_folder(*_):
         LevelDBStorage(disk / "node").close()
 

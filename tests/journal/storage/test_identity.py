@@ -1,4 +1,4 @@
-"""Whose folder it is: a lost, foreign or damaged one is refused with its reason."""
+"""Data directory identity: a lost, foreign or corrupt directory is rejected with a reason."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ from journal.types import NodeId
 ONE = NodeId(1)
 
 
-async def test_a_folder_is_made_once_and_opened_again(tmp_path: Path) -> None:
+async def test_directory_is_created_once_and_can_be_reopened(tmp_path: Path) -> None:
     path = tmp_path / "deep" / "node-1"
     for create in (True, False, True):
         storage = await open_folder(path, cluster="c", node=ONE, create=create)
         storage.close()
 
 
-async def test_a_lost_folder_is_not_made_anew_unasked(tmp_path: Path) -> None:
+async def test_lost_directory_is_not_recreated_without_create(tmp_path: Path) -> None:
     path = tmp_path / "node-1"
     with pytest.raises(DataFolderError, match="lost its promises"):
         await open_folder(path, cluster="c", node=ONE, create=False)
@@ -39,7 +39,7 @@ async def test_a_lost_folder_is_not_made_anew_unasked(tmp_path: Path) -> None:
         await open_folder(path, cluster="c", node=ONE, create=False)
 
 
-async def test_the_folder_of_another_node_or_cluster_is_refused(tmp_path: Path) -> None:
+async def test_directory_of_another_node_or_cluster_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / "node-1"
     (await open_folder(path, cluster="c", node=ONE, create=True)).close()
     for create in (True, False):
@@ -47,18 +47,18 @@ async def test_the_folder_of_another_node_or_cluster_is_refused(tmp_path: Path) 
             await open_folder(path, cluster="c", node=NodeId(2), create=create)
         with pytest.raises(DataFolderError, match="belongs to cluster 'c', not to 'd'"):
             await open_folder(path, cluster="d", node=ONE, create=create)
-    # A refusal leaves the folder unlocked.
+    # A rejection leaves the directory unlocked.
     (await open_folder(path, cluster="c", node=ONE, create=False)).close()
 
 
-async def test_a_locked_folder_is_refused(tmp_path: Path) -> None:
+async def test_locked_directory_is_rejected(tmp_path: Path) -> None:
     storage = await open_folder(tmp_path / "node-1", cluster="c", node=ONE, create=True)
     with pytest.raises(DataFolderError, match="live node"):
         await open_folder(tmp_path / "node-1", cluster="c", node=ONE, create=False)
     storage.close()
 
 
-async def test_a_database_of_something_else_is_refused(tmp_path: Path) -> None:
+async def test_foreign_leveldb_database_is_rejected(tmp_path: Path) -> None:
     foreign = LevelDBStorage(tmp_path / "db")
     await foreign.write([(b"x", b"y")], sync=True)
     foreign.close()
@@ -67,13 +67,13 @@ async def test_a_database_of_something_else_is_refused(tmp_path: Path) -> None:
 
 
 async def test_an_interrupted_first_start_can_be_repeated(tmp_path: Path) -> None:
-    LevelDBStorage(tmp_path / "db").close()  # it died before the identity was written
+    LevelDBStorage(tmp_path / "db").close()  # simulates a crash before the identity was written
     with pytest.raises(DataFolderError, match="never created"):
         await open_folder(tmp_path / "db", cluster="c", node=ONE, create=False)
     (await open_folder(tmp_path / "db", cluster="c", node=ONE, create=True)).close()
 
 
-async def test_an_unknown_format_is_not_touched() -> None:
+async def test_unknown_format_is_rejected() -> None:
     storage = MemoryStorage()
     identity = msgpack.packb({"format": 99, "cluster": "c", "node": 1})
     await storage.write([(IDENTITY, seal(IDENTITY, identity))], sync=True)
@@ -81,7 +81,7 @@ async def test_an_unknown_format_is_not_touched() -> None:
         await claim(storage, "memory", cluster="c", node=ONE, create=True)
 
 
-async def test_a_damaged_identity_is_noticed_at_every_byte() -> None:
+async def test_corruption_of_any_identity_byte_is_detected() -> None:
     storage = MemoryStorage()
     await claim(storage, "memory", cluster="c", node=ONE, create=True)
     sealed = storage.get(IDENTITY)
@@ -100,19 +100,19 @@ async def test_a_damaged_identity_is_noticed_at_every_byte() -> None:
 FIRST = Membership((Member(ONE, "a:1"), Member(NodeId(2), "b:1")))
 
 
-async def test_each_folder_has_an_incarnation_of_its_own_and_keeps_it(tmp_path: Path) -> None:
-    found = []
+async def test_incarnation_is_unique_per_directory_and_stable(tmp_path: Path) -> None:
+    incarnations = []
     for name in ("one", "two"):
         for create in (True, False):
             storage = await open_folder(tmp_path / name, cluster="c", node=ONE, create=create)
             identity = read_identity(storage, name)
             storage.close()
             assert identity is not None and len(identity.incarnation) == INCARNATION_BYTES
-            found.append(identity.incarnation)
-    assert found[0] == found[1] != found[2] == found[3]
+            incarnations.append(identity.incarnation)
+    assert incarnations[0] == incarnations[1] != incarnations[2] == incarnations[3]
 
 
-async def test_the_first_membership_is_kept_whatever_is_said_later() -> None:
+async def test_first_membership_is_not_changed_by_later_starts() -> None:
     storage = MemoryStorage()
     made = await claim(storage, "memory", cluster="c", node=ONE, create=True, first=FIRST)
     assert (made.first, made.joined) == (FIRST, False)
@@ -122,14 +122,14 @@ async def test_the_first_membership_is_kept_whatever_is_said_later() -> None:
         assert again == made == read_identity(storage, "memory")
 
 
-async def test_a_node_that_joined_says_so() -> None:
+async def test_identity_records_that_the_node_joined() -> None:
     storage = MemoryStorage()
     await claim(storage, "memory", cluster="c", node=NodeId(3), create=True, first=FIRST, joins=True)
     identity = read_identity(storage, "memory")
     assert identity is not None and identity.joined and identity.first == FIRST
 
 
-async def test_a_folder_from_before_gets_what_it_lacks_once() -> None:
+async def test_old_identity_gets_an_incarnation_and_first_membership_once() -> None:
     storage = MemoryStorage()
     old = msgpack.packb({"format": 1, "cluster": "c", "node": 1})
     await storage.write([(IDENTITY, seal(IDENTITY, old))], sync=True)
@@ -138,7 +138,7 @@ async def test_a_folder_from_before_gets_what_it_lacks_once() -> None:
     assert await claim(storage, "memory", cluster="c", node=ONE, create=False) == first
 
 
-async def test_a_peer_record_of_another_form_is_damage() -> None:
+async def test_malformed_peer_record_is_reported_as_corrupt() -> None:
     storage = MemoryStorage()
     key = number_key(PEER, 2)
     await storage.write([(key, seal(key, b"short"))], sync=True)

@@ -1,4 +1,4 @@
-"""What only LevelDB can get wrong: locks, folders, failing disks."""
+"""LevelDB-specific behaviour: locking, missing directories and disk failures."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from journal.errors import DataFolderError, StorageFailed
 from journal.storage.leveldb import WRITE_BUFFER_BYTES_MAX, WRITE_BUFFER_BYTES_MIN, LevelDBStorage
 
 
-def test_a_folder_in_use_is_refused(tmp_path: Path) -> None:
+def test_directory_in_use_is_rejected(tmp_path: Path) -> None:
     storage = LevelDBStorage(tmp_path / "db")
     with pytest.raises(DataFolderError, match="is locked"):
         LevelDBStorage(tmp_path / "db")
@@ -22,33 +22,33 @@ def test_a_folder_in_use_is_refused(tmp_path: Path) -> None:
     LevelDBStorage(tmp_path / "db").close()
 
 
-def test_a_folder_in_use_by_another_process_is_refused(tmp_path: Path) -> None:
+def test_directory_in_use_by_another_process_is_rejected(tmp_path: Path) -> None:
     storage = LevelDBStorage(tmp_path / "db")
     program = (
         "import sys\nfrom journal.errors import DataFolderError\n"
         "from journal.storage.leveldb import LevelDBStorage\n"
         "try:\n    LevelDBStorage(sys.argv[1])\nexcept DataFolderError as error:\n    print(error)\n"
     )
-    found = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-c", program, str(tmp_path / "db")], capture_output=True, text=True, timeout=30
     )
     storage.close()
-    assert "is locked" in found.stdout, found
+    assert "is locked" in result.stdout, result
 
 
-def test_a_folder_that_is_not_there_is_not_made(tmp_path: Path) -> None:
+def test_missing_directory_is_rejected_without_create(tmp_path: Path) -> None:
     with pytest.raises(DataFolderError, match="holds no data"):
         LevelDBStorage(tmp_path / "db", create=False)
 
 
-def test_a_folder_without_its_manifest_is_refused(tmp_path: Path) -> None:
+def test_directory_without_its_manifest_is_rejected(tmp_path: Path) -> None:
     LevelDBStorage(tmp_path / "db").close()
     (tmp_path / "db" / "CURRENT").write_text("MANIFEST-999999\n")
     with pytest.raises(StorageFailed):
         LevelDBStorage(tmp_path / "db", create=False)
 
 
-async def test_a_failed_write_closes_the_storage_to_writes_for_good(
+async def test_failed_write_permanently_disables_writes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     storage = LevelDBStorage(tmp_path / "db")
@@ -70,8 +70,7 @@ async def test_a_failed_write_closes_the_storage_to_writes_for_good(
     storage.close()
 
 
-def test_what_was_synced_is_there_after_the_process_died(tmp_path: Path) -> None:
-    """A process that writes with sync and dies without closing leaves its write behind."""
+def test_synced_write_survives_a_process_kill(tmp_path: Path) -> None:
     program = (
         "import os, sys, trio\nfrom journal.storage.leveldb import LevelDBStorage\n"
         "async def main():\n"
@@ -87,7 +86,7 @@ def test_what_was_synced_is_there_after_the_process_died(tmp_path: Path) -> None
     storage.close()
 
 
-def test_a_file_that_vanishes_while_sizes_are_added_up_is_no_fault(tmp_path: Path) -> None:
+def test_size_ignores_a_file_deleted_during_the_scan(tmp_path: Path) -> None:
     storage = LevelDBStorage(tmp_path / "db")
     (tmp_path / "db" / "gone").symlink_to(tmp_path / "nowhere")
     assert storage.size_bytes() > 0
@@ -95,10 +94,8 @@ def test_a_file_that_vanishes_while_sizes_are_added_up_is_no_fault(tmp_path: Pat
     storage.close()
 
 
-def test_nodes_that_write_the_same_do_not_write_their_tables_at_the_same_moment(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A sync waits for a table that is being written; a quorum hides that, unless all nodes do it at once."""
+def test_write_buffer_size_is_randomized_per_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """An fsync waits for a memtable flush. A quorum hides that, unless all nodes flush at once."""
     sizes: list[int] = []
     real = plyvel.DB
 

@@ -1,4 +1,4 @@
-"""The acceptor's records: what is written is recovered, and damage is never taken for absence."""
+"""The acceptor's records: writes are recovered, and a corrupt record is never mistaken for an absent one."""
 
 from __future__ import annotations
 
@@ -37,9 +37,9 @@ SECOND = Membership(voters=FIRST.voters[:2], learners=FIRST.voters[2:])
 
 @pytest.fixture(params=["memory", "leveldb"])
 def storage(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Storage]:
-    found: Storage = MemoryStorage() if request.param == "memory" else LevelDBStorage(tmp_path / "db")
-    yield found
-    found.close()
+    storage: Storage = MemoryStorage() if request.param == "memory" else LevelDBStorage(tmp_path / "db")
+    yield storage
+    storage.close()
 
 
 def value(slot: int, round_: int = 1, content: bytes | None = None) -> AcceptedValue:
@@ -49,8 +49,8 @@ def value(slot: int, round_: int = 1, content: bytes | None = None) -> AcceptedV
 
 
 async def test_an_empty_log_has_promised_nothing(storage: Storage) -> None:
-    found = LogStore(storage, Limits()).recover(Slot(0), FIRST, 32)
-    assert found == (Ballot.ZERO, (), ((Slot(1), FIRST),), (), ())
+    recovery = LogStore(storage, Limits()).recover(Slot(0), FIRST, 32)
+    assert recovery == (Ballot.ZERO, (), ((Slot(1), FIRST),), (), ())
 
 
 async def test_promise_and_values_are_recovered(storage: Storage) -> None:
@@ -64,9 +64,9 @@ async def test_promise_and_values_are_recovered(storage: Storage) -> None:
         sync=True,
     )
     await storage.write(log.writes_for(Effects(accepted=[value(3, round_=2)])), sync=True)
-    found = log.recover(Slot(1), FIRST, 32)
-    assert found.promised == Ballot(3, NodeId(2))
-    assert found.accepted == (value(2), value(3, round_=2), value(5, content=b""))
+    recovery = log.recover(Slot(1), FIRST, 32)
+    assert recovery.promised == Ballot(3, NodeId(2))
+    assert recovery.accepted == (value(2), value(3, round_=2), value(5, content=b""))
     await storage.write(log.writes_for(Effects(promised=Ballot(2**40, NodeId(2**32 - 1)))), sync=True)
     assert log.recover(Slot(5), FIRST, 32).promised == Ballot(2**40, NodeId(2**32 - 1))
     assert log.recover(Slot(5), FIRST, 32).accepted == ()
@@ -76,13 +76,13 @@ async def test_nothing_to_persist_writes_nothing(storage: Storage) -> None:
     assert LogStore(storage, Limits()).writes_for(Effects()) == []
 
 
-async def test_a_chosen_membership_rules_a_window_later(storage: Storage) -> None:
+async def test_chosen_membership_takes_effect_one_window_later(storage: Storage) -> None:
     await storage.write(membership_writes(Slot(7), SECOND.pack()), sync=True)
-    found = LogStore(storage, Limits()).recover(Slot(9), FIRST, 32)
-    assert found.memberships == ((Slot(1), FIRST), (Slot(39), SECOND))
+    recovery = LogStore(storage, Limits()).recover(Slot(9), FIRST, 32)
+    assert recovery.memberships == ((Slot(1), FIRST), (Slot(39), SECOND))
 
 
-async def test_entries_are_read_in_one_piece_and_within_bounds(storage: Storage) -> None:
+async def test_read_returns_consecutive_entries_within_the_size_limit(storage: Storage) -> None:
     log = LogStore(storage, Limits())
     written = [value(slot) for slot in (1, 2, 3, 4, 6)]
     await storage.write(log.writes_for(Effects(accepted=written)), sync=True)
@@ -94,7 +94,7 @@ async def test_entries_are_read_in_one_piece_and_within_bounds(storage: Storage)
     assert log.read(Slot(7), Slot(9), 1 << 20) == []
 
 
-async def test_a_value_with_any_byte_damaged_is_known_to_be_lost(storage: Storage) -> None:
+async def test_value_with_any_corrupt_byte_is_reported_as_lost(storage: Storage) -> None:
     log = LogStore(storage, Limits())
     await storage.write(
         log.writes_for(Effects(promised=Ballot(3, NodeId(2)), accepted=[value(1), value(2), value(3)])),
@@ -102,16 +102,16 @@ async def test_a_value_with_any_byte_damaged_is_known_to_be_lost(storage: Storag
     )
     for damaged in every_byte_damaged(storage, number_key(ACCEPTED, 2)):
         await storage.write([damaged], sync=False)
-        found = log.recover(Slot(0), FIRST, 32)
-        assert found.accepted == (value(1), value(3)), "what follows is not dropped"
-        assert found.lost == (LostValue(Slot(2), Ballot(1, NodeId(2))),)
+        recovery = log.recover(Slot(0), FIRST, 32)
+        assert recovery.accepted == (value(1), value(3)), "what follows is not dropped"
+        assert recovery.lost == (LostValue(Slot(2), Ballot(1, NodeId(2))),)
         assert log.recover(Slot(2), FIRST, 32).lost == ()
         assert log.read(Slot(1), Slot(3), 1 << 20) == [value(1)]
         with pytest.raises(RecordDamaged):
             log.read(Slot(2), Slot(3), 1 << 20)
 
 
-async def test_a_value_lost_without_a_trace_is_known_by_its_identifier(storage: Storage) -> None:
+async def test_missing_value_is_detected_by_its_identifier(storage: Storage) -> None:
     log = LogStore(storage, Limits())
     await storage.write(
         log.writes_for(Effects(promised=Ballot(3, NodeId(2)), accepted=[value(1), value(2)])), sync=True
@@ -121,7 +121,7 @@ async def test_a_value_lost_without_a_trace_is_known_by_its_identifier(storage: 
     assert log.identifier(Slot(2)) == (Ballot(1, NodeId(2)), crc32(b"value 2"))
 
 
-async def test_an_older_value_is_not_taken_for_a_newer_one(storage: Storage) -> None:
+async def test_stale_value_with_a_newer_identifier_is_reported_as_lost(storage: Storage) -> None:
     log = LogStore(storage, Limits())
     old = log.writes_for(Effects(promised=Ballot(1, NodeId(2)), accepted=[value(1)]))
     new = log.writes_for(Effects(promised=Ballot(2, NodeId(2)), accepted=[value(1, 2)]))
@@ -131,26 +131,28 @@ async def test_an_older_value_is_not_taken_for_a_newer_one(storage: Storage) -> 
     assert log.recover(Slot(0), FIRST, 32).lost == (LostValue(Slot(1), Ballot(2, NodeId(2))),)
 
 
-async def test_a_slot_with_nothing_readable_is_bounded_by_the_promise_of_then(storage: Storage) -> None:
+async def test_slot_with_corrupt_value_and_identifier_is_bounded_by_the_promise_at_recovery(
+    storage: Storage,
+) -> None:
     log = LogStore(storage, Limits())
     await storage.write(
         log.writes_for(Effects(promised=Ballot(3, NodeId(2)), accepted=[value(1), value(2)])), sync=True
     )
     for key in (number_key(ACCEPTED, 2), number_key(IDENTIFIER, 2)):
         await storage.write([next(every_byte_damaged(storage, key))], sync=True)
-    found = log.recover(Slot(0), FIRST, 32)
-    assert found.lost == (LostValue(Slot(2), Ballot(3, NodeId(2))),)
-    # The bound is written down: what is promised later does not loosen it.
-    await storage.write(found.mended, sync=True)
+    recovery = log.recover(Slot(0), FIRST, 32)
+    assert recovery.lost == (LostValue(Slot(2), Ballot(3, NodeId(2))),)
+    # The bound is persisted, so a later promise does not raise it.
+    await storage.write(recovery.mended, sync=True)
     await storage.write(log.writes_for(Effects(promised=Ballot(9, NodeId(1)))), sync=True)
     again = log.recover(Slot(0), FIRST, 32)
-    assert (again.lost, again.mended) == (found.lost, ())
-    # A new acceptance gives it a record again.
+    assert (again.lost, again.mended) == (recovery.lost, ())
+    # Accepting a new value restores the record.
     await storage.write(log.writes_for(Effects(accepted=[value(2, 9)])), sync=True)
     assert log.recover(Slot(0), FIRST, 32).accepted == (value(1), value(2, 9))
 
 
-async def test_a_damaged_identifier_is_made_again(storage: Storage) -> None:
+async def test_corrupt_identifier_is_rebuilt_from_the_value(storage: Storage) -> None:
     log = LogStore(storage, Limits())
     await storage.write(
         log.writes_for(Effects(promised=Ballot(3, NodeId(2)), accepted=[value(1), value(2)])), sync=True
@@ -158,9 +160,9 @@ async def test_a_damaged_identifier_is_made_again(storage: Storage) -> None:
     whole = storage.get(number_key(IDENTIFIER, 2))
     for write in (*every_byte_damaged(storage, number_key(IDENTIFIER, 2)), (number_key(IDENTIFIER, 2), None)):
         await storage.write([write], sync=False)
-        found = log.recover(Slot(0), FIRST, 32)
-        assert (found.accepted, found.lost) == ((value(1), value(2)), ())
-        await storage.write(found.mended, sync=False)
+        recovery = log.recover(Slot(0), FIRST, 32)
+        assert (recovery.accepted, recovery.lost) == ((value(1), value(2)), ())
+        await storage.write(recovery.mended, sync=False)
         assert storage.get(number_key(IDENTIFIER, 2)) == whole
 
 
@@ -172,9 +174,9 @@ async def test_one_copy_of_the_promise_is_enough(storage: Storage, key: bytes) -
     await storage.write(log.writes_for(Effects(promised=Ballot(3, NodeId(2)))), sync=True)
     for write in (*every_byte_damaged(storage, key), (key, None), (key, older)):
         await storage.write([write], sync=False)
-        found = log.recover(Slot(0), FIRST, 32)
-        assert found.promised == Ballot(3, NodeId(2))
-        await storage.write(found.mended, sync=False)
+        recovery = log.recover(Slot(0), FIRST, 32)
+        assert recovery.promised == Ballot(3, NodeId(2))
+        await storage.write(recovery.mended, sync=False)
         assert log.recover(Slot(0), FIRST, 32).mended == ()
 
 
@@ -196,12 +198,12 @@ async def test_one_copy_of_a_membership_is_enough(storage: Storage, family: byte
     await storage.write(membership_writes(Slot(7), SECOND.pack()), sync=True)
     for write in ((key, None), next(every_byte_damaged(storage, key))):
         await storage.write([write], sync=True)
-        found = log.recover(Slot(9), FIRST, 32)
-        assert found.memberships == ((Slot(1), FIRST), (Slot(39), SECOND))
-        assert found.mended == tuple(membership_writes(Slot(7), SECOND.pack()))
+        recovery = log.recover(Slot(9), FIRST, 32)
+        assert recovery.memberships == ((Slot(1), FIRST), (Slot(39), SECOND))
+        assert recovery.mended == tuple(membership_writes(Slot(7), SECOND.pack()))
 
 
-async def test_a_membership_damaged_twice_is_read_from_the_log(storage: Storage) -> None:
+async def test_membership_with_both_copies_corrupt_is_read_from_the_log(storage: Storage) -> None:
     log = LogStore(storage, Limits())
     await storage.write(membership_writes(Slot(7), SECOND.pack()), sync=True)
     for family in (MEMBERSHIP, MEMBERSHIP_AGAIN):
@@ -213,19 +215,19 @@ async def test_a_membership_damaged_twice_is_read_from_the_log(storage: Storage)
     assert log.recover(Slot(9), FIRST, 32).memberships == ((Slot(1), FIRST), (Slot(39), SECOND))
 
 
-async def test_a_value_is_not_taken_for_that_of_another_slot(storage: Storage) -> None:
+async def test_values_swapped_between_slots_are_reported_as_lost(storage: Storage) -> None:
     log = LogStore(storage, Limits())
     await storage.write(
         log.writes_for(Effects(promised=Ballot(1, NodeId(2)), accepted=[value(1), value(2)])), sync=True
     )
     one, two = storage.get(number_key(ACCEPTED, 1)), storage.get(number_key(ACCEPTED, 2))
     await storage.write([(number_key(ACCEPTED, 1), two), (number_key(ACCEPTED, 2), one)], sync=True)
-    found = log.recover(Slot(0), FIRST, 32)
-    assert found.accepted == ()
-    assert [lost.slot for lost in found.lost] == [1, 2]
+    recovery = log.recover(Slot(0), FIRST, 32)
+    assert recovery.accepted == ()
+    assert [lost.slot for lost in recovery.lost] == [1, 2]
 
 
-async def test_a_record_under_a_strange_key_stops_recovery(storage: Storage) -> None:
+async def test_malformed_log_key_stops_recovery(storage: Storage) -> None:
     await storage.write([(ACCEPTED + b"?", b"")], sync=True)
     with pytest.raises(RecordDamaged):
         LogStore(storage, Limits()).recover(Slot(0), FIRST, 32)

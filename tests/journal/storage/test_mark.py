@@ -1,4 +1,4 @@
-"""What was synced and is gone is noticed, whichever single file of the folder was harmed; else nothing is."""
+"""Loss of synced data is detected whichever LevelDB file is damaged, and a crash causes no false alarm."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def read(folder: Path) -> dict[bytes, bytes]:
 
 @pytest.fixture(scope="module")
 def whole(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A folder with a table, a log behind it, and all else that LevelDB has."""
+    """A database directory with a table, a newer log, and LevelDB's other files."""
     folder = tmp_path_factory.mktemp("mark") / "db"
     fill(folder, 0, HALF)
     fill(folder, HALF, 2 * HALF)
@@ -66,7 +66,7 @@ HARMS: dict[str, Callable[[Path], None]] = {
 
 
 @pytest.mark.parametrize("harm", HARMS)
-def test_one_file_that_is_gone_or_cut_short_is_noticed(whole: Path, tmp_path: Path, harm: str) -> None:
+def test_missing_or_truncated_file_never_loses_data_silently(whole: Path, tmp_path: Path, harm: str) -> None:
     noticed = set()
     for name in sorted(file.name for file in whole.iterdir()):
         folder = shutil.copytree(whole, tmp_path / name)
@@ -80,36 +80,36 @@ def test_one_file_that_is_gone_or_cut_short_is_noticed(whole: Path, tmp_path: Pa
 
 
 def lengths_in_the_last_block(log: bytes) -> Iterator[int]:
-    """Yield where the lengths are of the records behind which LevelDB looks for no further block."""
-    place = len(log) // BLOCK_BYTES * BLOCK_BYTES
-    while place + HEADER.size <= len(log):
-        _checksum, length, _kind = HEADER.unpack_from(log, place)
-        yield place + 5  # the high byte
-        place += HEADER.size + length
+    """Yield the offset of the length field of each record in the log's last block."""
+    offset = len(log) // BLOCK_BYTES * BLOCK_BYTES
+    while offset + HEADER.size <= len(log):
+        _checksum, length, _kind = HEADER.unpack_from(log, offset)
+        yield offset + 5  # the high byte
+        offset += HEADER.size + length
 
 
-def test_a_flipped_bit_of_the_log_is_noticed(whole: Path, tmp_path: Path) -> None:
-    """Also in the length of a record near the end, which LevelDB takes for an end that a crash left."""
+def test_flipped_bit_in_the_log_never_loses_data_silently(whole: Path, tmp_path: Path) -> None:
+    """This includes a record length near the end, which LevelDB treats as truncation by a crash."""
     [log] = whole.glob("*.log")
     content = log.read_bytes()
-    places = [*range(0, len(content), 997), *lengths_in_the_last_block(content)]
-    assert len(places) > 30
-    for place in places:
+    offsets = [*range(0, len(content), 997), *lengths_in_the_last_block(content)]
+    assert len(offsets) > 30
+    for offset in offsets:
         folder = shutil.copytree(whole, tmp_path / "db", dirs_exist_ok=True)
         flipped = bytearray(content)
-        flipped[place] ^= 0x80
+        flipped[offset] ^= 0x80
         (folder / log.name).write_bytes(flipped)
         try:
-            assert read(folder) == WHOLE, f"a bit of byte {place} is flipped, and the rest believed"
+            assert read(folder) == WHOLE, f"a bit of byte {offset} is flipped, and the rest believed"
         except StorageError:
             pass
         shutil.rmtree(folder)
 
 
-def test_a_block_of_the_log_that_is_lost_is_noticed(tmp_path: Path) -> None:
-    """Zeros in its place, from the begin of one record to the begin of another: LevelDB passes over them."""
+def test_zeroed_log_block_is_detected(tmp_path: Path) -> None:
+    """LevelDB itself skips zeros that start and end on record boundaries."""
     storage = LevelDBStorage(tmp_path / "db")
-    # Records that fill a block each, so that one that is lost ends where the next one begins.
+    # Each record fills exactly one block, so a zeroed block ends on a record boundary.
     overhead = 12 + 2 + 1 + len(b"key/000") + 3
     synced = 1 + 1 + len(_SYNCED) + 1 + 8
     value = BLOCK_BYTES - HEADER.size - overhead - synced + 1
@@ -129,7 +129,7 @@ def test_a_block_of_the_log_that_is_lost_is_noticed(tmp_path: Path) -> None:
         assert len(read(tmp_path / "db")) == 5, "LevelDB finds nothing wrong"
 
 
-def test_the_refusal_says_what_is_missing_and_stays(whole: Path, tmp_path: Path) -> None:
+def test_lost_log_is_reported_with_batch_numbers_on_every_open(whole: Path, tmp_path: Path) -> None:
     folder = shutil.copytree(whole, tmp_path / "db")
     [log] = folder.glob("*.log")
     log.unlink()
@@ -138,7 +138,7 @@ def test_the_refusal_says_what_is_missing_and_stays(whole: Path, tmp_path: Path)
             LevelDBStorage(folder, create=False)
 
 
-def test_planted_without_the_mark_a_log_that_is_cut_short_is_believed(
+def test_planted_without_the_sync_mark_a_truncated_log_goes_undetected(
     whole: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(SyncMark, "check", lambda self, synced: None)
@@ -148,8 +148,8 @@ def test_planted_without_the_mark_a_log_that_is_cut_short_is_believed(
     assert HALF < len(read(folder)) < 2 * HALF
 
 
-def test_the_death_of_a_process_at_any_moment_is_no_damage(tmp_path: Path) -> None:
-    """Between any two writes, synced or not, what is in the folder opens, with all that was synced."""
+def test_process_crash_between_writes_is_not_reported_as_damage(tmp_path: Path) -> None:
+    """A copy taken after any write, synced or not, opens and contains every write so far."""
     storage = LevelDBStorage(tmp_path / "db")
     for number in range(30):
         storage.write_now([(b"key/%02d" % number, b"")], sync=number % 3 != 0)
@@ -159,7 +159,9 @@ def test_the_death_of_a_process_at_any_moment_is_no_damage(tmp_path: Path) -> No
     storage.close()
 
 
-def test_a_sync_that_was_not_marked_yet_is_no_damage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_crash_between_fsync_and_mark_update_is_not_reported_as_damage(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     storage = LevelDBStorage(tmp_path / "db")
     storage.write_now([(b"a", b"")], sync=True)
     monkeypatch.setattr(SyncMark, "note", lambda self, synced: None)
@@ -169,9 +171,7 @@ def test_a_sync_that_was_not_marked_yet_is_no_damage(tmp_path: Path, monkeypatch
 
 
 @pytest.mark.parametrize("content", [None, b"", b"short", bytes(12), b"\xff" * 12])
-def test_a_mark_that_is_gone_or_damaged_tells_nothing(
-    whole: Path, tmp_path: Path, content: bytes | None
-) -> None:
+def test_missing_or_corrupt_sync_mark_is_ignored(whole: Path, tmp_path: Path, content: bytes | None) -> None:
     folder = shutil.copytree(whole, tmp_path / "db")
     (folder / NAME).unlink()
     if content is not None:
@@ -182,8 +182,8 @@ def test_a_mark_that_is_gone_or_damaged_tells_nothing(
     assert read(folder) == WHOLE, "opening put what was in the log into a table"
 
 
-def test_a_new_database_does_not_heed_the_mark_of_an_old_one(whole: Path, tmp_path: Path) -> None:
-    """The files of a node that rejoined are put aside; what is left of them is not its new data."""
+def test_new_database_ignores_a_leftover_sync_mark(whole: Path, tmp_path: Path) -> None:
+    """A rejoining node moves its old files aside. A mark left behind does not describe the new data."""
     shutil.copy(whole / NAME, tmp_path / NAME)
     storage = LevelDBStorage(tmp_path)
     assert list(storage.iterate(b"", None)) == []
@@ -192,8 +192,10 @@ def test_a_new_database_does_not_heed_the_mark_of_an_old_one(whole: Path, tmp_pa
 
 @pytest.mark.slow
 @pytest.mark.parametrize("count", [300, long(1000)])
-def test_a_sector_of_any_file_that_is_damaged_is_noticed(count: int, whole: Path, tmp_path: Path) -> None:
-    """Lost, filled with something else, or taken from another place of the file."""
+def test_corrupt_sector_in_any_file_never_loses_data_silently(
+    count: int, whole: Path, tmp_path: Path
+) -> None:
+    """The sector is zeroed, filled with random bytes, or copied from elsewhere in the file."""
     rng = random.Random("sectors")
     files = sorted(file for file in whole.iterdir() if file.stat().st_size and file.suffix != ".old")
     noticed: Counter[str] = Counter()

@@ -1,4 +1,4 @@
-"""What memory storage adds for tests: power failures and failing writes."""
+"""The fault injection of ``MemoryStorage``: power failures and failing writes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ def content(storage: MemoryStorage) -> list[tuple[bytes, bytes]]:
     return list(storage.iterate(b"", None))
 
 
-async def test_a_crash_keeps_what_was_synced_and_a_prefix_of_the_rest() -> None:
+async def test_crash_keeps_synced_batches_and_a_prefix_of_the_unsynced_ones() -> None:
     storage = MemoryStorage()
     await storage.write([(b"a", b"1")], sync=False)
     await storage.write([(b"b", b"1")], sync=True)
@@ -26,7 +26,7 @@ async def test_a_crash_keeps_what_was_synced_and_a_prefix_of_the_rest() -> None:
     assert content(storage) == [(b"b", b"1"), (b"c", b"1")]
 
 
-async def test_a_failed_write_closes_the_storage_to_writes_for_good() -> None:
+async def test_failed_write_permanently_disables_writes() -> None:
     storage = MemoryStorage()
     await storage.write([(b"a", b"1")], sync=True)
 

@@ -1,4 +1,4 @@
-"""Measuring a real LevelDB, and giving its garbage back to the file system."""
+"""Disk usage, space reclamation and the ballast, on a real LevelDB."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def test_a_range_is_split_into_pieces_that_cover_it(storage):
     assert all(0 < storage.bytes_in(*piece) <= 4 * MIB for piece in pieces)
 
 
-def test_garbage_that_a_view_has_kept_goes_once_the_view_does(storage):
+def test_garbage_pinned_by_a_view_is_reclaimed_after_the_view_closes(storage):
     with closing(storage.view()):
         storage.write_now([(key, None) for key in KEYS[:-1]], sync=False)
         storage.reclaim(b"a", KEYS[-1], is_empty=True)
@@ -60,7 +60,7 @@ def test_garbage_that_a_view_has_kept_goes_once_the_view_does(storage):
     assert [key for key, _value in storage.iterate(b"a", b"b")] == KEYS[-1:]
 
 
-async def test_tables_that_an_iterator_has_kept_go_without_further_writes(storage):
+async def test_tables_pinned_by_an_iterator_are_deleted_without_further_writes(storage):
     reading = storage.iterate(b"a", b"b")
     next(reading)
     storage.write_now([(key, None) for key in KEYS], sync=False)
@@ -71,7 +71,7 @@ async def test_tables_that_an_iterator_has_kept_go_without_further_writes(storag
     await reclaim_until(storage, lambda: storage.size_bytes() < MIB, is_quiet=True)
 
 
-async def test_a_busy_leader_merges_what_would_hide_that_a_snapshot_fits_a_resting_peer(storage):
+async def test_busy_leader_reclaims_garbage_that_inflates_the_snapshot_size_for_a_full_peer(storage):
     for value in (os.urandom(100_000), None):
         storage.write_now([(CURRENT + key, value) for key in KEYS], sync=False)
         if value:
@@ -92,7 +92,7 @@ async def reclaim_until(storage, holds, *, is_quiet, replaced_bytes=0):
 
 
 def test_batches_around_a_merge_are_synced(storage, monkeypatch):
-    """Else a loss of power could keep a later batch, in the new log file, and lose an earlier one."""
+    """Otherwise a power loss could keep a later batch, in the new log file, and lose an earlier one."""
     steps, sync_logs, merge = [], storage._sync_logs, storage._merge
 
     def merge_beside_a_write(*asked):
@@ -122,7 +122,7 @@ def test_the_reserve_has_room_for_any_one_merge(capacity_mib):
     assert merge_bytes(capacity) > max(step_bytes(capacity), top_bytes_max(capacity))
 
 
-def test_a_write_waits_while_a_merge_has_let_the_top_levels_grow(storage, monkeypatch):
+def test_write_waits_while_a_merge_leaves_levels_0_and_1_oversized(storage, monkeypatch):
     sizes, was_written = [0, 1 << 40, 1 << 40], []
 
     def top_bytes():
@@ -140,7 +140,7 @@ def test_a_write_waits_while_a_merge_has_let_the_top_levels_grow(storage, monkey
 
 
 @pytest.mark.parametrize("mib", [96, 100, 112, 128, 256, 1_024, 100_000])
-def test_a_node_that_has_spent_all_that_it_may_can_still_merge_its_top_levels(mib: int) -> None:
+def test_ballast_and_last_reserve_suffice_to_merge_levels_0_and_1(mib: int) -> None:
     capacity = mib * MIB
     left = ballast_bytes(capacity, capacity // 2) + merge_bytes(capacity) * LAST_PART
     assert left >= top_bytes_max(capacity) + 2 * table_bytes(capacity)
@@ -167,7 +167,7 @@ def test_free_space_is_measured_during_a_sync_and_later_writes_grow_the_ballast(
     assert sizes == [0, MIB, 2 * MIB]
 
 
-def test_a_growing_ballast_gives_way_to_the_writer(tmp_path, monkeypatch):
+def test_ballast_growth_yields_to_a_waiting_writer(tmp_path, monkeypatch):
     def allocate_while_a_write_waits(*piece):
         monkeypatch.undo()
         writes.append(threads.submit(storage.write_now, [(b"key", b"")], sync=True))
@@ -184,7 +184,7 @@ def test_a_growing_ballast_gives_way_to_the_writer(tmp_path, monkeypatch):
         assert Ballast(tmp_path).size == ballast_bytes(storage.capacity_bytes(), 0)
 
 
-def test_a_late_shrink_does_not_take_back_what_a_merge_was_given(tmp_path):
+def test_shrink_never_grows_the_ballast(tmp_path):
     ballast = Ballast(tmp_path)
     ballast.resize(3 * MIB)
     ballast.shrink(MIB)

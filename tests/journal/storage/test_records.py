@@ -1,4 +1,4 @@
-"""Sealed records: any damage is noticed."""
+"""Record checksums and key encoding."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from journal.types import Slot
 
 @settings(deadline=None)
 @given(st.binary(max_size=50), st.binary(max_size=50))
-def test_what_is_sealed_is_unsealed(key: bytes, payload: bytes) -> None:
+def test_checksummed_payload_round_trips(key: bytes, payload: bytes) -> None:
     assert unseal(key, seal(key, payload)) == payload
 
 
-def test_every_flipped_bit_is_noticed() -> None:
+def test_every_flipped_bit_is_detected() -> None:
     sealed = seal(b"key", b"some payload")
     for index in range(len(sealed)):
         for bit in range(8):
@@ -28,7 +28,7 @@ def test_every_flipped_bit_is_noticed() -> None:
                 unseal(b"key", bytes(damaged))
 
 
-def test_every_cut_and_every_wrong_key_is_noticed() -> None:
+def test_truncation_and_wrong_key_are_detected() -> None:
     sealed = seal(b"key", b"some payload")
     for length in range(len(sealed)):
         with pytest.raises(RecordDamaged):
