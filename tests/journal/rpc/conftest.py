@@ -1,4 +1,4 @@
-"""What the tests of the edge share."""
+"""Fixtures shared by the RPC tests."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from tests.journal.rpc.harness import way
 
 @pytest.fixture(autouse=True)
 def _patient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A busy machine is not to decide which way a test goes."""
+    """Lengthen the direct port's connect timeout, so that a busy machine causes no fallback to grpcio."""
     monkeypatch.setattr(outgoing, "OPEN_S", 15.0)
     monkeypatch.setattr(client, "OPEN_S", 15.0)
 
 
 @pytest.fixture(params=[False, True], ids=["grpc", "direct"])
 def both_ways(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Run a test with nodes that have no direct port, and with nodes that do."""
+    """Run a test twice: without and with a direct port on the nodes."""
     way.direct = request.param
     yield
     way.direct = True

@@ -1,4 +1,4 @@
-"""A node behind its gRPC server, in one thread with the test: guest mode, as in production."""
+"""A node and its RPC server in the test's own thread, in guest mode as in production."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ DIRECT = "127.0.0.1:0"
 
 
 class Way:
-    """Whether nodes have a direct port where a test does not say. The fixture ``both_ways`` sets it."""
+    """Default for whether test nodes have a direct port. The ``both_ways`` fixture sets it."""
 
     direct = True
 
@@ -59,11 +59,11 @@ way = Way()
 direct_in_ci = pytest.mark.parametrize(
     "both_ways", [True, long(False)], ids=["direct", "grpc"], indirect=True
 )
-"""For a test under ``both_ways`` whose rule does not depend on the port."""
+"""Marks a ``both_ways`` test that does not depend on the port: its grpcio variant counts as a long test."""
 
 
 def guest(test: Callable[P, Awaitable[None]]) -> Callable[P, None]:
-    """Run an async test under ``run_guest``, with a deadline, and let nothing be logged by the way."""
+    """Run an async test under ``run_guest`` with a deadline; fail if a library logs a warning."""
 
     @functools.wraps(test)
     def run(*arguments: P.args, **named: P.kwargs) -> None:
@@ -75,18 +75,18 @@ def guest(test: Callable[P, Awaitable[None]]) -> Callable[P, None]:
             bridge.run_guest(main)
 
     run.__signature__ = inspect.signature(test)  # type: ignore[attr-defined]  # pytest's fixtures
-    del run.__wrapped__  # else pytest-trio sees through to the async one
+    del run.__wrapped__  # otherwise pytest-trio unwraps it and finds the async function
     return run
 
 
 @contextmanager
 def silence() -> Iterator[None]:
-    """Raise AssertionError where gRPC, asyncio or the bridge had to log something."""
-    found: list[str] = []
+    """Raise AssertionError if grpcio, asyncio or the bridge logged a warning or an error."""
+    messages: list[str] = []
 
     class Catch(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:
-            found.append(self.format(record))
+            messages.append(self.format(record))
 
     catch = Catch(logging.WARNING)
     logging.getLogger().addHandler(catch)
@@ -94,12 +94,12 @@ def silence() -> Iterator[None]:
         yield
     finally:
         logging.getLogger().removeHandler(catch)
-    if found:
-        raise AssertionError("logged by the way:\n" + "\n".join(found))
+    if messages:
+        raise AssertionError("logged by the way:\n" + "\n".join(messages))
 
 
 class Counted(dict[int, Any]):
-    """Counts how often all of it is looked at."""
+    """A dict that counts how often it is iterated."""
 
     walks = 0
 
@@ -121,7 +121,7 @@ class Counted(dict[int, Any]):
 
 
 class Log:
-    """A structured log that remembers what was written."""
+    """A structured log that records its entries."""
 
     def __init__(self) -> None:
         self.entries: list[dict[str, Any]] = []
@@ -161,7 +161,7 @@ def make_transport(
 
 
 class Served(SimpleNamespace):
-    """A node that is served, and ways to it."""
+    """A running node and server, with connections to it."""
 
     node: Node
     server: Server
@@ -170,13 +170,13 @@ class Served(SimpleNamespace):
     connection: GrpcConnection
     channel: grpc.aio.Channel
     direct: grpc.aio.Channel
-    """To the direct port."""
+    """The grpcio channel to the direct port."""
     log: Log
 
     async def call(
         self, method: Method, request: Message, metadata: Any = (), *, direct_port: bool = False
     ) -> Any:
-        """Make a unary call as a client in any language does."""
+        """Make a unary call with plain grpcio, like a client in any language."""
 
         return await bridge.host().run(self.call_here, method, request, metadata, direct_port)
 
@@ -191,7 +191,7 @@ class Served(SimpleNamespace):
         return await made(request, metadata=metadata)
 
     async def call_stream(self, method: Method, request: Message) -> list[Any]:
-        """Make a call that is answered by a stream that ends; return its messages."""
+        """Make a call with a finite response stream, and return its messages."""
 
         async def ask() -> list[Any]:
             made = self.channel.unary_stream(
@@ -222,8 +222,8 @@ async def served(
 ) -> AsyncIterator[Served]:
     """Serve a cluster of one real node over memory storage, and wait until it leads.
 
-    ``direct``: whether it has a direct port, by which ``Served.connection`` then goes. None: as ``way``
-    says. That and all other ways of ``Served`` are plain."""
+    ``direct``: whether the node has a direct port, which ``Served.connection`` then uses; None means the
+    default in ``way``. All connections of ``Served`` are plaintext."""
     log = Log()
     limits = limits or Limits()
     config = NodeConfig(
@@ -257,18 +257,18 @@ async def served(
     http1 = server.speak(Etcd(server.edge)) if etcd else trio.sleep_forever
     async with trio.open_nursery() as beside:
         beside.start_soon(http1)
-        async with trio.open_nursery() as nursery, reachable(server, node, log) as found:
+        async with trio.open_nursery() as nursery, reachable(server, node, log) as here:
             await nursery.start(node.run)
             node._ring()  # its first tick elects it
             await eventually(lambda: node.leader_endpoint[0] == 1)
-            yield found
+            yield here
             node.stop()
         beside.cancel_scope.cancel()
 
 
 @asynccontextmanager
 async def reachable(server: Server, node: Any, log: Log) -> AsyncIterator[Served]:
-    """Start a server, and connect to it in both ways."""
+    """Start a server, and connect to it with the journal's client and with plain grpcio channels."""
     side = bridge.host()
     await side.run(server.start)
     endpoint = f"127.0.0.1:{server.port}"
@@ -295,7 +295,7 @@ async def reachable(server: Server, node: Any, log: Log) -> AsyncIterator[Served
 
 
 class FakeNode:
-    """As much of a node as the edge needs, which answers only when the test says so."""
+    """The part of a node that the RPC server needs. The test decides when each request is answered."""
 
     def __init__(self, limits: Limits | None = None) -> None:
         self.config = SimpleNamespace(cluster=CLUSTER, node=NodeId(1), limits=limits or Limits())
@@ -354,7 +354,7 @@ class FakeNode:
         self.read_one.set()
 
     async def submissions(self, count: int) -> None:
-        """Wait until so many batches have come in."""
+        """Wait until ``count`` batches have been submitted."""
         while len(self.submitted) < count:
             self.submitted_one = trio.Event()
             await self.submitted_one.wait()
@@ -375,8 +375,8 @@ async def served_fake(
         limits=edge,
         direct_listen=DIRECT * way.of(direct),
     )
-    async with reachable(server, node, log) as found:
-        yield node, found
+    async with reachable(server, node, log) as here:
+        yield node, here
 
 
 def batch(*offers: Offer, client: bytes = b"", acked: int = 0, base: int = 0) -> bytes:

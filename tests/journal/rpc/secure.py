@@ -1,4 +1,4 @@
-"""Identities of the cluster that ``harness`` serves."""
+"""Identities for the test cluster of ``harness``."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.journal.rpc.harness import CLUSTER
 def made(
     folder: Path, authority: Authority, role: str = "agent", name: str = "a1", life: timedelta = LIFE
 ) -> Credentials:
-    """Write an identity."""
+    """Write a key and a certificate signed by ``authority`` to ``folder``, and load them."""
     private, public = new_key()
     certificate = authority.sign(identity(CLUSTER, role, name), public, life=life)
     write_identity(folder, private, certificate, [authority.pem])

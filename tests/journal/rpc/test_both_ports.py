@@ -1,6 +1,6 @@
-"""Every method of every service at both ports: a client finds the same.
+"""Every method of every service behaves the same on both ports.
 
-With requests that end and that stay open, that are right, wrong, missing or given up, in any packing.
+Requests are half-closed or left open; valid, malformed, missing or cancelled; and in every compression.
 """
 
 from __future__ import annotations
@@ -70,11 +70,11 @@ def named(method: Method) -> str:
 
 
 class Outcome(NamedTuple):
-    """What a client got."""
+    """The responses and status that a client received."""
 
     replies: list[bytes]
     code: grpc.StatusCode | None = None
-    """None: it had enough, and left."""
+    """None if the client cancelled after ``enough`` responses."""
     text: str = ""
     trailers: Any = ()
 
@@ -89,7 +89,7 @@ async def ask(
     enough: int = 99,
     packing: grpc.Compression | None = None,
 ) -> Outcome:
-    """Call a method with any messages, whatever it takes; leave after ``enough`` replies."""
+    """Send raw messages to a method of any kind, and cancel after ``enough`` responses."""
 
     async def converse() -> Outcome:
         channel = here.direct if direct_port else here.channel
@@ -117,11 +117,11 @@ def comparable(method: Method, outcome: Outcome) -> Any:
     replies = [method.decode_reply(reply) for reply in outcome.replies]
     for reply in replies:
         if isinstance(reply, pb.NodeStatus):
-            for field in ("uptime_s", "disk_bytes", "disk_free_bytes", "time_ms"):  # they move on
+            for field in ("uptime_s", "disk_bytes", "disk_free_bytes", "time_ms"):  # these vary by call
                 reply.ClearField(field)
-    # gRPC's own health service says no more than a code.
-    said = (outcome.text, outcome.trailers) if method in methods.ALL else ()
-    return replies, outcome.code, said
+    # For the standard gRPC services, such as health, compare only the status code.
+    details = (outcome.text, outcome.trailers) if method in methods.ALL else ()
+    return replies, outcome.code, details
 
 
 def test_all_methods_are_tried() -> None:
@@ -130,8 +130,8 @@ def test_all_methods_are_tried() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("method", REQUESTS, ids=named)
-def test_a_right_request_is_answered_alike(method: Method) -> None:
-    """Packed or not, and whether the client ends it or not: some never do."""
+def test_valid_request_gets_the_same_response_on_both_ports(method: Method) -> None:
+    """With or without compression, and with or without half-close, which some clients never send."""
 
     @guest
     async def run() -> None:
@@ -140,7 +140,7 @@ def test_a_right_request_is_answered_alike(method: Method) -> None:
             await here.put(b"b")
             for ends in (True, False):
                 stays = method in ENDLESS or (method.client_streams and not ends)
-                found = [
+                outcomes = [
                     await ask(
                         here,
                         method.path,
@@ -153,8 +153,8 @@ def test_a_right_request_is_answered_alike(method: Method) -> None:
                     for direct_port in (False, True)
                     for packing in PACKINGS
                 ]
-                assert (found[0].code is None) is stays
-                answers = [comparable(method, outcome) for outcome in found]
+                assert (outcomes[0].code is None) is stays
+                answers = [comparable(method, outcome) for outcome in outcomes]
                 assert answers == [answers[0]] * len(answers)
             await eventually(lambda: is_idle(here.server))
 
@@ -162,7 +162,7 @@ def test_a_right_request_is_answered_alike(method: Method) -> None:
 
 
 @pytest.mark.parametrize("method", REQUESTS, ids=named)
-def test_a_missing_message_is_said_alike(method: Method) -> None:
+def test_missing_message_gets_the_same_status_on_both_ports(method: Method) -> None:
     @guest
     async def run() -> None:
         async with served() as here:
@@ -180,8 +180,8 @@ def test_a_missing_message_is_said_alike(method: Method) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("method", REQUESTS, ids=named)
 def test_garbage_is_an_invalid_argument_and_nothing_is_logged(method: Method) -> None:
-    """``guest`` fails a test by whose way gRPC had to log something, as it does for a deserializer that
-    raises, and for its own services."""
+    """``guest`` fails the test if grpcio logs anything, as it does when a deserializer raises,
+    including in its own services."""
 
     @guest
     async def run() -> None:
@@ -200,7 +200,7 @@ def test_garbage_is_an_invalid_argument_and_nothing_is_logged(method: Method) ->
 
 
 @guest
-async def test_the_guard_judges_each_request_by_who_makes_it() -> None:
+async def test_guard_is_called_with_the_caller_for_every_request() -> None:
     async with served() as here:
         seen: list[tuple[Method, type]] = []
 
@@ -216,7 +216,7 @@ async def test_the_guard_judges_each_request_by_who_makes_it() -> None:
                 messages = [REQUESTS[method].SerializeToString()]
                 outcome = await ask(here, method.path, messages, direct_port=direct_port)
                 assert seen == [(method, method.request)]
-                if method in (methods.SUBMIT, methods.LEASE_KEEP_ALIVE):  # what else is on the stream goes on
+                if method in (methods.SUBMIT, methods.LEASE_KEEP_ALIVE):  # the stream itself stays open
                     assert outcome.code is grpc.StatusCode.OK
                     (reply,) = [method.decode_reply(reply) for reply in outcome.replies]
                     error = reply.results[0].error if method is methods.SUBMIT else reply.error
@@ -228,7 +228,7 @@ async def test_the_guard_judges_each_request_by_who_makes_it() -> None:
 
 
 @guest
-async def test_who_gives_up_leaves_nothing_behind() -> None:
+async def test_cancelled_calls_leak_nothing() -> None:
     async with served() as here:
         for method, request in REQUESTS.items():
             for direct_port in (False, True):
@@ -241,7 +241,7 @@ async def test_who_gives_up_leaves_nothing_behind() -> None:
 
 @pytest.mark.parametrize("ends", [True, False], ids=["ended", "open"])
 @guest
-async def test_what_nobody_serves_is_said_as_soon_as_it_is_called(ends: bool) -> None:
+async def test_unknown_method_fails_without_waiting_for_a_request(ends: bool) -> None:
     async with served() as here:
         for path in UNKNOWN:
             for direct_port in (False, True):

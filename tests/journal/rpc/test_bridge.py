@@ -1,4 +1,4 @@
-"""Trio and asyncio in one process: results, errors, cancellation and ends, in both worlds."""
+"""Trio and asyncio in one process: results, errors, cancellation and shutdown on both sides."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from journal.rpc.bridge import AsyncioSide, AsyncioThread, run_guest
 
 @pytest.fixture(autouse=True)
 def nothing_is_logged(caplog: pytest.LogCaptureFixture) -> Iterator[None]:
-    """'Task exception was never retrieved' and its like come as log records."""
+    """Fail on any logged warning, such as asyncio's 'Task exception was never retrieved'."""
     with caplog.at_level(logging.WARNING):
         yield
     assert caplog.records == []
@@ -53,11 +53,11 @@ def test_guest_raises_what_main_raises(inline: bool) -> None:
 
 
 @both_ways
-def test_trio_works_whole_in_guest_mode(inline: bool) -> None:
-    """Timers, nurseries, threads, sockets: all that wakes trio wakes it as a guest too."""
+def test_all_of_trio_works_in_guest_mode(inline: bool) -> None:
+    """Timers, nurseries, threads and sockets all wake trio when it runs as a guest."""
 
     async def main() -> list[str]:
-        found: list[str] = []
+        received: list[str] = []
 
         async def worker(send: trio.MemorySendChannel[str]) -> None:
             async with send:
@@ -70,23 +70,23 @@ def test_trio_works_whole_in_guest_mode(inline: bool) -> None:
         send, receive = trio.open_memory_channel[str](0)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(worker, send)
-            found.extend([item async for item in receive])
+            received.extend([item async for item in receive])
             listeners = await nursery.start(trio.serve_tcp, echo, 0)
             async with await trio.testing.open_stream_to_socket_listener(listeners[0]) as client:
                 await client.send_all(b"socket")
-                found.append((await client.receive_some(10)).decode())
+                received.append((await client.receive_some(10)).decode())
             nursery.cancel_scope.cancel()
         with trio.move_on_after(0.01) as scope:
             await trio.sleep_forever()
         assert scope.cancelled_caught
-        return found
+        return received
 
     assert run_guest(main, inline=inline) == ["thread", "socket"]
 
 
 @both_ways
-def test_no_event_is_lost_however_they_fall_together(inline: bool) -> None:
-    """Sockets, host calls, timers and threads at once: a lost event shows as a test that hangs."""
+def test_no_wakeup_is_lost_when_events_coincide(inline: bool) -> None:
+    """Sockets, host calls, timers and threads at once; a lost wakeup makes the test hang."""
 
     async def main() -> None:
         loop = bridge.host().loop
@@ -104,7 +104,7 @@ def test_no_event_is_lost_however_they_fall_together(inline: bool) -> None:
                     await trio.to_thread.run_sync(int)
                 if (number + step) % 2 == 0 or step == 99:
                     await mine.send(b"x")
-                else:  # behind trio's next turn, so that the two notice it in one turn of the loop
+                else:  # after trio's next step, so that host and guest notice it in one loop iteration
                     loop.call_later(0, os.write, mine.fileno(), b"x")
 
         async def pair(number: int) -> None:
@@ -115,7 +115,7 @@ def test_no_event_is_lost_however_they_fall_together(inline: bool) -> None:
                     players.start_soon(play, number + 1, right)
                     await left.send(b"x")
 
-        await trio.sleep(0.01)  # the guest has waited once, so the loop watches for it
+        await trio.sleep(0.01)  # once the guest has waited, the host loop polls for its I/O
         async with trio.open_nursery() as nursery:
             for number in range(20):
                 nursery.start_soon(pair, number)
@@ -133,7 +133,7 @@ def with_deadline(main: Any, inline: bool) -> None:
 
 @both_ways
 def test_host_wakes_guest_by_a_plain_call(inline: bool) -> None:
-    """What gRPC handlers do: set a trio event from asyncio code of the same thread."""
+    """Set a trio event from asyncio code in the same thread, as gRPC handlers do."""
 
     async def main() -> None:
         loop = bridge.host().loop
@@ -151,7 +151,7 @@ def test_host_wakes_guest_by_a_plain_call(inline: bool) -> None:
 
 @both_ways
 def test_guest_wakes_host_by_a_plain_call(inline: bool) -> None:
-    """What the node's callbacks do: resolve an asyncio future from trio code."""
+    """Resolve an asyncio future from trio code, as the node's callbacks do."""
 
     async def main() -> int:
         side = bridge.host()
@@ -176,7 +176,7 @@ def test_guest_wakes_host_by_a_plain_call(inline: bool) -> None:
 
 
 def test_inline_guest_is_in_use_here() -> None:
-    """If a new trio lacks the names that the fast way needs, this says so; the slow way still works."""
+    """Fails if a new trio lacks the internals that the inline guest needs; the threaded one still works."""
 
     async def main() -> bool:
         readers = _reader_callbacks(bridge.host().loop)
@@ -219,7 +219,7 @@ def test_main_may_take_signals_itself(inline: bool) -> None:
 
 
 @both_ways
-def test_each_side_knows_which_library_it_is(inline: bool) -> None:
+def test_sniffio_detects_the_right_library_on_each_side(inline: bool) -> None:
     async def name() -> str:
         return sniffio.current_async_library()
 
@@ -229,7 +229,7 @@ def test_each_side_knows_which_library_it_is(inline: bool) -> None:
     assert run_guest(main, inline=inline) == ["asyncio", "trio"]
 
 
-def test_host_is_known_only_inside() -> None:
+def test_host_is_available_only_inside_run_guest() -> None:
     with pytest.raises(RuntimeError, match="not inside run_guest"):
         bridge.host()
 
@@ -303,15 +303,15 @@ def test_many_calls_at_once(arrangement: Arrangement) -> None:
         return number
 
     async def main(side: AsyncioSide) -> None:
-        found = []
+        results = []
 
         async def one(number: int) -> None:
-            found.append(await side.run(after, 0.001 * (number % 3), number))
+            results.append(await side.run(after, 0.001 * (number % 3), number))
 
         async with trio.open_nursery() as nursery:
             for number in range(50):
                 nursery.start_soon(one, number)
-        assert sorted(found) == list(range(50))
+        assert sorted(results) == list(range(50))
 
     arrangement.run(main)
 
@@ -355,7 +355,7 @@ def test_call_cancelled_before_it_began_never_runs(arrangement: Arrangement) -> 
     arrangement.run(main)
 
 
-def test_error_of_a_cancelled_call_is_not_lost_loudly(arrangement: Arrangement) -> None:
+def test_exception_during_cancellation_is_dropped_without_logging(arrangement: Arrangement) -> None:
     async def fail_on_cancel() -> None:
         try:
             await asyncio.get_running_loop().create_future()

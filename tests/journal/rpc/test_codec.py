@@ -1,4 +1,4 @@
-"""Messages, typed offers and verdicts as protobuf: what goes in comes out."""
+"""Round trips of peer messages, typed offers and verdicts through protobuf."""
 
 from __future__ import annotations
 
@@ -59,8 +59,8 @@ BY_NAME: dict[str, st.SearchStrategy[Any]] = {
 
 
 def instance_of(kind: Any) -> st.SearchStrategy[Any]:
-    """Build any instance of a message, or of what it is made of, from the types of its fields: so
-    a new message or a new part of one is tested without a word here."""
+    """Return a strategy for a message or one of its parts, derived from the field types, so that
+    new messages and fields are tested without any change here."""
     if kind in BY_TYPE:
         return BY_TYPE[kind]
     parts = typing.get_args(kind)
@@ -78,7 +78,7 @@ any_message = st.one_of([instance_of(kind) for kind in typing.get_args(messages.
 
 
 @given(any_message)
-def test_every_peer_message_survives(message: Message) -> None:
+def test_every_peer_message_round_trips(message: Message) -> None:
     data = pack_message(message).SerializeToString()
     envelope = unpack_message(px.Envelope.FromString(data), NodeId(1), NodeId(2))
     assert envelope == (1, 2, message)
@@ -95,8 +95,8 @@ def test_an_envelope_without_a_message_is_a_violation() -> None:
         unpack_message(px.Envelope(), NodeId(1), NodeId(2))
 
 
-def test_a_typed_batch_is_the_packed_one() -> None:
-    """Every kind of condition and mutation, said in both forms."""
+def test_typed_batch_converts_to_the_equivalent_packed_batch() -> None:
+    """Every kind of condition and mutation, in both forms."""
     offer = Offer(
         mutations=(
             Put(b"k", b"v", 3),
@@ -145,8 +145,8 @@ def test_a_typed_batch_is_the_packed_one() -> None:
     )
     batch = pb.Batch(client=b"me", acked=1, base=9, offers=[typed])
     packed = unpack_batch(pack_typed_batch(batch, 100), Limits())
-    wanted = unpack_batch(pack_batch(b"me", 1, 9, [pack_offer(2, offer)]), Limits())
-    assert (packed.client, packed.acked, packed.base) == (wanted.client, wanted.acked, wanted.base)
+    expected = unpack_batch(pack_batch(b"me", 1, 9, [pack_offer(2, offer)]), Limits())
+    assert (packed.client, packed.acked, packed.base) == (expected.client, expected.acked, expected.base)
     assert offer_from_raw(packed.offers[0]) == (2, offer)
 
 
@@ -163,7 +163,7 @@ def test_a_base_that_is_not_given_is_the_nodes_revision() -> None:
         (pb.Mutation(set_add=pb.SetAdd(members=[pb.SetMember()])), "offers[0].mutations[0].members[0]"),
     ],
 )
-def test_a_kind_that_is_not_given_is_named(mutation: pb.Mutation, where: str) -> None:
+def test_error_for_an_unset_oneof_names_its_path(mutation: pb.Mutation, where: str) -> None:
     with pytest.raises(OfferInvalid) as invalid:
         pack_typed_batch(pb.Batch(offers=[pb.Offer(mutations=[mutation])]), 1)
     assert invalid.value.where == where

@@ -1,4 +1,4 @@
-"""What gRPC's core is told before it starts."""
+"""Environment variables that are set for grpcio's core before it starts."""
 
 from __future__ import annotations
 
@@ -15,21 +15,21 @@ from journal.rpc.core_settings import EXPERIMENTS, POLLERS_OWN_IO, VERBOSITY, ap
     ("release", "experiments"),
     [("1.80.0", POLLERS_OWN_IO), ("1.85.1", POLLERS_OWN_IO), ("1.86.0", None), ("1.79.9", None), ("2", None)],
 )
-def test_names_go_to_releases_that_know_them(release: str, experiments: str | None) -> None:
+def test_experiments_are_set_only_for_tested_grpcio_releases(release: str, experiments: str | None) -> None:
     environ: dict[str, str] = {}
     apply(environ, release)
     assert environ.get(EXPERIMENTS) == experiments
     assert environ[VERBOSITY] == "NONE"
 
 
-def test_what_a_user_has_set_stays() -> None:
+def test_variables_set_by_the_user_are_kept() -> None:
     environ = {EXPERIMENTS: "", VERBOSITY: "DEBUG"}
     apply(environ, "1.85.1")
     assert environ == {EXPERIMENTS: "", VERBOSITY: "DEBUG"}
 
 
-def test_the_installed_core_takes_them_without_a_word() -> None:
-    """It prints an error for a name that it does not know, whatever its verbosity."""
+def test_installed_grpcio_accepts_the_settings_silently() -> None:
+    """grpcio prints an error for an unknown experiment name, whatever its verbosity."""
     program = (
         "import journal.rpc, asyncio, grpc, grpc.aio\n"
         "async def main():\n"
@@ -44,7 +44,7 @@ def test_the_installed_core_takes_them_without_a_word() -> None:
 def test_the_installed_release_is_found_without_importing_it() -> None:
     environ: dict[str, str] = {}
     apply(environ)
-    told: dict[str, str] = {}
-    apply(told, version("grpcio"))
-    assert environ == told
+    expected: dict[str, str] = {}
+    apply(expected, version("grpcio"))
+    assert environ == expected
     assert EXPERIMENTS in environ

@@ -45,7 +45,7 @@ def drive(request: pytest.FixtureRequest) -> Callable[[Case], None]:
 
 
 class Turns:
-    """Counts the turns it is given; ``upto`` waits for them."""
+    """A turn callback that counts its calls; ``upto`` waits for a given count."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -62,7 +62,7 @@ class Turns:
 
 
 class GatedStorage(MemoryStorage):
-    """A disk whose writes wait until they are let through, wherever they are made."""
+    """A storage whose writes, async or blocking, wait until the test releases them."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -84,7 +84,7 @@ class FailingStorage(MemoryStorage):
 
 
 async def failure(driver: Driver, turn: Callable[[], None]) -> BaseException | None:
-    """Return what ``run`` raises, alone or as the only one of a group."""
+    """Return the exception that ``run`` raises, unwrapped if it is in a group of one."""
     try:
         await driver.run(turn)
     except BaseExceptionGroup as group:
@@ -95,7 +95,7 @@ async def failure(driver: Driver, turn: Callable[[], None]) -> BaseException | N
     return None
 
 
-def test_a_wake_brings_a_turn_and_many_bring_one(drive: Callable[[Case], None]) -> None:
+def test_wake_triggers_a_turn_and_repeated_wakes_coalesce(drive: Callable[[Case], None]) -> None:
     async def case(driver: Driver) -> None:
         turns = Turns()
         async with trio.open_nursery() as nursery:
@@ -114,7 +114,7 @@ def test_a_wake_brings_a_turn_and_many_bring_one(drive: Callable[[Case], None]) 
     drive(case)
 
 
-def test_a_turn_that_asks_for_another_gets_it(drive: Callable[[Case], None]) -> None:
+def test_wake_during_a_turn_triggers_another_turn(drive: Callable[[Case], None]) -> None:
     async def case(driver: Driver) -> None:
         turns = Turns()
 
@@ -132,12 +132,12 @@ def test_a_turn_that_asks_for_another_gets_it(drive: Callable[[Case], None]) -> 
     drive(case)
 
 
-def test_a_batch_is_stored_then_told_then_there_is_a_turn(drive: Callable[[Case], None]) -> None:
+def test_write_is_stored_then_its_callback_runs_then_a_turn_follows(drive: Callable[[Case], None]) -> None:
     async def case(driver: Driver) -> None:
-        storage, turns, told = MemoryStorage(), Turns(), []
+        storage, turns, callbacks = MemoryStorage(), Turns(), []
 
         def written() -> None:
-            told.append((storage.get(b"key"), turns.count))
+            callbacks.append((storage.get(b"key"), turns.count))
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(driver.run, turns)
@@ -145,7 +145,7 @@ def test_a_batch_is_stored_then_told_then_there_is_a_turn(drive: Callable[[Case]
             await turns.upto(1)
             driver.write(storage, [(b"key", b"value")], sync=True, written=written)
             await turns.upto(2)
-            assert told == [(b"value", 1)]
+            assert callbacks == [(b"value", 1)]
             assert storage.unsynced_batches == 0
             nursery.cancel_scope.cancel()
 
@@ -154,24 +154,24 @@ def test_a_batch_is_stored_then_told_then_there_is_a_turn(drive: Callable[[Case]
 
 def test_turns_go_on_while_the_disk_is_busy(drive: Callable[[Case], None]) -> None:
     async def case(driver: Driver) -> None:
-        storage, turns, told = GatedStorage(), Turns(), trio.Event()
+        storage, turns, written = GatedStorage(), Turns(), trio.Event()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(driver.run, turns)
             driver.wake()
             await turns.upto(1)
-            driver.write(storage, [(b"key", b"value")], sync=True, written=told.set)
+            driver.write(storage, [(b"key", b"value")], sync=True, written=written.set)
             for count in (2, 3):
                 driver.wake()
                 await turns.upto(count)
-            assert not told.is_set()
+            assert not written.is_set()
             storage.gate.release()
-            await told.wait()
+            await written.wait()
             nursery.cancel_scope.cancel()
 
     drive(case)
 
 
-def test_what_a_turn_raises_ends_the_run(drive: Callable[[Case], None]) -> None:
+def test_exception_in_a_turn_ends_the_run(drive: Callable[[Case], None]) -> None:
     async def case(driver: Driver) -> None:
         turns = 0
 
@@ -188,28 +188,30 @@ def test_what_a_turn_raises_ends_the_run(drive: Callable[[Case], None]) -> None:
     drive(case)
 
 
-def test_a_batch_that_fails_ends_the_run_and_nobody_is_told(drive: Callable[[Case], None]) -> None:
+def test_failed_write_ends_the_run_without_its_callback(drive: Callable[[Case], None]) -> None:
     async def case(driver: Driver) -> None:
-        told: list[int] = []
+        callbacks: list[int] = []
         turns = Turns()
 
         def turn() -> None:
             turns()
             if turns.count == 1:
-                driver.write(FailingStorage(), [(b"key", b"")], sync=True, written=lambda: told.append(1))
+                driver.write(
+                    FailingStorage(), [(b"key", b"")], sync=True, written=lambda: callbacks.append(1)
+                )
 
         driver.wake()
         assert isinstance(await failure(driver, turn), StorageFailed)
-        assert (told, turns.count) == ([], 1)
+        assert (callbacks, turns.count) == ([], 1)
 
     drive(case)
 
 
-def test_a_batch_under_way_at_the_end_is_stored_and_told(drive: Callable[[Case], None]) -> None:
-    """Else a hole would be left below what is written last."""
+def test_write_in_flight_at_cancellation_completes_and_calls_back(drive: Callable[[Case], None]) -> None:
+    """Otherwise there would be a gap before the final write."""
 
     async def case(driver: Driver) -> None:
-        storage, turns, told = GatedStorage(), Turns(), []
+        storage, turns, callbacks = GatedStorage(), Turns(), []
         ended = trio.Event()
 
         async with trio.open_nursery() as nursery:
@@ -223,7 +225,10 @@ def test_a_batch_under_way_at_the_end_is_stored_and_told(drive: Callable[[Case],
             async def cancel(scope: trio.CancelScope) -> None:
                 await turns.upto(1)
                 driver.write(
-                    storage, [(b"key", b"value")], sync=True, written=lambda: told.append(storage.get(b"key"))
+                    storage,
+                    [(b"key", b"value")],
+                    sync=True,
+                    written=lambda: callbacks.append(storage.get(b"key")),
                 )
                 scope.cancel()
                 for _ in range(20):
@@ -233,20 +238,20 @@ def test_a_batch_under_way_at_the_end_is_stored_and_told(drive: Callable[[Case],
 
             driver.wake()
             nursery.start_soon(cancelled)
-        assert told == [b"value"]
+        assert callbacks == [b"value"]
 
     drive(case)
 
 
-def test_a_batch_begun_in_the_turn_after_another_is_waited_for_at_the_end(
+def test_cancellation_waits_for_a_write_started_right_after_the_previous_one(
     drive: Callable[[Case], None],
 ) -> None:
     async def case(driver: Driver) -> None:
-        storage, turns, told = GatedStorage(), Turns(), []
+        storage, turns, callbacks = GatedStorage(), Turns(), []
         ended = trio.Event()
 
         def write(number: int) -> None:
-            driver.write(storage, [(b"key", b"")], sync=True, written=lambda: told.append(number))
+            driver.write(storage, [(b"key", b"")], sync=True, written=lambda: callbacks.append(number))
 
         def turn() -> None:
             turns()
@@ -260,7 +265,7 @@ def test_a_batch_begun_in_the_turn_after_another_is_waited_for_at_the_end(
             scope.cancel()
             for _ in range(20):
                 await trio.lowlevel.checkpoint()
-            assert (told, ended.is_set()) == ([1], False)
+            assert (callbacks, ended.is_set()) == ([1], False)
             storage.gate.release()
 
         async with trio.open_nursery() as nursery:
@@ -269,12 +274,12 @@ def test_a_batch_begun_in_the_turn_after_another_is_waited_for_at_the_end(
                 nursery.start_soon(let_through, scope)
                 await driver.run(turn)
             ended.set()
-        assert told == [1, 2]
+        assert callbacks == [1, 2]
 
     drive(case)
 
 
-def test_an_alarm_takes_the_place_of_the_one_before(drive: Callable[[Case], None]) -> None:
+def test_new_alarm_replaces_the_pending_one(drive: Callable[[Case], None]) -> None:
     async def case(driver: Driver) -> None:
         rung: list[str] = []
         done = trio.Event()

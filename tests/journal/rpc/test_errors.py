@@ -1,4 +1,4 @@
-"""The table of errors: complete, and the same on both ends."""
+"""The error table: it is complete, and errors round-trip between server and client."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def test_an_error_arrives_as_it_was_sent(error: JournalError) -> None:
 @pytest.mark.parametrize(
     "error", [StorageFailed("sync"), DataFolderError("locked"), RecordDamaged(b"k", "checksum")]
 )
-def test_a_nodes_own_disk_is_unavailability_to_others(error: JournalError) -> None:
+def test_storage_errors_reach_clients_as_unavailable(error: JournalError) -> None:
     back = unpack_error(pack_error(error))
     assert type(back) is Unavailable
     assert str(back) == str(error)
@@ -80,12 +80,12 @@ def test_every_error_has_its_row_and_every_code_too() -> None:
     def all_of(kind: type[JournalError]) -> set[type[JournalError]]:
         return {kind}.union(*(all_of(sub) for sub in kind.__subclasses__()))
 
-    # Raised on the client's own side only: about what was never sent, and about a file.
+    # Raised only on the client: for an unsent request, and for a damaged snapshot file.
     local = {connection.NotSent, errors.SnapshotDamaged}
     declared = {kind for kind in all_of(JournalError) if kind.__module__ == errors.__name__} - local
     for kind in declared:
         row = next(row for row in TABLE if issubclass(kind, row.error))
-        # Earlier clients must take ``Unfinished`` for ``Unavailable``, so it has no code of its own.
+        # Older clients must see ``Unfinished`` as ``Unavailable``, so it has no code of its own.
         if kind not in {*all_of(errors.StorageError), Unfinished}:
             assert row.error is kind, f"{kind.__name__} falls into the row of {row.error.__name__}"
     assert {row.code for row in TABLE} == set(pb.ErrorCode.values())
@@ -120,26 +120,26 @@ def test_damaged_trailers_do_not_hide_the_status(noise: bytes) -> None:
         (grpc.StatusCode.UNIMPLEMENTED, WrongCluster),
     ],
 )
-def test_a_status_of_grpc_itself(status: grpc.StatusCode, kind: type[JournalError]) -> None:
+def test_bare_grpc_status_maps_to_a_journal_error(status: grpc.StatusCode, kind: type[JournalError]) -> None:
     error = error_of_call(status, None, None, "host:1")
     assert type(error) is kind
 
 
-def test_a_node_that_is_not_there_is_said_in_few_words() -> None:
-    said = "failed to connect to all addresses; last error: UNKNOWN: ipv4:127.0.0.1:1: "
-    refused = f"{said}Failed to connect to remote host: connect: Connection refused (111)"
-    web = f"{said}Failed parsing HTTP/2 (...) (Trying to connect an http1.x server (HTTP status 400))"
-    new = f"{said}something new"
-    for details, words in (
+def test_grpcio_connect_errors_are_shortened() -> None:
+    prefix = "failed to connect to all addresses; last error: UNKNOWN: ipv4:127.0.0.1:1: "
+    refused = f"{prefix}Failed to connect to remote host: connect: Connection refused (111)"
+    web = f"{prefix}Failed parsing HTTP/2 (...) (Trying to connect an http1.x server (HTTP status 400))"
+    new = f"{prefix}something new"
+    for details, expected in (
         (refused, "Connection refused"),
         (web, "the server there speaks HTTP/1, so this is not a node's gRPC port"),
         (new, new),
     ):
         error = error_of_call(grpc.StatusCode.UNAVAILABLE, details, None, "host:1")
-        assert isinstance(error, NotSent) and str(error) == f"host:1: {words}"
+        assert isinstance(error, NotSent) and str(error) == f"host:1: {expected}"
 
 
-def test_only_what_was_taken_in_has_an_unknown_outcome() -> None:
+def test_only_admitted_offers_have_an_unknown_outcome() -> None:
     assert pack_error(Unavailable("x"), taken_in=True).outcome_unknown
     assert not pack_error(Unavailable("x")).outcome_unknown
     assert not pack_error(NotLeader(None, None), taken_in=True).outcome_unknown

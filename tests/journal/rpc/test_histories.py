@@ -1,4 +1,4 @@
-"""Clients in any language say of which history they are, and are refused by a node of another one."""
+"""A client in any language may send a history id, and a node with a different history refuses the call."""
 
 from __future__ import annotations
 

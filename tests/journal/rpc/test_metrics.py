@@ -1,4 +1,4 @@
-"""What a node counts arrives in its metrics: one node, served, with all its edges."""
+"""A served node's counters appear in its Prometheus metrics."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.support.waiting import eventually
 
 
 def samples(node: Node) -> dict[tuple[str, ...], float]:
-    """Scrape: (name, label values…) to value."""
+    """Scrape the metrics, and return their values by (name, label values…)."""
     reply = pages(node)["/metrics"](Request())
     assert reply.content_type.startswith("text/plain")
     return {
@@ -32,60 +32,60 @@ def samples(node: Node) -> dict[tuple[str, ...], float]:
 
 @guest
 async def test_offers_entries_and_their_latencies() -> None:
-    async with served() as found:
+    async with served() as here:
         offers = [Offer((Put(b"k%d" % number, b"v"),)) for number in range(10)]
-        await found.connection.submit(batch(*offers))
-        # One that only the fold can reject (the key may come yet), one that the early check does.
-        await found.offer(Adjust(b"x", {"cpu": 1}))
-        await found.offer(Put(b"x", b"v"), expect=((b"k1", Revision(1)),))
-        got = samples(found.node)
-        assert got["synod_offers_accepted_total",] == 10
-        assert got["synod_offers_applied_total",] == got["synod_offers_proposed_total",] == 11
-        assert got["synod_offers_rejected_total", "absent"] == 1
-        assert got["synod_offers_rejected_early_total", "expect"] == 1
-        assert got["synod_offers_pending",] == 0
-        assert got["synod_entries_proposed_total",] == got["synod_entry_offers_count",] == 2
-        assert got["synod_entry_offers_sum",] == 11
-        assert got["synod_entry_offers_bucket", "8.0"] == 1
-        assert got["synod_entries_committed_total",] == got["synod_entries_applied_total",] >= 2
-        assert got["synod_commit_seconds_count",] == 2
-        assert got["synod_fold_seconds_count",] == got["synod_entries_applied_total",]
-        assert got["synod_log_sync_seconds_count",] >= 2
-        assert 0 < got["synod_commit_seconds_sum",] < 5
-        assert got["synod_revision",] == 10
-        assert got["synod_has_leader",] == got["synod_is_leader",] == got["synod_ready",] == 1
-        assert got["synod_leader_changes_total",] == 1
-        assert got["synod_alarm", "no_leader"] == 0
+        await here.connection.submit(batch(*offers))
+        # Only the fold can reject the first (its key may yet be created); the early check rejects the second.
+        await here.offer(Adjust(b"x", {"cpu": 1}))
+        await here.offer(Put(b"x", b"v"), expect=((b"k1", Revision(1)),))
+        metrics = samples(here.node)
+        assert metrics["synod_offers_accepted_total",] == 10
+        assert metrics["synod_offers_applied_total",] == metrics["synod_offers_proposed_total",] == 11
+        assert metrics["synod_offers_rejected_total", "absent"] == 1
+        assert metrics["synod_offers_rejected_early_total", "expect"] == 1
+        assert metrics["synod_offers_pending",] == 0
+        assert metrics["synod_entries_proposed_total",] == metrics["synod_entry_offers_count",] == 2
+        assert metrics["synod_entry_offers_sum",] == 11
+        assert metrics["synod_entry_offers_bucket", "8.0"] == 1
+        assert metrics["synod_entries_committed_total",] == metrics["synod_entries_applied_total",] >= 2
+        assert metrics["synod_commit_seconds_count",] == 2
+        assert metrics["synod_fold_seconds_count",] == metrics["synod_entries_applied_total",]
+        assert metrics["synod_log_sync_seconds_count",] >= 2
+        assert 0 < metrics["synod_commit_seconds_sum",] < 5
+        assert metrics["synod_revision",] == 10
+        assert metrics["synod_has_leader",] == metrics["synod_is_leader",] == metrics["synod_ready",] == 1
+        assert metrics["synod_leader_changes_total",] == 1
+        assert metrics["synod_alarm", "no_leader"] == 0
 
 
 @guest
 async def test_reads_refusals_and_limits() -> None:
-    async with served(limits=Limits(tails_max=1)) as found:
-        await found.put(b"k")
+    async with served(limits=Limits(tails_max=1)) as here:
+        await here.put(b"k")
         for consistency, at_least in (
             (pb.CONSISTENCY_LOCAL, 0),
             (pb.CONSISTENCY_LINEARIZABLE, 0),
             (pb.CONSISTENCY_AT_LEAST, 1),
         ):
-            await found.call(
+            await here.call(
                 methods.GET, pb.GetRequest(keys=[b"k"], consistency=consistency, at_least=at_least)
             )
-        await found.call(methods.GET, pb.GetRequest(keys=[b"k"], at=1))
+        await here.call(methods.GET, pb.GetRequest(keys=[b"k"], at=1))
         with pytest.raises(grpc.aio.AioRpcError):
-            await found.call(methods.GET, pb.GetRequest(keys=[b""]))
-        async with found.connection.tail(Revision(0), ()) as tail:
+            await here.call(methods.GET, pb.GetRequest(keys=[b""]))
+        async with here.connection.tail(Revision(0), ()) as tail:
             await anext(tail)
             with pytest.raises(Overloaded, match="tails_max"):
-                async with found.connection.tail(Revision(0), ()) as second:
+                async with here.connection.tail(Revision(0), ()) as second:
                     await anext(second)
-            got = samples(found.node)
-            assert got["synod_tails",] == 1
-            assert got["synod_tail_lag_revisions",] == 0
-        assert [got["synod_reads_total", kind] for kind in ("local", "linearizable", "at_least", "past")] == [
-            1
-        ] * 4
-        assert got["synod_requests_refused_total", "InvalidRequest"] == 1
-        assert got["synod_requests_refused_total", "Overloaded"] == 1
-        assert got["synod_limits_hit_total", "tails_max"] == 1
-        await eventually(lambda: samples(found.node)["synod_tails",] == 0)
-        assert not found.node.tails.watches, "a tail that ends is forgotten"
+            metrics = samples(here.node)
+            assert metrics["synod_tails",] == 1
+            assert metrics["synod_tail_lag_revisions",] == 0
+        assert [
+            metrics["synod_reads_total", kind] for kind in ("local", "linearizable", "at_least", "past")
+        ] == [1] * 4
+        assert metrics["synod_requests_refused_total", "InvalidRequest"] == 1
+        assert metrics["synod_requests_refused_total", "Overloaded"] == 1
+        assert metrics["synod_limits_hit_total", "tails_max"] == 1
+        await eventually(lambda: samples(here.node)["synod_tails",] == 0)
+        assert not here.node.tails.watches, "a tail that ends is forgotten"

@@ -1,4 +1,4 @@
-"""A peer that moves is found at its new address, and until it is there at the old one."""
+"""A peer that changes its address is reached at the old one until it has moved, and then at the new one."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ TWO = NodeId(2)
 
 
 async def _calls(two: Peer, one: Peer, place: str) -> None:
-    """Let ``two`` have a stream to ``one`` and say that it is reached at ``place``."""
-    said = Known(b"22222222")
-    said.member_endpoint = place
-    two.transport.identify(said)
+    """Open a stream from ``two`` to ``one``, advertising ``place`` as the endpoint of ``two``."""
+    registry = Known(b"22222222")
+    registry.member_endpoint = place
+    two.transport.identify(registry)
     two.transport.set_peers({NodeId(1): one.endpoint})
     await eventually(lambda: two.log.named("peer.connected"))
 
 
 @guest
-async def test_who_runs_at_its_old_place_is_reached_there_until_it_has_moved() -> None:
+async def test_peer_is_reached_at_its_old_address_until_it_moves() -> None:
     async with peer(1) as one:
         one.transport.identify(Known())
         async with peer(2) as new:
@@ -29,21 +29,21 @@ async def test_who_runs_at_its_old_place_is_reached_there_until_it_has_moved() -
                 await _calls(old, one, old.endpoint)
                 one.transport.set_peers({TWO: old.endpoint})
                 await eventually(lambda: len(one.log.named("peer.connected")) == 1)
-                one.transport.set_peers({TWO: "127.0.0.1:1"})  # nobody is there yet
+                one.transport.set_peers({TWO: "127.0.0.1:1"})  # nothing listens there yet
                 send(one.transport, 2, learn(1))
                 await eventually(lambda: old.got)
                 assert len(one.log.named("peer.connected")) == 1, "it is the same stream"
                 one.transport.set_peers({TWO: new.endpoint})
 
             def is_found() -> bool:
-                send(one.transport, 2, learn(2))  # as the core does: what a dead connection had is lost
+                send(one.transport, 2, learn(2))  # resend, as Paxos does: a dead connection loses messages
                 return bool(new.got)
 
             await eventually(is_found)
 
 
 @guest
-async def test_who_calls_itself_by_its_old_place_is_found_at_the_new_one() -> None:
+async def test_peer_that_advertises_a_stale_address_is_reached_at_the_membership_address() -> None:
     async with peer(1) as one, peer(2) as two:
         one.transport.identify(Known())
         await _calls(two, one, "127.0.0.1:1")
@@ -53,7 +53,7 @@ async def test_who_calls_itself_by_its_old_place_is_found_at_the_new_one() -> No
 
 
 @guest
-async def test_who_moved_before_the_members_were_told_is_found_where_it_says() -> None:
+async def test_peer_that_moved_before_the_membership_change_is_reached_at_its_advertised_address() -> None:
     async with peer(1) as one, peer(2) as two:
         one.transport.identify(Known())
         one.transport.set_peers({TWO: "127.0.0.1:1"})

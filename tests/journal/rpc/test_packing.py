@@ -1,4 +1,4 @@
-"""Messages that are packed: unpacked within bounds, one in a turn of the loop."""
+"""Decompression of request messages: bounded in size, and one message per loop iteration."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def head(path: str, encoding: str) -> bytes:
 
 
 def marked(data: bytes) -> bytes:
-    """Return a message that says that it is packed."""
+    """Return ``data`` as a gRPC message with the compressed flag set."""
     return b"\1" + frames.message_prefix(len(data))[1:] + data
 
 
@@ -58,7 +58,7 @@ def call(stream: int, path: str, message: bytes, *, ends: bool = True) -> bytes:
 
 
 @pytest.mark.parametrize("encoding", BITS)
-def test_a_message_comes_back_up_to_the_last_byte_that_is_taken(encoding: str) -> None:
+def test_message_decompresses_up_to_exactly_the_size_limit(encoding: str) -> None:
     data = packed(MESSAGE, encoding)
     assert unpacked(encoding, data, len(MESSAGE)) == MESSAGE
     with pytest.raises(NotUnpacked, match="more than the 2559 bytes") as refused:
@@ -67,14 +67,14 @@ def test_a_message_comes_back_up_to_the_last_byte_that_is_taken(encoding: str) -
     assert unpacked(encoding, b"", 1) == b"", "as gRPC's own server reads it"
 
 
-def test_a_small_message_is_not_unpacked_to_gigabytes() -> None:
+def test_decompression_bomb_is_refused() -> None:
     bomb = packed(bytes(10_000_000))
     assert len(bomb) < 10_000
     with pytest.raises(NotUnpacked, match="more than"):
         unpacked("gzip", bomb, 1_000)
 
 
-def test_what_is_damaged_is_said_to_be() -> None:
+def test_corrupt_compressed_data_is_detected() -> None:
     rng = random.Random(3)
     data = packed(MESSAGE)
     changed = 0
@@ -82,7 +82,7 @@ def test_what_is_damaged_is_said_to_be() -> None:
         broken = bytearray(data)
         broken[rng.randrange(len(data))] ^= 1 << rng.randrange(8)
         try:
-            assert unpacked("gzip", bytes(broken), len(MESSAGE)) == MESSAGE  # the header has idle bits
+            assert unpacked("gzip", bytes(broken), len(MESSAGE)) == MESSAGE  # some header bits are unused
         except NotUnpacked as error:
             changed += error.status == 13
     assert changed > 1_800
@@ -92,12 +92,12 @@ def test_what_is_damaged_is_said_to_be() -> None:
 
 
 @pytest.mark.parametrize("encoding", ["identity", ""])
-def test_a_message_that_is_marked_for_nothing_is_refused(encoding: str) -> None:
+def test_compressed_flag_without_an_encoding_is_refused(encoding: str) -> None:
     with pytest.raises(NotUnpacked, match="no grpc-encoding"):
         unpacked(encoding, packed(MESSAGE), 100_000)
 
 
-def test_each_turn_unpacks_one_and_passes_over_who_has_gone() -> None:
+def test_each_iteration_decompresses_one_message_and_skips_ended_calls() -> None:
     turns: list[Any] = []
     loop: Any = SimpleNamespace(call_soon=turns.append)
     unpacker = Unpacker(loop, 10_000)
@@ -106,7 +106,7 @@ def test_each_turn_unpacks_one_and_passes_over_who_has_gone() -> None:
 
     def again(message: bytes) -> None:
         done.append(message)
-        if len(done) == 1:  # whoever is served may ask at once
+        if len(done) == 1:  # a callback may request another decompression immediately
             unpacker.unpack(calls[0], data, done.append)
 
     calls: list[Any] = [SimpleNamespace(is_over=number in (1, 2), encoding="gzip") for number in range(4)]
@@ -126,24 +126,24 @@ async def refused(client: Client) -> dict[str, str]:
     """Return the trailers of the next call that failed."""
     while True:
         kind, _flags, _stream, payload = await client.frame()
-        if kind == HEADERS and "grpc-status" in (found := client.headers(payload)):
-            return found
+        if kind == HEADERS and "grpc-status" in (trailers := client.headers(payload)):
+            return trailers
 
 
 @guest
-async def test_an_encoding_that_nobody_knows_is_unimplemented_and_those_that_are_known_are_said() -> None:
+async def test_unknown_encoding_is_unimplemented_and_lists_the_supported_ones() -> None:
     async with served() as here, client_of(here) as client:
         await client.send(frame(HEADERS, END_HEADERS, 1, head(methods.GET.path, "snappy")))
-        found = await refused(client)
-        assert (found["grpc-status"], found["grpc-accept-encoding"]) == ("12", "identity,deflate,gzip")
-        assert "'snappy'" in found["grpc-message"]
+        trailers = await refused(client)
+        assert (trailers["grpc-status"], trailers["grpc-accept-encoding"]) == ("12", "identity,deflate,gzip")
+        assert "'snappy'" in trailers["grpc-message"]
 
 
 @pytest.mark.parametrize("path", [methods.SUBMIT_ONCE.path, methods.SUBMIT.path], ids=["call", "stream"])
 @pytest.mark.parametrize(
     ("data", "status"), [(packed(bytes(10_000_000)), "8"), (b"nonsense", "13")], ids=["large", "damaged"]
 )
-def test_a_message_that_cannot_be_unpacked_ends_its_call_alone(path: str, data: bytes, status: str) -> None:
+def test_decompression_failure_fails_only_its_call(path: str, data: bytes, status: str) -> None:
     @guest
     async def run() -> None:
         async with served() as here, client_of(here) as client:
@@ -156,15 +156,15 @@ def test_a_message_that_cannot_be_unpacked_ends_its_call_alone(path: str, data: 
 
 
 @guest
-async def test_what_is_unpacked_counts_as_long_as_it_is_worked_on() -> None:
-    """Else a thousand small requests would take gigabytes together."""
+async def test_decompressed_bytes_count_toward_the_limit_while_the_call_runs() -> None:
+    """Otherwise a thousand small requests could together take gigabytes."""
     request = pb.GetRequest(keys=[bytes(4_000)] * 250).SerializeToString()
     limits = EdgeLimits(direct_request_bytes_max=3_500_000)
     async with served_fake(edge=limits) as (node, here), client_of(here) as client:
         message = marked(packed(request))
         await client.send(*(call(stream, methods.GET.path, message) for stream in (1, 3, 5, 7)))
-        found = await refused(client)
-        assert found["grpc-status"] == "8" and "direct_request_bytes_max" in found["grpc-message"]
+        trailers = await refused(client)
+        assert trailers["grpc-status"] == "8" and "direct_request_bytes_max" in trailers["grpc-message"]
         await eventually(lambda: len(node.reads) == 3)
         assert _held(here) > 3_000_000
         for reply in node.reads:

@@ -1,4 +1,4 @@
-"""The protos, the stubs and the table of methods belong together."""
+"""The protos, the generated stubs and the method table are consistent."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from journal.rpc.pb import admin_pb2, identity_pb2, journal_pb2, paxos_pb2, vaul
 ROOT = Path(__file__).resolve().parents[3]
 
 
-def test_the_table_of_methods_is_what_the_services_say() -> None:
+def test_method_table_matches_the_proto_services() -> None:
     declared = {
         (
             service.full_name,
@@ -45,8 +45,8 @@ def test_the_table_of_methods_is_what_the_services_say() -> None:
     assert len({method.path for method in methods.ALL}) == len(methods.ALL)
 
 
-def test_each_proto_says_which_package_it_is_in_go() -> None:
-    """Go's generator refuses those that do not; other languages take the name of the proto's own package."""
+def test_each_proto_declares_its_go_package() -> None:
+    """Go's generator requires the option; other languages use the proto's own package name."""
     for module in (journal_pb2, admin_pb2, identity_pb2, paxos_pb2, vault_pb2):
         package = module.DESCRIPTOR.package
         _synod, name, version = package.split(".")
@@ -62,7 +62,7 @@ def proto() -> ModuleType:
     return module
 
 
-def test_the_committed_stubs_are_those_of_the_protos(proto: ModuleType, tmp_path: Path) -> None:
+def test_committed_stubs_match_the_protos(proto: ModuleType, tmp_path: Path) -> None:
     descriptors = proto.generate(tmp_path)
     assert proto.uncommented(descriptors) == []
     assert proto.differences(tmp_path, ROOT / "journal" / "rpc" / "pb") == []
@@ -84,7 +84,7 @@ def test_the_check_sees_a_changed_a_missing_and_a_left_over_stub(proto: ModuleTy
     assert any("left over" in line for line in proto.differences(fresh, committed))
 
 
-def test_the_check_sees_what_has_no_comment(proto: ModuleType) -> None:
+def test_the_check_finds_uncommented_declarations(proto: ModuleType) -> None:
     file = descriptor_pb2.FileDescriptorProto(name="x.proto")
     message = file.message_type.add(name="M")
     message.field.add(name="commented")

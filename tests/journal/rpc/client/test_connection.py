@@ -1,4 +1,4 @@
-"""GrpcConnection: what a client learns when its node refuses, vanishes, hangs or is none."""
+"""``GrpcConnection``'s errors when its node refuses connections, vanishes, hangs or does not speak gRPC."""
 
 from __future__ import annotations
 
@@ -26,15 +26,15 @@ A_PUT = Offer(mutations=(Put(b"key", b"value"),))
 
 
 @guest
-async def test_a_refused_connection_is_known_not_to_have_sent_anything() -> None:
+async def test_refused_connection_raises_not_sent() -> None:
     connector = GrpcConnector()
     try:
-        nobody = await connector.connect("127.0.0.1:1")
+        unreachable = await connector.connect("127.0.0.1:1")
         for _ in range(2):
             with pytest.raises(NotSent, match=r"127\.0\.0\.1:1"):
-                await nobody.submit(batch(A_PUT))
+                await unreachable.submit(batch(A_PUT))
             with pytest.raises(NotSent, match=r"127\.0\.0\.1:1"):
-                await nobody.status()
+                await unreachable.status()
     finally:
         await connector.aclose()
 
@@ -49,7 +49,7 @@ async def test_an_endpoint_must_be_host_and_port() -> None:
 
 
 @guest
-async def test_what_is_no_grpc_server_is_unavailable() -> None:
+async def test_non_grpc_server_raises_unavailable() -> None:
     async def speak_http(stream: trio.SocketStream) -> None:
         await stream.send_all(b"HTTP/1.1 400 Bad Request\r\n\r\n")
 
@@ -66,8 +66,8 @@ async def test_what_is_no_grpc_server_is_unavailable() -> None:
 
 
 @guest
-async def test_what_never_says_a_word_is_unavailable_within_seconds() -> None:
-    """A port that accepts and then nothing: a host that froze, a port that is forwarded to nowhere."""
+async def test_silent_server_raises_unavailable_within_seconds() -> None:
+    """The port accepts but never responds, like a frozen host or a port forwarded to a dead target."""
 
     async def be_silent(stream: trio.SocketStream) -> None:
         await trio.sleep_forever()
@@ -86,7 +86,7 @@ async def test_what_never_says_a_word_is_unavailable_within_seconds() -> None:
 
 @asynccontextmanager
 async def proxied(target: str) -> AsyncIterator[tuple[str, trio.Event]]:
-    """Forward a port until the event is set; then swallow everything, and close nothing."""
+    """Proxy to ``target`` until the event is set; then drop all data but keep the connections open."""
     frozen = trio.Event()
     host, _, port = target.rpartition(":")
 
@@ -105,7 +105,7 @@ async def proxied(target: str) -> AsyncIterator[tuple[str, trio.Event]]:
 
 
 def quick_keepalive(patch: pytest.MonkeyPatch) -> None:
-    """Notice a dead connection in a fraction of the usual time, by the same means."""
+    """Shorten grpcio's keepalive timers, so that a dead connection is detected quickly."""
     original = channels.channel_options
 
     def options() -> channels.Options:
@@ -119,7 +119,7 @@ def quick_keepalive(patch: pytest.MonkeyPatch) -> None:
     patch.setattr("journal.rpc.client.connection.channel_options", options)
 
 
-def test_a_connection_that_dies_without_a_word_is_noticed() -> None:
+def test_keepalive_detects_a_silently_dead_connection() -> None:
     @guest
     async def run() -> None:
         async with served_fake(direct=False) as (node, here), proxied(here.endpoint) as (endpoint, frozen):
@@ -142,7 +142,7 @@ def test_a_connection_that_dies_without_a_word_is_noticed() -> None:
                         await node.submissions(1)
                         await eventually(lambda: node.reads)
                         frozen.set()
-                # The node notices too, and lets go of the stream.
+                # The node detects it too, and releases the stream.
                 with trio.fail_after(8):
                     await eventually(lambda: not here.server.edge.streams)
             finally:
@@ -154,14 +154,14 @@ def test_a_connection_that_dies_without_a_word_is_noticed() -> None:
         run()
 
 
-def test_the_usual_keepalive_notices_within_seconds() -> None:
+def test_default_keepalive_times_out_within_five_seconds() -> None:
     options = dict(channels.channel_options())
     for timeout in ("grpc.keepalive_timeout_ms", "grpc.http2.ping_timeout_ms"):
         assert int(options["grpc.keepalive_time_ms"]) + int(options[timeout]) <= 5_000
 
 
 @guest
-async def test_a_tail_that_is_cancelled_just_when_it_is_open_is_closed(
+async def test_tail_cancelled_just_after_opening_is_closed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with served(direct=False) as here:
@@ -169,7 +169,7 @@ async def test_a_tail_that_is_cancelled_just_when_it_is_open_is_closed(
         side, scope = here.connection._side, trio.CancelScope()
 
         class Late:
-            """Does what it is asked to, but the answer comes behind the cancellation."""
+            """Runs each function, but cancels the caller before the result of ``open`` reaches it."""
 
             loop, post = side.loop, side.post
 
@@ -223,7 +223,7 @@ async def test_calls_in_flight_fail_when_the_connection_closes() -> None:
 
 
 @guest
-async def test_a_connector_closes_its_connections_and_then_makes_no_more() -> None:
+async def test_closed_connector_closes_its_connections_and_refuses_new_ones() -> None:
     async with served_fake() as (_node, here):
         connector = GrpcConnector()
         connection = await connector.connect(here.endpoint)
@@ -236,7 +236,7 @@ async def test_a_connector_closes_its_connections_and_then_makes_no_more() -> No
 
 
 @guest
-async def test_many_calls_at_once_and_some_of_them_cancelled() -> None:
+async def test_cancelling_some_concurrent_calls_does_not_affect_the_rest() -> None:
     async with served() as here:
         done: list[int] = []
 
@@ -258,13 +258,13 @@ async def test_many_calls_at_once_and_some_of_them_cancelled() -> None:
 
 
 def node_in_a_thread() -> tuple[threading.Thread, dict[str, object], threading.Event]:
-    """A served node with a guest run of its own, so that the client's side is as in production."""
-    found: dict[str, object] = {}
+    """Serve a node in its own thread and guest run, so that the client runs as in production."""
+    shared: dict[str, object] = {}
     ready, stop = threading.Event(), threading.Event()
 
     async def main() -> None:
         async with served() as here:
-            found["endpoint"] = here.endpoint
+            shared["endpoint"] = here.endpoint
             ready.set()
             await trio.to_thread.run_sync(stop.wait)
 
@@ -274,7 +274,7 @@ def node_in_a_thread() -> tuple[threading.Thread, dict[str, object], threading.E
     thread = threading.Thread(target=run)
     thread.start()
     assert ready.wait(10)
-    return thread, found, stop
+    return thread, shared, stop
 
 
 def test_a_client_works_under_a_plain_trio_run() -> None:
@@ -301,16 +301,16 @@ def test_a_client_works_under_a_plain_trio_run() -> None:
             await connector.aclose()
 
     with silence():
-        thread, found, stop = node_in_a_thread()
+        thread, shared, stop = node_in_a_thread()
         try:
-            for _ in range(2):  # the second client starts a thread of its own again
-                trio.run(client, found["endpoint"])
+            for _ in range(2):  # the second client starts a new asyncio thread
+                trio.run(client, shared["endpoint"])
         finally:
             stop.set()
             thread.join()
 
 
-def test_two_clients_of_a_process_share_the_thread() -> None:
+def test_clients_in_one_process_share_the_asyncio_thread() -> None:
     async def client(endpoint: Any) -> None:
         first, second = GrpcConnector(), GrpcConnector("another")
         one, two = await first.connect(endpoint), await second.connect(endpoint)
@@ -323,9 +323,9 @@ def test_two_clients_of_a_process_share_the_thread() -> None:
         assert not any(thread.name == "synod-asyncio" for thread in threading.enumerate())
 
     with silence():
-        thread, found, stop = node_in_a_thread()
+        thread, shared, stop = node_in_a_thread()
         try:
-            trio.run(client, found["endpoint"])
+            trio.run(client, shared["endpoint"])
         finally:
             stop.set()
             thread.join()

@@ -1,4 +1,4 @@
-"""An attempt to connect that no call waits for."""
+"""``Dial``: a connection attempt that outlives the calls that wait for it."""
 
 from unittest.mock import Mock
 
@@ -9,7 +9,7 @@ from journal.connection import Deferred
 from journal.rpc.client.dial import Dial
 
 
-async def test_a_deferral_is_kept_for_the_next_call_until_its_time(autojump_clock):
+async def test_deferral_is_reported_to_later_calls_until_its_delay_expires(autojump_clock):
     async def connect():
         raise Deferred("busy", 5)
 
@@ -22,7 +22,7 @@ async def test_a_deferral_is_kept_for_the_next_call_until_its_time(autojump_cloc
     assert dial.is_stale
 
 
-async def test_time_in_which_the_process_did_not_run_is_not_held_against_the_node(autojump_clock):
+async def test_time_while_the_process_was_suspended_does_not_count_toward_the_timeout(autojump_clock):
     dial = Dial(trio.sleep_forever, 1)
     await trio.sleep(0.5)
     assert not dial.is_starved

@@ -1,4 +1,4 @@
-"""Clients past gRPC: when their calls go by the direct port, when they do not, and what ends them."""
+"""The client's use of the direct port: discovery, fallback to grpcio, and connection failures."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ A_PUT = Offer(mutations=(Put(b"key", b"value"),))
 
 
 @guest
-async def test_batches_go_past_the_stream_from_the_first_one_on() -> None:
+async def test_batches_use_the_direct_port_from_the_first_one() -> None:
     async with served() as here:
         assert await here.connection.submit(batch(A_PUT)) == [1]
         assert direct_of(here) is not None and here.server.edge.streams == 0
@@ -41,14 +41,14 @@ async def test_batches_go_past_the_stream_from_the_first_one_on() -> None:
 
 
 @guest
-async def test_without_a_direct_port_batches_go_over_the_stream() -> None:
+async def test_batches_use_grpcio_without_a_direct_port() -> None:
     async with served(direct=False) as here:
         assert await here.connection.submit(batch(A_PUT)) == [1]
         assert direct_of(here) is None and here.server.edge.streams == 1
 
 
 @guest
-async def test_where_the_direct_port_is_not_reached_batches_go_over_the_stream() -> None:
+async def test_batches_fall_back_to_grpcio_if_the_direct_port_is_closed() -> None:
     with closed_port() as port:
         async with served(direct=False) as here:
             here.server.edge.direct_port = port
@@ -57,7 +57,7 @@ async def test_where_the_direct_port_is_not_reached_batches_go_over_the_stream()
 
 
 @pytest.mark.parametrize("words", [b"", b"HTTP/1.1 400 Bad Request\r\n\r\n", b"short"])
-def test_where_nobody_answers_at_the_direct_port_batches_go_over_the_stream(
+def test_batches_fall_back_to_grpcio_if_the_direct_port_does_not_speak_http2(
     words: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(direct_client, "OPEN_S", 0.1)
@@ -73,7 +73,7 @@ def test_where_nobody_answers_at_the_direct_port_batches_go_over_the_stream(
 
 
 @guest
-async def test_a_broken_connection_leaves_the_outcome_open_and_the_next_batch_goes_as_before() -> None:
+async def test_broken_connection_leaves_the_outcome_unknown_and_the_next_batch_reconnects() -> None:
     async with served_fake() as (node, here):
 
         async def submit() -> None:
@@ -86,16 +86,16 @@ async def test_a_broken_connection_leaves_the_outcome_open_and_the_next_batch_go
             await node.submissions(1)
             (connection,) = at_direct_port(here.server)
             connection.abort()
-        was = direct_of(here)
+        broken = direct_of(here)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(here.connection.submit, batch(A_PUT))
             await node.submissions(2)
             node.submitted[1][1]([1])
-        assert direct_of(here) is not None and direct_of(here) is not was
+        assert direct_of(here) is not None and direct_of(here) is not broken
 
 
 @guest
-async def test_a_node_that_refuses_says_why_past_the_stream() -> None:
+async def test_refusal_keeps_its_error_type_and_fields_over_the_direct_port() -> None:
     async with served_fake() as (node, here):
         for error in (NotLeader(NodeId(2), "h:2"), Overloaded("x", 1, 7), SpaceFull(NodeId(1), 5, 6)):
             node.refuse = error
@@ -105,7 +105,7 @@ async def test_a_node_that_refuses_says_why_past_the_stream() -> None:
 
 
 @guest
-async def test_calls_beyond_what_a_connection_takes_wait_for_their_turn() -> None:
+async def test_calls_over_the_stream_limit_wait_for_a_free_stream() -> None:
     few = EdgeLimits(streams_per_connection_max=2)
     async with served_fake(edge=few) as (node, here), trio.open_nursery() as nursery:
         for number in range(6):
@@ -118,7 +118,7 @@ async def test_calls_beyond_what_a_connection_takes_wait_for_their_turn() -> Non
 
 
 @guest
-async def test_batches_keep_their_order_while_the_way_is_looked_for_and_when_it_is_full() -> None:
+async def test_batches_keep_their_order_during_port_discovery_and_at_the_stream_limit() -> None:
     few = EdgeLimits(streams_per_connection_max=3)
     async with served_fake(edge=few) as (node, here), trio.open_nursery() as nursery:
         called: list[int] = []
@@ -134,29 +134,29 @@ async def test_batches_keep_their_order_while_the_way_is_looked_for_and_when_it_
             node.submitted[count - 1][1]([1])
             if count <= 20:
                 nursery.start_soon(submit, 9 + count)
-        found = [int(data[data.index(b"\xc4\x02") + 2 :][:2]) for data, _reply in node.submitted]
-        assert found == called
+        received = [int(data[data.index(b"\xc4\x02") + 2 :][:2]) for data, _reply in node.submitted]
+        assert received == called
 
 
 @guest
-async def test_a_connection_that_takes_no_more_calls_is_replaced_and_its_own_are_finished() -> None:
+async def test_connection_is_replaced_after_goaway_and_finishes_its_calls() -> None:
     async with served_fake() as (node, here), trio.open_nursery() as nursery:
         nursery.start_soon(here.connection.submit, batch(A_PUT))
         await node.submissions(1)
-        was = direct_of(here)
-        assert was is not None
-        was.caller._take_goaway((2**31 - 1).to_bytes(4, "big") + bytes(4))
+        draining = direct_of(here)
+        assert draining is not None
+        draining.caller._take_goaway((2**31 - 1).to_bytes(4, "big") + bytes(4))
         nursery.start_soon(here.connection.submit, batch(A_PUT))
         await node.submissions(2)
-        assert direct_of(here) is not was and not was.is_closed
+        assert direct_of(here) is not draining and not draining.is_closed
         node.submitted[0][1]([1])
-        await eventually(lambda: was.is_closed)
+        await eventually(lambda: draining.is_closed)
         assert direct_of(here) is not None
         node.submitted[1][1]([1])
 
 
 @guest
-async def test_a_port_that_does_not_answer_leaves_no_connection_behind(
+async def test_connection_to_an_unresponsive_port_is_closed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(direct_client, "OPEN_S", 0.1)
@@ -176,7 +176,7 @@ async def test_a_port_that_does_not_answer_leaves_no_connection_behind(
 
 
 @guest
-async def test_the_end_of_an_older_connection_does_not_unseat_the_present_one() -> None:
+async def test_closing_an_older_connection_keeps_the_current_one() -> None:
     async with served() as here:
         await here.connection.submit(batch(A_PUT))
         present = direct_of(here)
@@ -188,7 +188,7 @@ async def test_the_end_of_an_older_connection_does_not_unseat_the_present_one() 
 
 
 @guest
-async def test_a_connection_may_be_closed_while_it_has_more_to_write() -> None:
+async def test_connection_can_be_closed_with_unsent_data() -> None:
     async with served_fake() as (node, here):
         for _ in range(5):
             another = await here.connector.connect(here.endpoint)
@@ -209,7 +209,7 @@ async def test_a_connection_may_be_closed_while_it_has_more_to_write() -> None:
 
 
 @guest
-async def test_large_batches_that_the_network_does_not_take_at_once_arrive_whole() -> None:
+async def test_batches_larger_than_the_socket_buffer_arrive_intact() -> None:
     async with served_fake() as (node, here):
         count, size = 24, 1_500_000
         async with trio.open_nursery() as nursery:
@@ -222,7 +222,7 @@ async def test_large_batches_that_the_network_does_not_take_at_once_arrive_whole
 
 
 class Full:
-    """A socket whose buffer is full at the first two tries, and empty at the first one."""
+    """A socket on which the first two sends and the first receive would block."""
 
     def __init__(self, real: socket.socket) -> None:
         self._real = real
@@ -245,7 +245,7 @@ class Full:
 
 
 @guest
-async def test_what_finds_a_full_buffer_is_sent_when_there_is_room() -> None:
+async def test_send_is_retried_after_a_full_socket_buffer() -> None:
     async with served() as here:
         await here.connection.submit(batch(A_PUT))
         opened: Any = direct_of(here)
@@ -255,7 +255,7 @@ async def test_what_finds_a_full_buffer_is_sent_when_there_is_room() -> None:
 
 
 @guest
-async def test_a_connection_that_is_closed_fails_what_is_on_it() -> None:
+async def test_closing_a_connection_fails_its_calls_in_flight() -> None:
     async with served_fake() as (node, here), trio.open_nursery() as nursery:
 
         async def submit() -> None:
@@ -269,8 +269,8 @@ async def test_a_connection_that_is_closed_fails_what_is_on_it() -> None:
 
 
 @guest
-async def test_another_node_at_the_port_is_not_taken_for_this_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Addresses may be translated on the way to a node: its port may be another's there."""
+async def test_direct_port_of_another_node_is_not_used(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Behind NAT, the port number that a node reports may lead to a different node."""
     async with served() as other, served(direct=False) as here:
         status = other.node.status()
         monkeypatch.setattr(other.node, "status", lambda: replace(status, endpoint="127.0.0.1:2"))
@@ -280,7 +280,7 @@ async def test_another_node_at_the_port_is_not_taken_for_this_one(monkeypatch: p
 
 
 @guest
-async def test_a_direct_port_that_was_not_reached_is_asked_about_again_after_a_while(
+async def test_direct_port_discovery_is_retried_after_a_delay(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with served() as here:
@@ -295,7 +295,7 @@ async def test_a_direct_port_that_was_not_reached_is_asked_about_again_after_a_w
 
 
 @guest
-async def test_a_node_that_is_not_reached_at_all_was_not_sent_anything() -> None:
+async def test_unreachable_node_raises_not_sent() -> None:
     with closed_port() as port:
         async with served_fake() as (_node, here):
             gone = await here.connector.connect(f"127.0.0.1:{port}")
@@ -309,7 +309,7 @@ async def test_a_node_that_is_not_reached_at_all_was_not_sent_anything() -> None
 
 
 @guest
-async def test_what_keeps_a_node_from_saying_where_its_port_is_has_sent_nothing() -> None:
+async def test_failed_port_discovery_raises_not_sent() -> None:
     async with served() as here:
 
         async def ask() -> pb.NodeStatus:
@@ -321,7 +321,7 @@ async def test_what_keeps_a_node_from_saying_where_its_port_is_has_sent_nothing(
 
 
 @guest
-async def test_what_a_node_says_it_did_not_serve_was_not_sent() -> None:
+async def test_call_excluded_by_goaway_raises_not_sent() -> None:
     async with served_fake() as (node, here), trio.open_nursery() as nursery:
 
         async def submit() -> None:
@@ -335,7 +335,7 @@ async def test_what_a_node_says_it_did_not_serve_was_not_sent() -> None:
 
 
 @guest
-async def test_the_kernel_ends_a_connection_whose_other_side_is_silent_within_seconds() -> None:
+async def test_tcp_keepalive_detects_a_dead_remote_end_within_seconds() -> None:
     async with served() as here, pair() as (one, _two):
         await here.connection.submit(batch(A_PUT))
         opened, stream = direct_of(here), one.transport._links[NodeId(2)]._stream
@@ -351,7 +351,7 @@ async def test_the_kernel_ends_a_connection_whose_other_side_is_silent_within_se
 
 
 @guest
-async def test_calls_that_were_given_up_are_reset_and_leave_nothing_behind() -> None:
+async def test_cancelled_calls_are_reset_and_leak_nothing() -> None:
     async with served_fake() as (node, here):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(here.connection.submit, batch(A_PUT))
@@ -362,5 +362,5 @@ async def test_calls_that_were_given_up_are_reset_and_leave_nothing_behind() -> 
             await node.read_one.wait()
             nursery.cancel_scope.cancel()
         await eventually(lambda: not listener_of(here.server)._waiting)
-        node.submitted[0][1]([1])  # comes too late, for nobody
+        node.submitted[0][1]([1])  # a late verdict for the cancelled call
         await eventually(lambda: is_idle(here.server))

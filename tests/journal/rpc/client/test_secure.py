@@ -1,4 +1,4 @@
-"""Clients with an identity: their calls, and what they learn where one side does not trust the other."""
+"""Clients with an identity: calls over TLS, and the errors when one side does not trust the other."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.support.journal.tcp import tcp_server
 A_PUT = Offer(mutations=(Put(b"key", b"value"),))
 
 
-def test_every_call_goes_by_tls(tmp_path):
+def test_every_kind_of_call_works_over_tls(tmp_path):
     authority = Authority.new(CLUSTER)
     node = made(tmp_path / "node", authority, "node", "1")
     agent = made(tmp_path / "agent", authority)
@@ -33,31 +33,31 @@ def test_every_call_goes_by_tls(tmp_path):
     async def run():
         async with served(access=Access(node, Tls.REQUIRE)) as here:
             connector = SecureConnector(Access(agent, Tls.REQUIRE))
-            there = await connector.connect(here.endpoint)
-            assert await there.submit(batch(A_PUT)) == [1]
-            reply = await there.get([b"key"], at=None, consistency=LINEARIZABLE)
+            connection = await connector.connect(here.endpoint)
+            assert await connection.submit(batch(A_PUT)) == [1]
+            reply = await connection.get([b"key"], at=None, consistency=LINEARIZABLE)
             assert reply.records[0].value == b"value"
             big = Offer(tuple(Put(b"big/%03d" % n, b"x" * 10_000) for n in range(90)))
-            assert await there.submit(batch(big)) == [2]
-            page = await there.scan(b"big/", b"big0", at=None, consistency=LOCAL, limit_keys=1_000)
+            assert await connection.submit(batch(big)) == [2]
+            page = await connection.scan(b"big/", b"big0", at=None, consistency=LOCAL, limit_keys=1_000)
             assert len(page.items) == 90
-            assert await there.submit(batch(Offer((LeaseGrant(7, 5_000),)))) == [3]
-            assert await there.lease_keep_alive(7) == 5_000
+            assert await connection.submit(batch(Offer((LeaseGrant(7, 5_000),)))) == [3]
+            assert await connection.lease_keep_alive(7) == 5_000
             with pytest.raises(LeaseNotFound):
-                await there.lease_keep_alive(8)
-            assert (await there.status()).cluster == CLUSTER
-            async with there.tail(0, []) as messages:
+                await connection.lease_keep_alive(8)
+            assert (await connection.status()).cluster == CLUSTER
+            async with connection.tail(0, []) as messages:
                 async for message in messages:
                     if message.last == 3:
                         break
             await connector.aclose()
             with pytest.raises(NotSent, match="closed"):
-                await there.status()
+                await connection.status()
 
     run()
 
 
-def test_who_is_not_trusted_learns_why_and_is_not_asked_to_try_again(tmp_path):
+def test_certificate_failure_raises_not_trusted_with_the_reason(tmp_path):
     authority, foreign = Authority.new(CLUSTER), Authority.new(CLUSTER)
     node = made(tmp_path / "node", authority, "node", "1")
     agent = made(tmp_path / "agent", authority)
@@ -81,43 +81,43 @@ def test_who_is_not_trusted_learns_why_and_is_not_asked_to_try_again(tmp_path):
         for server, client, why in cases:
             async with served(access=Access(server, Tls.ALLOW)) as here:
                 connector = SecureConnector(Access(client, Tls.ALLOW))
-                there = await connector.connect(here.endpoint)
+                connection = await connector.connect(here.endpoint)
                 with pytest.raises(NotTrusted, match=why):
-                    await there.get([b"key"], at=None, consistency=LOCAL)
+                    await connection.get([b"key"], at=None, consistency=LOCAL)
                 await connector.aclose()
 
     run()
 
 
-def test_a_node_that_speaks_plain_only_is_spoken_to_where_that_is_allowed(tmp_path):
+def test_client_falls_back_to_plaintext_unless_tls_is_required(tmp_path):
     agent = made(tmp_path / "agent", Authority.new(CLUSTER))
 
     @guest
     async def run():
         async with served() as here:
-            # gRPC's own server, and the project's: both are what nodes of an earlier version have.
+            # Both ports, without TLS, as on nodes of an earlier version.
             for endpoint in (here.endpoint, f"127.0.0.1:{here.server.direct_port}"):
                 for tls in (Tls.ALLOW, Tls.LOCAL):
                     connector = SecureConnector(Access(agent, tls))
-                    there = await connector.connect(endpoint)
-                    assert isinstance((await there.submit(batch(A_PUT)))[0], int)
+                    connection = await connector.connect(endpoint)
+                    assert isinstance((await connection.submit(batch(A_PUT)))[0], int)
                     with pytest.raises(LeaseNotFound):
-                        await there.lease_keep_alive(8)
-                    async with there.tail(0, []) as messages:
+                        await connection.lease_keep_alive(8)
+                    async with connection.tail(0, []) as messages:
                         async for message in messages:
                             assert message.first == 1
                             break
                     await connector.aclose()
                 connector = SecureConnector(Access(agent, Tls.REQUIRE))
-                there = await connector.connect(endpoint)
+                connection = await connector.connect(endpoint)
                 with pytest.raises(NotTrusted, match=r"has no TLS.*--tls allow"):
-                    await there.status()
+                    await connection.status()
                 await connector.aclose()
 
     run()
 
 
-def test_a_node_that_only_hangs_up_is_not_spoken_to_plain(tmp_path):
+def test_closed_connection_does_not_trigger_plaintext_fallback(tmp_path):
     access = Access(made(tmp_path / "agent", Authority.new(CLUSTER)), Tls.ALLOW)
     calls = []
 
@@ -129,9 +129,9 @@ def test_a_node_that_only_hangs_up_is_not_spoken_to_plain(tmp_path):
     async def run():
         async with tcp_server(hang_up) as endpoint:
             connector = SecureConnector(access)
-            there = await connector.connect(endpoint)
+            connection = await connector.connect(endpoint)
             with pytest.raises(NotSent, match="closed the connection"):
-                await there.status()
+                await connection.status()
             with pytest.raises(NotSent, match="closed the connection"):
                 await trio.to_thread.run_sync(ask, endpoint, STATUS, pb.StatusRequest(), (), 5.0, access)
             await connector.aclose()

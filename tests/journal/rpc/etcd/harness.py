@@ -1,4 +1,4 @@
-"""A real node in this process, and blocking clients in a thread beside it."""
+"""A real node in this process, with blocking clients in a second thread."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.support.journal.etcd import Client
 
 
 def on_a_node(test=None, **options):
-    """Run a blocking test with ``etcd``, a client; ``here``, the node; and ``offer``, the journal's own."""
+    """Run a blocking test, passing it ``etcd`` (a client), ``here`` (the node) and ``offer`` (native API)."""
     if test is None:
         return functools.partial(on_a_node, **options)
 

@@ -1,4 +1,4 @@
-"""Certificates and roles apply to etcd's API as to any caller, by gRPC and by JSON."""
+"""Certificates and roles apply to etcd's API as to the native one, over gRPC and JSON."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ def secured(tmp_path):
     return Secured(tmp_path)
 
 
-def test_each_role_may_do_what_it_may_do_with_any_key(secured):
+def test_roles_have_the_same_permissions_as_on_ordinary_keys(secured):
     def test(node):
         with secured.grpc("operator") as operator:
             operator(pb.LeaseGrantRequest(ID=1, TTL=600))
@@ -105,7 +105,7 @@ def test_each_role_may_do_what_it_may_do_with_any_key(secured):
     secured.run(test)
 
 
-def test_json_is_judged_alike(secured):
+def test_json_gateway_enforces_the_same_permissions(secured):
     def test(node):
         for role, expected in ((None, [403, 403]), ("reader", [200, 403]), ("operator", [200, 200])):
             with secured.http(role) as http:
@@ -134,7 +134,7 @@ def test_a_revocation_ends_a_json_watch(secured):
     secured.run(test, Tls.LOCAL)
 
 
-def test_a_stranger_is_refused_before_its_request_is_looked_at(secured):
+def test_unauthenticated_caller_is_refused_before_request_validation(secured):
     def test(_node):
         with secured.grpc(None) as etcd, secured.http(None) as http:
             assert etcd.outcome(pb.PutRequest()) == DENIED

@@ -1,7 +1,7 @@
-"""The same random calls go to a real etcd and, node by node in turn, to a cluster: the responses must agree.
+"""Differential test: the same random calls go to a real etcd and, round robin, to a cluster's nodes.
 
-Revisions differ, since the journal has other commits too. So each of etcd's is paired with the journal's that
-made the same change: requests are translated one way, and responses back.
+The responses must agree. Revisions differ, since the journal has other commits too. So each etcd revision is
+mapped to the journal revision with the same change: requests are translated one way, and responses back.
 
 ``ETCD_SEEDS=1000`` runs more seeds.
 """
@@ -30,7 +30,7 @@ pytestmark = pytest.mark.system
 
 CALLS = 250
 KEYS = [b"\0", b"a", b"a\0", b"a/1", b"a/2", b"a0", b"b", b"b\xff", b"c", b"\xff", b"\xff\xff"]
-"""At most 12: Go sorts so few stably."""
+"""At most 12 keys: Go's sort is stable only up to that length."""
 LEASES = [1, 2, 2**63 - 1]
 REVISIONS = {"revision", "start_revision", "compact_revision", "create_revision", "mod_revision"}
 REVISIONS |= {f"{bound}_{field}_revision" for bound in ("min", "max") for field in ("mod", "create")}
@@ -38,7 +38,7 @@ FAR = 10**9
 
 
 def rewritten(message, convert):
-    """Return a copy with each revision converted, and without headers: those inside differ by version."""
+    """Return a copy with each revision converted and no headers (nested ones differ by etcd version)."""
     copy = type(message)()
     copy.CopyFrom(message)
 
@@ -60,7 +60,7 @@ class Pair:
     def __init__(self, etcd, nodes, journal):
         self.etcd, self.nodes, self.journal = etcd, cycle(nodes), journal
         self.revisions = [0, nodes[0](pb.RangeRequest(key=b"a")).header.revision]
-        """The journal's, by etcd's."""
+        """Journal revisions, indexed by etcd revision."""
         self.compacted = 0
 
     @property
@@ -92,7 +92,7 @@ class Pair:
         return theirs
 
     def watch(self, fields):
-        """Compare the events up to now. Its own key is put and deleted first, so that their end is known."""
+        """Compare a watch's events up to now. Its key is first put and deleted, to mark the last event."""
         put = self.call(pb.PutRequest(key=fields["key"])).header.revision
         deleted = self.call(pb.DeleteRangeRequest(key=fields["key"])).header.revision
         last = put if pb.WatchCreateRequest.NODELETE in fields["filters"] else deleted
@@ -109,7 +109,7 @@ class Pair:
                     if response.canceled or (events and events[-1].kv.mod_revision == last):
                         break
             for event in events:
-                if event.kv.mod_revision == self.compacted:  # etcd has lost what that replaced
+                if event.kv.mod_revision == self.compacted:  # etcd has compacted the previous value
                     event.ClearField("prev_kv")
             return flags, events
 
@@ -118,7 +118,7 @@ class Pair:
 
 
 class Calls:
-    """Random requests, in etcd's revisions. They avoid what etcd 3.4 does against its own documentation."""
+    """Random requests, in etcd's revisions. They avoid cases where etcd 3.4 contradicts its documentation."""
 
     def __init__(self, seed, pair):
         self.rng, self.pair = Random(seed), pair
@@ -143,7 +143,7 @@ class Calls:
         request.revision = self.revision() if self.chance(0.25) else 0
         if self.chance(0.4):
             request.sort_target = rng.randrange(5)
-            request.sort_order = rng.randrange(request.limit > 0, 3)  # without an order, it limits first
+            request.sort_order = rng.randrange(request.limit > 0, 3)  # with no order, etcd limits, then sorts
         for name in sorted(REVISIONS):
             if name.startswith(("min", "max")) and self.chance(0.1):
                 setattr(request, name, self.revision())
@@ -173,7 +173,7 @@ class Calls:
         return pb.Compare(**self.span(), result=rng.randrange(4), target=target, **operand)
 
     def txn(self, depth=0):
-        """etcd misses a key that is put and also deleted by an open range, or by a later nested Txn."""
+        """Avoid duplicate keys that etcd misses: a put plus an open-ended delete or a later nested delete."""
 
         def branch():
             kinds = [self.range, self.put, self.put] + [lambda: self.delete(is_open=False)] * (not depth)
@@ -235,7 +235,7 @@ def pair(tmp_path_factory):
 
 
 @pytest.mark.parametrize("seed", in_ci(1, range(int(os.environ.get("ETCD_SEEDS", "2")))))
-def test_responses_are_those_of_etcd(pair, seed):
+def test_responses_match_a_real_etcd(pair, seed):
     pair.call(pb.DeleteRangeRequest(key=b"\0", range_end=b"\0"))
     for lease in LEASES:
         pair.call(pb.LeaseRevokeRequest(ID=lease))

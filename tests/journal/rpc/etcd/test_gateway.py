@@ -1,4 +1,4 @@
-"""JSON over HTTP/1.1, on the port of gRPC."""
+"""etcd's JSON gateway: HTTP/1.1 on the gRPC port."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def http_of(node):
 
 
 @on_a_node
-def test_calls_have_etcds_json(node):
+def test_calls_use_etcds_json_format(node):
     large = base64.b64encode(Random(1).randbytes(1_500_000)).decode()
     with http_of(node) as http:
         assert http.get("/version").json() == {"etcdserver": "3.5.13", "etcdcluster": "3.5.0"}
@@ -47,7 +47,7 @@ def test_calls_have_etcds_json(node):
 
 
 @on_a_node
-def test_errors_have_etcds_statuses_and_both_of_its_forms(node):
+def test_errors_have_etcds_http_statuses_and_both_error_and_message_fields(node):
     with http_of(node) as http:
         missing = http.post("/v3/lease/revoke", json={"ID": 1})
         text = "etcdserver: requested lease not found"
@@ -67,14 +67,14 @@ def test_errors_have_etcds_statuses_and_both_of_its_forms(node):
 
 
 @on_a_node
-def test_a_web_page_cannot_write(node):
+def test_request_with_an_origin_header_cannot_write(node):
     with http_of(node) as http:
         assert http.post("/v3/kv/put", json={"key": "YQ=="}, headers={"origin": "null"}).status_code == 403
     assert node.etcd.items() == {}
 
 
 @on_a_node
-def test_a_watch_is_a_line_for_each_response_and_ends_with_its_client(node):
+def test_watch_streams_one_line_per_response_and_ends_on_disconnect(node):
     with (
         http_of(node) as http,
         http.stream("POST", "/v3/watch", json={"create_request": {"key": "YQ=="}}) as reply,
@@ -87,7 +87,7 @@ def test_a_watch_is_a_line_for_each_response_and_ends_with_its_client(node):
 
 
 @on_a_node
-def test_a_request_may_come_a_byte_at_a_time_and_not_be_too_large(node):
+def test_request_split_after_its_first_byte_is_parsed_and_refused_if_too_large(node):
     head = b"POST /v3/kv/put HTTP/1.1\r\nhost: a\r\ncontent-length: %d\r\n\r\n" % (gateway.BODY_BYTES_MAX + 1)
     with socket.create_connection(("127.0.0.1", node.here.server.port), DEADLINE_S) as raw:
         raw.sendall(head[:1])
@@ -136,7 +136,7 @@ def test_any_body_is_parsed_or_refused(name):
 
 
 @on_a_node
-def test_large_responses_that_nobody_reads_are_bounded(node):
+def test_unread_large_responses_are_bounded(node):
     body = b'{"key":"YQ==","range_end":"Yg=="}'
     with pytest.MonkeyPatch.context() as patch, http_of(node) as http, socket.socket() as idle:
         patch.setattr(gateway, "UNSENT_BYTES_MAX", 12_000_000)
@@ -155,7 +155,7 @@ def test_large_responses_that_nobody_reads_are_bounded(node):
 
 
 @on_a_node
-def test_nesting_and_kept_values_do_not_make_a_request_larger_than_its_limits(node):
+def test_nested_txns_and_ignore_value_count_toward_request_limits(node):
     reads = txn(success=[pb.RangeRequest(key=b"a")] * 40)
     assert "too many operations" in node.etcd.outcome(txn(success=[reads] * 40))[1]
     keys = b"a", b"b"
@@ -183,7 +183,7 @@ def test_large_requests_share_a_limit(node):
 
 
 @pytest.mark.parametrize("result", ["GREATER", 1, "GRATER"])
-def test_a_misspelt_value_of_an_enum_is_refused(result):
+def test_misspelled_enum_value_is_refused(result):
     body = json.dumps({"success": [{"requestTxn": {"compare": [{"result": result, "other": "x"}]}}]}).encode()
     if result == "GRATER":
         with pytest.raises(CallFailed, match="not one of EQUAL"):

@@ -1,4 +1,4 @@
-"""Transactions whose compared keys others write all the time: whole nodes on virtual time."""
+"""Transactions that compare a constantly written key, on complete nodes in virtual time."""
 
 from contextlib import asynccontextmanager
 
@@ -61,7 +61,7 @@ async def test_contending_transactions_at_all_nodes_commit_once_each(autojump_cl
 
 
 @pytest.mark.parametrize("limit", [limit if limit % 2 else long(limit) for limit in range(20, 50, 3)])
-async def test_a_compare_that_turns_false_meanwhile_is_decided_again(autojump_clock, limit):
+async def test_compare_that_turns_false_before_the_commit_is_reevaluated(autojump_clock, limit):
     below = pb.Compare(key=b"hot", target="VERSION", result="LESS", version=limit)
     branch = [pb.RangeRequest(key=b"hot"), WRITE]
     async with hot_key() as (_world, etcd):
@@ -69,14 +69,16 @@ async def test_a_compare_that_turns_false_meanwhile_is_decided_again(autojump_cl
     assert response.succeeded == (response.responses[0].response_range.kvs[0].version < limit)
 
 
-async def test_with_a_leader_of_an_earlier_release_it_commits_when_the_key_rests(autojump_clock, monkeypatch):
+async def test_txn_commits_once_writes_stop_if_the_leader_is_of_an_earlier_release(
+    autojump_clock, monkeypatch
+):
     monkeypatch.setattr("journal.intake.admission.DEFERRED_AT", -1)
     async with hot_key(writes=100) as (world, etcd):
         assert (await etcd.serve(txn([EXISTS], [WRITE]))).succeeded and len(world.sent) > 3
         assert world.follower.space.get(b"etcd/result").version == 1
 
 
-async def test_an_offer_that_only_looks_deferred_is_rejected(autojump_clock):
+async def test_offer_with_malformed_deferred_compares_is_rejected(autojump_clock):
     tests = [7, [], ["__class__", 3, 0, True], ["mod", 9, 0, True], ["mod", 1, b"", True], [[], [], [], []]]
     async with forwarded() as world:
         for packed in (b"", b"\xc1", b"\x91" * 2000, *map(msgpack.packb, tests)):

@@ -1,4 +1,4 @@
-"""What a comparison with etcd cannot show: isolation from the cluster, races, and sizes."""
+"""KV and lease cases that the differential test cannot cover: isolation from the cluster, races, sizes."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ COMPACTED = ("OUT_OF_RANGE", "etcdserver: mvcc: required revision has been compa
 
 
 def overtaken(node, *mutations):
-    """Have another client's offer commit just before the next one."""
+    """Make another client's offer commit just before the next submitted one."""
     real = node.here.node.submit
 
     def submit(*arguments, **options):
@@ -58,7 +58,7 @@ def test_the_clusters_keys_are_neither_read_nor_deleted(node):
 
 
 @on_a_node
-def test_the_clusters_leases_do_not_exist_here(node):
+def test_the_clusters_leases_are_invisible_through_etcds_api(node):
     etcd = node.etcd
     node.offer(LeaseGrant(7, 600_000), Put(b"alive", b"", 7))
     assert etcd(pb.LeaseGrantRequest(ID=8, TTL=600)).ID == 8
@@ -73,7 +73,7 @@ def test_the_clusters_leases_do_not_exist_here(node):
 
 @pytest.mark.parametrize("call", [pb.LeaseRevokeRequest(ID=7), pb.PutRequest(key=b"a", lease=7)])
 @on_a_node
-def test_nor_does_one_that_takes_an_id_over_during_a_call(node, call):
+def test_cluster_lease_that_reuses_an_id_during_a_call_is_invisible(node, call):
     node.etcd(pb.LeaseGrantRequest(ID=7, TTL=600))
     real = node.here.node.submit
 
@@ -88,7 +88,7 @@ def test_nor_does_one_that_takes_an_id_over_during_a_call(node, call):
 
 
 @on_a_node
-def test_the_last_leases_are_left_to_the_cluster(node, monkeypatch):
+def test_part_of_the_lease_capacity_is_reserved_for_the_cluster(node, monkeypatch):
     monkeypatch.setattr(backend, "LEASES_MAX", 1)
     monkeypatch.setattr(backend, "BINDINGS_MAX", 2)
     node.etcd(pb.LeaseGrantRequest(ID=1, TTL=600))
@@ -98,7 +98,7 @@ def test_the_last_leases_are_left_to_the_cluster(node, monkeypatch):
 
 
 @on_a_node
-def test_a_lease_has_the_ttl_that_the_journal_can_give(node):
+def test_lease_ttl_is_clamped_and_negative_ids_are_refused(node):
     assert [node.etcd(pb.LeaseGrantRequest(TTL=ttl)).TTL for ttl in (-5, 1, 10**6)] == [2, 2, 86_400]
     assert node.etcd.outcome(pb.LeaseGrantRequest(ID=-1, TTL=5))[0] == "INVALID_ARGUMENT"
     assert node.etcd(pb.LeaseKeepAliveRequest(ID=-1)).TTL == 0
@@ -124,7 +124,7 @@ def test_compact_hides_history_and_removes_none(node):
     ],
 )
 @on_a_node
-def test_a_compare_is_decided_again_if_its_keys_change_before_the_commit(node, compare):
+def test_compare_is_reevaluated_if_its_keys_change_before_the_commit(node, compare):
     node.etcd.put(b"a", b"old")
     overtaken(node, Put(b"etcd/a", b"theirs"), Put(b"etcd/new", b""))
     response = node.etcd(txn([compare], [pb.PutRequest(key=b"then")], [pb.PutRequest(key=b"else")]))
@@ -133,7 +133,7 @@ def test_a_compare_is_decided_again_if_its_keys_change_before_the_commit(node, c
 
 
 @on_a_node
-def test_results_are_those_of_the_commit_whatever_came_first(node):
+def test_results_reflect_a_write_that_commits_just_before(node):
     node.etcd.put(b"a", b"old")
     overtaken(node, Put(b"etcd/a", b"theirs"))
     assert node.etcd(pb.PutRequest(key=b"a", value=b"ours", prev_kv=True)).prev_kv.value == b"theirs"
@@ -164,7 +164,7 @@ def test_a_stale_node_answers_only_from_a_current_view(node, monkeypatch):
 
 
 @on_a_node
-def test_a_node_that_is_far_behind_sends_a_keep_alive_elsewhere(node, monkeypatch):
+def test_lagging_node_fails_a_keep_alive_with_unavailable(node, monkeypatch):
     monkeypatch.setattr(backend.Backend, "current", lambda _self: asyncio.Event().wait())
     monkeypatch.setattr("journal.rpc.etcd.leases.UNKNOWN_LEASE_S", 0.01)
     assert node.etcd.outcome(pb.LeaseKeepAliveRequest(ID=7))[0] == "UNAVAILABLE"
@@ -203,7 +203,7 @@ def test_concurrent_increments_are_not_lost_and_share_one_client_id(node):
 
 
 @on_a_node
-def test_sizes_are_etcds(node):
+def test_size_limits_match_etcds(node):
     largest = bytes(REQUEST_BYTES_MAX - 7)
     node.etcd.put(b"a", largest)
     assert node.etcd.items() == {b"a": largest}
@@ -226,7 +226,7 @@ def test_limits_that_fitted_the_earlier_defaults_still_validate():
 
 
 @on_a_node
-def test_a_key_is_written_once_in_a_transaction(node):
+def test_writing_a_key_twice_in_a_transaction_is_refused(node):
     put, delete = pb.PutRequest(key=b"b"), pb.DeleteRangeRequest(key=b"a", range_end=b"\0")
     for branch in ([put, delete], [txn(success=[put]), txn(failure=[delete])]):
         assert "duplicate key" in node.etcd.outcome(txn(success=branch))[1]
@@ -250,7 +250,7 @@ def test_ranges_of_many_pages_are_sorted_limited_and_overlaid(node, monkeypatch)
 
 
 @on_a_node
-def test_more_keys_than_one_mutation_deletes_go_in_one_revision(node):
+def test_delete_of_more_keys_than_one_mutation_allows_takes_one_revision(node):
     for thousand in range(11):
         before = node.offer(*(Put(b"etcd/%02d%03d" % (thousand, number), b"") for number in range(1_000)))
     response = node.etcd(pb.DeleteRangeRequest(**EVERYTHING))
@@ -259,7 +259,7 @@ def test_more_keys_than_one_mutation_deletes_go_in_one_revision(node):
 
 
 @on_a_node
-def test_a_delete_that_would_hold_up_the_cluster_is_refused_whole(node, monkeypatch):
+def test_delete_of_too_many_keys_is_refused_without_deleting_any(node, monkeypatch):
     monkeypatch.setattr("journal.rpc.etcd.plan.DELETED_KEYS_MAX", 1_099)
     for module in ("intake.footprint", "rpc.etcd.plan", "space.reached"):
         monkeypatch.setattr(f"journal.{module}.FOLD_DELETE_RANGE_KEYS_MAX", 1_000)
@@ -283,7 +283,7 @@ def test_a_response_that_is_too_large_says_whether_anything_was_written(node, mo
 
 
 @on_a_node
-def test_long_reads_are_limited_and_a_committed_write_is_not_called_refused(node, monkeypatch):
+def test_long_reads_are_limited_and_a_committed_write_reports_a_timeout_not_a_refusal(node, monkeypatch):
     monkeypatch.setattr(backend, "LONG_READS_BEGUN_MAX", 0)
     node.etcd.put(b"a", bytes(10**6))
     assert node.etcd.outcome(pb.RangeRequest(key=b"a", range_end=b"b"))[1] == "etcdserver: too many requests"
@@ -291,14 +291,14 @@ def test_long_reads_are_limited_and_a_committed_write_is_not_called_refused(node
 
 
 @on_a_node
-def test_a_long_read_gives_up_its_place_in_the_end(node, monkeypatch):
+def test_long_read_times_out(node, monkeypatch):
     monkeypatch.setattr(backend, "LONG_READ_S", 0)
     node.etcd.put(b"a", bytes(10**6))
     assert node.etcd.outcome(pb.RangeRequest(**EVERYTHING))[1] == "etcdserver: request timed out"
 
 
 @on_a_node(edge=EdgeLimits(direct_unread_bytes_max=20 * 2**20))
-def test_large_reads_that_end_together_do_not_cost_their_client_its_connection(node, monkeypatch):
+def test_large_reads_that_finish_together_do_not_close_the_connection(node, monkeypatch):
     monkeypatch.setattr(backend, "ROOM_S", 600)
     monkeypatch.setattr(backend, "LONG_READ_S", 600)
     for number in range(10):
@@ -327,7 +327,7 @@ def test_keep_alive_streams_have_a_limit_of_their_own(node, monkeypatch):
 
 
 @guest
-async def test_a_refused_offer_does_not_take_its_batch_along():
+async def test_refused_offer_does_not_fail_the_rest_of_its_batch():
     async with served() as here:
         real, sizes = here.node.submit, []
 
@@ -349,7 +349,7 @@ async def test_a_refused_offer_does_not_take_its_batch_along():
 
 
 @on_a_node
-def test_what_is_not_served_names_the_command_that_does_it(node):
+def test_unsupported_method_names_the_equivalent_command(node):
     for path, expected in {
         "/etcdserverpb.Cluster/MemberAdd": "`synod member add`",
         "/etcdserverpb.Maintenance/Snapshot": "`synod snapshot save`",

@@ -1,4 +1,4 @@
-"""Watches: order, progress, ends and limits."""
+"""etcd watches: ordering, progress notifications, cancellation and limits."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def keys_of(response):
 
 
 @on_a_node
-def test_a_watch_sees_only_its_keys_also_after_its_last_request(node):
+def test_watch_sees_only_its_keys_and_continues_after_half_close(node):
     with node.etcd.watch(**EVERYTHING) as stream:
         stream.send(None)
         assert next(stream).created
@@ -62,23 +62,26 @@ def test_progress_never_overtakes_an_event(node, monkeypatch):
 
 @pytest.mark.usefixtures("quick_ticks")
 @on_a_node
-def test_a_watch_of_the_future_is_told_no_earlier_revision(node):
+def test_watch_from_a_future_revision_reports_no_earlier_progress(node):
     now = node.etcd.put(b"a")
     with node.etcd.watch(key=b"a", start_revision=now + 3, progress_notify=True) as stream:
         stream.send(PROGRESS)
         stream.send(pb.WatchRequest(create_request={"key": b"z"}))
-        assert [(each.watch_id, each.created) for each in (next(stream), next(stream))] == [
+        assert [(response.watch_id, response.created) for response in (next(stream), next(stream))] == [
             (0, True),
             (1, True),
         ]
         node.etcd.put(b"a")
         node.etcd.put(b"a")
-        told = {each.watch_id: (each.header.revision, keys_of(each)) for each in (next(stream), next(stream))}
-        assert told.items() <= {-1: (now + 2, []), 0: (now + 2, [])}.items()
+        progress = {
+            response.watch_id: (response.header.revision, keys_of(response))
+            for response in (next(stream), next(stream))
+        }
+        assert progress.items() <= {-1: (now + 2, []), 0: (now + 2, [])}.items()
 
 
 @on_a_node
-def test_ids_are_chosen_refused_and_freed(node, monkeypatch):
+def test_watch_ids_are_assigned_and_duplicate_or_excess_watches_are_refused(node, monkeypatch):
     monkeypatch.setattr(watch, "WATCHES_MAX", 3)
     with node.etcd.watch(key=b"a", watch_id=1) as stream:
         for fields in ({"watch_id": 1}, {}, {}, {}):
@@ -86,11 +89,11 @@ def test_ids_are_chosen_refused_and_freed(node, monkeypatch):
         stream.send(pb.WatchRequest(cancel_request={"watch_id": 9}))
         stream.send(pb.WatchRequest(cancel_request={"watch_id": 0}))
         stream.send(pb.WatchRequest(create_request={"key": b"a"}))
-        told = [next(stream) for _ in range(7)]
-    assert [each.watch_id for each in told] == [1, -1, 0, 2, -1, 0, 3]
-    assert [each.canceled for each in told] == [False, True, False, False, True, True, False]
-    assert "duplicate watch ID" in told[1].cancel_reason
-    assert "3 watches" in told[4].cancel_reason
+        responses = [next(stream) for _ in range(7)]
+    assert [response.watch_id for response in responses] == [1, -1, 0, 2, -1, 0, 3]
+    assert [response.canceled for response in responses] == [False, True, False, False, True, True, False]
+    assert "duplicate watch ID" in responses[1].cancel_reason
+    assert "3 watches" in responses[4].cancel_reason
 
 
 @on_a_node
@@ -110,7 +113,7 @@ def test_a_revision_is_split_only_into_fragments(node, monkeypatch):
 
 
 @on_a_node
-def test_what_compact_has_hidden_cannot_be_watched(node):
+def test_watch_from_a_compacted_revision_is_cancelled(node):
     first, second = node.etcd.put(b"a"), node.etcd.put(b"a")
     node.etcd(pb.CompactionRequest(revision=second))
     for start, expected in ((first, (second, [])), (second, (0, [b"a"]))):
@@ -120,7 +123,7 @@ def test_what_compact_has_hidden_cannot_be_watched(node):
 
 
 @on_a_node
-def test_after_the_journals_own_compaction_the_named_revision_can_be_watched(node):
+def test_watch_can_resume_at_the_reported_compact_revision_after_native_compaction(node):
     revisions = [node.etcd.put(b"a") for _ in range(4)]
     trio.from_thread.run(node.here.call, methods.COMPACT, admin_pb2.CompactRequest(revision=revisions[2]))
     for start in revisions[:3]:
@@ -134,7 +137,7 @@ def test_after_the_journals_own_compaction_the_named_revision_can_be_watched(nod
 
 @pytest.mark.usefixtures("quick_ticks")
 @on_a_node
-def test_who_asks_for_a_leader_is_sent_away_without_one(node, monkeypatch):
+def test_call_that_requires_a_leader_fails_without_one(node, monkeypatch):
     needs_leader = (("hasleader", "true"),)
     with node.etcd.watch(needs_leader, key=b"a") as strict, node.etcd.watch(key=b"a") as patient:
         next(strict), next(patient)
@@ -150,7 +153,7 @@ def test_who_asks_for_a_leader_is_sent_away_without_one(node, monkeypatch):
 
 
 @on_a_node(edge=EdgeLimits(direct_stream_bytes_max=4 * 2**20))
-def test_a_large_value_reaches_many_watches_in_turn(node, monkeypatch):
+def test_large_value_reaches_many_watches_within_the_buffer_limit(node, monkeypatch):
     monkeypatch.setattr(backend, "ROOM_S", 600)
     with ExitStack() as stack, ThreadPoolExecutor(20) as readers:
         streams = [stack.enter_context(node.etcd.watch(key=b"a")) for _ in range(20)]
@@ -169,7 +172,7 @@ def test_a_large_value_reaches_many_watches_in_turn(node, monkeypatch):
 
 
 @on_a_node(edge=EdgeLimits(direct_stream_bytes_max=4 * 2**20))
-def test_a_large_previous_value_reaches_many_watches_in_turn(node, monkeypatch):
+def test_large_previous_value_reaches_many_watches_within_the_buffer_limit(node, monkeypatch):
     monkeypatch.setattr(backend, "ROOM_S", 600)
     node.etcd.put(b"a", bytes(10**6))
     with ExitStack() as stack, ThreadPoolExecutor(20) as readers:
@@ -180,7 +183,7 @@ def test_a_large_previous_value_reaches_many_watches_in_turn(node, monkeypatch):
         assert [*sizes] == [10**6] * 20
 
 
-def test_a_reader_that_has_stopped_is_waited_for_once(monkeypatch):
+def test_stalled_reader_is_waited_for_only_once(monkeypatch):
     async def waits(unsent_mib):
         edge.loop, edge.unsent_bytes = asyncio.get_running_loop(), Mock(return_value=unsent_mib << 20)
         await served.await_room(2**20)
@@ -196,7 +199,7 @@ def test_a_reader_that_has_stopped_is_waited_for_once(monkeypatch):
 
 
 @on_a_node
-def test_what_is_committed_while_a_watch_waits_for_room_comes_once(node, monkeypatch):
+def test_commit_while_a_watch_waits_for_buffer_space_is_delivered_once(node, monkeypatch):
     async def await_room(self, _size):
         monkeypatch.setattr(watch, "LARGE_BYTES", 10**9)
         await self.commit(Offer((Put(b"etcd/b", b""),)), NOBODY)

@@ -1,4 +1,4 @@
-"""The direct port frame by frame: what a client may send."""
+"""The built-in HTTP/2 server, frame by frame: valid client input."""
 
 from __future__ import annotations
 
@@ -34,10 +34,10 @@ async def test_the_settings_come_first_and_are_acknowledged() -> None:
     async with served() as here, client_of(here) as client:
         kind, flags, stream, payload = await client.frame(but=())
         assert (kind, flags, stream) == (SETTINGS, 0, 0)
-        said = dict(frames.unpack_settings(payload))
+        settings = dict(frames.unpack_settings(payload))
         limits = here.node.config.limits
-        assert said[frames.INITIAL_WINDOW_SIZE] > limits.batch_bytes_max
-        assert said[frames.MAX_CONCURRENT_STREAMS] == EdgeLimits().streams_per_connection_max
+        assert settings[frames.INITIAL_WINDOW_SIZE] > limits.batch_bytes_max
+        assert settings[frames.MAX_CONCURRENT_STREAMS] == EdgeLimits().streams_per_connection_max
         assert (await client.frame(but=()))[0] == WINDOW_UPDATE
         assert await client.frame(but=()) == (SETTINGS, ACK, 0, b"")
 
@@ -52,8 +52,8 @@ async def test_a_request_may_come_byte_by_byte() -> None:
 
 
 @guest
-async def test_a_request_may_come_in_any_frames_that_http_has_for_it() -> None:
-    """Padding, priority, headers that go on, a message in parts, frames in between that say nothing here."""
+async def test_request_may_use_any_valid_http2_framing() -> None:
+    """Padding, priority, CONTINUATION, a message split across frames, and frames that are to be ignored."""
     async with served() as here, client_of(here) as client:
         await here.put(b"key", b"value")
         block = head()
@@ -82,8 +82,8 @@ async def test_trailers_end_a_request() -> None:
 
 
 @guest
-async def test_the_same_header_bytes_mean_something_else_when_the_table_has_changed() -> None:
-    """A connection remembers header blocks; an index in one points into the table as it stands."""
+async def test_cached_header_block_is_decoded_again_after_the_hpack_table_changes() -> None:
+    """A connection caches decoded header blocks, but their indexes refer to the current dynamic table."""
     async with served() as here, client_of(here) as client:
         await here.put(b"key", b"value")
 
@@ -94,7 +94,7 @@ async def test_the_same_header_bytes_mean_something_else_when_the_table_has_chan
         newest = b"\xbe" + rest
         await client.send(call(1, block=indexed(methods.GET.path) + rest))
         assert await client.value(1) == b"value"
-        for stream in (3, 5):  # the second time out of memory
+        for stream in (3, 5):  # the second time from the cache
             await client.send(call(stream, block=newest))
             assert await client.value(stream) == b"value"
         await client.send(call(7, block=indexed("/no/method") + rest))
@@ -105,7 +105,7 @@ async def test_the_same_header_bytes_mean_something_else_when_the_table_has_chan
 
 
 @guest
-async def test_headers_that_enter_the_table_do_so_each_time() -> None:
+async def test_repeated_header_block_adds_to_the_hpack_table_each_time() -> None:
     async with served() as here, client_of(here) as client:
         await here.put(b"key", b"value")
         rest = pack_headers([(b":method", b"POST"), (b"content-type", b"application/grpc")])
@@ -115,14 +115,14 @@ async def test_headers_that_enter_the_table_do_so_each_time() -> None:
 
 
 @guest
-async def test_a_ping_is_answered_and_an_answer_is_not() -> None:
+async def test_ping_is_acknowledged_and_ping_ack_is_ignored() -> None:
     async with served() as here, client_of(here) as client:
         await client.send(frame(PING, ACK, 0, b"unasked!"), frame(PING, 0, 0, b"12345678"))
         assert await client.frame() == (PING, ACK, 0, b"12345678")
 
 
 @guest
-async def test_frames_of_calls_that_are_over_are_let_pass() -> None:
+async def test_frames_on_closed_streams_are_ignored() -> None:
     async with served() as here, client_of(here) as client:
         await here.put(b"key", b"value")
         await client.send(call(1))
@@ -139,7 +139,7 @@ async def test_frames_of_calls_that_are_over_are_let_pass() -> None:
 
 
 @guest
-async def test_headers_of_a_call_that_is_over_keep_the_table_in_step() -> None:
+async def test_headers_on_a_closed_stream_still_update_the_hpack_table() -> None:
     async with served() as here, client_of(here) as client:
         await here.put(b"key", b"value")
         await client.send(call(1))

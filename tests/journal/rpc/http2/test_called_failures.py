@@ -1,4 +1,4 @@
-"""The direct port frame by frame: what ends a call, and leaves its connection alone."""
+"""The built-in HTTP/2 server, frame by frame: errors that fail a call but keep its connection open."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.support.waiting import eventually
     ],
     ids=["none", "part of a prefix", "too short", "too long", "two", "compressed"],
 )
-def test_what_is_not_one_message_fails_the_call_alone(body: bytes, status: str) -> None:
+def test_body_that_is_not_exactly_one_message_fails_only_its_call(body: bytes, status: str) -> None:
     @guest
     async def run() -> None:
         async with served() as here, client_of(here) as client:
@@ -43,7 +43,7 @@ def test_what_is_not_one_message_fails_the_call_alone(body: bytes, status: str) 
 
 
 @guest
-async def test_a_request_need_not_be_ended_to_be_answered() -> None:
+async def test_request_is_answered_without_end_stream() -> None:
     async with served() as here, client_of(here) as client:
         await here.put(b"key", b"value")
         for stream, parts in ((1, (GET_REQUEST,)), (3, (GET_REQUEST[:7], GET_REQUEST[7:]))):
@@ -57,8 +57,8 @@ async def test_a_request_need_not_be_ended_to_be_answered() -> None:
 
 
 @guest
-async def test_a_second_message_fails_a_call_that_is_served() -> None:
-    """Else a client that took SubmitOnce for a stream would lose its second batch without a word."""
+async def test_second_message_fails_a_unary_call_in_progress() -> None:
+    """Otherwise a client that treated SubmitOnce as a stream would silently lose its second batch."""
     async with served_fake() as (node, here), client_of(here) as client:
         await client.send(frame(HEADERS, END_HEADERS, 1, head()), frame(DATA, 0, 1, GET_REQUEST))
         await eventually(lambda: node.reads)
@@ -79,7 +79,7 @@ async def test_a_call_without_a_body_fails() -> None:
     [(b"\0\x7f\xff\xff\xff" + bytes(100), "8"), (GET_REQUEST + b"\0", "3")],
     ids=["too large", "more than one"],
 )
-def test_what_cannot_become_a_request_is_refused_before_it_has_come(body: bytes, status: str) -> None:
+def test_invalid_request_is_refused_before_it_is_complete(body: bytes, status: str) -> None:
     @guest
     async def run() -> None:
         async with served() as here, client_of(here) as client:
@@ -95,7 +95,7 @@ def test_what_cannot_become_a_request_is_refused_before_it_has_come(body: bytes,
     ("block", "status"),
     [(head(method="GET"), "405"), (head(content_type="text/html"), "415")],
 )
-def test_what_is_no_grpc_call_gets_an_http_status(block: bytes, status: str) -> None:
+def test_non_grpc_request_gets_an_http_status(block: bytes, status: str) -> None:
     @guest
     async def run() -> None:
         async with served() as here, client_of(here) as client:
@@ -103,7 +103,7 @@ def test_what_is_no_grpc_call_gets_an_http_status(block: bytes, status: str) -> 
             kind, flags, stream, payload = await client.frame()
             assert (kind, flags, stream) == (HEADERS, END_HEADERS | END_STREAM, 1)
             assert client.headers(payload) == {":status": status}
-            await client.send(call(3, block=block))  # small, and on its way: a reset would come too late
+            await client.send(call(3, block=block))  # small and already in flight: too late for a reset
             assert client.headers((await client.frame())[3]) == {":status": status}
             assert (await client.frame())[:3] == (PING, 0, 0), "or curl 7.88 waits for ever"
             await client.send(frame(HEADERS, END_HEADERS, 5, block), frame(DATA, 0, 5, b"the first of much"))
@@ -114,7 +114,7 @@ def test_what_is_no_grpc_call_gets_an_http_status(block: bytes, status: str) -> 
 
 
 @guest
-async def test_refused_requests_that_never_come_are_forgotten() -> None:
+async def test_refused_streams_that_wait_for_their_body_are_bounded() -> None:
     async with served(edge=EdgeLimits(streams_per_connection_max=2)) as here, client_of(here) as client:
         refused = [frame(HEADERS, END_HEADERS, stream, head("/no/method")) for stream in (1, 3, 5)]
         await client.send(*refused)
@@ -125,7 +125,7 @@ async def test_refused_requests_that_never_come_are_forgotten() -> None:
 
 
 @guest
-async def test_replies_that_wait_for_a_window_count_among_the_calls_of_a_connection() -> None:
+async def test_responses_blocked_by_flow_control_count_toward_the_stream_limit() -> None:
     async with served(edge=EdgeLimits(streams_per_connection_max=2)) as here:
         await here.put(b"key", VALUE)
         none = frames.settings({frames.INITIAL_WINDOW_SIZE: 0})
@@ -149,7 +149,7 @@ async def test_streams_past_the_limit_are_refused() -> None:
 
 
 @guest
-async def test_calls_that_never_become_whole_count_as_well() -> None:
+async def test_incomplete_requests_count_toward_the_call_limit() -> None:
     async with served(edge=EdgeLimits(direct_calls_max=2)) as here, client_of(here) as client:
         await client.send(*(frame(HEADERS, END_HEADERS, stream, head()) for stream in (1, 3, 5)))
         assert await client.reply(5) == (b"", "8")

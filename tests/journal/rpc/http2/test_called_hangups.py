@@ -1,4 +1,4 @@
-"""The direct port frame by frame: what ends a connection."""
+"""The built-in HTTP/2 server, frame by frame: errors that close the connection."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ from tests.support.waiting import eventually
         (b"\x00\x40\x01\x00\x00\x00\x00\x00\x01", Code.FRAME_SIZE_ERROR),
     ],
 )
-def test_what_breaks_the_protocol_ends_the_connection(sent: bytes, code: Code) -> None:
+def test_protocol_violation_closes_the_connection(sent: bytes, code: Code) -> None:
     @guest
     async def run() -> None:
         async with served() as here, client_of(here) as client:
@@ -95,7 +95,7 @@ def test_what_breaks_the_protocol_ends_the_connection(sent: bytes, code: Code) -
         frames.PREFACE[:-1] + b"x",
     ],
 )
-def test_what_is_not_http2_is_hung_up_on(begin: bytes) -> None:
+def test_invalid_preface_closes_the_connection(begin: bytes) -> None:
     @guest
     async def run() -> None:
         async with served() as here, client_of(here, begin) as client:
@@ -105,7 +105,7 @@ def test_what_is_not_http2_is_hung_up_on(begin: bytes) -> None:
 
 
 @guest
-async def test_who_says_nothing_is_hung_up_on() -> None:
+async def test_client_that_sends_no_settings_is_disconnected() -> None:
     before, connection_module.PREFACE_S = connection_module.PREFACE_S, 0.01
     try:
         async with served() as here, client_of(here, frames.PREFACE) as client:
@@ -116,7 +116,7 @@ async def test_who_says_nothing_is_hung_up_on() -> None:
 
 
 @guest
-async def test_who_has_begun_may_be_silent() -> None:
+async def test_idle_connection_stays_open_after_the_preface() -> None:
     async with served() as here, client_of(here) as client:
         await client.send(frame(PING, 0, 0, bytes(8)))
         assert (await client.frame())[0] == PING
@@ -125,8 +125,8 @@ async def test_who_has_begun_may_be_silent() -> None:
 
 
 @guest
-async def test_broken_conversations_harm_nobody_else() -> None:
-    """Thousands of sessions with a byte changed, a part left out or doubled: others are served as before."""
+async def test_corrupted_sessions_do_not_affect_other_clients() -> None:
+    """Fuzz 300 sessions by changing, deleting or duplicating bytes; a valid client is still served."""
     rng = random.Random(11)
     async with served() as here:
         await here.put(b"key", b"value")
@@ -147,16 +147,16 @@ async def test_broken_conversations_harm_nobody_else() -> None:
         for _ in range(300):
             data = bytearray(whole)
             for _ in range(rng.randrange(1, 4)):
-                at, to = sorted(rng.randrange(len(data)) for _ in range(2))
+                start, end = sorted(rng.randrange(len(data)) for _ in range(2))
                 kind = rng.randrange(4)
                 if kind == 0:
-                    data[at] = rng.randrange(256)
+                    data[start] = rng.randrange(256)
                 elif kind == 1:
-                    del data[at : at + rng.randrange(20)]
+                    del data[start : start + rng.randrange(20)]
                 elif kind == 2:
-                    data[at:at] = data[at:to]
+                    data[start:start] = data[start:end]
                 else:
-                    data[at:to] = rng.randbytes(to - at)
+                    data[start:end] = rng.randbytes(end - start)
             async with client_of(here, BEGIN + bytes(data)):
                 pass
         await eventually(lambda: not others_of(here))

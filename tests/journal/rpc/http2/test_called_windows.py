@@ -1,4 +1,4 @@
-"""The direct port frame by frame: flow control, and clients that do not read."""
+"""The built-in HTTP/2 server, frame by frame: flow control, and clients that do not read."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ from tests.support.waiting import eventually
 
 
 @guest
-async def test_a_reply_waits_for_its_stream_and_then_goes_on_in_parts() -> None:
+async def test_response_is_sent_in_parts_as_the_stream_window_opens() -> None:
     async with served() as here:
         await here.put(b"key", VALUE)
         small = frames.settings({frames.INITIAL_WINDOW_SIZE: 100})
@@ -56,7 +56,7 @@ async def test_a_reply_waits_for_its_stream_and_then_goes_on_in_parts() -> None:
             assert len((await client.frame())[3]) == 20
             await client.send(frames.settings({frames.INITIAL_WINDOW_SIZE: 0}), more(1, 121))
             assert len((await client.frame())[3]) == 1
-            await client.send(call(3), more(3, 1 << 20))  # another is not held up by the first
+            await client.send(call(3), more(3, 1 << 20))  # the first stream does not block another
             kind, _flags, stream, _payload = await client.frame()
             assert (kind, stream) == (HEADERS, 3)
             received = 128
@@ -75,7 +75,7 @@ async def test_a_reply_waits_for_its_stream_and_then_goes_on_in_parts() -> None:
 
 
 @guest
-async def test_a_window_that_opens_before_the_reply_counts_for_it() -> None:
+async def test_window_update_before_the_response_applies_to_it() -> None:
     async with served() as here:
         await here.put(b"key", VALUE)
         none = frames.settings({frames.INITIAL_WINDOW_SIZE: 0})
@@ -86,7 +86,7 @@ async def test_a_window_that_opens_before_the_reply_counts_for_it() -> None:
 
 
 @guest
-async def test_replies_use_up_the_connections_window_and_no_more() -> None:
+async def test_responses_fill_but_never_exceed_the_connection_window() -> None:
     async with served() as here:
         await here.put(b"key", VALUE)
         async with client_of(here) as client:
@@ -108,7 +108,7 @@ async def test_replies_use_up_the_connections_window_and_no_more() -> None:
 
 
 @guest
-async def test_small_replies_use_it_up_as_well() -> None:
+async def test_small_responses_also_consume_the_connection_window() -> None:
     async with served() as here:
         await here.put(b"key", VALUE[:10_000])
         async with client_of(here) as client:
@@ -119,7 +119,7 @@ async def test_small_replies_use_it_up_as_well() -> None:
                 received += len(payload) if kind == DATA else 0
                 ended += kind == HEADERS and bool(flags & END_STREAM)
             await client.send(frame(PING, 0, 0, bytes(8)))
-            while (await client.frame())[0] != PING:  # the heads of replies that wait
+            while (await client.frame())[0] != PING:  # skip the headers of blocked responses
                 pass
             assert (received, ended) == (65_535, 6)
             await client.send(more(0, 1 << 20))
@@ -138,10 +138,10 @@ async def test_small_replies_use_it_up_as_well() -> None:
     ],
     ids=["settings", "window", "window of a call", "call too many"],
 )
-def test_a_flood_of_small_frames_has_the_replies_that_wait_looked_at_once(
+def test_flood_of_small_frames_scans_blocked_responses_at_most_once(
     one_frame: Callable[[int], bytes],
 ) -> None:
-    """There may be a thousand of them, and ten thousands of frames in one read."""
+    """A thousand responses may be blocked, and one read may hold tens of thousands of frames."""
 
     @guest
     async def run() -> None:
@@ -162,7 +162,7 @@ def test_a_flood_of_small_frames_has_the_replies_that_wait_looked_at_once(
 
 
 @guest
-async def test_a_request_that_does_not_come_to_its_end_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_incomplete_request_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(listener_module, "REQUEST_S", 0.01)
     async with served() as here, client_of(here) as client:
         await client.send(A_TAIL, frame(HEADERS, END_HEADERS, 3, head()), frame(DATA, 0, 3, GET_REQUEST[:7]))
@@ -176,15 +176,15 @@ async def test_a_request_that_does_not_come_to_its_end_is_given_up(monkeypatch: 
 
 
 @guest
-async def test_what_is_read_is_given_back_to_the_client() -> None:
-    """Else a connection would stand still after as many bytes as its window has."""
+async def test_connection_window_is_replenished_as_requests_are_read() -> None:
+    """Otherwise a connection would stall after one window's worth of bytes."""
     async with served() as here, client_of(here) as client:
         value = bytes(500_000)
         put = pb.Mutation(put=pb.Put(key=b"k", value=value))
         request = pb.SubmitRequest(batch=pb.Batch(offers=[pb.Offer(mutations=[put])]))
         body = message(request.SerializeToString())
         parts = [body[at : at + frames.FRAME_BYTES_MAX] for at in range(0, len(body), frames.FRAME_BYTES_MAX)]
-        given = sent = 0
+        granted = sent = 0
         for stream in range(1, 81, 2):
             await client.send(
                 frame(HEADERS, END_HEADERS, stream, head(methods.SUBMIT_ONCE.path)),
@@ -194,17 +194,17 @@ async def test_what_is_read_is_given_back_to_the_client() -> None:
             sent += len(body)
             ended = False
             while not ended:
-                kind, flags, of, payload = await client.frame(but=(SETTINGS,))
-                if kind == WINDOW_UPDATE and not of:
-                    given += int.from_bytes(payload, "big")
+                kind, flags, frame_stream, payload = await client.frame(but=(SETTINGS,))
+                if kind == WINDOW_UPDATE and not frame_stream:
+                    granted += int.from_bytes(payload, "big")
                 ended = kind == HEADERS and bool(flags & END_STREAM)
-        window = 65_535 + given - sent
+        window = 65_535 + granted - sent
         assert connection_module.RECEIVE_WINDOW_BYTES // 2 <= window <= connection_module.RECEIVE_WINDOW_BYTES
 
 
 @guest
-async def test_padding_leaves_the_window_of_a_request_as_it_was() -> None:
-    """The window is as large as a request may be: without this a client that pads would wait for ever."""
+async def test_padding_is_credited_back_to_the_stream_window() -> None:
+    """The window equals the request size limit, so a client that pads could otherwise block forever."""
     async with served() as here, client_of(here) as client:
         await client.send(
             frame(HEADERS, END_HEADERS, 1, head()),
@@ -221,7 +221,7 @@ async def test_padding_leaves_the_window_of_a_request_as_it_was() -> None:
 
 
 @guest
-async def test_a_reset_lets_go_of_what_waits_for_the_window() -> None:
+async def test_reset_frees_a_response_blocked_by_flow_control() -> None:
     async with served() as here:
         await here.put(b"key", VALUE)
         none = frames.settings({frames.INITIAL_WINDOW_SIZE: 0})
@@ -236,7 +236,7 @@ async def test_a_reset_lets_go_of_what_waits_for_the_window() -> None:
 
 
 @guest
-async def test_who_does_not_read_is_hung_up_on() -> None:
+async def test_client_that_does_not_read_is_disconnected() -> None:
     async with served(edge=EdgeLimits(direct_unread_bytes_max=1_000_000)) as here:
         await here.put(b"key", VALUE)
         wide = frames.settings({frames.INITIAL_WINDOW_SIZE: 1 << 30}) + more(0, 1 << 30)
@@ -251,7 +251,7 @@ async def test_who_does_not_read_is_hung_up_on() -> None:
 
 
 @guest
-async def test_who_opens_no_window_is_hung_up_on() -> None:
+async def test_client_that_opens_no_window_is_disconnected() -> None:
     async with served(edge=EdgeLimits(direct_unread_bytes_max=1_000_000)) as here:
         await here.put(b"key", VALUE)
         none = frames.settings({frames.INITIAL_WINDOW_SIZE: 0})
@@ -264,7 +264,7 @@ async def test_who_opens_no_window_is_hung_up_on() -> None:
 
 
 @guest
-async def test_who_does_not_read_is_not_read_from_until_it_does() -> None:
+async def test_server_pauses_reading_until_the_client_reads() -> None:
     calls = 400
     async with served() as here:
         await here.put(b"key", VALUE)

@@ -1,4 +1,4 @@
-"""The end that calls a direct port, frame by frame: what it says, and what it makes of answers."""
+"""The built-in HTTP/2 client, frame by frame: the frames it sends, and how it handles responses."""
 
 from __future__ import annotations
 
@@ -34,18 +34,18 @@ from tests.journal.rpc.harness import Counted
 from tests.support.journal.http2_server import BLOCK, SETTLED, Said, framed
 
 
-def test_the_first_words_are_the_preface_and_settings() -> None:
-    said = Said()
-    said.caller.begin()
-    assert said.out.startswith(frames.PREFACE)
-    said.out = said.out[len(frames.PREFACE) :]
-    assert [kind for kind, *_rest in said.frames()] == [SETTINGS, WINDOW_UPDATE]
+def test_client_first_sends_the_preface_and_settings() -> None:
+    wire = Said()
+    wire.caller.begin()
+    assert wire.out.startswith(frames.PREFACE)
+    wire.out = wire.out[len(frames.PREFACE) :]
+    assert [kind for kind, *_rest in wire.frames()] == [SETTINGS, WINDOW_UPDATE]
 
 
-def test_a_call_is_headers_and_one_message_and_ends_there() -> None:
-    said = Said(SETTLED)
-    stream = said.call(b"request")
-    (head, body) = said.frames()
+def test_unary_call_is_headers_and_one_message_with_end_stream() -> None:
+    wire = Said(SETTLED)
+    stream = wire.call(b"request")
+    (head, body) = wire.frames()
     assert head[:3] == (HEADERS, END_HEADERS, stream)
     assert dict[Any, Any](Decoder().decode(head[3])) == {
         ":method": "POST",
@@ -57,14 +57,14 @@ def test_a_call_is_headers_and_one_message_and_ends_there() -> None:
         "synod-cluster": "c",
     }
     assert body == (DATA, END_STREAM, stream, framed(b"request"))
-    said.hear(frames.whole_reply(stream, b"reply"))
-    assert said.got[stream] == [b"reply"] and said.ended == {stream: None} and said.accepted == [stream]
-    assert said.call(b"") == stream + 2
+    wire.hear(frames.whole_reply(stream, b"reply"))
+    assert wire.got[stream] == [b"reply"] and wire.ended == {stream: None} and wire.accepted == [stream]
+    assert wire.call(b"") == stream + 2
 
 
-def test_a_reply_may_come_in_any_pieces() -> None:
-    said = Said(SETTLED)
-    stream = said.call(b"")
+def test_response_may_be_split_at_any_byte() -> None:
+    wire = Said(SETTLED)
+    stream = wire.call(b"")
     message = bytes(range(256)) * 100
     head = frames.reply_head(stream)
     data = framed(message)
@@ -72,56 +72,56 @@ def test_a_reply_may_come_in_any_pieces() -> None:
     rest = b"".join(frame(DATA, 0, stream, data[at : at + 9_999]) for at in range(3, len(data), 9_999))
     whole = head + padded + rest + frames.reply_tail(stream)
     for at in range(0, len(whole), 7):
-        said.hear(whole[at : at + 7])
-    assert said.got[stream] == [message] and said.ended == {stream: None}
+        wire.hear(whole[at : at + 7])
+    assert wire.got[stream] == [message] and wire.ended == {stream: None}
 
 
 def test_a_failure_has_its_status_text_and_trailers() -> None:
-    said = Said(SETTLED)
-    stream = said.call(b"")
+    wire = Said(SETTLED)
+    stream = wire.call(b"")
     error = NotLeader(None, None)
-    told = tuple(trailers(error))
-    said.hear(frames.failure(stream, 9, "100 % änders", told))
-    failure = said.ended[stream]
+    error_trailers = tuple(trailers(error))
+    wire.hear(frames.failure(stream, 9, "100 % änders", error_trailers))
+    failure = wire.ended[stream]
     assert failure is not None and (failure.status, failure.text) == (9, "100 % änders")
-    assert set(told) <= set(failure.trailers) and not failure.is_unserved
-    assert not said.got[stream]
+    assert set(error_trailers) <= set(failure.trailers) and not failure.is_unserved
+    assert not wire.got[stream]
 
 
-def test_a_failure_says_no_more_than_travels_in_headers() -> None:
-    said = Said(SETTLED)
-    stream = said.call(b"")
+def test_failure_is_truncated_to_fit_the_header_size_limit() -> None:
+    wire = Said(SETTLED)
+    stream = wire.call(b"")
     reply = frames.failure(stream, 9, "ä" * 100_000, [("long-bin", bytes(100_000)), ("retry-after-ms", "50")])
     assert len(reply) < 8 * 1024, "gRPC's own clients take no more"
-    said.hear(reply)
-    failure = said.ended[stream]
-    assert failure is not None and not said.closing
+    wire.hear(reply)
+    failure = wire.ended[stream]
+    assert failure is not None and not wire.closing
     assert set(failure.text) == {"ä"} and dict(failure.trailers)["retry-after-ms"] == "50"
 
 
-def test_headers_of_a_call_that_is_over_keep_the_table_in_step() -> None:
+def test_headers_on_a_closed_stream_still_update_the_hpack_table() -> None:
     encoder = Encoder()
     status, message = (b"grpc-status", b"5"), (b"grpc-message", b"said before")
     first = encoder.encode([status, message])
     second = encoder.encode([status, message])
     assert len(second) < len(first), "the second is two places in the table"
-    said = Said(SETTLED)
-    over, stream = said.call(b""), said.call(b"")
-    said.hear(frames.reset(over, Code.CANCEL))
-    said.hear(frame(HEADERS, END_HEADERS | END_STREAM, over, first))
-    said.hear(frame(HEADERS, END_HEADERS | END_STREAM, stream, second))
-    failure = said.ended[stream]
+    wire = Said(SETTLED)
+    over, stream = wire.call(b""), wire.call(b"")
+    wire.hear(frames.reset(over, Code.CANCEL))
+    wire.hear(frame(HEADERS, END_HEADERS | END_STREAM, over, first))
+    wire.hear(frame(HEADERS, END_HEADERS | END_STREAM, stream, second))
+    failure = wire.ended[stream]
     assert failure is not None and (failure.status, failure.text) == (5, "said before")
 
 
-def test_a_failure_in_continued_headers_is_understood() -> None:
-    said = Said(SETTLED)
-    stream = said.call(b"")
+def test_failure_split_across_continuation_frames_is_decoded() -> None:
+    wire = Said(SETTLED)
+    stream = wire.call(b"")
     block = frames.pack_headers([(b":status", b"200"), (b"grpc-status", b"14")])
-    said.hear(
+    wire.hear(
         frame(HEADERS, END_STREAM, stream, block[:4]), frame(CONTINUATION, END_HEADERS, stream, block[4:])
     )
-    failure = said.ended[stream]
+    failure = wire.ended[stream]
     assert failure is not None and failure.status == 14
 
 
@@ -137,216 +137,218 @@ def test_a_failure_in_continued_headers_is_understood() -> None:
     ],
     ids=["http", "refused", "cancelled", "goaway", "no-trailers", "no-status"],
 )
-def test_other_ends_of_a_call_say_whether_it_was_certainly_not_served(
+def test_abnormal_end_of_a_call_reports_whether_it_was_certainly_unprocessed(
     answer: Callable[[int], bytes], is_unserved: bool
 ) -> None:
-    said = Said(SETTLED)
-    stream = said.call(b"")
-    said.hear(answer(stream))
-    failure = said.ended[stream]
+    wire = Said(SETTLED)
+    stream = wire.call(b"")
+    wire.hear(answer(stream))
+    failure = wire.ended[stream]
     assert failure is not None and failure.status != 0 and failure.is_unserved is is_unserved
 
 
-def test_a_node_that_leaves_finishes_what_it_has_taken_and_takes_no_more() -> None:
-    said = Said(SETTLED)
-    first, second = said.call(b""), said.call(b"")
-    said.hear(frames.goaway(first, Code.NO_ERROR))
-    assert list(said.ended) == [second]
-    assert said.caller.call(BLOCK, b"", lambda _m: None, lambda _f: None) is None
-    said.hear(frames.whole_reply(first, b""))
-    assert said.ended[first] is None
+def test_after_goaway_accepted_calls_finish_and_no_new_ones_start() -> None:
+    wire = Said(SETTLED)
+    first, second = wire.call(b""), wire.call(b"")
+    wire.hear(frames.goaway(first, Code.NO_ERROR))
+    assert list(wire.ended) == [second]
+    assert wire.caller.call(BLOCK, b"", lambda _m: None, lambda _f: None) is None
+    wire.hear(frames.whole_reply(first, b""))
+    assert wire.ended[first] is None
 
 
 def test_all_calls_end_with_the_connection() -> None:
-    said = Said(frames.settings({frames.INITIAL_WINDOW_SIZE: 10}))
-    streams = [said.call(bytes(20)), said.call(None)]
-    assert said.caller.has_unsent
-    said.caller.lost("gone")
-    assert {stream: said.ended[stream] for stream in streams} == dict.fromkeys(streams, Failure(14, "gone"))
-    assert said.caller.call(BLOCK, b"", lambda _m: None, lambda _f: None) is None
-    assert not said.caller.has_unsent
+    wire = Said(frames.settings({frames.INITIAL_WINDOW_SIZE: 10}))
+    streams = [wire.call(bytes(20)), wire.call(None)]
+    assert wire.caller.has_unsent
+    wire.caller.lost("gone")
+    assert {stream: wire.ended[stream] for stream in streams} == dict.fromkeys(streams, Failure(14, "gone"))
+    assert wire.caller.call(BLOCK, b"", lambda _m: None, lambda _f: None) is None
+    assert not wire.caller.has_unsent
 
 
-def test_no_more_calls_than_the_node_takes() -> None:
-    said = Said(frames.settings({frames.MAX_CONCURRENT_STREAMS: 2}))
-    first = said.call(b"")
-    said.call(b"")
-    assert said.caller.call(BLOCK, b"", lambda _m: None, lambda _f: None) is None
-    said.hear(frames.whole_reply(first, b""))
-    said.call(b"")
+def test_client_respects_max_concurrent_streams() -> None:
+    wire = Said(frames.settings({frames.MAX_CONCURRENT_STREAMS: 2}))
+    first = wire.call(b"")
+    wire.call(b"")
+    assert wire.caller.call(BLOCK, b"", lambda _m: None, lambda _f: None) is None
+    wire.hear(frames.whole_reply(first, b""))
+    wire.call(b"")
 
 
 # -- windows ---------------------------------------------------------------------------------------
 
 
 def test_a_message_waits_for_the_streams_window() -> None:
-    said = Said(frames.settings({frames.INITIAL_WINDOW_SIZE: 10}))
-    stream = said.call(bytes(20))
-    assert said.data() == (framed(bytes(20))[:10], False) and said.caller.has_unsent
-    said.hear(frames.window_update(stream, 14))
-    assert said.data() == (bytes(14), False)
-    said.hear(frames.window_update(stream, 100))
-    assert said.data() == (bytes(1), True) and not said.caller.has_unsent
+    wire = Said(frames.settings({frames.INITIAL_WINDOW_SIZE: 10}))
+    stream = wire.call(bytes(20))
+    assert wire.data() == (framed(bytes(20))[:10], False) and wire.caller.has_unsent
+    wire.hear(frames.window_update(stream, 14))
+    assert wire.data() == (bytes(14), False)
+    wire.hear(frames.window_update(stream, 100))
+    assert wire.data() == (bytes(1), True) and not wire.caller.has_unsent
 
 
 def test_messages_wait_for_the_connections_window_and_keep_their_order() -> None:
-    said = Said(frames.settings({frames.INITIAL_WINDOW_SIZE: 1 << 20}))
+    wire = Said(frames.settings({frames.INITIAL_WINDOW_SIZE: 1 << 20}))
     large = bytes(frames.WINDOW_AT_FIRST - 5)
-    first = said.call(None)
-    outgoing = said.caller._calls[first]
-    said.caller.send(outgoing, large)
-    assert said.data() == (framed(large), False) and not said.caller.has_unsent
-    said.caller.send(outgoing, b"next")
-    second = said.call(b"other")
-    assert said.data() == (b"", False)
-    said.caller.send(outgoing, b"last")
-    said.hear(frames.window_update(0, 5))
-    said.hear(frames.window_update(0, 1 << 20))
-    found = said.frames()
-    of_first = b"".join(payload for kind, _f, stream, payload in found if kind == DATA and stream == first)
+    first = wire.call(None)
+    outgoing = wire.caller._calls[first]
+    wire.caller.send(outgoing, large)
+    assert wire.data() == (framed(large), False) and not wire.caller.has_unsent
+    wire.caller.send(outgoing, b"next")
+    second = wire.call(b"other")
+    assert wire.data() == (b"", False)
+    wire.caller.send(outgoing, b"last")
+    wire.hear(frames.window_update(0, 5))
+    wire.hear(frames.window_update(0, 1 << 20))
+    sent = wire.frames()
+    of_first = b"".join(payload for kind, _f, stream, payload in sent if kind == DATA and stream == first)
     assert of_first == framed(b"next") + framed(b"last")
-    assert (DATA, END_STREAM, second, framed(b"other")) in found
+    assert (DATA, END_STREAM, second, framed(b"other")) in sent
 
 
 @pytest.mark.parametrize("of_call", [False, True])
-def test_a_flood_of_windows_has_the_calls_that_wait_looked_at_once(of_call: bool) -> None:
-    said = Said(frames.settings({frames.INITIAL_WINDOW_SIZE: 0}))
-    streams = [said.call(bytes(1_000)) for _ in range(10)]
-    unsent = said.caller._unsent = Counted(said.caller._unsent)
-    said.hear(*[frames.window_update(streams[0] * of_call, 1)] * 100)
+def test_flood_of_window_updates_scans_blocked_calls_at_most_once(of_call: bool) -> None:
+    wire = Said(frames.settings({frames.INITIAL_WINDOW_SIZE: 0}))
+    streams = [wire.call(bytes(1_000)) for _ in range(10)]
+    unsent = wire.caller._unsent = Counted(wire.caller._unsent)
+    wire.hear(*[frames.window_update(streams[0] * of_call, 1)] * 100)
     assert len(unsent) == 10 and unsent.walks <= 1
-    assert len(said.data()[0]) == 100 * of_call
+    assert len(wire.data()[0]) == 100 * of_call
 
 
-def test_a_smaller_window_holds_for_streams_that_are_open() -> None:
-    said = Said(frames.settings({frames.INITIAL_WINDOW_SIZE: 100}))
-    stream = said.call(None)
-    outgoing = said.caller._calls[stream]
-    said.caller.send(outgoing, bytes(75))
-    assert len(said.data()[0]) == 80
-    said.hear(frames.settings({frames.INITIAL_WINDOW_SIZE: 50}))
-    said.caller.send(outgoing, bytes(10))
-    assert said.data() == (b"", False)
-    said.hear(frames.window_update(stream, 31))
-    assert len(said.data()[0]) == 1
+def test_smaller_initial_window_applies_to_open_streams() -> None:
+    wire = Said(frames.settings({frames.INITIAL_WINDOW_SIZE: 100}))
+    stream = wire.call(None)
+    outgoing = wire.caller._calls[stream]
+    wire.caller.send(outgoing, bytes(75))
+    assert len(wire.data()[0]) == 80
+    wire.hear(frames.settings({frames.INITIAL_WINDOW_SIZE: 50}))
+    wire.caller.send(outgoing, bytes(10))
+    assert wire.data() == (b"", False)
+    wire.hear(frames.window_update(stream, 31))
+    assert len(wire.data()[0]) == 1
 
 
 def test_a_stream_may_carry_more_than_a_window_can_hold(monkeypatch: pytest.MonkeyPatch) -> None:
     """A peer's stream lasts for days, and 2 GiB of parcels are soon sent."""
     monkeypatch.setattr(frames, "WINDOW_MAX", 100_000)
-    said = Said(frames.settings({frames.INITIAL_WINDOW_SIZE: 1_000}))
-    stream = said.call(None)
-    outgoing = said.caller._calls[stream]
+    wire = Said(frames.settings({frames.INITIAL_WINDOW_SIZE: 1_000}))
+    stream = wire.call(None)
+    outgoing = wire.caller._calls[stream]
     for _ in range(300):
-        said.caller.send(outgoing, bytes(995))
-        assert len(said.data()[0]) == 1_000 and not said.caller.has_unsent
-        said.hear(frames.window_update(stream, 1_000), frames.window_update(0, 1_000))
-    assert not said.closing
+        wire.caller.send(outgoing, bytes(995))
+        assert len(wire.data()[0]) == 1_000 and not wire.caller.has_unsent
+        wire.hear(frames.window_update(stream, 1_000), frames.window_update(0, 1_000))
+    assert not wire.closing
 
 
-def test_what_was_read_opens_the_connections_window_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_received_data_replenishes_the_connection_window(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Caller, "receive_window_bytes", 100)
-    said = Said(SETTLED)
-    stream = said.call(b"")
-    said.frames()
-    said.hear(frames.reply_head(stream), frame(DATA, 0, stream, framed(bytes(20))))
-    assert not said.frames()
-    said.hear(frame(DATA, 0, stream, framed(bytes(21))))
-    assert said.frames() == [(WINDOW_UPDATE, 0, 0, (51).to_bytes(4, "big"))]
+    wire = Said(SETTLED)
+    stream = wire.call(b"")
+    wire.frames()
+    wire.hear(frames.reply_head(stream), frame(DATA, 0, stream, framed(bytes(20))))
+    assert not wire.frames()
+    wire.hear(frame(DATA, 0, stream, framed(bytes(21))))
+    assert wire.frames() == [(WINDOW_UPDATE, 0, 0, (51).to_bytes(4, "big"))]
 
 
-def test_what_was_read_opens_a_calls_window_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_received_data_replenishes_the_stream_window(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(caller_module, "STREAM_WINDOW_BYTES", 100)
-    said = Said(SETTLED)
-    stream = said.call(b"")
-    said.frames()
-    said.hear(frames.reply_head(stream), frame(DATA, 0, stream, framed(bytes(40))))
-    assert not said.frames()
-    said.hear(frame(DATA, 0, stream, framed(bytes(200))[:20]))
-    assert said.frames() == [(WINDOW_UPDATE, 0, stream, (65).to_bytes(4, "big"))]
+    wire = Said(SETTLED)
+    stream = wire.call(b"")
+    wire.frames()
+    wire.hear(frames.reply_head(stream), frame(DATA, 0, stream, framed(bytes(40))))
+    assert not wire.frames()
+    wire.hear(frame(DATA, 0, stream, framed(bytes(200))[:20]))
+    assert wire.frames() == [(WINDOW_UPDATE, 0, stream, (65).to_bytes(4, "big"))]
 
 
-def test_a_paced_calls_window_opens_as_its_messages_are_taken(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_paced_call_replenishes_its_window_only_as_messages_are_consumed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(caller_module, "STREAM_WINDOW_BYTES", 100)
-    said = Said(SETTLED)
+    wire = Said(SETTLED)
     got: list[bytes] = []
-    call = said.caller.call(BLOCK, b"", got.append, lambda _failure: None, is_paced=True)
+    call = wire.caller.call(BLOCK, b"", got.append, lambda _failure: None, is_paced=True)
     assert call is not None
-    said.frames()
-    said.hear(frames.reply_head(call.stream), frame(DATA, 0, call.stream, framed(bytes(40)) * 2))
-    assert len(got) == 2 and not said.frames()
-    said.caller.taken(call, got[0])
-    assert not said.frames()
-    said.caller.taken(call, got[1])
-    assert said.frames() == [(WINDOW_UPDATE, 0, call.stream, (90).to_bytes(4, "big"))]
-    # A message that is larger than the window comes all the same.
+    wire.frames()
+    wire.hear(frames.reply_head(call.stream), frame(DATA, 0, call.stream, framed(bytes(40)) * 2))
+    assert len(got) == 2 and not wire.frames()
+    wire.caller.taken(call, got[0])
+    assert not wire.frames()
+    wire.caller.taken(call, got[1])
+    assert wire.frames() == [(WINDOW_UPDATE, 0, call.stream, (90).to_bytes(4, "big"))]
+    # A message larger than the window still arrives.
     large = framed(bytes(500))
     for at in range(0, len(large), 50):
-        said.hear(frame(DATA, 0, call.stream, large[at : at + 50]))
-    opened = sum(int.from_bytes(payload, "big") for kind, *_rest, payload in said.frames())
+        wire.hear(frame(DATA, 0, call.stream, large[at : at + 50]))
+    opened = sum(int.from_bytes(payload, "big") for kind, *_rest, payload in wire.frames())
     assert opened >= 400 and got[2] == bytes(500)
-    said.hear(frame(DATA, 0, call.stream, framed(bytes(90))))
-    said.hear(frames.reply_tail(call.stream))
-    said.frames()
-    said.caller.taken(call, got[2])
-    said.caller.taken(call, got[3])
-    assert not said.frames(), "there is nothing more to come"
+    wire.hear(frame(DATA, 0, call.stream, framed(bytes(90))))
+    wire.hear(frames.reply_tail(call.stream))
+    wire.frames()
+    wire.caller.taken(call, got[2])
+    wire.caller.taken(call, got[3])
+    assert not wire.frames(), "there is nothing more to come"
 
 
-def test_a_node_is_told_that_the_rest_of_a_request_will_not_come() -> None:
-    """Else the stream would stay open there, and count among those that it takes."""
-    said = Said(frames.settings({frames.INITIAL_WINDOW_SIZE: 10}))
+def test_client_resets_a_call_that_fails_before_its_request_is_complete() -> None:
+    """Otherwise the stream would stay open on the node and count toward its stream limit."""
+    wire = Said(frames.settings({frames.INITIAL_WINDOW_SIZE: 10}))
     for message in (None, bytes(20)):
-        stream = said.call(message)
-        said.frames()
-        said.hear(frames.failure(stream, 8, "no more"))
-        assert said.frames() == [(RST_STREAM, 0, stream, Code.CANCEL.to_bytes(4, "big"))]
-    stream = said.call(b"all")
-    said.frames()
-    said.hear(frames.failure(stream, 8, "no more"))
-    assert not said.frames()
+        stream = wire.call(message)
+        wire.frames()
+        wire.hear(frames.failure(stream, 8, "no more"))
+        assert wire.frames() == [(RST_STREAM, 0, stream, Code.CANCEL.to_bytes(4, "big"))]
+    stream = wire.call(b"all")
+    wire.frames()
+    wire.hear(frames.failure(stream, 8, "no more"))
+    assert not wire.frames()
 
 
-def test_what_comes_before_a_reply_is_let_pass() -> None:
-    said = Said(SETTLED)
-    stream = said.call(b"")
-    said.hear(frames.headers(stream, frames.pack_headers([(b":status", b"103")]), is_last=False))
-    assert not said.ended and not said.accepted
-    said.hear(frames.whole_reply(stream, b"reply"))
-    assert said.ended == {stream: None} and said.got[stream] == [b"reply"]
+def test_informational_response_is_ignored() -> None:
+    wire = Said(SETTLED)
+    stream = wire.call(b"")
+    wire.hear(frames.headers(stream, frames.pack_headers([(b":status", b"103")]), is_last=False))
+    assert not wire.ended and not wire.accepted
+    wire.hear(frames.whole_reply(stream, b"reply"))
+    assert wire.ended == {stream: None} and wire.got[stream] == [b"reply"]
 
 
-def test_a_call_that_is_cancelled_is_reset_and_nothing_of_it_comes() -> None:
-    said = Said(frames.settings({frames.INITIAL_WINDOW_SIZE: 10}))
-    stream = said.call(bytes(20))
-    outgoing = said.caller._calls[stream]
-    said.frames()
-    said.caller.cancel(outgoing)
-    assert said.frames() == [(RST_STREAM, 0, stream, Code.CANCEL.to_bytes(4, "big"))]
-    said.caller.cancel(outgoing)
-    said.hear(frames.whole_reply(stream, b"late"), frames.window_update(stream, 100))
-    assert not said.out and not said.got[stream] and not said.ended and not said.caller.has_unsent
+def test_cancelled_call_is_reset_and_its_late_frames_are_ignored() -> None:
+    wire = Said(frames.settings({frames.INITIAL_WINDOW_SIZE: 10}))
+    stream = wire.call(bytes(20))
+    outgoing = wire.caller._calls[stream]
+    wire.frames()
+    wire.caller.cancel(outgoing)
+    assert wire.frames() == [(RST_STREAM, 0, stream, Code.CANCEL.to_bytes(4, "big"))]
+    wire.caller.cancel(outgoing)
+    wire.hear(frames.whole_reply(stream, b"late"), frames.window_update(stream, 100))
+    assert not wire.out and not wire.got[stream] and not wire.ended and not wire.caller.has_unsent
 
 
-def test_nothing_waits_for_a_call_that_is_over() -> None:
-    said = Said(frames.settings({frames.INITIAL_WINDOW_SIZE: 10}))
-    stream = said.call(bytes(20))
-    said.hear(frames.reset(stream, Code.CANCEL))
-    assert not said.caller.has_unsent
-    said.out = b""
-    said.hear(frames.window_update(stream, 100), frames.window_update(0, 100))
-    assert said.data() == (b"", False)
-    said.hear(frames.whole_reply(stream, b"late"))
-    assert not said.got[stream] and not said.closing
+def test_reset_call_discards_its_unsent_data() -> None:
+    wire = Said(frames.settings({frames.INITIAL_WINDOW_SIZE: 10}))
+    stream = wire.call(bytes(20))
+    wire.hear(frames.reset(stream, Code.CANCEL))
+    assert not wire.caller.has_unsent
+    wire.out = b""
+    wire.hear(frames.window_update(stream, 100), frames.window_update(0, 100))
+    assert wire.data() == (b"", False)
+    wire.hear(frames.whole_reply(stream, b"late"))
+    assert not wire.got[stream] and not wire.closing
 
 
-# -- what a node must not say --------------------------------------------------------------------
+# -- protocol violations and limits --------------------------------------------------------------
 
 
 def test_a_ping_is_answered() -> None:
-    said = Said(SETTLED)
-    said.hear(frame(PING, 0, 0, b"12345678"), frame(PING, ACK, 0, b"87654321"))
-    assert said.frames() == [(PING, ACK, 0, b"12345678")]
+    wire = Said(SETTLED)
+    wire.hear(frame(PING, 0, 0, b"12345678"), frame(PING, ACK, 0, b"87654321"))
+    assert wire.frames() == [(PING, ACK, 0, b"12345678")]
 
 
 @pytest.mark.parametrize(
@@ -374,53 +376,53 @@ def test_a_ping_is_answered() -> None:
     ],
     ids=range(14),
 )
-def test_what_breaks_the_protocol_closes_the_connection(heard: bytes) -> None:
-    said = Said(SETTLED)
-    stream = said.call(None)
-    said.hear(heard)
-    assert len(said.closing) == 1 and [kind for kind, *_rest in said.frames()][-1] == GOAWAY
-    said.hear(frames.whole_reply(stream, b"more"))
-    assert not said.got[stream] and not said.ended, "what comes behind it is not looked at"
-    said.caller.lost(said.closing[0])
-    assert said.ended[stream] is not None
+def test_protocol_violation_closes_the_connection(heard: bytes) -> None:
+    wire = Said(SETTLED)
+    stream = wire.call(None)
+    wire.hear(heard)
+    assert len(wire.closing) == 1 and [kind for kind, *_rest in wire.frames()][-1] == GOAWAY
+    wire.hear(frames.whole_reply(stream, b"more"))
+    assert not wire.got[stream] and not wire.ended, "what comes behind it is not looked at"
+    wire.caller.lost(wire.closing[0])
+    assert wire.ended[stream] is not None
 
 
-def test_what_is_not_http2_closes_the_connection() -> None:
-    said = Said()
-    said.hear(frames.whole_reply(1, b""))
-    assert said.closing == ["expected SETTINGS first (PROTOCOL_ERROR)"]
+def test_server_that_does_not_begin_with_settings_is_disconnected() -> None:
+    wire = Said()
+    wire.hear(frames.whole_reply(1, b""))
+    assert wire.closing == ["expected SETTINGS first (PROTOCOL_ERROR)"]
 
 
-def test_a_connection_whose_numbers_are_used_up_takes_no_more_calls() -> None:
-    said = Said(SETTLED)
-    said.caller._next_stream = 2**31 - 1
-    stream = said.call(b"")
-    assert said.caller.is_spent and not said.caller.is_full
-    assert said.caller.call(BLOCK, b"", lambda _m: None, lambda _f: None) is None
-    said.hear(frames.whole_reply(stream, b"reply"))
-    assert said.got[stream] == [b"reply"]
+def test_connection_with_exhausted_stream_ids_takes_no_more_calls() -> None:
+    wire = Said(SETTLED)
+    wire.caller._next_stream = 2**31 - 1
+    stream = wire.call(b"")
+    assert wire.caller.is_spent and not wire.caller.is_full
+    assert wire.caller.call(BLOCK, b"", lambda _m: None, lambda _f: None) is None
+    wire.hear(frames.whole_reply(stream, b"reply"))
+    assert wire.got[stream] == [b"reply"]
 
 
-def test_the_end_of_a_call_makes_room_however_it_ends() -> None:
-    said = Said(frames.settings({frames.MAX_CONCURRENT_STREAMS: 1}))
+def test_call_frees_its_stream_however_it_ends() -> None:
+    wire = Said(frames.settings({frames.MAX_CONCURRENT_STREAMS: 1}))
     freed: list[bool] = []
-    said.caller.freed = lambda: freed.append(said.caller.is_full)
+    wire.caller.freed = lambda: freed.append(wire.caller.is_full)
     endings: list[Callable[[int], None]] = [
-        lambda stream: said.hear(frames.whole_reply(stream, b"")),
-        lambda stream: said.hear(frames.reset(stream, Code.CANCEL)),
-        lambda stream: said.caller.cancel(said.caller._calls[stream]),
-        lambda _stream: said.caller.lost("gone"),
+        lambda stream: wire.hear(frames.whole_reply(stream, b"")),
+        lambda stream: wire.hear(frames.reset(stream, Code.CANCEL)),
+        lambda stream: wire.caller.cancel(wire.caller._calls[stream]),
+        lambda _stream: wire.caller.lost("gone"),
     ]
     for ending in endings:
-        stream = said.call(b"")
-        assert said.caller.is_full
+        stream = wire.call(b"")
+        assert wire.caller.is_full
         ending(stream)
         assert freed == [False]
         freed.clear()
 
 
-def test_the_streams_a_node_takes_before_it_says_so_are_few() -> None:
-    said = Said()
+def test_default_stream_limit_applies_before_the_servers_settings() -> None:
+    wire = Said()
     for _ in range(caller_module._STREAMS_MAX_AT_FIRST):
-        said.call(None)
-    assert said.caller.call(BLOCK, None, lambda _m: None, lambda _f: None) is None
+        wire.call(None)
+    assert wire.caller.call(BLOCK, None, lambda _m: None, lambda _f: None) is None

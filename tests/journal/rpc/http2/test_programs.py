@@ -1,4 +1,4 @@
-"""Programs of others at the direct port: gRPC for Go and Node, Node's own HTTP/2, curl, and nghttp2's."""
+"""Third-party clients against the direct port: gRPC for Go and Node, Node's HTTP/2, curl and nghttp2."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ GRPC = ("-H", "content-type: application/grpc", "-H", "te: trailers")
 
 
 async def run(*command: str | Path, said: bytes = b"") -> bytes:
-    """Return what a program printed; it must go well and complain of nothing."""
+    """Run a program, assert that it exits with 0, and return its stdout and stderr."""
     environment = {**os.environ, "NODE_PATH": str(PACKAGES)}
     done = await trio.run_process(
         [str(part) for part in command],
@@ -116,8 +116,8 @@ async def test_curl(tmp_path: Path) -> None:
         curl = ("curl", "-sS", "--http2-prior-knowledge", *GRPC, "--data-binary", f"@{tmp_path / 'request'}")
         got, head = tmp_path / "got", tmp_path / "head"
         await run(*curl, "-o", got, "-D", head, url(here))
-        said = head.read_text().lower()
-        assert said.startswith("http/2 200") and "grpc-status: 0" in said
+        headers = head.read_text().lower()
+        assert headers.startswith("http/2 200") and "grpc-status: 0" in headers
         data = got.read_bytes()
         assert data[:5] == frames.message_prefix(len(data) - 5)
         assert pb.GetReply.FromString(data[5:]).records[0].value == LARGE
@@ -138,18 +138,18 @@ async def test_curl(tmp_path: Path) -> None:
     ids=" ".join,
 )
 def test_nghttp(options: tuple[str, ...], tmp_path: Path) -> None:
-    """It checks what a node says frame by frame, and ends the connection where that breaks a rule."""
+    """nghttp validates each frame from the node, and closes the connection on a protocol violation."""
 
     @guest
     async def check() -> None:
         async with served() as here:
             await here.put(b"key", LARGE[:100_000])
             (tmp_path / "request").write_bytes(GET_REQUEST)
-            said = await run(
+            output = await run(
                 "nghttp", "-nv", "-m", "5", "-d", tmp_path / "request", *GRPC, *options, url(here)
             )
-            assert said.count(b"grpc-status: 0") == 5, said.decode()
-            assert said.count(b"error_code=") == said.count(b"error_code=NO_ERROR"), said.decode()
+            assert output.count(b"grpc-status: 0") == 5, output.decode()
+            assert output.count(b"error_code=") == output.count(b"error_code=NO_ERROR"), output.decode()
 
     check()
 
@@ -160,6 +160,6 @@ async def test_h2load(tmp_path: Path) -> None:
         await here.put(b"key", b"value")
         (tmp_path / "request").write_bytes(GET_REQUEST)
         many = ("-n", "500", "-c", "5", "-m", "20", "--header-table-size", "0")
-        said = await run("h2load", *many, "-d", tmp_path / "request", *GRPC, url(here))
-        assert b"500 succeeded, 0 failed, 0 errored, 0 timeout" in said, said.decode()
-        assert b"500 2xx" in said
+        output = await run("h2load", *many, "-d", tmp_path / "request", *GRPC, url(here))
+        assert b"500 succeeded, 0 failed, 0 errored, 0 timeout" in output, output.decode()
+        assert b"500 2xx" in output

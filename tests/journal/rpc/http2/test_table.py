@@ -1,4 +1,4 @@
-"""The size of the table of headers: whoever changes it is told by the next header block (RFC 7541, 4.2)."""
+"""HPACK table size: a change in SETTINGS is signalled at the start of the next block (RFC 7541, 4.2)."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def allowing(*sizes: int) -> bytes:
     ],
     ids=str,
 )
-def test_the_smallest_size_and_the_last_are_said_once(sizes: list[int], updates: bytes) -> None:
+def test_smallest_and_final_table_sizes_are_signalled_once(sizes: list[int], updates: bytes) -> None:
     table = TableSize()
     for size in sizes:
         table.allow(size)
@@ -55,7 +55,7 @@ def test_the_smallest_size_and_the_last_are_said_once(sizes: list[int], updates:
     assert (table.updates(), table.updates(), table.is_news) == (updates, b"", False)
 
 
-def test_a_size_that_grows_again_is_said_alone() -> None:
+def test_table_size_increase_is_a_single_update() -> None:
     table = TableSize()
     table.allow(0)
     table.updates()
@@ -63,7 +63,7 @@ def test_a_size_that_grows_again_is_said_alone() -> None:
     assert table.updates() == HUNDRED
 
 
-def test_a_decoder_agrees_whatever_is_allowed_between_two_blocks() -> None:
+def test_decoder_accepts_the_updates_after_any_size_changes_between_blocks() -> None:
     rng = random.Random(7)
     for _ in range(300):
         table, decoder = TableSize(), Decoder()
@@ -102,7 +102,7 @@ async def block(client: Client) -> bytes:
     ],
     ids=["reply", "stream", "failure", "refusal", "no call"],
 )
-def test_the_first_reply_of_any_kind_says_the_new_size(asked: bytes) -> None:
+def test_first_response_of_any_kind_carries_the_size_update(asked: bytes) -> None:
     @guest
     async def run() -> None:
         async with served() as here, client_of(here, BEGIN + allowing(0, 100)) as client:
@@ -116,7 +116,7 @@ def test_the_first_reply_of_any_kind_says_the_new_size(asked: bytes) -> None:
 
 
 @guest
-async def test_trailers_say_it_where_a_reply_has_begun() -> None:
+async def test_trailers_carry_the_size_update_if_the_response_has_begun() -> None:
     async with served() as here:
         await here.put(b"key", VALUE)
         small = frames.settings({INITIAL_WINDOW_SIZE: 100})
@@ -128,8 +128,8 @@ async def test_trailers_say_it_where_a_reply_has_begun() -> None:
             assert (await block(client)).startswith(NONE)
 
 
-def test_many_headers_have_room_for_it() -> None:
-    """In frames that are full: no frame becomes larger than it may be."""
+def test_size_update_fits_into_a_large_header_block() -> None:
+    """Prepending the update must not push a frame over the maximum frame size."""
     whole = frames.headers(1, bytes(40_000), is_last=False)
     with_updates = frames.with_updates(NONE + ALL, whole)
     upper, lower, kind, flags, _stream = frames.HEADER.unpack_from(with_updates)
@@ -140,21 +140,21 @@ def test_many_headers_have_room_for_it() -> None:
 # -- a client's calls ------------------------------------------------------------------------------
 
 
-def test_the_next_call_says_the_new_size() -> None:
-    said = Said(SETTLED + allowing(0, 4_096))
-    first = said.call(b"request")
-    second = said.call(None)
-    first_head, body, second_head = said.frames()
+def test_next_call_carries_the_size_update() -> None:
+    wire = Said(SETTLED + allowing(0, 4_096))
+    first = wire.call(b"request")
+    second = wire.call(None)
+    first_head, body, second_head = wire.frames()
     assert first_head[3] == NONE + ALL + second_head[3]
     assert body == (DATA, END_STREAM, first, framed(b"request")) and second == first + 2
 
 
-def test_a_nodes_blocks_may_say_it_too() -> None:
-    said = Said(SETTLED)
-    stream = said.call(b"")
+def test_client_accepts_size_updates_from_the_node() -> None:
+    wire = Said(SETTLED)
+    stream = wire.call(b"")
     trailers = frames.pack_headers([(b"grpc-status", b"0")])
-    said.hear(
+    wire.hear(
         frames.with_updates(NONE, frames.reply_head(stream)),
         frame(HEADERS, END_HEADERS | END_STREAM, stream, NONE + HUNDRED + trailers),
     )
-    assert said.ended == {stream: None}
+    assert wire.ended == {stream: None}

@@ -1,4 +1,4 @@
-"""Peers past gRPC: when parcels go by the direct port, when they do not, and what ends their stream."""
+"""Peers' use of the direct port: sending parcels, fallback to grpcio, and how the streams end."""
 
 from __future__ import annotations
 
@@ -46,16 +46,16 @@ def ways(node: Peer) -> list[str]:
 
 
 @guest
-async def test_parcels_go_by_the_direct_port_each_within_the_call_that_sends_it(
+async def test_parcels_are_written_to_the_direct_port_synchronously(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(pulse, "PING_INTERVAL_S", 600.0)
     sent: list[bytes] = []
-    really = DirectStream.send
+    real_send = DirectStream.send
 
     def note(stream: DirectStream, parcel: bytes) -> None:
         sent.append(parcel)
-        really(stream, parcel)
+        real_send(stream, parcel)
 
     monkeypatch.setattr(DirectStream, "send", note)
     async with pair() as (one, two):
@@ -69,7 +69,7 @@ async def test_parcels_go_by_the_direct_port_each_within_the_call_that_sends_it(
 
 
 @guest
-async def test_where_the_direct_port_is_not_reached_parcels_go_by_grpc() -> None:
+async def test_parcels_fall_back_to_grpcio_if_the_direct_port_is_closed() -> None:
     with closed_port() as port:
         async with peer(1) as one, peer(2) as two:
             two.server.edge.direct_port = port
@@ -81,7 +81,7 @@ async def test_where_the_direct_port_is_not_reached_parcels_go_by_grpc() -> None
 
 
 @pytest.mark.parametrize("words", [b"", b"HTTP/1.1 400 Bad Request\r\n\r\n", frames.settings({})])
-def test_where_nobody_answers_at_the_direct_port_parcels_go_by_grpc(
+def test_parcels_fall_back_to_grpcio_if_the_direct_port_is_unresponsive(
     words: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(outgoing, "OPEN_S", 0.1)
@@ -99,7 +99,7 @@ def test_where_nobody_answers_at_the_direct_port_parcels_go_by_grpc(
 
 
 @guest
-async def test_what_ends_the_direct_stream_ends_grpcs_and_both_are_opened_again() -> None:
+async def test_losing_the_direct_stream_closes_the_grpcio_stream_and_both_reopen() -> None:
     async with pair() as (one, two):
         (connection,) = at_direct_port(two.server)
         connection.abort()
@@ -112,7 +112,7 @@ async def test_what_ends_the_direct_stream_ends_grpcs_and_both_are_opened_again(
 
 
 @guest
-async def test_what_ends_grpcs_stream_ends_the_direct_one() -> None:
+async def test_closing_the_grpcio_stream_closes_the_direct_stream() -> None:
     async with pair() as (one, two):
         (incoming,) = two.transport._invited.values()
         one.transport.set_peers({})
@@ -132,10 +132,10 @@ async def test_a_node_that_stops_ends_the_direct_stream_too() -> None:
 
 
 @guest
-async def test_what_the_network_does_not_take_waits_in_the_links_queue_and_arrives_in_order(
+async def test_under_backpressure_messages_queue_in_the_link_and_arrive_in_order(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(pulse, "PING_INTERVAL_S", 600.0)  # pings would bring the queue on as well
+    monkeypatch.setattr(pulse, "PING_INTERVAL_S", 600.0)  # pings would also flush the queue
     async with peer(1, queue=64 << 20) as one, peer(2, direct=True) as two:
         one.transport.set_peers({NodeId(2): two.endpoint})
         await eventually(lambda: one.log.named("peer.connected"))
@@ -178,7 +178,7 @@ async def test_parcels_wait_for_the_connections_window_and_arrive_in_order(
 
 
 @pytest.mark.parametrize("garbage", [px.Parcel(part=b"\xff\xff\xff").SerializeToString(), b"\xff\xff\xff"])
-def test_what_is_no_parcel_ends_the_stream(garbage: bytes) -> None:
+def test_malformed_parcel_closes_the_stream(garbage: bytes) -> None:
     @guest
     async def run() -> None:
         async with pair() as (one, two):
@@ -193,7 +193,7 @@ def test_what_is_no_parcel_ends_the_stream(garbage: bytes) -> None:
 
 
 @guest
-async def test_a_bug_in_what_takes_parcels_is_logged_and_ends_the_stream() -> None:
+async def test_exception_in_the_receive_callback_is_logged_and_closes_the_stream() -> None:
     async with pair() as (one, two):
 
         def fail(_envelope: object) -> None:
@@ -214,7 +214,7 @@ def exchange(invitation: str, stream: int = 1) -> bytes:
 
 
 @guest
-async def test_who_was_not_invited_is_told_so_at_once() -> None:
+async def test_unknown_invitation_is_refused_immediately() -> None:
     async with served_fake() as (_node, here), client_of(here, BEGIN) as client:
         await client.send(exchange("00" * 16))
         assert await status_of(client) == "5"
@@ -225,7 +225,7 @@ async def test_who_was_not_invited_is_told_so_at_once() -> None:
 
 
 @guest
-async def test_an_invitation_is_followed_once() -> None:
+async def test_invitation_can_be_used_only_once() -> None:
     async with served_fake() as (_node, here), client_of(here, BEGIN) as client:
         got: list[object] = []
         here.server._transport.start(got.append, lambda _node: None)
@@ -234,19 +234,19 @@ async def test_an_invitation_is_followed_once() -> None:
             assert await status_of(client) == "none"
             await client.send(exchange(incoming.invitation, 3))
             assert await status_of(client) == "6"
-        # The end of the stream by gRPC is the end of this one.
-        while (found := await client.frame())[0] != HEADERS or found[2] != 1:
+        # Closing the main port's stream closes the direct stream.
+        while (received := await client.frame())[0] != HEADERS or received[2] != 1:
             pass
-        assert client.headers(found[3]) == {"grpc-status": "0"}
+        assert client.headers(received[3]) == {"grpc-status": "0"}
         await client.send(exchange(incoming.invitation, 5))
-        while (found := await client.frame())[2] != 5:
+        while (received := await client.frame())[2] != 5:
             pass
-        assert client.headers(found[3])["grpc-status"] in "56"
+        assert client.headers(received[3])["grpc-status"] in "56"
         await eventually(lambda: is_idle(here.server))
 
 
 @guest
-async def test_an_invitation_to_a_stream_that_is_over_is_not_followed() -> None:
+async def test_invitation_of_a_closed_stream_is_refused() -> None:
     async with served_fake() as (_node, here), client_of(here, BEGIN) as client:
         with here.server._transport.incoming(NodeId(2)) as incoming:
             pass
@@ -268,7 +268,7 @@ FRAMED = frames.message_prefix(len(PARCEL)) + PARCEL
     "cuts",
     [[FRAMED + FRAMED], [FRAMED[:1], FRAMED[1:7], FRAMED[7:] + FRAMED[:6], FRAMED[6:]], [FRAMED, FRAMED]],
 )
-def test_messages_of_a_stream_come_in_any_frames(cuts: list[bytes]) -> None:
+def test_stream_messages_may_be_split_across_frames_in_any_way(cuts: list[bytes]) -> None:
     @guest
     async def run() -> None:
         async with served_fake() as (_node, here), client_of(here, BEGIN) as client:
@@ -293,7 +293,7 @@ def test_messages_of_a_stream_come_in_any_frames(cuts: list[bytes]) -> None:
     ],
     ids=["compressed", "too-large", "too-large-in-parts"],
 )
-def test_what_cannot_be_a_message_ends_the_stream(bad: bytes) -> None:
+def test_compressed_or_oversized_message_closes_the_stream(bad: bytes) -> None:
     @guest
     async def run() -> None:
         async with served_fake() as (_node, here), client_of(here, BEGIN) as client:
@@ -308,7 +308,7 @@ def test_what_cannot_be_a_message_ends_the_stream(bad: bytes) -> None:
 
 
 @guest
-async def test_parcels_come_through_whatever_clients_leave_unfinished() -> None:
+async def test_parcels_arrive_even_if_clients_exhaust_the_request_buffer() -> None:
     few = EdgeLimits(direct_request_bytes_max=10)
     async with served_fake(edge=few) as (_node, here), client_of(here, BEGIN) as client:
         listener_of(here.server)._held_bytes = 10
@@ -323,7 +323,7 @@ async def test_parcels_come_through_whatever_clients_leave_unfinished() -> None:
 
 @contextlib.contextmanager
 def taking(here: Served, take: Callable[[Call, bytes], None]) -> Iterator[str]:
-    """Yield an invitation to a stream whose messages ``take`` gets."""
+    """Yield an invitation to a stream whose messages are passed to ``take``."""
 
     class Taking:
         def follow(self, call: Call) -> None:
@@ -336,7 +336,7 @@ def taking(here: Served, take: Callable[[Call, bytes], None]) -> Iterator[str]:
 
 
 @guest
-async def test_a_stream_that_ends_in_the_middle_of_what_came_takes_no_more_of_it() -> None:
+async def test_stream_closed_by_its_handler_discards_the_remaining_messages() -> None:
     async with served_fake() as (_node, here), client_of(here, BEGIN) as client:
         taken: list[bytes] = []
 
@@ -353,7 +353,7 @@ async def test_a_stream_that_ends_in_the_middle_of_what_came_takes_no_more_of_it
 
 
 @guest
-async def test_a_stream_that_ends_before_anything_was_sent_has_a_head_all_the_same() -> None:
+async def test_stream_closed_before_any_response_still_sends_headers() -> None:
     async with served_fake() as (_node, here), client_of(here, BEGIN) as client:
         invited: Any = here.server._transport._invited
         invited["ending"] = SimpleNamespace(follow=lambda call: call.end())
@@ -363,7 +363,7 @@ async def test_a_stream_that_ends_before_anything_was_sent_has_a_head_all_the_sa
 
 
 @guest
-async def test_a_peer_that_leaves_the_direct_stream_has_left_altogether() -> None:
+async def test_resetting_the_direct_stream_disconnects_the_peer() -> None:
     async with served_fake() as (_node, here), client_of(here, BEGIN) as client:
         with here.server._transport.incoming(NodeId(2)) as incoming:
             await client.send(exchange(incoming.invitation), frame(DATA, 0, 1, FRAMED))
@@ -375,8 +375,8 @@ async def test_a_peer_that_leaves_the_direct_stream_has_left_altogether() -> Non
 
 
 @guest
-async def test_a_direct_stream_that_was_given_up_before_it_was_accepted_leaves_grpcs_alone() -> None:
-    """So it is where this node's loop stood still: its peer sends by gRPC since, and is not to be stopped."""
+async def test_direct_stream_abandoned_before_use_leaves_the_grpcio_stream_open() -> None:
+    """This happens if this node's loop stalled: the peer has fallen back to grpcio, which must stay open."""
     async with served_fake() as (_node, here):
         with here.server._transport.incoming(NodeId(2)) as incoming:
             taken: list[px.Parcel] = []
@@ -390,7 +390,7 @@ async def test_a_direct_stream_that_was_given_up_before_it_was_accepted_leaves_g
 
 
 @guest
-async def test_what_looks_like_a_message_inside_of_one_is_none() -> None:
+async def test_length_prefix_inside_a_message_is_not_parsed() -> None:
     async with served_fake() as (_node, here), client_of(here, BEGIN) as client:
         taken: list[bytes] = []
         with taking(here, lambda _call, message: taken.append(message)) as invitation:
@@ -407,16 +407,16 @@ async def test_a_streams_window_opens_as_it_is_read() -> None:
     async with served_fake() as (_node, here), client_of(here, BEGIN) as client:
         with here.server._transport.incoming(NodeId(2)) as incoming:
             await client.send(exchange(incoming.invitation))
-            newer = b"\xfa\x7f\xe8\x07" + bytes(1_000)  # a field that nobody here knows
+            newer = b"\xfa\x7f\xe8\x07" + bytes(1_000)  # an unknown protobuf field
             part = px.Parcel(ping=1).SerializeToString() + newer
             message = frames.message_prefix(len(part)) + part
             many = message * (frames.FRAME_BYTES_MAX // len(message))
             for _ in range(200):
                 await client.send(frame(DATA, 0, 1, many))
             but = (frames.SETTINGS, HEADERS)
-            while (found := await client.frame(but=but))[:3] != (frames.WINDOW_UPDATE, 0, 1):
+            while (received := await client.frame(but=but))[:3] != (frames.WINDOW_UPDATE, 0, 1):
                 pass
-            assert int.from_bytes(found[3], "big") > 1_000_000
+            assert int.from_bytes(received[3], "big") > 1_000_000
 
 
 @guest
@@ -441,11 +441,11 @@ async def test_a_client_may_end_a_stream_with_a_message_or_with_trailers() -> No
         await eventually(lambda: is_idle(here.server))
 
 
-# -- over gRPC ---------------------------------------------------------------------------------------
+# -- over grpcio -------------------------------------------------------------------------------------
 
 
 @guest
-async def test_what_comes_while_a_parcel_is_written_goes_behind_it_in_one(
+async def test_messages_sent_during_a_write_are_batched_into_the_next_parcel(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(pulse, "PING_INTERVAL_S", 600.0)

@@ -1,4 +1,4 @@
-"""Pings: who is heard, and whether words come back."""
+"""Pings between peers: reachability in each direction, and round-trip time."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> FakeTime:
     return fake
 
 
-def test_a_ping_goes_out_each_second_and_its_pong_tells_the_round_trip(clock: FakeTime) -> None:
+def test_ping_is_sent_each_second_and_its_pong_measures_the_round_trip(clock: FakeTime) -> None:
     here, there = Pulse(), Pulse()
     assert here.due and here.heard_ago_s is None and here.round_trip_s is None
     ping = px.Parcel()
@@ -50,7 +50,7 @@ def test_a_ping_goes_out_each_second_and_its_pong_tells_the_round_trip(clock: Fa
     assert here.due
 
 
-def test_who_does_not_answer_any_more_has_no_round_trip(clock: FakeTime) -> None:
+def test_round_trip_is_unknown_once_pongs_stop(clock: FakeTime) -> None:
     here = Pulse()
     parcel = px.Parcel()
     here.stamp(parcel)
@@ -63,7 +63,7 @@ def test_who_does_not_answer_any_more_has_no_round_trip(clock: FakeTime) -> None
     assert here.heard_ago_s == pytest.approx(5)
 
 
-def test_a_pong_that_waited_for_a_new_stream_is_not_sent(clock: FakeTime) -> None:
+def test_pending_pong_is_dropped_when_the_stream_is_lost(clock: FakeTime) -> None:
     here = Pulse()
     here.stamp(px.Parcel())
     here.heard(px.Parcel(ping=7))
@@ -74,7 +74,7 @@ def test_a_pong_that_waited_for_a_new_stream_is_not_sent(clock: FakeTime) -> Non
 
 
 @guest
-async def test_links_say_how_they_are() -> None:
+async def test_links_report_connection_state_and_round_trip() -> None:
     async with peer(1) as one, peer(2) as two:
         one.transport.set_peers({NodeId(2): two.endpoint, NodeId(3): "127.0.0.1:1"})
         two.transport.set_peers({NodeId(1): one.endpoint})
@@ -88,7 +88,7 @@ async def test_links_say_how_they_are() -> None:
 
 
 @guest
-async def test_one_way_links_are_told_from_whole_ones() -> None:
+async def test_link_status_reveals_a_one_way_partition() -> None:
     async with peer(1) as one, peer(2) as two:
         one.transport.set_peers({NodeId(2): two.endpoint})
         two.transport.set_peers({NodeId(1): "127.0.0.1:1"})

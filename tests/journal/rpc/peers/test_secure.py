@@ -1,6 +1,6 @@
-"""Peers with identities: who may pass for whom, and how a plain cluster becomes a secure one node by node.
+"""Peers with identities: mutual authentication, and the rolling migration from plaintext to TLS.
 
-That the transport's laws hold by TLS as well is in ``test_transport``.
+``test_transport`` checks that the transport's guarantees also hold over TLS.
 """
 
 from __future__ import annotations
@@ -32,20 +32,20 @@ from tests.support.waiting import eventually
 
 @asynccontextmanager
 async def nodes(*accesses, direct=True):
-    """Yield a node for each identity; they do not know each other yet."""
-    found = [
+    """Yield one node per identity, with no peers configured yet."""
+    peers = [
         await Peer(number, direct=direct, access=access).start() for number, access in enumerate(accesses, 1)
     ]
     try:
-        yield found
+        yield peers
     finally:
-        for each in found:
-            await each.stop()
+        for node in peers:
+            await node.stop()
 
 
 def meet(*peers):
-    for number, each in enumerate(peers, 1):
-        each.transport.set_peers(
+    for number, node in enumerate(peers, 1):
+        node.transport.set_peers(
             {NodeId(other): there.endpoint for other, there in enumerate(peers, 1) if other != number}
         )
 
@@ -59,7 +59,7 @@ def authority():
     return Authority.new(CLUSTER)
 
 
-def test_peers_speak_plain_with_who_knows_no_tls_until_that_is_not_allowed(tmp_path, authority, monkeypatch):
+def test_peers_fall_back_to_plaintext_unless_tls_is_required(tmp_path, authority, monkeypatch):
     monkeypatch.setattr(link, "_REFUSED_RETRY_S", 0.05)
 
     def access(number, tls):
@@ -67,11 +67,11 @@ def test_peers_speak_plain_with_who_knows_no_tls_until_that_is_not_allowed(tmp_p
 
     @guest
     async def run():
-        async with nodes(None, access(2, Tls.ALLOW), access(3, Tls.LOCAL), access(4, Tls.REQUIRE)) as found:
-            meet(*found)
-            one, two, three, four = found
-            for each in (one, two, three):
-                await eventually(lambda each=each: len(ways(each)) == (2 if each is one else 3))
+        async with nodes(None, access(2, Tls.ALLOW), access(3, Tls.LOCAL), access(4, Tls.REQUIRE)) as peers:
+            meet(*peers)
+            one, two, three, four = peers
+            for node in (one, two, three):
+                await eventually(lambda node=node: len(ways(node)) == (2 if node is one else 3))
             await eventually(lambda: len(ways(four)) == 2)
             await eventually(lambda: one.log.named("peer.refused") and four.log.named("peer.refused"))
             assert ways(one) == ["direct port"] * 2
@@ -84,21 +84,21 @@ def test_peers_speak_plain_with_who_knows_no_tls_until_that_is_not_allowed(tmp_p
             for sender in (one, two, three):
                 for to in (1, 2, 3):
                     send(sender.transport, to, learn(to))
-            for each in (one, two, three):
-                await eventually(lambda each=each: len(each.got) == 2)
+            for node in (one, two, three):
+                await eventually(lambda node=node: len(node.got) == 2)
 
-            # The first node gets its identity, at the same address: nobody has to be told.
+            # The first node restarts with an identity at the same address; the others need no change.
             port = one.server.port
             await one.stop()
-            found[0] = one = Peer(1, f"127.0.0.1:{port}", direct=True, access=access(1, Tls.REQUIRE))
+            peers[0] = one = Peer(1, f"127.0.0.1:{port}", direct=True, access=access(1, Tls.REQUIRE))
             await one.start()
-            meet(*found)
-            for each in found:
+            meet(*peers)
+            for node in peers:
                 await eventually(
-                    lambda links=each.transport.links: all(to.connected for to in links().values())
+                    lambda links=node.transport.links: all(to.connected for to in links().values())
                 )
             assert set(ways(one)) == {"TLS"}
-            gc.collect()  # gRPC keeps a connection for as long as the object of its call is there
+            gc.collect()  # grpcio keeps a connection open while its call object is alive
             await eventually(lambda: not (two.server.plain_callers or three.server.plain_callers))
 
     run()
@@ -125,8 +125,8 @@ async def test_a_peer_is_dialled_again_after_an_unexpected_error(monkeypatch):
         assert len(one.log.named("peer.failed")) == 1
 
 
-def test_nobody_passes_for_a_node(tmp_path, authority):
-    """An agent's certificate, another node's, another authority's: at either end of a stream."""
+def test_wrong_certificate_cannot_impersonate_a_node(tmp_path, authority):
+    """An agent's certificate, another node's, or one from another CA, at either end of a stream."""
     first = Access(made(tmp_path / "1", authority, "node", "1"), Tls.REQUIRE)
     false = {
         "agent/2": made(tmp_path / "agent", authority, "agent", "2"),

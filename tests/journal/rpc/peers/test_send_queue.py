@@ -51,7 +51,7 @@ def test_small_messages_share_a_parcel_in_their_order():
     assert queue_of(*messages).take().messages == messages
 
 
-def test_a_heartbeat_goes_between_two_parts_and_says_so():
+def test_heartbeat_overtakes_between_two_parts_and_is_flagged():
     queue = queue_of(accept(1))
     assert queue.take().part == 0
     queue.put(HEARTBEAT)
@@ -75,7 +75,7 @@ def test_forwarded_offers_stay_behind_older_express_ones():
         assert delivered(queue_of(*messages)) == messages
 
 
-def test_a_repeat_is_dropped_only_while_its_original_waits():
+def test_duplicate_is_dropped_only_while_its_original_is_queued():
     queue = queue_of(accept(1))
     for _ in range(2):
         queue.put(accept(1))

@@ -30,20 +30,20 @@ BALLOT = Ballot(3, NodeId(1))
 
 @pytest.fixture(params=["stream", "direct", "tls"], autouse=True)
 def _way(request, tmp_path_factory, monkeypatch) -> None:
-    """All that is tested here holds by gRPC's stream, by the direct port, and by TLS."""
+    """Run every test over grpcio's stream, over the direct port, and over TLS."""
     identities = tmp_path_factory.getbasetemp() / "identities" if request.param == "tls" else None
     monkeypatch.setattr("tests.support.journal.peers._direct_listen", DIRECT * (request.param == "direct"))
     monkeypatch.setattr("tests.support.journal.peers._identities", identities)
 
 
 @guest
-async def test_messages_arrive_in_order_and_to_whom_they_are_for() -> None:
+async def test_messages_arrive_in_order_at_their_recipients() -> None:
     async with peer(1) as one, peer(2) as two, peer(3) as three:
         one.transport.set_peers({NodeId(2): two.endpoint, NodeId(3): three.endpoint})
         for number in range(100):
             send(one.transport, 2, learn(number))
         send(one.transport, 3, Heartbeat(BALLOT, Slot(1), 2))
-        send(one.transport, 9, learn(1))  # nobody: lost
+        send(one.transport, 9, learn(1))  # unknown peer: dropped
         await eventually(lambda: len(two.got) == 100 and three.got)
         assert two.got == [Envelope(NodeId(1), NodeId(2), learn(number)) for number in range(100)]
         assert three.got == [Envelope(NodeId(1), NodeId(3), Heartbeat(BALLOT, Slot(1), 2))]
@@ -61,7 +61,7 @@ async def test_both_directions_at_once() -> None:
 
 
 @guest
-async def test_news_that_nobody_waits_for_rides_with_the_next_message(
+async def test_commit_notice_is_piggybacked_on_the_next_message(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     parcels: list[int] = []
@@ -74,7 +74,7 @@ async def test_news_that_nobody_waits_for_rides_with_the_next_message(
 
     monkeypatch.setattr(GrpcTransport, "_deliver_parcel", count)
     monkeypatch.setattr(link, "_NEWS_DELAY_S", 60.0)
-    monkeypatch.setattr(pulse, "PING_INTERVAL_S", 600.0)  # no ping comes to the news' help
+    monkeypatch.setattr(pulse, "PING_INTERVAL_S", 600.0)  # a ping would carry the notice
     news, probe = Heartbeat(BALLOT, Slot(1), 0), Heartbeat(BALLOT, Slot(1), 7)
     async with peer(1) as one, peer(2) as two:
         one.transport.set_peers({NodeId(2): two.endpoint})
@@ -86,13 +86,13 @@ async def test_news_that_nobody_waits_for_rides_with_the_next_message(
         await eventually(lambda: two.got)
         assert [envelope.message for envelope in two.got] == [news, probe]
         monkeypatch.setattr(link, "_NEWS_DELAY_S", 0.001)
-        send(one.transport, 2, news)  # alone, and still not lost
+        send(one.transport, 2, news)  # with no following message, it is sent after the delay
         await eventually(lambda: len(two.got) == 3)
     assert parcels == [2, 1]
 
 
 @guest
-async def test_news_that_an_accept_brings_as_well_is_not_sent(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_commit_notice_made_redundant_by_an_accept_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(link, "_NEWS_DELAY_S", 60.0)
     other, probe = Ballot(2, NodeId(2)), Heartbeat(BALLOT, Slot(1), 7)
     accept = Accept(BALLOT, Slot(9), b"value", Slot(5), inherited=True)
@@ -111,7 +111,9 @@ async def test_news_that_an_accept_brings_as_well_is_not_sent(monkeypatch: pytes
 
 
 @guest
-async def test_news_that_had_no_company_is_not_waited_with_again(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_commit_notice_is_not_delayed_if_no_message_followed_the_last_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(link, "_NEWS_DELAY_S", 0.001)
     monkeypatch.setattr(pulse, "PING_INTERVAL_S", 600.0)
     news, probe = Heartbeat(BALLOT, Slot(1), 0), Heartbeat(BALLOT, Slot(1), 7)
@@ -123,7 +125,7 @@ async def test_news_that_had_no_company_is_not_waited_with_again(monkeypatch: py
         monkeypatch.setattr(link, "_NEWS_DELAY_S", 60.0)
         send(one.transport, 2, news)  # at once
         await eventually(lambda: len(two.got) == 2)
-        send(one.transport, 2, probe)  # soon after that: the news would have had company
+        send(one.transport, 2, probe)  # soon enough that the notice could have been piggybacked
         await eventually(lambda: len(two.got) == 3)
         send(one.transport, 2, news)
         await trio.testing.wait_all_tasks_blocked(0.05)
@@ -131,7 +133,7 @@ async def test_news_that_had_no_company_is_not_waited_with_again(monkeypatch: py
 
 
 @guest
-async def test_who_goes_has_hung_up_and_who_comes_again_has_not() -> None:
+async def test_hang_up_is_reported_only_when_the_peer_closes_its_stream() -> None:
     async with peer(1) as one, peer(2) as two:
         one.transport.set_peers({NodeId(2): two.endpoint})
         await eventually(lambda: one.log.named("peer.connected"))
@@ -144,7 +146,7 @@ async def test_who_goes_has_hung_up_and_who_comes_again_has_not() -> None:
 
 @guest
 async def test_large_messages_travel_in_parts() -> None:
-    """A Promise for a full window is far above what one gRPC message may be."""
+    """A Promise for a full window far exceeds gRPC's message size limit."""
     async with peer(1, queue=64 << 20) as one, peer(2, queue=64 << 20) as two:
         one.transport.set_peers({NodeId(2): two.endpoint})
         accepted = tuple(AcceptedValue(Slot(slot), BALLOT, bytes([slot]) * 2_000_000) for slot in range(1, 9))
@@ -158,7 +160,7 @@ async def test_large_messages_travel_in_parts() -> None:
 
 
 @guest
-async def test_one_message_over_the_whole_queue_still_gets_through() -> None:
+async def test_single_message_larger_than_the_queue_is_delivered() -> None:
     async with peer(1, queue=1000) as one, peer(2) as two:
         one.transport.set_peers({NodeId(2): two.endpoint})
         await eventually(lambda: one.log.named("peer.connected"))
@@ -169,7 +171,7 @@ async def test_one_message_over_the_whole_queue_still_gets_through() -> None:
 
 
 @guest
-async def test_a_full_queue_drops_and_says_so_once() -> None:
+async def test_full_queue_drops_messages_and_logs_once() -> None:
     async with peer(1, queue=10_000) as one, peer(2) as two:
         one.transport.set_peers({NodeId(2): two.endpoint})
         await eventually(lambda: one.log.named("peer.connected"))
@@ -179,12 +181,12 @@ async def test_a_full_queue_drops_and_says_so_once() -> None:
         await trio.testing.wait_all_tasks_blocked(0.05)
         assert 50 < len(two.got) < 200
         assert [envelope.message for envelope in two.got] == [learn(number) for number in range(len(two.got))]
-        send(one.transport, 2, learn(7777))  # and goes on
+        send(one.transport, 2, learn(7777))  # the link still works
         await eventually(lambda: two.got[-1].message == learn(7777))
 
 
 @guest
-async def test_while_a_peer_is_away_only_the_latest_are_kept() -> None:
+async def test_only_the_latest_messages_are_kept_for_an_unreachable_peer() -> None:
     async with peer(1) as one:
         two = Peer(2)
         await two.start()
@@ -224,8 +226,8 @@ async def test_a_restarted_peer_is_reached_again_within_a_second() -> None:
         await eventually(lambda: len(one.log.named("peer.lost")) == 4)
 
 
-def test_no_backoff_is_long() -> None:
-    """gRPC's own grows to two minutes, and the test above is too short to see that."""
+def test_reconnect_backoff_is_short() -> None:
+    """grpcio's default grows to two minutes, which the test above is too short to detect."""
     options = dict(channel_options())
     assert int(options["grpc.max_reconnect_backoff_ms"]) <= 500
     assert int(options["grpc.min_reconnect_backoff_ms"]) <= 1_000
@@ -240,13 +242,11 @@ def test_no_backoff_is_long() -> None:
     ],
     ids=["cluster", "receiver", "window"],
 )
-def test_a_peer_that_does_not_fit_is_refused_and_logged_once(
-    options: dict[str, Any], node: int, reason: str
-) -> None:
+def test_mismatched_peer_is_refused_and_logged_once(options: dict[str, Any], node: int, reason: str) -> None:
     @guest
     async def run() -> None:
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(link, "_REFUSED_RETRY_S", 0.01)  # else nothing could repeat within the test
+            patch.setattr(link, "_REFUSED_RETRY_S", 0.01)  # so that it retries within the test
             async with peer(1) as one, peer(node, **options) as other:
                 attempts = []
                 attempt = link.Link._attempt
@@ -261,20 +261,20 @@ def test_a_peer_that_does_not_fit_is_refused_and_logged_once(
                 await eventually(lambda: len(attempts) > 3)
                 assert len(one.log.named("peer.refused")) == 1, one.log.entries
                 (refused,) = one.log.named("peer.refused")
-                by_tls = access_of(1) is not None and node != 2  # then its certificate says so before
+                by_tls = access_of(1) is not None and node != 2  # the certificate check fails first
                 assert ("node/3, expected node 2" if by_tls else reason) in refused["reason"]
                 assert other.got == []
 
     run()
 
 
-def test_a_refusal_is_not_asked_about_again_at_full_speed() -> None:
+def test_retry_after_a_refusal_waits_at_least_a_second() -> None:
     assert link._REFUSED_RETRY_S >= 1
 
 
 @guest
-async def test_a_peer_that_fits_at_last_is_taken() -> None:
-    """Such as a node that was started with a wrong cluster id, and then with the right one."""
+async def test_refused_peer_connects_once_its_configuration_matches() -> None:
+    """For example, a node started with a wrong cluster id and then restarted with the right one."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(link, "_REFUSED_RETRY_S", 0.05)
         async with peer(1) as one:
@@ -346,7 +346,7 @@ async def _status_after(target: Peer, *parcels: bytes) -> tuple[grpc.StatusCode,
 
 
 @guest
-async def test_what_no_correct_node_sends_harms_nobody() -> None:
+async def test_invalid_parcels_are_refused_and_unknown_messages_are_skipped() -> None:
     async with peer(2, queue=1000) as two:
         run = bridge.host().run
         broken = px.Parcel(part=b"\xff\xff", more=False).SerializeToString()
@@ -379,7 +379,7 @@ async def test_what_no_correct_node_sends_harms_nobody() -> None:
 
 @guest
 async def test_a_newer_stream_of_the_same_peer_ends_the_older_one() -> None:
-    """The older one may be half dead: a connection whose other end is gone without a word."""
+    """The older one may be half-open: its remote end vanished without closing the connection."""
     async with peer(2) as two:
 
         async def replace() -> tuple[grpc.StatusCode, str]:
@@ -422,7 +422,7 @@ async def known_pair() -> AsyncIterator[tuple[Peer, Known, Peer, Known]]:
 
 
 @guest
-async def test_each_side_tells_its_incarnation_and_waits_until_it_is_admitted() -> None:
+async def test_each_side_sends_its_incarnation_and_waits_for_admission() -> None:
     async with known_pair() as (one, first, two, second):
         first.at_once = second.at_once = False
         one.transport.set_peers({NodeId(2): two.endpoint})
@@ -440,7 +440,7 @@ async def test_each_side_tells_its_incarnation_and_waits_until_it_is_admitted() 
 
 
 @guest
-async def test_a_sender_with_another_incarnation_is_refused_and_told_so() -> None:
+async def test_sender_with_another_incarnation_is_refused_with_disowned() -> None:
     async with known_pair() as (one, first, two, second):
         second.disowned = {1}
         one.transport.set_peers({NodeId(2): two.endpoint})
@@ -465,7 +465,7 @@ async def test_nothing_is_sent_to_a_receiver_with_another_incarnation() -> None:
 
 
 @guest
-async def test_who_opens_a_stream_is_told_what_is_known_of_it_before_it_says_anything() -> None:
+async def test_opener_of_a_stream_receives_its_recorded_storage_positions_before_sending() -> None:
     async with known_pair() as (one, first, two, second):
         second.known[1] = Reached(NodeId(1), 2**64 - 1, 2**60), Reached(NodeId(1), 3, 4)
         first.is_old_copy = True
@@ -480,7 +480,7 @@ async def test_who_opens_a_stream_is_told_what_is_known_of_it_before_it_says_any
 @pytest.mark.parametrize(
     "told", ["", "a", "a.", ".7", "g.7", "a.7,", "a.-7", "1" * 17 + ".7", "a." + "7" * 99]
 )
-async def test_what_does_not_say_how_far_a_storage_had_come_is_refused(told: str) -> None:
+async def test_malformed_storage_position_is_refused(told: str) -> None:
     transport = make_transport(2)
     transport.identify(Known())
     metadata = {methods.MD_INCARNATION: "11" * 8, MD_REACHED: told}
@@ -502,7 +502,7 @@ MARK, LATER_MARK = "6800000000.0a0a0a0a", "6800000000.0b0b0b0b"
 
 @guest
 @pytest.mark.parametrize(("here", "there"), [(MARK, ""), ("", MARK), (MARK, LATER_MARK), (MARK, MARK)])
-async def test_peers_of_two_histories_take_nothing_from_each_other(here: str, there: str) -> None:
+async def test_peers_with_different_histories_refuse_each_other(here: str, there: str) -> None:
     async with peer(1, mark=here) as one, peer(2, mark=there) as two:
         first, second = Known(b"11111111"), Known(b"22222222")
         one.transport.identify(first)
@@ -516,8 +516,8 @@ async def test_peers_of_two_histories_take_nothing_from_each_other(here: str, th
 
 @guest
 @pytest.mark.parametrize("told", [None, LATER_MARK, "1.0a0a0a0a", "9" * 99])
-async def test_what_another_history_knows_of_a_number_disowns_nobody(told: str | None) -> None:
-    """This is also what meets the response of an earlier release, which accepts every mark."""
+async def test_storage_positions_from_another_history_are_ignored(told: str | None) -> None:
+    """The same check covers the response of an earlier release, which accepts every history mark."""
     transport, known = make_transport(2, mark=MARK), Known()
     transport.identify(known)
     metadata = {methods.MD_INCARNATION: "11" * 8, MD_REACHED: "a.7"}
@@ -527,7 +527,7 @@ async def test_what_another_history_knows_of_a_number_disowns_nobody(told: str |
 
 
 @guest
-async def test_who_becomes_a_member_opens_a_new_stream_to_be_recorded() -> None:
+async def test_peer_that_becomes_a_member_reopens_its_stream_to_be_recorded() -> None:
     async with known_pair() as (one, _first, two, second):
         two.transport.set_peers({})
         one.transport.set_peers({NodeId(2): two.endpoint})
@@ -539,8 +539,8 @@ async def test_who_becomes_a_member_opens_a_new_stream_to_be_recorded() -> None:
 
 
 @guest
-async def test_who_calls_is_answered_though_it_is_no_member_that_is_known() -> None:
-    """A node that was away while all others were replaced knows none of those that lead now."""
+async def test_node_connects_back_to_a_caller_outside_its_known_membership() -> None:
+    """A node that was down while all other members were replaced does not know the current leader."""
     async with known_pair() as (one, first, two, _second):
         first.member_endpoint = one.endpoint
         two.transport.set_peers({})
@@ -549,12 +549,12 @@ async def test_who_calls_is_answered_though_it_is_no_member_that_is_known() -> N
         await eventually(lambda: two.got)
         two.transport.send([Envelope(NodeId(2), NodeId(1), learn(7))])
         await eventually(lambda: one.got == [Envelope(NodeId(2), NodeId(1), learn(7))])
-        one.transport.set_peers({})  # it calls no more
+        one.transport.set_peers({})  # the caller closes its stream
         await eventually(lambda: not two.transport.links())
 
 
 @guest
-async def test_who_does_not_say_where_it_is_reached_is_not_answered() -> None:
+async def test_node_does_not_connect_back_to_a_caller_without_a_valid_endpoint() -> None:
     async with known_pair() as (one, first, two, _second):
         first.member_endpoint = "nowhere"
         two.transport.set_peers({})
@@ -565,7 +565,7 @@ async def test_who_does_not_say_where_it_is_reached_is_not_answered() -> None:
 
 
 @guest
-async def test_a_message_to_all_is_packed_once(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_broadcast_message_is_serialized_once(monkeypatch: pytest.MonkeyPatch) -> None:
     packed: list[object] = []
 
     def counted(message: Any) -> px.Envelope:
@@ -585,6 +585,6 @@ async def test_a_message_to_all_is_packed_once(monkeypatch: pytest.MonkeyPatch) 
 
 
 @pytest.mark.parametrize("number", [0, 1, 127, 128, 300, 16_383, 16_384, 2**21, 2**32])
-def test_lengths_are_written_as_protobuf_reads_them(number: int) -> None:
+def test_varint_encoding_matches_protobuf(number: int) -> None:
     parcel = px.Parcel(ping=number).SerializeToString()
     assert parcel[1:] == (link._varint(number) if number else b"")

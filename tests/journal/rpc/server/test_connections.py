@@ -1,4 +1,4 @@
-"""A node's ports at their limit of connections: who is refused, how, and who still gets in."""
+"""A node's ports at their connection limit: which calls are refused, and which callers are still admitted."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def plain(endpoint):
 
 
 async def keep_busy(where):
-    """Open a call that never ends; it lasts as long as the result is kept."""
+    """Open an endless call, which stays open as long as the returned stream is referenced."""
 
     async def watch():
         stream = where.unary_stream(HEALTH_WATCH.path)(b"")
@@ -53,7 +53,7 @@ async def test_a_call_past_the_limit_replaces_an_idle_connection():
 
 
 @guest
-async def test_with_all_connections_busy_calls_are_refused_by_name_except_status():
+async def test_with_all_connections_busy_calls_other_than_status_are_refused_naming_the_limit():
     async with served(edge=ONE, direct=True) as here:
         first, second = (plain(f"127.0.0.1:{here.server.direct_port}") for _ in range(2))
         watch = await keep_busy(first)
@@ -65,7 +65,7 @@ async def test_with_all_connections_busy_calls_are_refused_by_name_except_status
         await close(first, second)
 
 
-def test_peers_and_operators_have_places_that_clients_cannot_take(tmp_path):
+def test_peers_and_operators_have_reserved_connections(tmp_path):
     authority = Authority.new(CLUSTER)
     own = made(tmp_path / "own", authority, "node", "1")
     others = [("agent", "a"), ("agent", "b"), ("operator", "ann"), ("node", "2")]
@@ -84,7 +84,7 @@ def test_peers_and_operators_have_places_that_clients_cannot_take(tmp_path):
 
 
 @guest
-async def test_the_main_port_without_tls_has_the_same_limit_under_its_own_name():
+async def test_plaintext_main_port_has_its_own_connection_limit():
     async with served(edge=EdgeLimits(grpc_connections_max=1), direct=False) as here:
         first, second = plain(here.endpoint), plain(here.endpoint)
         watch = await keep_busy(first)

@@ -1,6 +1,6 @@
-"""The direct port as gRPC's own clients see it: what it serves, refuses, bounds, and how it ends.
+"""The direct port, tested with grpcio clients: methods, refusals, limits and shutdown.
 
-That SubmitOnce means the same on both ports is in ``test_submissions``.
+``test_submissions`` checks that SubmitOnce behaves the same on both ports.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ from tests.support.waiting import eventually
 
 
 async def soon(holds: Callable[[], object]) -> None:
-    """``until`` for the asyncio side."""
+    """Poll until ``holds()`` is true, on the asyncio side."""
     while not holds():  # noqa: ASYNC110
         await asyncio.sleep(0.001)
 
 
 def raw(channel: grpc.aio.Channel, path: str) -> Any:
-    """Return a unary method that takes and gives bytes."""
+    """Return a unary method whose request and response are raw bytes."""
     return channel.unary_unary(path)
 
 
@@ -48,11 +48,11 @@ async def failing(
     return failed.value
 
 
-# -- what is served -------------------------------------------------------------------------
+# -- serving calls --------------------------------------------------------------------------
 
 
 @guest
-async def test_health_tells_a_node_that_can_serve_from_one_that_only_runs() -> None:
+async def test_health_distinguishes_liveness_from_readiness() -> None:
     async with served_fake() as (node, here):
 
         async def check(service: str) -> int:
@@ -72,9 +72,9 @@ async def test_health_tells_a_node_that_can_serve_from_one_that_only_runs() -> N
 
 
 @guest
-async def test_a_caller_of_another_cluster_is_refused_call_by_call() -> None:
+async def test_wrong_cluster_id_fails_only_that_call() -> None:
     async with served() as here:
-        for _ in range(3):  # the second time the headers are known
+        for _ in range(3):  # from the second time on, the headers are cached
             error = await failing(here, methods.SUBMIT_ONCE, SUBMIT, metadata=(("synod-cluster", "another"),))
             assert error.code() is grpc.StatusCode.FAILED_PRECONDITION
             assert "'another'" in error.details()
@@ -85,8 +85,8 @@ async def test_a_caller_of_another_cluster_is_refused_call_by_call() -> None:
 
 
 @guest
-async def test_large_requests_and_large_replies_pass_the_windows() -> None:
-    """Both are far larger than a frame, and than the windows that a connection begins with."""
+async def test_large_requests_and_responses_pass_flow_control() -> None:
+    """Both are far larger than a frame and than a connection's initial windows."""
     async with served() as here:
         value = bytes(range(256)) * 2_000
         puts = [pb.Offer(mutations=[pb.Mutation(put=pb.Put(key=b"%d" % n, value=value))]) for n in range(3)]
@@ -101,7 +101,7 @@ async def test_large_requests_and_large_replies_pass_the_windows() -> None:
 
 
 @guest
-async def test_many_calls_of_one_connection_are_answered_each_with_its_own() -> None:
+async def test_concurrent_calls_on_one_connection_each_get_their_own_response() -> None:
     async with served() as here:
 
         async def submit(number: int) -> int:
@@ -122,8 +122,8 @@ async def test_many_calls_of_one_connection_are_answered_each_with_its_own() -> 
 
 
 @guest
-async def test_an_id_that_is_sent_again_gets_its_first_verdict_on_either_port() -> None:
-    """A client that lost an answer sends the same id again, to whichever port: it is applied once."""
+async def test_retried_offer_id_gets_its_original_verdict_on_either_port() -> None:
+    """A client that lost a response retries with the same id, on either port; the offer is applied once."""
     async with served() as here:
         put = pb.Mutation(put=pb.Put(key=b"k", value=b"v"))
         named = pb.Batch(client=b"plain", base=1, offers=[pb.Offer(sequence=1, mutations=[put])])
@@ -140,12 +140,12 @@ async def test_an_id_that_is_sent_again_gets_its_first_verdict_on_either_port() 
 
 
 @guest
-async def test_calls_past_the_limit_are_told_to_come_again() -> None:
+async def test_calls_over_the_limit_are_refused_with_retry_after() -> None:
     async with served_fake(edge=EdgeLimits(direct_calls_max=2)) as (node, here):
-        found: list[Any] = []
+        results: list[Any] = []
 
         async def submit() -> None:
-            found.append(await here.call(methods.SUBMIT_ONCE, SUBMIT, direct_port=True))
+            results.append(await here.call(methods.SUBMIT_ONCE, SUBMIT, direct_port=True))
 
         async with trio.open_nursery() as nursery:
             for number in (1, 2):
@@ -158,7 +158,7 @@ async def test_calls_past_the_limit_are_told_to_come_again() -> None:
             assert len(node.submitted) == 2
             for _data, reply in node.submitted:
                 reply([1])
-        assert len(found) == 2
+        assert len(results) == 2
         async with trio.open_nursery() as nursery:
             nursery.start_soon(submit)
             await node.submissions(3)
@@ -167,8 +167,8 @@ async def test_calls_past_the_limit_are_told_to_come_again() -> None:
 
 
 @guest
-async def test_what_nobody_waits_for_counts_while_the_node_works_on_it() -> None:
-    """Else a client that gives up and comes again would have the node work on any number of batches."""
+async def test_cancelled_call_counts_toward_the_limit_until_the_node_finishes_it() -> None:
+    """Otherwise a client that cancels and retries could load the node with any number of batches."""
     async with served_fake(edge=EdgeLimits(direct_calls_max=2)) as (node, here):
         for number in (1, 2):
             await _give_up(here, node, number)
@@ -181,7 +181,7 @@ async def test_what_nobody_waits_for_counts_while_the_node_works_on_it() -> None
 
 
 async def _give_up(here: Served, node: FakeNode, number: int) -> None:
-    """Make a call and cancel it when the node has it; return when the node knows."""
+    """Make a call, cancel it once the node has it, and wait until the server sees the cancellation."""
 
     async def call() -> None:
         made = raw(here.direct, methods.SUBMIT_ONCE.path)(SUBMIT.SerializeToString())
@@ -193,7 +193,7 @@ async def _give_up(here: Served, node: FakeNode, number: int) -> None:
 
 
 @guest
-async def test_requests_that_do_not_end_are_bounded_together() -> None:
+async def test_bytes_of_incomplete_requests_are_bounded_in_total() -> None:
     async with served_fake(edge=EdgeLimits(direct_request_bytes_max=100_000)) as (node, here):
         error = await failing(here, methods.SUBMIT_ONCE, pb.SubmitRequest(packed=bytes(200_000)))
         assert error.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
@@ -239,17 +239,17 @@ async def test_a_client_that_vanishes_leaves_nothing_behind() -> None:
 
 
 @guest
-async def test_what_is_answered_when_the_node_stops_still_reaches_its_client() -> None:
+async def test_responses_produced_during_shutdown_reach_the_client() -> None:
     async with served_fake() as (node, here):
-        found: list[Any] = []
+        outcomes: list[Any] = []
 
         async def submit() -> None:
             try:
-                found.append(await here.call(methods.SUBMIT_ONCE, SUBMIT, direct_port=True))
+                outcomes.append(await here.call(methods.SUBMIT_ONCE, SUBMIT, direct_port=True))
             except grpc.aio.AioRpcError as error:
-                said = dict(error.trailing_metadata() or ())["synod-error-bin"]
-                unknown = pb.Error.FromString(said).outcome_unknown
-                found.append((error.code(), error.details(), unknown))
+                packed_error = dict(error.trailing_metadata() or ())["synod-error-bin"]
+                unknown = pb.Error.FromString(packed_error).outcome_unknown
+                outcomes.append((error.code(), error.details(), unknown))
 
         async with trio.open_nursery() as nursery:
             for number in (1, 2, 3):
@@ -257,17 +257,17 @@ async def test_what_is_answered_when_the_node_stops_still_reaches_its_client() -
                 await node.submissions(number)
 
             async def end() -> None:
-                # What a node does on its way out: it answers what it knows, and then the port closes.
+                # Like a node that shuts down: respond where possible, then close the port.
                 node.submitted[0][1]([1])
                 node.submitted[1][1](Unavailable("the leadership moved"))
                 await listener_of(here.server).aclose()
 
             await bridge.host().run(end)
         unavailable = grpc.StatusCode.UNAVAILABLE
-        assert len(found) == 3
-        assert (unavailable, "the leadership moved", True) in found
-        assert (unavailable, "the node is stopping", True) in found
-        assert [1] in [list(r.packed[1:2]) for r in found if isinstance(r, pb.SubmitResult)]
+        assert len(outcomes) == 3
+        assert (unavailable, "the leadership moved", True) in outcomes
+        assert (unavailable, "the node is stopping", True) in outcomes
+        assert [1] in [list(r.packed[1:2]) for r in outcomes if isinstance(r, pb.SubmitResult)]
 
 
 @guest
@@ -278,18 +278,18 @@ async def test_a_port_that_is_closed_takes_no_more_calls() -> None:
         error = await failing(here, methods.SUBMIT_ONCE, SUBMIT)
         assert error.code() is grpc.StatusCode.UNAVAILABLE
         assert not at_direct_port(here.server)
-        await bridge.host().run(listener_of(here.server).aclose)  # once more does no harm
+        await bridge.host().run(listener_of(here.server).aclose)  # closing is idempotent
 
 
 @guest
-async def test_who_was_accepted_just_as_the_port_closes_is_hung_up_on() -> None:
+async def test_connection_accepted_just_as_the_port_closes_is_closed() -> None:
     async with served_fake() as (_node, here):
         listener = listener_of(here.server)
 
         async def close() -> bytes:
             with socket.create_connection(("127.0.0.1", here.server.direct_port), timeout=5) as late:
                 late.setblocking(False)
-                for _turn in range(2):  # until it is accepted, and not more than that
+                for _turn in range(2):  # just enough loop iterations to accept it
                     await asyncio.sleep(0)
                 await listener.aclose()
                 return late.recv(1)

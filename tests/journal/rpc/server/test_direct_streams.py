@@ -1,4 +1,4 @@
-"""Replies that are streams, at the direct port: windows, readers that stop, ends."""
+"""Streaming calls on the direct port: flow control, stalled readers and termination."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ A_PUT = Offer(mutations=(Put(b"key", b"value"),))
 
 
 @guest
-async def test_a_scan_in_many_parts_is_the_same_by_either_way() -> None:
+async def test_scan_in_parts_gives_the_same_page_over_grpcio_and_the_direct_port() -> None:
     pages: list[object] = []
     for direct in (False, True):
         async with served(direct=direct) as here:
@@ -42,7 +42,7 @@ async def test_a_scan_in_many_parts_is_the_same_by_either_way() -> None:
 
 
 @guest
-async def test_what_fails_a_scan_is_the_same_by_either_way() -> None:
+async def test_scan_error_is_the_same_over_grpcio_and_the_direct_port() -> None:
     errors: list[object] = []
     for direct in (False, True):
         async with served(direct=direct) as here:
@@ -75,7 +75,7 @@ async def _last_of(call: Any) -> None:
 
 
 @guest
-async def test_a_tail_that_is_left_is_cancelled_at_the_node() -> None:
+async def test_closing_a_tail_cancels_it_on_the_node() -> None:
     async with served() as here:
         async with here.connection.tail(Revision(0), []) as tail:
             await anext(tail)
@@ -98,7 +98,7 @@ async def test_a_tail_ends_with_its_connection() -> None:
 
 
 @guest
-async def test_who_does_not_read_a_stream_holds_one_message_of_it_at_the_node() -> None:
+async def test_node_buffers_only_one_message_for_a_stream_that_is_not_read() -> None:
     async with served() as here:
         for _ in range(100):
             await here.put(b"k", bytes(100_000))
@@ -118,21 +118,21 @@ async def test_who_does_not_read_a_stream_holds_one_message_of_it_at_the_node() 
             (unsent,) = connection._unsent.values()
             assert len(unsent.data) <= here.node.config.limits.tail_message_bytes_max + 100
             assert connection.unread_bytes == 0, "what waits for a window is not what nobody reads"
-            # As it opens its windows so much more comes, not a byte above, and all of it in order.
-            last, opened, got = 0, 100, len(data)
+            # Each window update releases exactly that many more bytes, in order.
+            last, opened, received = 0, 100, len(data)
             while last < 101:
-                if got == opened:
+                if received == opened:
                     await client.send(frames.window_update(0, 77_777), frames.window_update(1, 77_777))
                     opened += 77_777
                 kind, _flags, _stream, payload = await client.frame()
                 assert kind == DATA
-                got += len(payload)
-                assert got <= opened
+                received += len(payload)
+                assert received <= opened
                 data += payload
                 for message in frames.messages(data):
-                    told = pb.TailMessage.FromString(message)
-                    assert told.first == last + 1
-                    last = told.last
+                    tail_message = pb.TailMessage.FromString(message)
+                    assert tail_message.first == last + 1
+                    last = tail_message.last
 
 
 def a_tail(stream: int) -> bytes:
@@ -143,7 +143,7 @@ def a_tail(stream: int) -> bytes:
 
 
 @guest
-async def test_streams_that_wait_for_their_readers_are_bounded_together_and_who_has_most_loses_one() -> None:
+async def test_over_the_total_stream_buffer_limit_the_largest_consumer_loses_a_stream() -> None:
     async with served(edge=EdgeLimits(direct_stream_bytes_max=350_000)) as here:
         await here.put(b"k", bytes(100_000))
         begin = frames.PREFACE + frames.settings({frames.INITIAL_WINDOW_SIZE: 100})
@@ -151,11 +151,14 @@ async def test_streams_that_wait_for_their_readers_are_bounded_together_and_who_
             await modest.send(a_tail(1))
             assert [(await modest.frame())[0] for _ in range(2)] == [HEADERS, DATA]
             await greedy.send(a_tail(1), a_tail(3), a_tail(5))
-            found = {}
-            while "grpc-status" not in found:
+            trailers = {}
+            while "grpc-status" not in trailers:
                 kind, _flags, _stream, payload = await greedy.frame()
-                found = greedy.headers(payload) if kind == HEADERS else {}
-            assert found["grpc-status"] == "8" and "direct_stream_bytes_max=350000" in found["grpc-message"]
+                trailers = greedy.headers(payload) if kind == HEADERS else {}
+            assert (
+                trailers["grpc-status"] == "8"
+                and "direct_stream_bytes_max=350000" in trailers["grpc-message"]
+            )
             await eventually(lambda: here.node.tails.open == 3)
             assert sorted(len(one._unsent) for one in others_of(here)) == [1, 2]
             assert here.node.counters.limits_hit["direct_stream_bytes_max"] == 1
@@ -163,7 +166,7 @@ async def test_streams_that_wait_for_their_readers_are_bounded_together_and_who_
 
 
 @guest
-async def test_a_failed_stream_sends_no_more_of_what_waited_for_its_window() -> None:
+async def test_failed_stream_discards_data_blocked_by_flow_control() -> None:
     async with served() as here:
         await here.put(b"k", bytes(100_000))
         none = frames.settings({frames.INITIAL_WINDOW_SIZE: 100})
@@ -178,14 +181,14 @@ async def test_a_failed_stream_sends_no_more_of_what_waited_for_its_window() -> 
             assert (await client.frame())[0] == DATA
             (call,) = listener_of(here.server)._calls
             call.fail(14, "planted")
-            found = client.headers((await client.frame())[3])
-            assert found == {"grpc-status": "14", "grpc-message": "planted"}, "and no second head"
+            trailers = client.headers((await client.frame())[3])
+            assert trailers == {"grpc-status": "14", "grpc-message": "planted"}, "and no second head"
             await client.send(frames.window_update(0, 1 << 20), frame(frames.PING, 0, 0, bytes(8)))
             assert (await client.frame())[0] == frames.PING
 
 
 @guest
-async def test_streams_whose_messages_wait_count_once_among_the_calls_of_a_connection() -> None:
+async def test_blocked_stream_counts_once_toward_the_stream_limit() -> None:
     async with served(edge=EdgeLimits(streams_per_connection_max=2)) as here:
         await here.put(b"k", bytes(100_000))
         none = frames.settings({frames.INITIAL_WINDOW_SIZE: 100})
@@ -198,16 +201,16 @@ async def test_streams_whose_messages_wait_count_once_among_the_calls_of_a_conne
                     frame(HEADERS, frames.END_HEADERS, stream, block),
                     frame(DATA, frames.END_STREAM, stream, body),
                 )
-                kind, _flags, of, _payload = await client.frame(
+                kind, _flags, frame_stream, _payload = await client.frame(
                     but=(frames.SETTINGS, frames.WINDOW_UPDATE, DATA)
                 )
-                assert (kind, of) == ((HEADERS if stream < 5 else RST_STREAM), stream)
+                assert (kind, frame_stream) == ((HEADERS if stream < 5 else RST_STREAM), stream)
                 (connection,) = others_of(here)
                 await eventually(lambda: len(connection._unsent) == min(stream, 3) // 2 + 1)  # noqa: B023
 
 
 @guest
-async def test_the_connections_window_holds_for_streams() -> None:
+async def test_connection_window_limits_response_streams() -> None:
     async with served() as here:
         wide = frames.settings({frames.INITIAL_WINDOW_SIZE: 1 << 30})
         async with client_of(here, frames.PREFACE + wide) as client:
@@ -218,7 +221,7 @@ async def test_the_connections_window_holds_for_streams() -> None:
             )
             assert await status_of(client) == "none"
             got, sent = len((await client.frame())[3]), 0
-            # Messages that fit in use the window up, and what is more than it waits.
+            # Messages consume the window until it is exhausted; the rest waits.
             while got < frames.WINDOW_AT_FIRST:
                 await here.put(b"k", bytes(20_000))
                 sent += 20_000
@@ -232,7 +235,7 @@ async def test_the_connections_window_holds_for_streams() -> None:
 
 
 @guest
-async def test_a_scan_that_is_left_while_it_waits_for_a_window_leaves_nothing_behind() -> None:
+async def test_scan_cancelled_while_blocked_by_flow_control_leaks_nothing() -> None:
     async with served() as here:
         await here.connection.submit(
             batch(*(Offer((Put(b"%04d" % number, bytes(300)),)) for number in range(3_000)))
@@ -253,7 +256,7 @@ async def test_a_scan_that_is_left_while_it_waits_for_a_window_leaves_nothing_be
 
 
 @guest
-async def test_a_reader_of_the_socket_that_stops_holds_up_the_stream_not_the_memory() -> None:
+async def test_unread_socket_pauses_the_stream_and_memory_stays_bounded() -> None:
     async with served() as here:
         for _ in range(200):
             await here.put(b"k", bytes(200_000))
@@ -278,7 +281,7 @@ async def test_a_reader_of_the_socket_that_stops_holds_up_the_stream_not_the_mem
                         last = pb.TailMessage.FromString(message).last
 
 
-# -- requests that are streams --------------------------------------------------------------------
+# -- request streams ------------------------------------------------------------------------------
 
 
 def submits(stream: int, *messages: bytes) -> bytes:
@@ -293,7 +296,7 @@ A_SUBMIT = pb.SubmitRequest(packed=bytes(100_000)).SerializeToString()
 
 
 @guest
-async def test_a_client_sends_ahead_of_the_node_what_its_window_has_and_no_more() -> None:
+async def test_request_window_reopens_only_as_the_node_consumes_requests() -> None:
     async with served_fake(edge=EdgeLimits(stream_requests_max=3)) as (node, here), client_of(here) as client:
         await client.send(submits(1, *[A_SUBMIT] * 25))
         await node.submissions(3)
@@ -320,16 +323,18 @@ async def test_a_client_sends_ahead_of_the_node_what_its_window_has_and_no_more(
 
 
 @guest
-async def test_what_clients_submit_and_nobody_takes_is_bounded_together() -> None:
+async def test_unconsumed_submit_requests_are_bounded_in_total() -> None:
     limits = EdgeLimits(stream_requests_max=1, direct_stream_bytes_max=1_000_000)
     async with served_fake(edge=limits) as (node, here), client_of(here) as greedy, client_of(here) as modest:
         await modest.send(submits(1, A_SUBMIT, A_SUBMIT))
         await greedy.send(submits(1, *[A_SUBMIT] * 12))
-        found = {}
-        while "grpc-status" not in found:
+        trailers = {}
+        while "grpc-status" not in trailers:
             kind, _flags, _stream, payload = await greedy.frame()
-            found = greedy.headers(payload) if kind == HEADERS else {}
-        assert found["grpc-status"] == "8" and "direct_stream_bytes_max=1000000" in found["grpc-message"]
+            trailers = greedy.headers(payload) if kind == HEADERS else {}
+        assert (
+            trailers["grpc-status"] == "8" and "direct_stream_bytes_max=1000000" in trailers["grpc-message"]
+        )
         await eventually(lambda: here.server.edge.streams == 1)
         await eventually(lambda: sum(one.stream_bytes for one in others_of(here)) <= len(A_SUBMIT) + 10)
         for _data, reply in list(node.submitted):
@@ -346,7 +351,7 @@ async def test_what_clients_submit_and_nobody_takes_is_bounded_together() -> Non
     ],
     ids=["cut off", "too large", "packed in nothing"],
 )
-def test_what_cannot_be_a_request_ends_the_stream_and_its_work(rest: bytes, status: str) -> None:
+def test_malformed_request_fails_the_stream_and_releases_its_resources(rest: bytes, status: str) -> None:
     @guest
     async def run() -> None:
         async with served_fake() as (node, here), client_of(here) as client:
@@ -356,13 +361,13 @@ def test_what_cannot_be_a_request_ends_the_stream_and_its_work(rest: bytes, stat
             assert await status_of(client) == "none"
             assert await status_of(client) == status
             await eventually(lambda: is_idle(here.server) and not here.server.edge.streams)
-            node.submitted[0][1]([1])  # for nobody
+            node.submitted[0][1]([1])  # a late verdict for the failed stream
 
     run()
 
 
 @guest
-async def test_a_stream_gets_what_is_answered_when_the_port_closes() -> None:
+async def test_pending_responses_are_flushed_when_the_port_closes() -> None:
     async with served_fake() as (node, here), client_of(here) as client:
         await client.send(submits(1, A_SUBMIT, A_SUBMIT))
         await node.submissions(2)

@@ -1,4 +1,4 @@
-"""Who comes in at a node's ports: real gRPC clients by TLS and plain, strangers, and who says nothing."""
+"""Connection admission: grpcio clients over TLS and plaintext, unauthenticated clients, and silent ones."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def callers(here):
     return [str(each.caller) for each in listener_of(here.server)._connections if each.caller.is_secret]
 
 
-def test_programs_by_tls_and_plain_are_served_at_one_address(node, agent):
+def test_tls_and_plaintext_clients_are_served_on_one_port(node, agent):
     @guest
     async def run():
         async with served(access=Access(node, Tls.ALLOW)) as here:
@@ -84,7 +84,7 @@ def test_programs_by_tls_and_plain_are_served_at_one_address(node, agent):
     run()
 
 
-def test_plain_is_refused_in_words_where_tls_is_required(node, agent):
+def test_plaintext_is_refused_with_an_explanation_if_tls_is_required(node, agent):
     @guest
     async def run():
         async with served(access=Access(node, Tls.REQUIRE)) as here:
@@ -106,7 +106,7 @@ def test_plain_is_refused_in_words_where_tls_is_required(node, agent):
     run()
 
 
-def test_plain_is_heard_from_this_machine_only_where_it_is_local(node):
+def test_tls_local_accepts_plaintext_only_from_loopback(node):
     @guest
     async def run():
         async with served(access=Access(node, Tls.LOCAL)) as here:
@@ -119,7 +119,7 @@ def test_plain_is_heard_from_this_machine_only_where_it_is_local(node):
     run()
 
 
-def test_who_is_not_of_the_cluster_is_refused(tmp_path, node, agent, authority):
+def test_certificate_of_another_ca_or_cluster_is_refused(tmp_path, node, agent, authority):
     foreign = made(tmp_path / "foreign", Authority.new(CLUSTER))
     private, public = new_key()
     certificate = authority.sign(identity("other", "agent", "a1"), public)
@@ -132,8 +132,8 @@ def test_who_is_not_of_the_cluster_is_refused(tmp_path, node, agent, authority):
             made_by_another = channel(here.endpoint, foreign, authority.pem)
             error = await refused(made_by_another, methods.GET, pb.GetRequest())
             assert error.code() is grpc.StatusCode.UNAVAILABLE
-            (said,) = here.log.named("caller.refused")
-            assert said["reason"].startswith("its certificate is not trusted: ")
+            (log_entry,) = here.log.named("caller.refused")
+            assert log_entry["reason"].startswith("its certificate is not trusted: ")
             of_another = channel(here.endpoint, elsewhere)
             error = await refused(of_another, methods.GET, pb.GetRequest())
             assert error.code() is grpc.StatusCode.PERMISSION_DENIED
@@ -144,7 +144,7 @@ def test_who_is_not_of_the_cluster_is_refused(tmp_path, node, agent, authority):
     run()
 
 
-def test_a_revoked_identity_is_out_at_once(node, agent):
+def test_revoked_identity_is_disconnected_immediately(node, agent):
     @guest
     async def run():
         async with served(access=Access(node, Tls.ALLOW)) as here:
@@ -160,7 +160,7 @@ def test_a_revoked_identity_is_out_at_once(node, agent):
                         await tail.read()
                 assert caught.value.code() is grpc.StatusCode.UNAVAILABLE, "an offer's outcome would be open"
                 assert "was revoked" in caught.value.details()
-                # Until the client has seen the connection end, its next call would go there too.
+                # Until the client sees the connection close, its next call would reuse it.
                 await by_tls.wait_for_state_change(grpc.ChannelConnectivity.READY)
 
             await bridge.host().run(first)
@@ -174,15 +174,15 @@ def test_a_revoked_identity_is_out_at_once(node, agent):
     run()
 
 
-def test_certificates_are_exchanged_while_offers_come_and_none_is_lost(tmp_path, node, agent, authority):
-    """Connections whose certificate ends are left in favour of new ones. The node's own may change, too."""
+def test_certificate_renewal_under_load_loses_no_offer(tmp_path, node, agent, authority):
+    """The node drains a connection and the client reconnects, each side with a new certificate."""
 
     @guest
     async def run():
         async with served(access=Access(node, Tls.REQUIRE)) as here:
             connector = SecureConnector(Access(agent, Tls.REQUIRE))
-            there = await connector.connect(here.endpoint)
-            assert await there.submit(batch(A_PUT)) == [1]
+            client = await connector.connect(here.endpoint)
+            assert await client.submit(batch(A_PUT)) == [1]
             listener = listener_of(here.server)
             revision, serials = 1, set()
             for round_ in range(5):
@@ -194,11 +194,11 @@ def test_certificates_are_exchanged_while_offers_come_and_none_is_lost(tmp_path,
                     for number in range(50):
                         if number == 10 * round_:
                             connection.leave("reconnect with")
-                        offers.start_soon(offer, there)
+                        offers.start_soon(offer, client)
                         await trio.lowlevel.checkpoint()
                 revision += 50
                 await eventually(connection.done.done)
-            assert (await there.status()).revision == revision
+            assert (await client.status()).revision == revision
             assert len(serials) == 5
             await connector.aclose()
 
@@ -209,12 +209,12 @@ async def offer(there):
     while True:
         try:
             assert isinstance((await there.submit(batch(A_PUT)))[0], int)
-        except NotSent:  # so nothing came of it
+        except NotSent:  # it had no effect, so a retry is safe
             continue
         return
 
 
-def test_connections_are_left_in_time_before_their_certificate_ends(tmp_path, node, authority, monkeypatch):
+def test_connection_is_closed_before_its_certificate_expires(tmp_path, node, authority, monkeypatch):
     monkeypatch.setattr(direct_port, "REQUEST_S", 0.05)
     soon = made(tmp_path / "soon", authority, life=timedelta(seconds=20))
 
@@ -232,7 +232,7 @@ def test_connections_are_left_in_time_before_their_certificate_ends(tmp_path, no
 
 
 async def said_to(port, data):
-    """Connect, say something, and return all that comes until the other side hangs up."""
+    """Connect, send ``data``, and return all bytes received until the server closes."""
     stream = await trio.open_tcp_stream("127.0.0.1", port)
     async with stream:
         answer = b""
@@ -246,7 +246,7 @@ async def said_to(port, data):
     return answer
 
 
-def test_who_says_nothing_or_nonsense_costs_nobody_else_anything(node, agent, monkeypatch):
+def test_silent_or_garbage_connections_do_not_affect_other_clients(node, agent, monkeypatch):
     monkeypatch.setattr(door, "ENTERING_MAX", 20)
 
     @guest
@@ -256,7 +256,7 @@ def test_who_says_nothing_or_nonsense_costs_nobody_else_anything(node, agent, mo
             hello = Seal(agent.client_context(), host_name_of(Role.NODE))
             hello.received(b"")
             begun = hello.unsent
-            for number in range(60):  # silent, or in the middle of their first word
+            for number in range(60):  # silent, or stalled within the ClientHello
                 others.start_soon(said_to, port, begun[: 40 * (number % 3)])
             await eventually(lambda: here.node.counters.limits_hit["entering_max"] >= 40)
             by_tls = channel(here.endpoint, agent)
@@ -278,8 +278,10 @@ def test_who_says_nothing_or_nonsense_costs_nobody_else_anything(node, agent, mo
     run()
 
 
-def test_strangers_are_few_and_ask_for_little(node, agent, authority, monkeypatch):
-    """By TLS without a certificate, and the port keeps room for the others."""
+def test_unauthenticated_connections_are_limited_in_number_request_size_and_calls(
+    node, agent, authority, monkeypatch
+):
+    """They use TLS without a certificate, and take no capacity from authenticated clients."""
     monkeypatch.setattr(strangers, "STRANGERS_MAX", 3)
 
     @guest
@@ -287,18 +289,18 @@ def test_strangers_are_few_and_ask_for_little(node, agent, authority, monkeypatc
         async with served(access=Access(node, Tls.REQUIRE)) as here:
             by_tls = channel(here.endpoint, agent)
             assert (await call(by_tls, methods.SUBMIT_ONCE, SUBMIT)).packed
-            nobodies = [channel(here.endpoint, None, authority.pem) for _ in range(6)]
-            for nobody in nobodies:
-                assert (await call(nobody, generic.HEALTH_CHECK, generic.HEALTH_CHECK.request())).status
+            anonymous_channels = [channel(here.endpoint, None, authority.pem) for _ in range(6)]
+            for anonymous in anonymous_channels:
+                assert (await call(anonymous, generic.HEALTH_CHECK, generic.HEALTH_CHECK.request())).status
             listener = listener_of(here.server)
             await eventually(lambda: len(listener._connections) == 4)
             large = pb.GetRequest(keys=[bytes(2_000)] * 100)
-            error = await refused(nobodies[-1], methods.GET, large)
+            error = await refused(anonymous_channels[-1], methods.GET, large)
             assert "may not send a request this large" in error.details()
 
             async def watch():
                 watches = [
-                    nobodies[-1].unary_stream(generic.HEALTH_WATCH.path)(b"")
+                    anonymous_channels[-1].unary_stream(generic.HEALTH_WATCH.path)(b"")
                     for _ in range(strangers.STRANGER_CALLS_MAX + 1)
                 ]
                 with pytest.raises(grpc.aio.AioRpcError, match="calls open"):
@@ -307,13 +309,13 @@ def test_strangers_are_few_and_ask_for_little(node, agent, authority, monkeypatc
 
             await bridge.host().run(watch)
             assert (await call(by_tls, methods.SUBMIT_ONCE, SUBMIT)).packed
-            for each in (by_tls, *nobodies):
+            for each in (by_tls, *anonymous_channels):
                 await bridge.host().run(each.close)
 
     run()
 
 
-def test_in_a_rush_the_newest_caller_begins_first_and_begun_handshakes_go_on(node):
+def test_under_load_newest_hellos_alternate_with_handshakes_in_progress(node):
     async def rush():
         entrance = door.Door(Access(node, Tls.REQUIRE), Mock(), lambda _caller: False)
         for name in ("hello 1", "hello 2", "hello 3", "finish 1", "finish 2"):

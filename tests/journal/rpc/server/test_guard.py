@@ -1,4 +1,4 @@
-"""Who may do what at a node's port: each role, with its certificate, makes every call."""
+"""Authorization at a node's port: each role calls every method with its own certificate."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ RECORDS = {
 
 
 class Client:
-    """Makes any call as any gRPC client does, and says how it ended."""
+    """A plain grpcio client that calls any method and reports the status."""
 
     def __init__(self, endpoint: str, credentials: Credentials | None, trusted: bytes) -> None:
         self.identity = credentials.identity if credentials else None
@@ -83,7 +83,7 @@ class Client:
         self._channel = grpc.aio.secure_channel(endpoint, tls, [named])
 
     async def call(self, method: Method, request: Message) -> tuple[grpc.StatusCode, str]:
-        """Return the status of a call and its text; of a stream that of its first reply."""
+        """Return a call's status and message; for a stream, those of its first response."""
         return await bridge.host().run(self._call, method, request)
 
     async def _call(self, method: Method, request: Message) -> tuple[grpc.StatusCode, str]:
@@ -106,7 +106,7 @@ class Client:
         return grpc.StatusCode.OK, ""
 
     async def offer(self, *mutations: Any, client: bytes | None = None) -> str:
-        """Return why an offer was not taken in."""
+        """Return the reason why an offer was refused, or an empty string."""
         name = client if client is not None else self.identity.new_client(Random()) if self.identity else b""
         packed = pack_batch(name, 0, 0, [pack_offer(1, Offer(mutations))])
         codes = [
@@ -121,7 +121,7 @@ class Client:
 
 
 class Guarded:
-    """A node that asks who calls, and clients of all roles."""
+    """A node with authorization enabled, and clients for any role."""
 
     def __init__(self, here: Served, endpoint: str, folder: Any, authority: Authority) -> None:
         self.here = here
@@ -135,7 +135,7 @@ class Guarded:
         Guard(self.here.server.edge, Roles(), Audit(self.audit), is_strict=is_strict)
 
     def client(self, role: Role | str, name: str = NAME) -> Client:
-        """``role``: empty: one without a certificate."""
+        """Return a client with ``role``, or without a certificate if ``role`` is empty."""
         own = made(self._folder / f"{role}-{name}", self._authority, role, name) if role else None
         self._clients.append(Client(self._endpoint, own, self._authority.pem))
         return self._clients[-1]
@@ -159,7 +159,7 @@ async def guarded(folder: Any) -> AsyncIterator[Guarded]:
 
 
 def requests(client: Client, role: Role) -> dict[Method, Message]:
-    """Return a request for each call, about what the role may read and write: it harms nothing."""
+    """Return a harmless request for each method, on keys that the role may read and write."""
     key = OF_ALL[role]
     rng = Random(1)
     assert client.identity is not None
@@ -199,7 +199,7 @@ def requests(client: Client, role: Role) -> dict[Method, Message]:
 
 
 async def check_calls(there: Guarded, *some: Method) -> None:
-    """Have each role make every call, or some. Raises ``AssertionError`` where the page says otherwise."""
+    """Call every method (or ``some``) as each role, and assert that the results match the documentation."""
     allowed = roles_page.calls()
     for key, record in RECORDS.items():
         await there.here.put(key, record)
@@ -227,11 +227,11 @@ BEYOND: list[tuple[Method, Message]] = [
     (methods.LEASE_RENEW, pb.LeaseKeepAliveRequest(lease=OTHERS.new_lease(Random(1)))),
     (methods.LEASE_KEEP_ALIVE, pb.LeaseKeepAliveRequest(lease=OTHERS.new_lease(Random(1)))),
 ]
-"""What agent/a1 may not ask for."""
+"""Requests that agent/a1 is not permitted to make."""
 
 
 OFFERS = {methods.SUBMIT, methods.SUBMIT_ONCE, methods.LEASE_GRANT, methods.LEASE_REVOKE}
-"""What these hold is judged once more when it is decoded."""
+"""Methods whose offers are authorized a second time, when they are decoded."""
 
 
 async def check_beyond(client: Client, *some: Method) -> None:
@@ -243,14 +243,14 @@ async def check_beyond(client: Client, *some: Method) -> None:
 
 
 @guest
-async def test_every_call_by_every_role_is_as_the_page_says(tmp_path):
+async def test_permissions_of_every_role_match_the_documentation(tmp_path):
     async with guarded(tmp_path) as there:
         await check_calls(there)
         await check_beyond(there.client("agent"))
 
 
 @guest
-async def test_a_check_that_is_missing_for_one_method_is_found(tmp_path):
+async def test_these_checks_detect_a_method_without_authorization(tmp_path):
     async with guarded(tmp_path) as there:
         edge, agent = there.here.server.edge, there.client("agent")
         guard, allowed = edge.guard, roles_page.calls()
@@ -271,7 +271,7 @@ async def test_a_check_that_is_missing_for_one_method_is_found(tmp_path):
 
 
 @guest
-async def test_offers_are_judged_by_what_they_write_and_as_whom(tmp_path):
+async def test_offers_are_authorized_by_their_mutations_and_client_id(tmp_path):
     async with guarded(tmp_path) as there:
         agent, operator = there.client("agent"), there.client("operator")
         alive, rng = b"cluster/prod/alive/a1", Random(2)
@@ -284,7 +284,7 @@ async def test_offers_are_judged_by_what_they_write_and_as_whom(tmp_path):
         for mutation in (LeaseGrant(lease, 9_000), LeaseRevoke(lease), Put(alive, b"", lease)):
             assert "may not use another identity's lease" in await agent.offer(mutation)
         assert await operator.offer(LeaseGrant(lease, 9_000)) == ""
-        # What waits to be checked is judged as well.
+        # A large offer, whose validation is deferred, is authorized too.
         large = [Put(alive, b"x" * 100_000), Put(b"cluster/prod/alive/a2", b"")]
         assert "may not put alive records" in await agent.offer(*large)
 
@@ -305,7 +305,7 @@ async def test_a_typed_batch_without_a_client_id_is_committed_in_its_callers_nam
 
 
 @guest
-async def test_leases_that_a_node_grants_are_of_who_asked(tmp_path):
+async def test_granted_lease_belongs_to_the_caller(tmp_path):
     async with guarded(tmp_path) as there:
         agent = there.client("agent")
         assert agent.identity is not None
@@ -323,8 +323,8 @@ async def test_leases_that_a_node_grants_are_of_who_asked(tmp_path):
 
 
 @guest
-async def test_who_has_no_certificate_may_join_and_nothing_else(tmp_path):
-    """Whatever the roles' mode is."""
+async def test_caller_without_a_certificate_may_only_join(tmp_path):
+    """This holds even if roles only warn."""
     async with guarded(tmp_path) as there:
         there.guard(is_strict=False)
         stranger = there.client("")
@@ -338,7 +338,7 @@ async def test_who_has_no_certificate_may_join_and_nothing_else(tmp_path):
 
 
 @guest
-async def test_who_comes_plain_may_do_everything_but_pass_for_somebody(tmp_path):
+async def test_plaintext_caller_may_do_anything_but_use_an_identitys_client_id(tmp_path):
     async with guarded(tmp_path) as there:
         here = there.here
         assert isinstance(await here.put(b"identity/x"), int)
@@ -349,17 +349,17 @@ async def test_who_comes_plain_may_do_everything_but_pass_for_somebody(tmp_path)
 
 
 @guest
-async def test_roles_may_warn_at_first(tmp_path):
+async def test_non_strict_roles_log_violations_instead_of_refusing(tmp_path):
     async with guarded(tmp_path) as there:
         there.guard(is_strict=False)
         reader = there.client("reader")
         for key in (b"cluster/prod/task/i/1", b"cluster/prod/task/i/2", b"cluster/prod/queue/1"):
             assert await reader.offer(Put(key, b"")) == ""
-        said = [
+        reasons = [
             entry["reason"].replace("reader/a1 may not ", "")
             for entry in there.here.log.named("roles.would_refuse")
         ]
-        assert said == [
+        assert reasons == [
             "call Journal/Submit: agent, api, balancer, node, operator and scheduler may",
             "put task records (cluster/prod/task/i/1): api, node, operator and scheduler may",
             "call Journal/SubmitOnce: agent, api, balancer, node, operator and scheduler may",

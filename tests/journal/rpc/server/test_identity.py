@@ -1,4 +1,4 @@
-"""Who has a token joins, who belongs here renews, and the authority is exchanged."""
+"""The Identity service: joining with a token, certificate renewal, CA rotation and revocation."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ pytestmark = pytest.mark.slow
 
 @asynccontextmanager
 async def founded(folder, life=timedelta(days=90)):
-    """A node of a cluster that was made by `synod init`; yields it, where it is, and its tokens."""
+    """Yield a node of a cluster created as by `synod init`, with its directory, endpoint and join tokens."""
     starts = list(found(CLUSTER, {1: "127.0.0.1:1", 2: "127.0.0.1:2"}, 1, folder, 1, "admin", life))
     home = folder / "identity"
     async with served(access=Access(Credentials(home), Tls.ALLOW)) as here:
@@ -89,7 +89,7 @@ async def rotated(here, step=pb.RotateRequest.STEP_BEGIN):
 
 
 async def tokened(here, role="agent", name="", life_s=3600):
-    """Make a token as an operator does."""
+    """Create a join token, as an operator does."""
     fingerprint = here.tokens["agent"].fingerprint
     token, kept = new_token(Role(role), name, ["web.example"], fingerprint, life_s)
     await here.put(token_key(token.digest), kept.pack())
@@ -97,14 +97,14 @@ async def tokened(here, role="agent", name="", life_s=3600):
 
 
 @guest
-async def test_who_has_a_token_joins_once(tmp_path):
+async def test_join_token_can_be_used_only_once(tmp_path):
     async with founded(tmp_path / "node-1") as here:
         token = here.tokens["agent"]
         agent = await joined(here, tmp_path / "agent", token)
         assert agent.identity.role is Role.AGENT
-        assert not (tmp_path / "agent" / "authority").exists()  # nodes alone have the keys
+        assert not (tmp_path / "agent" / "authority").exists()  # only nodes have the CA keys
         before = (tmp_path / "agent" / "identity.pem").read_bytes()
-        await joined(here, tmp_path / "agent", token)  # the same command once more
+        await joined(here, tmp_path / "agent", token)  # repeating the command is idempotent
         assert (tmp_path / "agent" / "identity.pem").read_bytes() == before
         with pytest.raises(PermissionDenied, match=r"used already, for agent/.* `synod token create agent`"):
             await joined(here, tmp_path / "thief", token)
@@ -112,19 +112,19 @@ async def test_who_has_a_token_joins_once(tmp_path):
 
 
 @guest
-async def test_a_token_of_the_journal_keeps_the_name_that_one_has(tmp_path):
+async def test_joining_under_an_existing_name_needs_a_token_for_that_name(tmp_path):
     async with founded(tmp_path / "node-1") as here:
         first = await joined(here, tmp_path / "a", await tokened(here), name="box-7")
         assert first.identity.short == "agent/box-7"
         with pytest.raises(PermissionDenied, match=r"agent/box-7 exists already.*--name box-7"):
             await joined(here, tmp_path / "b", await tokened(here), name="box-7")
-        again = await joined(here, tmp_path / "b", await tokened(here, name="box-7"))  # it was off too long
+        again = await joined(here, tmp_path / "b", await tokened(here, name="box-7"))  # as after expiry
         assert again.identity == first.identity
         assert (await joined(here, tmp_path / "c", await tokened(here))).identity != first.identity
 
 
 @guest
-async def test_what_is_no_good_is_refused_with_the_reason(tmp_path):
+async def test_expired_foreign_or_unknown_token_is_refused_with_the_reason(tmp_path):
     async with founded(tmp_path / "node-1") as here, founded(tmp_path / "other") as other:
         with pytest.raises(PermissionDenied, match="was valid until"):
             await joined(here, tmp_path / "a", await tokened(here, life_s=0))
@@ -139,29 +139,33 @@ async def test_what_is_no_good_is_refused_with_the_reason(tmp_path):
 
 
 @guest
-async def test_a_false_node_is_not_told_the_secret(tmp_path):
-    """An agent that was taken has the authority's certificate to show, and a certificate of its own by it."""
+async def test_token_secret_is_not_sent_to_an_impostor_node(tmp_path):
+    """A compromised agent can present the CA's certificate, and its own certificate signed by that CA."""
     async with founded(tmp_path / "node-1") as here:
         await joined(here, tmp_path / "taken", here.tokens["agent"])
-        heard = []
+        received = []
 
         async def serve(stream):
             secret = trio.SSLStream(
                 stream, Credentials(tmp_path / "taken").server_context(), server_side=True
             )
             with pytest.raises(trio.BrokenResourceError):
-                heard.append(await secret.receive_some())
+                received.append(await secret.receive_some())
 
         async with trio.open_nursery() as nursery:
             [listener] = await nursery.start(partial(trio.serve_tcp, serve, 0, host="127.0.0.1"))
-            at = f"127.0.0.1:{listener.socket.getsockname()[1]}"
+            endpoint = f"127.0.0.1:{listener.socket.getsockname()[1]}"
             authority = (tmp_path / "taken" / "trusted.pem").read_bytes()
             with pytest.raises(NotJoined, match="not a node of this cluster"):
                 await trio.to_thread.run_sync(
-                    client._call, at, client._context(authority), methods.JOIN, pb.JoinRequest(secret=b"s")
+                    client._call,
+                    endpoint,
+                    client._context(authority),
+                    methods.JOIN,
+                    pb.JoinRequest(secret=b"s"),
                 )
             nursery.cancel_scope.cancel()
-        assert heard == []
+        assert received == []
 
 
 @guest
@@ -175,7 +179,7 @@ async def test_a_node_that_joins_gets_the_keys(tmp_path):
 
 
 @guest
-async def test_a_certificate_is_renewed_by_the_present_one(tmp_path):
+async def test_renewal_is_authenticated_by_the_current_certificate(tmp_path):
     async with founded(tmp_path / "node-1") as here:
         token = await tokened(here)
         agent = await joined(here, tmp_path / "agent", token)
@@ -195,7 +199,7 @@ async def test_a_certificate_is_renewed_by_the_present_one(tmp_path):
 
 
 @guest
-async def test_the_authority_is_exchanged_while_all_go_on(tmp_path):
+async def test_ca_rotation_updates_nodes_first_and_revokes_stragglers_at_the_end(tmp_path):
     async with founded(tmp_path / "node-1") as here:
         agent = await joined(here, tmp_path / "agent", await tokened(here, name="a1"))
         await joined(here, tmp_path / "late", await tokened(here, name="late"))
@@ -204,12 +208,12 @@ async def test_the_authority_is_exchanged_while_all_go_on(tmp_path):
         rotate, look = partial(rotated, here), partial(refreshed, here)
 
         assert not await look(agent)
-        assert await look(operator)  # it was made on the disk: the journal did not know it
+        assert await look(operator)  # it was issued offline, so the journal had no record of it
         reply = await rotate()
         assert (len(reply.trusted), reply.signs, list(reply.waits_for)) == (2, False, ["node/1"])
-        assert not await look(agent)  # the nodes are first
+        assert not await look(agent)  # nodes renew first
         assert await look(node)
-        reply = await rotate()  # once more changes nothing, and tells
+        reply = await rotate()  # repeating it starts no new rotation, and reports progress
         assert (len(reply.trusted), reply.signs) == (2, True)
         assert list(reply.waits_for) == ["agent/a1", "agent/late", "operator/admin"]
         assert await look(agent)
@@ -226,7 +230,7 @@ async def test_the_authority_is_exchanged_while_all_go_on(tmp_path):
 
 
 @pytest.mark.parametrize("seed", in_ci(2, range(10)))
-def test_a_process_renews_between_half_and_four_fifths_of_the_life(seed, tmp_path, monkeypatch):
+def test_certificate_is_renewed_between_half_and_four_fifths_of_its_lifetime(seed, tmp_path, monkeypatch):
     own = made(tmp_path, Authority.new(CLUSTER), life=timedelta(minutes=30))
     life, clock, shares = own.life, MockClock(autojump_threshold=0), []
     monkeypatch.setattr(time, "time", lambda: life.made_at + clock.current_time())
@@ -246,7 +250,7 @@ def test_a_process_renews_between_half_and_four_fifths_of_the_life(seed, tmp_pat
 
 
 @guest
-async def test_a_client_renews_by_itself_while_it_offers(tmp_path, monkeypatch):
+async def test_client_renews_automatically_while_submitting_offers(tmp_path, monkeypatch):
     monkeypatch.setattr("journal.client.keeper.SOON_S", 0.2)
     async with founded(tmp_path / "node-1") as here:
         own = issue(here.home, "operator", "ann", (), tmp_path / "ann", timedelta(seconds=60))
@@ -259,7 +263,7 @@ async def test_a_client_renews_by_itself_while_it_offers(tmp_path, monkeypatch):
 
 
 @guest
-async def test_a_refused_offer_is_known_to_be_refused_and_takes_no_other_with_it(tmp_path):
+async def test_denied_offer_gets_its_own_error_and_does_not_fail_the_others(tmp_path):
     async with founded(tmp_path / "node-1") as here:
         agent = await joined(here, tmp_path / "agent", await tokened(here, name="a1"))
         offers = [Offer((Put(b"cluster/c/alive/" + name, b""),)) for name in (b"a1", b"a2", b"a1")]
@@ -277,7 +281,7 @@ async def test_a_refused_offer_is_known_to_be_refused_and_takes_no_other_with_it
 
 
 @guest
-async def test_a_process_that_cannot_renew_says_so_once(tmp_path, monkeypatch):
+async def test_renewal_failure_is_logged_once(tmp_path, monkeypatch):
     monkeypatch.setattr("journal.security.life.ALARM_LEFT", 2.0)  # from the start
     monkeypatch.setattr("journal.client.keeper.SOON_S", 0.001)
     async with founded(tmp_path / "node-1") as here:
@@ -291,13 +295,13 @@ async def test_a_process_that_cannot_renew_says_so_once(tmp_path, monkeypatch):
             nursery.start_soon(Keeper(agent, endpoints, log.logger).run)
             await eventually(lambda: len(attempts) > 3)
             nursery.cancel_scope.cancel()
-        [said] = log.named("identity.not_renewed")
-        assert "was not renewed, and expires in" in said["alarm"]
-        assert "127.0.0.1:1" in said["reason"]
+        [log_entry] = log.named("identity.not_renewed")
+        assert "was not renewed, and expires in" in log_entry["alarm"]
+        assert "127.0.0.1:1" in log_entry["reason"]
 
 
 @guest
-async def test_a_rotation_waits_for_whose_answer_was_lost(tmp_path, monkeypatch):
+async def test_rotation_waits_for_an_identity_whose_renewal_response_was_lost(tmp_path, monkeypatch):
     async with founded(tmp_path / "node-1") as here:
         agent = await joined(here, tmp_path / "agent", await tokened(here, name="a1"))
         await rotated(here)
@@ -309,7 +313,7 @@ async def test_a_rotation_waits_for_whose_answer_was_lost(tmp_path, monkeypatch)
 
 
 @guest
-async def test_a_new_key_goes_to_nodes_alone_and_outlives_a_late_answer(tmp_path):
+async def test_new_ca_key_goes_only_to_nodes_and_survives_a_stale_response(tmp_path):
     async with founded(tmp_path / "node-1") as here:
         agent, node = await joined(here, tmp_path / "agent", await tokened(here)), Credentials(here.home)
         late = await trio.to_thread.run_sync(client.look, node, [here.at])
@@ -322,7 +326,7 @@ async def test_a_new_key_goes_to_nodes_alone_and_outlives_a_late_answer(tmp_path
 
 
 @guest
-async def test_a_node_that_does_not_vote_makes_no_key(tmp_path, monkeypatch):
+async def test_non_voter_cannot_begin_a_rotation(tmp_path, monkeypatch):
     async with founded(tmp_path / "node-1") as here:
         monkeypatch.setattr(type(here.node), "newest_members", ())
         with pytest.raises(NotLeader):
@@ -337,14 +341,14 @@ async def test_a_key_that_was_never_recorded_signs_nothing(tmp_path):
         [old] = Keyring(here.home).authorities().values()
         stray = Authority.new(
             CLUSTER, before=Authority.new(CLUSTER, before=old)
-        )  # endorsed by one that is gone
+        )  # cross-signed by a CA that no longer exists
         Keyring(here.home).take_in([stray.pack()])
         await refreshed(here, issue(here.home, "operator", "ann", (), tmp_path / "ann", timedelta(days=1)))
 
 
 @guest
-async def test_a_follower_reports_a_step_when_it_has_folded_it_and_takes_the_next(tmp_path, monkeypatch):
-    """Its offers are answered before it has folded them: here that is at its next barrier."""
+async def test_follower_folds_a_rotation_step_before_reporting_it_or_taking_the_next(tmp_path, monkeypatch):
+    """A follower gets its verdicts before it has folded the offers; here it folds at its next barrier."""
     unfolded, offer = [], IdentityService._offer
 
     async def offer_and_lag(service, label, *mutations, **terms):
@@ -378,7 +382,7 @@ async def test_a_rotation_whose_key_was_lost_is_begun_again(tmp_path):
 
 
 @guest
-async def test_a_backup_from_before_a_rotation_brings_no_old_authority_back(tmp_path):
+async def test_backup_from_before_a_rotation_does_not_restore_the_old_ca(tmp_path):
     before = Authority.new(CLUSTER)
     await eventually(
         lambda: (
@@ -392,7 +396,7 @@ async def test_a_backup_from_before_a_rotation_brings_no_old_authority_back(tmp_
 
 
 @guest
-async def test_connections_by_the_old_authority_end_with_it(tmp_path, monkeypatch):
+async def test_rotation_closes_connections_authenticated_by_the_old_ca(tmp_path, monkeypatch):
     monkeypatch.setattr(direct_port, "REQUEST_S", 0.2)
     async with founded(tmp_path / "node-1") as here:
         forged = issue(here.home, "operator", "forged", (), tmp_path / "forged", timedelta(days=1))
@@ -444,7 +448,7 @@ async def test_a_used_token_undoes_no_revocation(tmp_path):
         for number, token in enumerate((await tokened(here), here.tokens["agent"])):
             agent = await joined(here, tmp_path / f"agent-{number}", token)
             registrar = here.server._registrar
-            for note in registrar.keyring.issued():  # as a node's program does every second
+            for note in registrar.keyring.issued():  # as the node process does every second
                 await _enter(journal, registrar, note, CLUSTER)
             await revoke(journal, agent.identity.short)
             (agent.folder / client.JOINED).unlink()
@@ -458,7 +462,7 @@ async def test_a_used_token_undoes_no_revocation(tmp_path):
 
 
 @guest
-async def test_nobody_renews_ahead_of_a_revocation(tmp_path, monkeypatch):
+async def test_renewal_racing_with_a_revocation_does_not_escape_it(tmp_path, monkeypatch):
     async with founded(tmp_path / "node-1") as here, connect(here.at) as journal:
         agent, offer = await joined(here, tmp_path / "agent", await tokened(here, name="a1")), journal.offer
 
@@ -473,7 +477,7 @@ async def test_nobody_renews_ahead_of_a_revocation(tmp_path, monkeypatch):
 
 
 @guest
-async def test_a_revocation_that_cannot_be_read_shuts_out_that_one_alone(tmp_path):
+async def test_unparsable_revocation_locks_out_only_its_identity(tmp_path):
     async with founded(tmp_path / "node-1") as here:
         agent = await joined(here, tmp_path / "agent", await tokened(here, name="a1"))
         await here.put(revoked_key("agent/a1"), b"yes")
@@ -483,7 +487,9 @@ async def test_a_revocation_that_cannot_be_read_shuts_out_that_one_alone(tmp_pat
 
 
 @guest
-async def test_a_caller_that_comes_before_the_sweep_is_still_told_of_its_revocation(tmp_path, monkeypatch):
+async def test_revoked_caller_gets_the_revocation_error_even_if_a_sweep_follows_its_connect(
+    tmp_path, monkeypatch
+):
     opened = direct_port.Listener.opened
 
     def opened_and_swept(port, connection):

@@ -1,4 +1,4 @@
-"""A node paces a fleet's handshakes, and nobody else's."""
+"""Admission control for TLS handshakes, which applies only to fleet clients."""
 
 import heapq
 import os
@@ -53,7 +53,7 @@ def test_a_fleet_is_admitted_nearly_as_fast_as_the_node_can_serve_it(cost_s, rou
     assert now < 1.6 * size * cost_s and tries < 10 * size
 
 
-def test_clients_that_never_finish_neither_keep_their_places_nor_lower_the_pace():
+def test_stalled_handshakes_neither_occupy_nor_shrink_the_window():
     pace = Pacing(HANDSHAKES_MAX)
     for second in range(40):
         admitted = [number for number in range(100) if not pace.admit((second, number), second)]
@@ -63,7 +63,7 @@ def test_clients_that_never_finish_neither_keep_their_places_nor_lower_the_pace(
             pace.finished((second - 20, number), second, is_authenticated=False)
 
 
-def test_a_deferral_is_bounded_and_nothing_else_is_taken_for_one():
+def test_deferral_delay_is_capped_and_other_bytes_do_not_parse_as_one():
     packed = pack_deferral(1.5)
     assert (unpack_deferral(packed), unpack_deferral(pack_deferral(10**6))) == (1.5, DEFERRAL_S_MAX)
     for other in (b"", packed[:7], packed[:-1], packed + b"x", bytes(len(packed))):
@@ -158,7 +158,7 @@ def test_a_hello_is_sent_again_only_after_a_deferral_and_by_the_same_identity(id
     assert first != renewed == admitted != later
 
 
-def test_a_client_that_is_always_deferred_gets_in_as_an_ordinary_one(identities, monkeypatch):
+def test_repeatedly_deferred_client_is_admitted_as_an_ordinary_one(identities, monkeypatch):
     node, agent = identities
     monkeypatch.setattr(Pacing, "admit", Mock(return_value=DEFERRAL_S_MAX))
 

@@ -1,4 +1,4 @@
-"""Get, Scan, Outcome, leases, status and operation over gRPC."""
+"""Get, Scan, Outcome, leases, status and administration over gRPC."""
 
 from __future__ import annotations
 
@@ -66,22 +66,22 @@ async def test_scan_pages_from_one_revision() -> None:
             await here.put(b"k%d" % number)
         first = await here.connection.scan(b"k", b"l", at=None, consistency=LINEARIZABLE, limit_keys=3)
         await here.offer(Delete(b"k4"))
-        found = [key for key, _record in first.items]
+        keys = [key for key, _record in first.items]
         page = first
         while page.next_key is not None:
             page = await here.connection.scan(
                 page.next_key, b"l", at=first.revision, consistency=LINEARIZABLE, limit_keys=3
             )
             assert page.revision == first.revision
-            found += [key for key, _record in page.items]
-        assert found == [b"k%d" % number for number in range(7)]
+            keys += [key for key, _record in page.items]
+        assert keys == [b"k%d" % number for number in range(7)]
         last = await here.connection.scan(b"k", b"", at=None, consistency=LINEARIZABLE, limit_keys=100)
         assert len(last.items) == 6
 
 
 @guest
-async def test_a_range_that_is_refused_harms_no_other_call() -> None:
-    """Errors travel in headers, and a client hangs up on those that are too long."""
+async def test_invalid_long_range_does_not_affect_other_calls() -> None:
+    """Errors travel in headers, and a client closes the connection if the headers are too long."""
     start, end = b"\xff" * 4097, b"\xfe" * 4097
     async with served() as here, here.connection.tail(Revision(0), []) as tail:
         await anext(tail)
@@ -93,7 +93,7 @@ async def test_a_range_that_is_refused_harms_no_other_call() -> None:
 
 
 @guest
-async def test_scan_page_ends_at_the_bytes_but_holds_one_key() -> None:
+async def test_scan_page_respects_the_byte_limit_but_holds_at_least_one_key() -> None:
     async with served() as here:
         for number in range(4):
             await here.put(b"k%d" % number, bytes(1000))
@@ -122,7 +122,7 @@ async def test_scan_reads_a_large_page_in_steps_and_keys_only() -> None:
 @direct_in_ci
 @guest
 @pytest.mark.parametrize("keys_only", [False, True])
-async def test_columns_hold_what_the_records_hold(keys_only: bool) -> None:
+async def test_columnar_page_equals_the_typed_records(keys_only: bool) -> None:
     async with served() as here:
         offers = [Offer(mutations=(Put(b"%04d" % number, b"value %d" % number),)) for number in range(1500)]
         await here.connection.submit(batch(*offers))
@@ -136,7 +136,7 @@ async def test_columns_hold_what_the_records_hold(keys_only: bool) -> None:
 
 
 @guest
-async def test_a_scan_in_parts_is_the_page_that_goes_on_from_part_to_part() -> None:
+async def test_parts_of_a_scan_concatenate_to_the_whole_page() -> None:
     async with served() as here:
         offers = [Offer(mutations=(Put(b"%04d" % number, b"value"),)) for number in range(2500)]
         await here.connection.submit(batch(*offers))
@@ -185,7 +185,7 @@ async def test_all_parts_are_of_one_revision_whatever_is_written_between_them(
             nonlocal steps
             steps += 1
             if steps == 2:
-                space.revision = Revision(space.revision + 1)  # as if an offer had come between
+                space.revision = Revision(space.revision + 1)  # simulate a commit between two parts
             return plain(*asked)
 
         monkeypatch.setattr(space, "page", page)
@@ -195,7 +195,7 @@ async def test_all_parts_are_of_one_revision_whatever_is_written_between_them(
 
 
 @guest
-async def test_a_scan_whose_revision_is_compacted_between_its_parts_says_so(
+async def test_scan_fails_if_its_revision_is_compacted_between_parts(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with served() as here:
@@ -219,7 +219,7 @@ async def test_a_scan_whose_revision_is_compacted_between_its_parts_says_so(
 async def test_an_offer_that_comes_during_a_scan_waits_for_one_part_only(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The loop comes round often enough between two parts for all the turns that an offer takes."""
+    """Between two parts the event loop runs enough iterations for all the turns that an offer needs."""
     async with served() as here:
         await six_keys_in_three_parts(here, monkeypatch)
         space, plain = here.node.space, here.node.space.page
@@ -245,7 +245,7 @@ async def test_an_offer_that_comes_during_a_scan_waits_for_one_part_only(
 
 
 class Unread:
-    """The context of a call whose client reads a message only when it is ``let``."""
+    """A call context whose client reads a message only when the test calls ``let``."""
 
     def __init__(self) -> None:
         self.writing: list[tuple[pb.ScanReply, asyncio.Future[None]]] = []
@@ -265,13 +265,13 @@ class Unread:
 
 
 async def turns() -> None:
-    """Let the loop do all that does not wait for anything."""
+    """Let the event loop run all ready tasks."""
     for _ in range(20):
         await asyncio.sleep(0)
 
 
 @guest
-async def test_one_part_is_read_while_another_is_sent_and_no_more(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_scan_reads_only_one_part_ahead_of_the_one_being_sent(monkeypatch: pytest.MonkeyPatch) -> None:
     async with served() as here:
         await six_keys_in_three_parts(here, monkeypatch)
         space, plain = here.node.space, here.node.space.page
@@ -300,10 +300,10 @@ async def test_one_part_is_read_while_another_is_sent_and_no_more(monkeypatch: p
 
 
 @guest
-async def test_what_ends_a_scan_waits_for_the_part_that_is_being_sent(
+async def test_scan_error_waits_for_the_part_being_sent(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Else the call would be ended in the middle of a message."""
+    """Otherwise the call would end in the middle of a message."""
     async with served() as here:
         await six_keys_in_three_parts(here, monkeypatch)
         plain = here.node.space.page
@@ -329,8 +329,8 @@ async def test_what_ends_a_scan_waits_for_the_part_that_is_being_sent(
 
 
 @guest
-async def test_a_node_that_knows_no_parts_is_asked_for_the_page() -> None:
-    """Of an earlier version: it does not know columns either."""
+async def test_client_falls_back_to_scan_if_the_node_lacks_scan_in_parts() -> None:
+    """Such a node is of an earlier version, and does not support columns either."""
     async with served() as here:
         await here.put(b"a", b"1")
         await here.put(b"b", b"2")
@@ -378,29 +378,31 @@ def typed_items(replies: list[pb.ScanReply]) -> list[tuple[bytes, Record]]:
 
 
 @guest
-async def test_each_consistency_waits_for_what_it_promises() -> None:
+async def test_only_non_local_reads_wait_for_a_read_barrier() -> None:
     async with served_fake() as (node, here):
         assert (await here.connection.get([], at=None, consistency=LOCAL)).revision == 0
         assert node.reads == []
         for consistency in (LINEARIZABLE, at_least(3)):
             async with trio.open_nursery() as nursery:
-                found: list[int] = []
+                revisions: list[int] = []
 
-                async def ask(consistency: Any = consistency, found: list[int] = found) -> None:
-                    found.append((await here.connection.get([], at=None, consistency=consistency)).revision)
+                async def ask(consistency: Any = consistency, revisions: list[int] = revisions) -> None:
+                    revisions.append(
+                        (await here.connection.get([], at=None, consistency=consistency)).revision
+                    )
 
                 nursery.start_soon(ask)
                 await node.read_one.wait()
-                assert found == []
+                assert revisions == []
                 node.space.revision = Revision(5)
                 node.reads.pop()(Revision(5))
-            assert found == [5]
+            assert revisions == [5]
             node.space.revision = Revision(0)
             node.read_one = trio.Event()
 
 
 @guest
-async def test_a_past_that_is_here_is_read_without_asking_anybody() -> None:
+async def test_read_of_a_locally_available_revision_needs_no_barrier() -> None:
     async with served_fake() as (node, here):
         node.space.revision = Revision(5)
         node.space.compacted = Revision(2)
@@ -410,7 +412,7 @@ async def test_a_past_that_is_here_is_read_without_asking_anybody() -> None:
 
 
 @guest
-async def test_a_read_that_nobody_confirms_is_unavailable() -> None:
+async def test_read_without_a_quorum_is_unavailable() -> None:
     async with served_fake() as (node, here), trio.open_nursery() as nursery:
 
         async def ask() -> None:
@@ -423,7 +425,7 @@ async def test_a_read_that_nobody_confirms_is_unavailable() -> None:
 
 
 @guest
-async def test_a_cancelled_read_is_answered_into_the_void() -> None:
+async def test_late_barrier_of_a_cancelled_read_is_ignored() -> None:
     async with served_fake() as (node, here):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(partial(here.connection.get, [b"a"], at=None, consistency=LINEARIZABLE))
@@ -435,7 +437,7 @@ async def test_a_cancelled_read_is_answered_into_the_void() -> None:
 
 @direct_in_ci
 @guest
-async def test_revisions_that_cannot_be_read() -> None:
+async def test_future_and_compacted_revisions_raise_their_errors() -> None:
     async with served() as here:
         for _ in range(4):
             await here.put(b"a")
@@ -540,7 +542,7 @@ def test_numbers_out_of_range_get_their_status(
 
 
 @guest
-async def test_outcome_tells_each_kind_of_verdict() -> None:
+async def test_outcome_returns_each_kind_of_verdict() -> None:
     async with served() as here:
         connection = here.connection
         await connection.submit(
@@ -559,7 +561,7 @@ async def test_outcome_tells_each_kind_of_verdict() -> None:
 
 
 @guest
-async def test_outcome_never_denies_a_forgotten_offer(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_outcome_of_an_evicted_session_is_expired_not_absent(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("journal.space.sessions.FOLD_SESSIONS_MAX", 1)
     async with served() as here, connect([here.endpoint]) as journal:
         for client in (b"forgotten", b"next"):
@@ -583,7 +585,7 @@ async def test_a_receipts_numbers_survive_the_typed_form() -> None:
 
 
 @guest
-async def test_the_life_of_a_lease() -> None:
+async def test_lease_grant_keep_alive_and_revoke() -> None:
     async with served() as here:
         granted = await here.call(methods.LEASE_GRANT, pb.LeaseGrantRequest(ttl_ms=60_000))
         assert granted.lease and granted.ttl_ms == 60_000 and granted.revision == 1
@@ -622,11 +624,11 @@ async def test_one_stream_keeps_many_leases_alive() -> None:
         assert replies[3].error.code == pb.ERROR_CODE_LEASE_NOT_FOUND
 
 
-# -- status and operation ---------------------------------------------------------------------
+# -- status and administration ----------------------------------------------------------------
 
 
 @guest
-async def test_status_is_the_nodes_own() -> None:
+async def test_status_matches_the_nodes_own() -> None:
     async with served() as here:
         await here.put(b"a")
         status = await here.connection.status()
@@ -641,7 +643,7 @@ async def test_status_is_the_nodes_own() -> None:
 
 
 @guest
-async def test_chain_is_given_by_slot() -> None:
+async def test_hash_chain_can_be_read_by_slot() -> None:
     async with served() as here:
         await here.put(b"a")
         await here.put(b"b")
@@ -653,7 +655,7 @@ async def test_chain_is_given_by_slot() -> None:
 
 
 @guest
-async def test_leadership_goes_nowhere_in_a_cluster_of_one() -> None:
+async def test_single_node_cluster_cannot_transfer_leadership() -> None:
     async with served() as here:
         with pytest.raises(Unavailable, match="no other voter is reachable"):
             await here.connection.transfer_leadership(None)
@@ -663,7 +665,7 @@ async def test_leadership_goes_nowhere_in_a_cluster_of_one() -> None:
 
 
 @guest
-async def test_limits_of_reads_are_the_nodes() -> None:
+async def test_reads_obey_the_nodes_limits() -> None:
     async with served(limits=Limits(scan_keys_max=2), edge=EdgeLimits(get_bytes_max=3)) as here:
         for key in (b"a", b"b", b"c"):
             await here.put(key)

@@ -1,4 +1,4 @@
-"""Reads of many keys take turns, whichever API they come by."""
+"""Reads of many keys share the event loop in time slices, in every API."""
 
 import asyncio
 from unittest.mock import AsyncMock
@@ -27,7 +27,7 @@ READS = {
 
 @pytest.mark.parametrize("kind", READS)
 @guest
-async def test_a_crowd_of_readers_does_not_hold_up_the_loop(monkeypatch, kind):
+async def test_many_concurrent_readers_do_not_block_the_loop(monkeypatch, kind):
     async def count_iterations():
         edge = Edge(here.node, EdgeLimits(), structlog.get_logger())
         readers = [asyncio.ensure_future(READS[kind](edge)) for _ in range(40)]

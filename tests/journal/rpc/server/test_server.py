@@ -1,4 +1,4 @@
-"""The server as a whole: health, reflection, addresses, noise at the port, ends."""
+"""The RPC server as a whole: health, reflection, listen addresses, garbage input and shutdown."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def server_on(listen: str, direct_listen: str = "") -> Server:
 
 @pytest.mark.parametrize("host", ["0.0.0.0", "[::]", "127.0.0.1", "[::1]"])
 def test_both_ports_take_the_same_addresses(host: str) -> None:
-    """gRPC takes both families of addresses for either's "any"."""
+    """As in grpcio, the wildcard address of either IP family accepts both families."""
 
     @guest
     async def run() -> None:
@@ -55,7 +55,7 @@ def test_both_ports_take_the_same_addresses(host: str) -> None:
 
 
 @guest
-async def test_health_tells_a_running_node_from_one_that_can_serve() -> None:
+async def test_health_distinguishes_liveness_from_readiness() -> None:
     async with served_fake() as (node, here):
 
         async def check(service: str) -> Any:
@@ -108,7 +108,7 @@ async def test_a_port_in_use_is_refused_clearly() -> None:
 
 @guest
 async def test_two_nodes_never_share_a_port() -> None:
-    """gRPC's own default would let them (SO_REUSEPORT), and the kernel would deal out the calls."""
+    """With SO_REUSEPORT, grpcio's default, the kernel would spread connections over both nodes."""
     async with served_fake() as (_node, here):
         with pytest.raises(ListenFailed, match="in use"):
             await bridge.host().run(server_on(here.endpoint).start)
@@ -117,7 +117,7 @@ async def test_two_nodes_never_share_a_port() -> None:
 
 
 @guest
-async def test_what_fails_to_listen_at_one_port_lets_go_of_the_other() -> None:
+async def test_failure_to_listen_on_one_port_releases_the_other() -> None:
     async with served_fake() as (_node, here):
         with socket.create_server(("127.0.0.1", 0)) as free:
             unary = f"127.0.0.1:{free.getsockname()[1]}"
@@ -141,7 +141,7 @@ async def test_what_fails_to_listen_at_one_port_lets_go_of_the_other() -> None:
         ("192.0.2.1:7400", "Cannot assign requested address"),
     ],
 )
-def test_an_address_that_cannot_be_is_refused_clearly(listen: str, why: str) -> None:
+def test_invalid_listen_address_is_refused_clearly(listen: str, why: str) -> None:
     @guest
     async def run() -> None:
         with pytest.raises(ListenFailed, match=why):
@@ -157,7 +157,7 @@ async def test_a_server_that_never_started_can_be_closed() -> None:
     await bridge.host().run(server.aclose)
 
 
-# -- noise ----------------------------------------------------------------------------------
+# -- garbage input --------------------------------------------------------------------------
 
 
 @guest
@@ -190,7 +190,7 @@ async def test_an_unknown_method_is_unimplemented() -> None:
             await bridge.host().run(ask)
 
 
-# -- limits and ends --------------------------------------------------------------------------
+# -- limits and shutdown ----------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("field", list(EdgeLimits.__dataclass_fields__))

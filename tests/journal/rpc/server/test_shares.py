@@ -1,4 +1,4 @@
-"""Readers' shares of the event loop, on a clock that only their work and the loop's waits advance."""
+"""Readers' time slices of the event loop, on a virtual clock that only work and the loop's waits advance."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ async def test_current_readers_get_all_idle_time_in_short_slices(shares, clock):
 
 
 @on_virtual_time
-async def test_a_reader_that_missed_little_overtakes_a_crowd(shares, clock):
+async def test_slightly_lagging_reader_overtakes_far_lagging_ones(shares, clock):
     others = crowd(shares.catch_up, clock)
     await asyncio.sleep(0)
     await read(shares.catch_up, clock, position=1)
@@ -76,7 +76,7 @@ async def test_a_reader_that_missed_little_overtakes_a_crowd(shares, clock):
 
 
 @on_virtual_time
-async def test_a_reader_that_missed_much_is_not_starved(shares, clock):
+async def test_far_lagging_reader_is_not_starved(shares, clock):
     others = crowd(shares.catch_up, clock, position=1)
     await asyncio.sleep(0)
     await read(shares.catch_up, clock, steps=1)
@@ -105,7 +105,7 @@ async def test_a_step_that_fails_or_is_withdrawn_affects_no_other(shares, clock)
 
 
 @on_virtual_time
-async def test_sending_and_unqueued_work_are_paid_for(shares, clock):
+async def test_sending_and_unqueued_work_are_charged_to_the_share(shares, clock):
     share = shares.catch_up
     await share.submit(0, partial(share.charge_sending, int(0.1 / SEND_S_PER_BYTE)))
     share.charge(partial(clock.work, 0.05))
@@ -113,6 +113,6 @@ async def test_sending_and_unqueued_work_are_paid_for(shares, clock):
 
 
 @on_virtual_time
-async def test_a_suspension_of_the_process_is_not_paid_for(shares, clock):
+async def test_charge_for_a_process_suspension_is_capped(shares, clock):
     await shares.catch_up.submit(0, partial(clock.work, 60))
     assert await shares.catch_up.submit(0, lambda: clock.now) == 60 + STEP_COST_S_MAX

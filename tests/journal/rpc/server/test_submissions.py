@@ -37,9 +37,9 @@ from tests.support.waiting import eventually
 A_PUT = Offer(mutations=(Put(b"key", b"value"),))
 
 BOTH_PORTS = pytest.mark.parametrize("direct_port", [False, True], ids=["grpc", "direct"])
-"""What holds for a unary call holds at gRPC's own server and at the direct port."""
+"""Runs a test on the main port and on the direct port."""
 BOTH_WAYS = pytest.mark.parametrize("direct", [False, True], ids=["stream", "direct"])
-"""What holds for a client's batches on the Submit stream holds for those that go past it."""
+"""Runs a test with the client's batches on grpcio's Submit stream, and on the direct port."""
 
 
 def submit_stream(here: Served, *, direct_port: bool) -> Any:
@@ -102,8 +102,8 @@ async def test_receipts_carry_values_if_asked_for_also_in_the_stream(direct_port
             await call.write(pb.SubmitRequest(id=0, packed=lost, receipt_values=True))
             await call.write(pb.SubmitRequest(id=1, packed=lost))
             await call.done_writing()
-            found = [result async for reply in call for result in reply.results]
-            return sorted(found, key=lambda result: result.id)
+            results = [result async for reply in call for result in reply.results]
+            return sorted(results, key=lambda result: result.id)
 
         with_value, without = await bridge.host().run(ask)
         (receipt,) = unpack_verdicts(with_value.packed)
@@ -127,8 +127,8 @@ async def test_packed_batch_gets_packed_verdicts_once(direct_port: bool) -> None
 
 @BOTH_PORTS
 @guest
-async def test_a_plain_clients_base_is_the_nodes_revision(direct_port: bool) -> None:
-    """Else the ids of a client that nobody remembers would look like those of a forgotten one."""
+async def test_missing_base_defaults_to_the_nodes_revision(direct_port: bool) -> None:
+    """Otherwise a new client's offer ids would look like those of a client whose session was evicted."""
     async with served() as here:
         await here.put(b"x")
         named = pb.Batch(client=b"plain", offers=[typed_put(b"a", sequence=1)])
@@ -143,11 +143,11 @@ async def test_a_plain_clients_base_is_the_nodes_revision(direct_port: bool) -> 
 @guest
 async def test_replies_come_as_they_are_ready_not_in_order(direct: bool) -> None:
     async with served_fake(direct=direct) as (node, here):
-        found: list[int] = []
+        completed: list[int] = []
 
         async def submit(number: int) -> None:
             await here.connection.submit(batch(A_PUT))
-            found.append(number)
+            completed.append(number)
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(submit, 1)
@@ -155,9 +155,9 @@ async def test_replies_come_as_they_are_ready_not_in_order(direct: bool) -> None
             nursery.start_soon(submit, 2)
             await node.submissions(2)
             node.submitted[1][1]([2])
-            await eventually(lambda: found == [2])
+            await eventually(lambda: completed == [2])
             node.submitted[0][1]([EXPIRED])
-        assert found == [2, 1]
+        assert completed == [2, 1]
 
 
 @BOTH_WAYS
@@ -231,14 +231,14 @@ def test_refusal_is_the_same_in_the_stream_and_in_the_unary_form(
             assert failed.value.code() is status
             assert failed.value.details() == str(error)
             trailers = dict(failed.value.trailing_metadata() or ())
-            said = pb.Error.FromString(trailers["synod-error-bin"])
-            assert vars(unpack_error(said)) == vars(error) and not said.outcome_unknown
+            wire_error = pb.Error.FromString(trailers["synod-error-bin"])
+            assert vars(unpack_error(wire_error)) == vars(error) and not wire_error.outcome_unknown
             if isinstance(error, NotLeader) and error.leader:
                 assert trailers["synod-leader"] == "2"
                 assert trailers["synod-leader-endpoint"] == "127.0.0.1:2"
             if isinstance(error, Overloaded):
                 assert trailers["retry-after-ms"] == "50"
-            # The stream outlives the refusal of one request.
+            # The stream stays open after one request is refused.
             node.refuse = None
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(here.connection.submit, batch(A_PUT))
@@ -250,7 +250,7 @@ def test_refusal_is_the_same_in_the_stream_and_in_the_unary_form(
 
 @BOTH_PORTS
 @guest
-async def test_an_error_after_the_offers_were_taken_in_says_that_the_outcome_is_unknown(
+async def test_error_after_admission_marks_the_outcome_unknown(
     direct_port: bool,
 ) -> None:
     async with served_fake() as (node, here):
@@ -280,7 +280,7 @@ async def test_an_error_after_the_offers_were_taken_in_says_that_the_outcome_is_
 
 @BOTH_PORTS
 @guest
-async def test_a_unary_call_says_so_too(direct_port: bool) -> None:
+async def test_unary_error_after_admission_marks_the_outcome_unknown(direct_port: bool) -> None:
     async with served_fake() as (node, here):
 
         async def submit(error: JournalError, *, unknown: bool) -> None:
@@ -288,8 +288,8 @@ async def test_a_unary_call_says_so_too(direct_port: bool) -> None:
                 request = pb.SubmitRequest(packed=batch(A_PUT))
                 await here.call(methods.SUBMIT_ONCE, request, direct_port=direct_port)
             assert failed.value.details() == str(error)
-            said = dict(failed.value.trailing_metadata() or ())["synod-error-bin"]
-            assert pb.Error.FromString(said).outcome_unknown is unknown
+            packed_error = dict(failed.value.trailing_metadata() or ())["synod-error-bin"]
+            assert pb.Error.FromString(packed_error).outcome_unknown is unknown
 
         for error, unknown in ((Unavailable("the leadership moved"), True), (NotLeader(None, None), False)):
             async with trio.open_nursery() as nursery:
@@ -310,7 +310,7 @@ async def test_a_malformed_batch_is_refused_and_the_next_one_served(direct: bool
 
 @BOTH_PORTS
 @guest
-async def test_a_request_of_neither_form_and_a_mutation_of_no_kind_are_refused(direct_port: bool) -> None:
+async def test_request_with_an_unset_oneof_is_refused(direct_port: bool) -> None:
     async with served() as here:
         for request, where in (
             (pb.SubmitRequest(), "form"),
@@ -401,13 +401,13 @@ async def test_a_failed_disk_is_unavailable_to_clients(direct: bool) -> None:
 
 
 @guest
-async def test_a_client_that_does_not_read_is_not_read_from() -> None:
-    """And what it made the node hold is bounded, whatever it goes on sending."""
+async def test_server_stops_reading_from_a_client_that_does_not_read() -> None:
+    """The node's memory stays bounded, however much the client goes on sending."""
     limits = EdgeLimits(stream_requests_max=20)
     async with served_fake(edge=limits) as (node, here):
 
         async def talk_only() -> None:
-            call = submit_stream(here, direct_port=False)  # the other one: ``test_direct_streams``
+            call = submit_stream(here, direct_port=False)  # direct port: ``test_direct_streams``
             try:
                 for number in range(10_000):
                     await call.write(pb.SubmitRequest(id=number, packed=b"x" * 10_000))
@@ -420,7 +420,7 @@ async def test_a_client_that_does_not_read_is_not_read_from() -> None:
                 answered = 0
                 while True:
                     await node.submissions(answered + 1)
-                    # Large receipts, so that the unread replies fill gRPC's own buffers soon.
+                    # Large receipts, so that unread responses quickly fill grpcio's buffers.
                     receipt = Rejected(Reason.READ, "reads[0]", b"k" * 4000, 1)
                     for _data, reply in node.submitted[answered:]:
                         reply([receipt] * 20)
@@ -432,7 +432,7 @@ async def test_a_client_that_does_not_read_is_not_read_from() -> None:
 
 
 @guest
-async def test_streams_that_hoard_are_ended_when_all_together_hold_too_much() -> None:
+async def test_stream_is_closed_when_unsent_verdicts_exceed_the_total_limit() -> None:
     limits = EdgeLimits(unsent_offers_max=100, stream_unsent_offers_max=1_000)
     async with served_fake(edge=limits, direct=False) as (node, here), trio.open_nursery() as nursery:
 
@@ -459,12 +459,12 @@ async def test_more_streams_than_the_limit_are_refused() -> None:
             node.submitted[0][1]([1])
 
 
-# -- ends -----------------------------------------------------------------------------------
+# -- cancellation and shutdown --------------------------------------------------------------
 
 
 @BOTH_WAYS
 @guest
-async def test_a_cancelled_submit_leaves_the_stream_to_the_others(direct: bool) -> None:
+async def test_cancelled_submit_does_not_affect_later_ones(direct: bool) -> None:
     async with served_fake(direct=direct) as (node, here):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(here.connection.submit, batch(A_PUT))
@@ -491,38 +491,38 @@ async def test_a_client_that_vanishes_leaves_nothing_behind(direct: bool) -> Non
         await stranger.aclose()
         edge = here.server.edge
         await eventually(lambda: not edge.streams)
-        node.submitted[0][1]([1])  # comes too late, for nobody
+        node.submitted[0][1]([1])  # a late verdict for the closed connection
         assert edge.unsent_offers == 0
 
 
 @BOTH_WAYS
 @guest
-async def test_what_is_answered_when_the_node_stops_still_reaches_its_client(direct: bool) -> None:
+async def test_responses_produced_during_shutdown_reach_the_client(direct: bool) -> None:
     async with served_fake(direct=direct) as (node, here):
-        found: list[object] = []
+        outcomes: list[object] = []
 
         async def submit() -> None:
             try:
-                found.append(await here.connection.submit(batch(A_PUT)))
+                outcomes.append(await here.connection.submit(batch(A_PUT)))
             except Unavailable as error:
-                found.append(str(error))
+                outcomes.append(str(error))
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(submit)
             await node.submissions(1)
             nursery.start_soon(submit)
             await node.submissions(2)
-            # What a node does on its way out, and the streams' end, before the writer's next turn.
-            # So many verdicts do not go into one message, so the writer has to write twice.
+            # Like a node that shuts down: respond and close the streams before the writer next runs.
+            # These verdicts do not fit into one message, so the writer has to write twice.
             node.submitted[0][1]([7] * 5_000)
             node.submitted[1][1](Unavailable("the node is stopping"))
             here.server.edge.close()
-        assert [7] * 5_000 in found and "the node is stopping" in found
+        assert [7] * 5_000 in outcomes and "the node is stopping" in outcomes
 
 
 @BOTH_WAYS
 @guest
-async def test_what_is_not_answered_when_the_server_closes_is_unknown(direct: bool) -> None:
+async def test_offer_pending_at_shutdown_has_an_unknown_outcome(direct: bool) -> None:
     async with served_fake(direct=direct) as (node, here), trio.open_nursery() as nursery:
 
         async def submit() -> None:
@@ -547,10 +547,10 @@ async def test_a_half_closed_stream_gets_all_its_replies_and_then_ends(direct_po
             await call.done_writing()
             return [result.id async for reply in call for result in reply.results]
 
-        found: list[int] = []
+        ids: list[int] = []
 
         async def ask() -> None:
-            found.extend(await bridge.host().run(converse))
+            ids.extend(await bridge.host().run(converse))
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(ask)
@@ -558,7 +558,7 @@ async def test_a_half_closed_stream_gets_all_its_replies_and_then_ends(direct_po
             await _until_half_closed()
             for _data, reply in node.submitted:
                 reply([1])
-        assert sorted(found) == [0, 1, 2]
+        assert sorted(ids) == [0, 1, 2]
 
 
 async def _until_half_closed() -> None:
@@ -567,7 +567,7 @@ async def _until_half_closed() -> None:
 
 @BOTH_WAYS
 @guest
-async def test_submit_goes_on_after_the_server_came_back(direct: bool) -> None:
+async def test_submit_reconnects_after_a_server_restart(direct: bool) -> None:
     async with served_fake(direct=direct) as (_node, here):
         port = here.server.port
         await bridge.host().run(here.server.aclose)

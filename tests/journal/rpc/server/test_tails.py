@@ -1,4 +1,4 @@
-"""Tails over gRPC: contiguous, filtered, bounded, with snapshots, and ended with a reason."""
+"""Tails over gRPC: contiguity, filters, limits, snapshots and termination."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ pytestmark = pytest.mark.usefixtures("both_ways")
 
 @contextlib.asynccontextmanager
 async def plain_tail(here: Served, request: pb.TailRequest) -> AsyncIterator[Any]:
-    """Tail as a client in any language does; gives a function that reads one message."""
+    """Open a tail with plain grpcio, and yield a function that reads one message."""
     channel = here.direct if way.direct else here.channel
     call: Any = channel.unary_stream(
         methods.TAIL.path,
@@ -54,26 +54,26 @@ async def plain_tail(here: Served, request: pb.TailRequest) -> AsyncIterator[Any
 
 
 async def read_to(tail: AsyncIterator[TailMessage], last: int, *, after: int = 0) -> list[Commit]:
-    """Read up to revision ``last``; raise AssertionError where a message leaves a gap."""
-    found: list[Commit] = []
+    """Read up to revision ``last``, and assert that the messages leave no gap."""
+    commits: list[Commit] = []
     while after < last:
         message = await anext(tail)
         assert message.first == after + 1
         after = message.last
-        found += message.commits
-    return found
+        commits += message.commits
+    return commits
 
 
 @guest
-async def test_a_tail_covers_every_revision_once_and_goes_on() -> None:
+async def test_tail_delivers_each_past_revision_once_and_then_follows() -> None:
     async with served() as here:
         await here.put(b"a", b"1")
         await here.connection.submit(batch(Offer((Put(b"b", b"2"),), label="who"), Offer((Delete(b"a"),))))
         async with here.connection.tail(ZERO, []) as tail:
-            found = await read_to(tail, 3)
-            assert [commit.revision for commit in found] == [1, 2, 3]
-            assert found[1].label == "who"
-            assert found[2].changes[0].value is None
+            commits = await read_to(tail, 3)
+            assert [commit.revision for commit in commits] == [1, 2, 3]
+            assert commits[1].label == "who"
+            assert commits[2].changes[0].value is None
             await here.put(b"c", b"3")
             (commit,) = await read_to(tail, 4, after=3)
             assert commit.changes == ((b"c", b"3", 0),)
@@ -86,37 +86,37 @@ async def test_a_filter_hides_changes_but_never_revisions() -> None:
         await here.put(b"other")
         await here.put(b"task/2")
         async with here.connection.tail(ZERO, [b"task/", b"task/1", b"zzz"]) as tail:
-            found = await read_to(tail, 3)
-        assert [commit.revision for commit in found] == [1, 3]
-        assert [change.key for change in found[0].changes] == [b"task/1"]
+            commits = await read_to(tail, 3)
+        assert [commit.revision for commit in commits] == [1, 3]
+        assert [change.key for change in commits[0].changes] == [b"task/1"]
 
 
 @guest
-async def test_a_single_key_is_not_what_begins_with_it() -> None:
+async def test_key_filter_matches_exactly_not_by_prefix() -> None:
     async with served() as here:
         await here.offer(Put(b"task/1", b""), Put(b"task/10", b""), Put(b"job/1", b""))
         await here.put(b"task/10")
         await here.put(b"task/1")
         asked = [b"job/", b"task/1"]
         async with here.connection.tail(ZERO, asked, keys=[b"task/1"]) as tail:
-            found = await read_to(tail, 3)
-        assert [[change.key for change in commit.changes] for commit in found] == [
+            commits = await read_to(tail, 3)
+        assert [[change.key for change in commit.changes] for commit in commits] == [
             [b"task/1", b"job/1"],
             [b"task/1"],
         ]
-        wanted = pb.TailRequest(keys=[b"task/1"], snapshot=pb.SNAPSHOT_MODE_FIRST)
-        async with plain_tail(here, wanted) as read:
+        request = pb.TailRequest(keys=[b"task/1"], snapshot=pb.SNAPSHOT_MODE_FIRST)
+        async with plain_tail(here, request) as read:
             assert [record.key for record in (await read()).snapshot.records] == [b"task/1"]
 
 
 @guest
-async def test_what_a_filter_hides_is_told_with_what_it_does_not() -> None:
-    """Not with a message for each slot: a filter is to spare its reader what does not concern it."""
+async def test_filtered_out_revisions_are_reported_with_the_next_matching_commit() -> None:
+    """A message per slot would defeat the filter, which should spare its reader irrelevant traffic."""
     slots = 50
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(tails, "UNTOLD_S", 60.0)
         async with served() as here, here.connection.tail(ZERO, [b"mine"], progress_interval_s=60) as tail:
-            await anext(tail)  # it is there
+            await anext(tail)  # the tail is open
             for _ in range(slots):
                 await here.put(b"others")
             last = await here.put(b"mine/1")
@@ -126,7 +126,7 @@ async def test_what_a_filter_hides_is_told_with_what_it_does_not() -> None:
 
 
 @guest
-async def test_what_a_filter_hides_is_told_soon_where_nothing_follows() -> None:
+async def test_filtered_out_revisions_are_reported_soon_if_no_match_follows() -> None:
     async with served() as here, here.connection.tail(ZERO, [b"mine"], progress_interval_s=60) as tail:
         await anext(tail)
         for revision in range(1, 4):
@@ -137,8 +137,8 @@ async def test_what_a_filter_hides_is_told_soon_where_nothing_follows() -> None:
 
 @direct_in_ci
 @guest
-async def test_a_filtered_tail_reads_nothing_that_does_not_concern_it() -> None:
-    """With thousands of tails a look at each slot by each of them is more than a node can do."""
+async def test_filtered_tail_does_not_read_non_matching_commits() -> None:
+    """A node could not keep up if each of thousands of tails read every slot."""
     async with served() as here, here.connection.tail(ZERO, [b"mine"]) as tail:
         await anext(tail)
         read: list[Revision] = []
@@ -160,35 +160,35 @@ async def test_a_filtered_tail_reads_nothing_that_does_not_concern_it() -> None:
 
 @direct_in_ci
 @guest
-async def test_many_tails_take_turns_in_being_told_of_nothing() -> None:
-    """So many are told in a turn as are due for all together, and each has its turn."""
+async def test_progress_messages_to_many_tails_are_rate_limited_round_robin() -> None:
+    """Each round notifies only as many tails as the total rate allows, and every tail is reached."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(tails, "TOLD_PER_S", 2 / tails.UNTOLD_S)  # two in a turn
+        patch.setattr(tails, "TOLD_PER_S", 2 / tails.UNTOLD_S)  # two per round
         async with served() as here, contextlib.AsyncExitStack() as stack:
-            found = [
+            readers = [
                 await stack.enter_async_context(here.connection.tail(ZERO, [b"mine"], progress_interval_s=60))
                 for _ in range(7)
             ]
-            for tail in found:
+            for tail in readers:
                 await anext(tail)
             due: list[int] = []
             go = tails._Round._go
 
             def turn(self: Any) -> None:
-                before = {bell for bell in self._bells if bell.is_due}
+                before = {waiter for waiter in self._bells if waiter.is_due}
                 go(self)
-                due.append(len({bell for bell in self._bells if bell.is_due} - before))
+                due.append(len({waiter for waiter in self._bells if waiter.is_due} - before))
 
             patch.setattr(tails._Round, "_go", turn)
             last = await here.put(b"others")
-            for tail in found:
+            for tail in readers:
                 message = await anext(tail)
                 assert (message.first, message.last) == (last, last)
             assert due == [2, 2, 2, 1]
 
 
 @guest
-async def test_an_idle_tail_says_so_at_once_and_then_from_time_to_time() -> None:
+async def test_idle_tail_reports_progress_immediately_and_then_periodically() -> None:
     async with served() as here:
         await here.put(b"a")
         async with here.connection.tail(Revision(1), [], progress_interval_s=0.1) as tail:
@@ -199,7 +199,7 @@ async def test_an_idle_tail_says_so_at_once_and_then_from_time_to_time() -> None
 
 
 @guest
-async def test_a_tail_into_the_future_or_the_forgotten_past_is_told_so() -> None:
+async def test_tail_from_a_future_or_compacted_revision_fails() -> None:
     async with served() as here:
         for _ in range(5):
             await here.put(b"a")
@@ -250,20 +250,20 @@ async def test_a_chunk_larger_than_a_message_is_sent_in_several() -> None:
 
 
 @guest
-async def test_a_filtered_tail_goes_on_behind_what_it_has_read() -> None:
-    """A read gives a part of what is there; nothing new has to come for the rest to be sent."""
+async def test_filtered_tail_continues_after_a_partial_read() -> None:
+    """One read returns only part of the backlog; the rest must be sent without waiting for a new commit."""
     async with served(limits=Limits(tail_message_bytes_max=1000)) as here:
         for number in range(10):
             await here.put(b"mine/%d" % number, bytes(300))
             await here.put(b"others", bytes(300))
         async with here.connection.tail(ZERO, [b"mine/"], progress_interval_s=60) as tail:
-            found = await read_to(tail, 19)
-        assert [commit.revision for commit in found] == list(range(1, 20, 2))
+            commits = await read_to(tail, 19)
+        assert [commit.revision for commit in commits] == list(range(1, 20, 2))
 
 
 @direct_in_ci
 @guest
-async def test_a_long_past_that_a_filter_hides_is_told_of_by_the_way_and_holds_nobody_up() -> None:
+async def test_long_filtered_out_backlog_reports_progress_and_yields_between_reads() -> None:
     async with served(limits=Limits(tail_message_bytes_max=1000)) as here:
         for _ in range(20):
             await here.put(b"others", bytes(300))
@@ -281,17 +281,17 @@ async def test_a_long_past_that_a_filter_hides_is_told_of_by_the_way_and_holds_n
                 patch.setattr(tails, "UNTOLD_S", untold_s)
                 patch.setattr(here.node.tails, "read", read)
                 async with here.connection.tail(ZERO, [b"mine"], progress_interval_s=60) as tail:
-                    told: list[int] = []
-                    while sum(told) < 20:
+                    spans: list[int] = []
+                    while sum(spans) < 20:
                         message = await anext(tail)
-                        assert (message.first, message.commits) == (sum(told) + 1, [])
-                        told.append(message.last - message.first + 1)
-            assert len(told) > 3 if untold_s == 0 else len(told) <= 2
+                        assert (message.first, message.commits) == (sum(spans) + 1, [])
+                        spans.append(message.last - message.first + 1)
+            assert len(spans) > 3 if untold_s == 0 else len(spans) <= 2
 
 
 @pytest.mark.slow
 @guest
-async def test_a_slow_reader_holds_up_neither_the_node_nor_its_memory() -> None:
+async def test_slow_reader_neither_blocks_other_tails_nor_buffers_without_bound() -> None:
     async with (
         served() as here,
         here.connection.tail(ZERO, []) as slow,
@@ -310,7 +310,7 @@ async def test_a_slow_reader_holds_up_neither_the_node_nor_its_memory() -> None:
 
 @pytest.mark.parametrize("size", [1, 1_000_000])
 @guest
-async def test_tails_that_keep_up_share_what_is_encoded(size: int) -> None:
+async def test_current_tails_share_one_encoding_of_a_chunk(size: int) -> None:
     encoded: list[object] = []
     encode = tails._encode
 
@@ -346,8 +346,8 @@ async def test_a_tail_that_is_served_later_reuses_a_large_chunk_unless_it_is_com
 
 
 @guest
-async def test_tails_of_the_same_commits_get_each_their_own() -> None:
-    """What is shared is shared by those alone who asked for the same."""
+async def test_tails_with_different_filters_or_formats_get_their_own_encodings() -> None:
+    """An encoded chunk is shared only between tails that requested the same filter and format."""
     async with (
         served() as here,
         here.connection.tail(ZERO, []) as everything,
@@ -382,7 +382,7 @@ async def test_plain_clients_get_typed_commits() -> None:
 
 
 @guest
-async def test_a_snapshot_first_and_then_what_follows() -> None:
+async def test_tail_sends_a_snapshot_and_then_later_commits() -> None:
     async with served() as here:
         offer = Offer(mutations=tuple(Put(b"task/%04d" % number, b"v") for number in range(700)))
         await here.connection.submit(batch(offer, Offer((Put(b"other", b"v"),))))
@@ -403,7 +403,7 @@ async def test_a_snapshot_first_and_then_what_follows() -> None:
 
 
 @guest
-async def test_a_snapshot_of_nothing_still_begins_and_ends() -> None:
+async def test_empty_snapshot_still_has_begin_and_end() -> None:
     async with served() as here, plain_tail(here, pb.TailRequest(snapshot=pb.SNAPSHOT_MODE_FIRST)) as read:
         page = await read()
         assert page.snapshot.begin and page.snapshot.end and not page.snapshot.records
@@ -426,7 +426,7 @@ async def test_a_reader_behind_the_compaction_gets_a_snapshot_if_it_asked_for_th
             assert (await read()).commits[0].revision == 6
 
 
-# -- ends -----------------------------------------------------------------------------------
+# -- termination ----------------------------------------------------------------------------
 
 
 @guest
@@ -440,7 +440,7 @@ async def test_tails_end_with_a_reason_when_the_node_stops() -> None:
 
 
 @guest
-async def test_a_tail_that_is_left_is_gone_from_the_node() -> None:
+async def test_cancelled_tail_is_removed_from_the_node() -> None:
     async with served() as here:
         with trio.move_on_after(0.1):
             async with here.connection.tail(ZERO, []) as tail:
@@ -451,7 +451,7 @@ async def test_a_tail_that_is_left_is_gone_from_the_node() -> None:
 
 
 @guest
-async def test_an_error_in_the_body_comes_out_as_it_is() -> None:
+async def test_exception_in_the_with_block_propagates_unwrapped() -> None:
     async with served() as here:
         with pytest.raises(ZeroDivisionError):
             async with here.connection.tail(ZERO, []):
@@ -459,16 +459,16 @@ async def test_an_error_in_the_body_comes_out_as_it_is() -> None:
 
 
 @guest
-async def test_a_tail_of_nobody_is_unavailable() -> None:
+async def test_tail_of_an_unreachable_node_is_unavailable() -> None:
     async with served() as here:
-        nobody = await here.connector.connect("127.0.0.1:1")
+        unreachable = await here.connector.connect("127.0.0.1:1")
         with pytest.raises(Unavailable, match=r"127\.0\.0\.1:1: "):
-            async with nobody.tail(ZERO, []) as tail:
+            async with unreachable.tail(ZERO, []) as tail:
                 await anext(tail)
 
 
 @guest
-async def test_a_tail_does_not_begin_on_a_closed_server() -> None:
+async def test_grpcio_tail_ends_with_unavailable_when_the_server_closes() -> None:
     async with served() as here:
         call: Any = here.channel.unary_stream(methods.TAIL.path, request_serializer=methods.encode)(
             pb.TailRequest()
@@ -485,7 +485,7 @@ async def test_a_tail_does_not_begin_on_a_closed_server() -> None:
 
 @direct_in_ci
 @guest
-async def test_a_quiet_tail_skips_others_history_unread_and_hears_only_of_its_own(monkeypatch) -> None:
+async def test_quiet_tail_skips_non_matching_history_and_gets_only_matching_commits(monkeypatch) -> None:
     monkeypatch.setattr("journal.rpc.server.tails.BEHIND_MIN", -1)
     async with served() as here:
         for key in (b"own/1", b"other", b"other"):
@@ -560,7 +560,7 @@ async def test_tails_read_no_more_than_a_slice_in_one_iteration_of_the_loop(
 
 
 @guest
-async def test_a_tail_that_waits_to_catch_up_is_not_silent_and_delays_no_current_one(monkeypatch) -> None:
+async def test_tail_queued_for_catch_up_sends_progress_and_delays_no_current_tail(monkeypatch) -> None:
     monkeypatch.setattr(tails, "QUEUED_SILENCE_S", 0.01)
     catch_up = HeldCatchUp(monkeypatch)
     async with served() as here:
@@ -591,7 +591,7 @@ async def test_a_snapshot_is_read_within_the_share_for_catching_up(monkeypatch) 
 
 
 @guest
-async def test_a_lease_is_renewed_while_tails_take_all_calls() -> None:
+async def test_lease_renewal_is_served_when_tails_exhaust_the_call_limit() -> None:
     async with served(edge=EdgeLimits(direct_calls_max=2)) as here:
         await here.call(methods.LEASE_GRANT, pb.LeaseGrantRequest(lease=7, ttl_ms=60_000))
         async with here.connection.tail(ZERO, []) as tail, here.connection.tail(ZERO, []) as second:
