@@ -47,10 +47,8 @@ class Arrivals:
         return len(self._waiting)
 
     def add(self, data: bytes, reply: Reply, caller: Caller | None = None) -> None:
-        """Validate a message and pass it to ``take``, now or in a later turn.
-
-        An immediate validation raises its errors; a later one passes them to ``reply``. Raises ``Overloaded``
-        if the queue is full. ``caller`` is None for the node's own offers."""
+        """Validate a message and pass it to ``take``. Errors are raised, or sent to ``reply`` if it had to
+        queue. Raises ``Overloaded`` if the queue is full. ``caller`` is None for the node's own offers."""
         if self._waiting or len(data) > LARGE_BYTES or self.work_done >= self._limits.arrivals_work_max:
             if self._bytes + len(data) > self._limits.inflight_bytes_max:
                 raise Overloaded("inflight_bytes_max", self._limits.inflight_bytes_max, RETRY_AFTER_MS)

@@ -600,8 +600,8 @@ class Paxos:
             self._outbox.send_durable(voter, prepare)
 
     def on_prepare(self, sender: NodeId, message: Prepare) -> None:
-        self._check_ballot(sender, message.ballot)
         """Phase 1b: promise the ballot, and report the accepted values once the promise is durable."""
+        self._check_ballot(sender, message.ballot)
         if self._is_stale(sender, message.ballot):
             return
         if message.ballot > self._acceptor.promised:
@@ -613,8 +613,7 @@ class Paxos:
             self._silence.await_election(sender, page_bytes, self._now)
 
     def _send_promise(self, to: NodeId, first: Slot, *, paged: bool = False) -> int:
-        """Send the Promise after the next fsync, and return the size of its first page.
-
+        """Send the Promise once all pending writes are fsynced, and return the size of its first page.
         With ``paged``, a long Promise is sent one page per request, so that the candidate sets the pace."""
         pages = self._acceptor.promises(first, self.chosen, self.config.message_bytes_max)
         if paged and len(pages) > 2:  # the last page is always empty
@@ -675,8 +674,8 @@ class Paxos:
     # -- phase 2 ------------------------------------------------------------------------
 
     def on_accept(self, sender: NodeId, message: Accept) -> None:
-        ballot, slot = message.ballot, message.slot
         """Phase 2b: accept the value unless a higher ballot is promised, and acknowledge it after fsync."""
+        ballot, slot = message.ballot, message.slot
         self._check_ballot(sender, ballot)
         if self._is_stale(sender, ballot):
             return

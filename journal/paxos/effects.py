@@ -55,8 +55,8 @@ class Effects:
 
     send_now: list[Envelope] = field(default_factory=list)
     send_durable: list[Envelope] = field(default_factory=list)
-    chosen: list[AcceptedValue] = field(default_factory=list)
     """Messages to send only after the writes above, and all earlier ones, are fsynced."""
+    chosen: list[AcceptedValue] = field(default_factory=list)
     """Newly chosen values, in slot order without gaps. A core instance emits each slot exactly once."""
     reads: list[ReadReady] = field(default_factory=list)
     send_entries: list[SendEntries] = field(default_factory=list)

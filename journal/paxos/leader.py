@@ -367,10 +367,8 @@ class Leadership:
 
     @property
     def quorum_timeout_s(self) -> float:
-        """The check-quorum timeout, extended for network delay.
-
-        Heartbeats overtake entries in the send queue, but not in socket and router buffers. Replies may also
-        queue behind forwarded offers that this node has not seen yet."""
+        """The check-quorum timeout, allowing for network delay. Heartbeats overtake entries in the send
+        queue, but not in socket and router buffers. Replies may also queue behind forwarded offers."""
         buffered_bytes = min(self._in_flight_bytes, BUFFERED_BYTES_MAX) * len(self._peer_nodes)
         delay_s = max(self._timeouts.transfer_s(buffered_bytes), self._timeouts.tcp_stall_s)
         return self._config.election_timeout_s + delay_s
@@ -543,8 +541,8 @@ class Leadership:
         """Before a drain, start one read-index round for all reads received since the last probe. If there
         are none, announce newly chosen slots, unless proposals are still in flight."""
         if self.reads.waiting and self.is_recovered:
-            chosen = self._learner.chosen
             # The read index is the chosen prefix now. The new probe is sent after all these reads arrived.
+            chosen = self._learner.chosen
             voters = self._memberships.at(chosen + 1).voter_ids
             self._heartbeat(self.reads.start_round(chosen, voters))
             self._confirm_reads()

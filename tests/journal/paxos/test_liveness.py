@@ -84,7 +84,7 @@ LOST_QUORUM = {
     "the leader is heard by nobody": [(1, 2), (1, 3), (1, 4), (1, 5)],
     "the leader hears nobody": [(2, 1), (3, 1), (4, 1), (5, 1)],
     "the leader hears one": [(2, 1), (3, 1), (4, 1)],
-    # Only node 5 has a quorum: the others are linked to it and to nobody else.
+    # Only node 5 has a quorum: the other nodes can reach only node 5.
     "all links but those of node 5 are down": [(a, b) for a in (1, 2, 3, 4) for b in (1, 2, 3, 4) if a != b],
     # A chain: 1 - 2 - 3 - 4 - 5. Only 2, 3 and 4 have a quorum.
     "the links make a chain": [(a, b) for a in range(1, 6) for b in range(1, 6) if abs(a - b) > 1],
