@@ -1,4 +1,4 @@
-"""The API: AWS's services at one address, as boto3 and aws-cli speak to them.
+"""The API server: AWS-compatible services at one endpoint, for boto3 and aws-cli.
 
 From the bottom up (``pyproject.toml`` enforces the order):
 

@@ -1,4 +1,4 @@
-"""The API process as a program: ``run(options)``. Expected faults are one log line and an exit code."""
+"""Entry point of the API process: ``run(options)``. Expected errors give one log line and an exit code."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What an API process served, as metrics."""
+"""Prometheus metrics of an API process: the requests that it served, and the state of the clusters."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The services that the API's one address serves. A new one is a package, and a line here."""
+"""The list of services at the API's endpoint. To add one, write a package and add a line here."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is to change so that what files describe is there.
+"""Plans the changes that bring the cluster to the state that files describe.
 
 * ``steps``: for one task definition or service; ``difference`` finds it.
 * ``project``: for a Compose project, as one offer; ``adoption`` recognizes those of earlier releases.

@@ -1,4 +1,4 @@
-"""The services that earlier releases made of a Compose file, and what a project takes from them.
+"""Finds the services that earlier releases created from a Compose file, so a project can adopt them.
 
 They have no ``project``. Each is named after its first container, and has one for every Compose service that
 depended on another or shared a volume with it.

@@ -1,4 +1,4 @@
-"""What differs between what is there and what is wanted, by its place. PURE."""
+"""Differences between the current and the desired configuration, by field path. PURE."""
 
 from __future__ import annotations
 

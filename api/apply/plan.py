@@ -1,4 +1,4 @@
-"""What an apply of a Compose project asks for, what it results in, and what its stages share."""
+"""Data types of a Compose project's apply: its options, its resulting plan, and its stages' shared draft."""
 
 from __future__ import annotations
 

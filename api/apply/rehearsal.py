@@ -1,4 +1,4 @@
-"""ECS's operations on a copy of the state: with their checks and their rights, and nothing committed.
+"""Runs ECS operations on a copy of the state, with validation and permission checks but no commit.
 
 So a change of many services is one offer, and needs what each of its calls would need.
 """

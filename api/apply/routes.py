@@ -1,4 +1,4 @@
-"""Which services keep their present tasks while an apply moves an HTTPS label away from them.
+"""Selects the services that keep their current tasks while an apply moves an HTTPS label away from them.
 
 The offer marks them (``Service.outgoing``), and ``api.elbv2.outgoing`` lets them go once the routes have
 moved. So a command that is killed leaves the old tasks serving.

@@ -1,4 +1,4 @@
-"""What is to be done for one task definition or service that a file describes.
+"""Plans the change for one task definition or service that a file describes.
 
 A task definition is registered anew where the latest revision differs from it in anything. Of a service only
 what the file says is changed: the number of tasks stays what somebody scaled it to, unless the file has one.

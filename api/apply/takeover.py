@@ -1,4 +1,4 @@
-"""A project that Docker Compose runs, or has run, on one of the cluster's machines.
+"""Takeover of a project that Docker Compose runs, or has run, on one of the cluster's machines.
 
 Its services start on that machine, with its data and the very images that its containers have. The service
 scheduler has those stopped: see ``schedulers.service.preparing``.

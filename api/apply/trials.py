@@ -1,4 +1,4 @@
-"""Prepare, then stop, where an apply itself stops tasks: when a service is renamed, or its data moves.
+"""Prepares machines before an apply itself stops tasks: when a service is renamed, or its data moves.
 
 The service scheduler cannot see to that (``schedulers.service.preparing``), because one offer takes the old
 service away and creates the new one. So a machine gets the new images and files before that offer is made.

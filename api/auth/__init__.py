@@ -1,1 +1,1 @@
-"""Who sends a request, whether it is authenticated, and what its sender may do."""
+"""Authentication and authorization of API requests."""

@@ -1,4 +1,4 @@
-"""What the API writes to its audit log: logins, refusals, and who got at which secret or task.
+"""The API's audit log: logins, denied requests, and each user's access to secrets and tasks.
 
 Changes are not in it: the label of each commit begins with the user's name (``api.core.labelled``).
 """

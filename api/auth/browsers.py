@@ -1,4 +1,4 @@
-"""Tells the requests that some other site's page had a browser send. PURE.
+"""Detects cross-site requests (CSRF): those that another site's page made a browser send. PURE.
 
 A request that is trusted for where it comes from, or for a client certificate, proves nothing
 about who wanted it: any page that the user opens can make the browser send one. A signature does prove it.

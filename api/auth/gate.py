@@ -1,4 +1,4 @@
-"""Who sends a request, and whether that is heard: signatures, keys, the mode of a process, shares."""
+"""Request authentication: signatures, access keys, the process's auth mode, and per-caller limits."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How much one caller may ask for, so that others are served beside a script that runs away. PURE."""
+"""Per-caller rate and concurrency limits, so that a runaway script cannot starve other callers. PURE."""
 
 from __future__ import annotations
 

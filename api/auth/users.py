@@ -1,4 +1,4 @@
-"""Who has which access key: the journal's users in this process, fed by a tail.
+"""Lookup of users by access key, in this process's replica of the journal's users, fed by a tail.
 
 So a key that is removed ends at once. One that is not known here may be new: before it is refused, the
 journal is asked where it stands.

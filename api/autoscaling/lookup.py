@@ -1,4 +1,4 @@
-"""Which service a request is about, which ones a listing shows, and the one way to change their scaling."""
+"""Resolves the service of a request or those of a listing; all changes to their scaling go through here."""
 
 from __future__ import annotations
 

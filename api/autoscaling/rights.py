@@ -1,4 +1,4 @@
-"""What each call needs: its own action, and in ECS what it takes to do the same by hand.
+"""Permissions for each call: its own action, and the ECS permissions for the same change made by hand.
 
 So scaling a service needs UpdateService on it, and a listing shows the services that the caller may describe.
 A policy also needs the permission to read its metrics: its activities show their values.

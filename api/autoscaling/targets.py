@@ -1,4 +1,4 @@
-"""Scalable targets, their tags, and what was decided for them."""
+"""Scalable targets, their tags, and their scaling activities."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Target tracking, between the API's form and the record's. PURE."""
+"""Converts target tracking configurations between API shapes and stored records. PURE."""
 
 from __future__ import annotations
 

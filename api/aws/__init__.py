@@ -1,4 +1,4 @@
-"""AWS's protocols, and nothing of any service: from an HTTP request to an operation's parameters, and back.
+"""AWS wire protocols, independent of any service: from an HTTP request to parameters, and back.
 
 All of it is driven by botocore's own service models. PURE.
 

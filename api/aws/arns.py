@@ -1,4 +1,4 @@
-"""ARNs, whatever they name. PURE.
+"""ARNs for resources of any service. PURE.
 
 No resource belongs to a region or an account: whoever asks signs for a region, and
 that region is what the answer's ARNs name. Each service has a class of its own for what it names.

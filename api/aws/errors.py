@@ -1,4 +1,4 @@
-"""What any call can fail with. PURE.
+"""API errors common to all services. PURE.
 
 Clients retry 5xx and throttling, so only what a repetition may cure is one of those. Services and
 protocols have names of their own for the errors that all share: ``named`` puts them in.

@@ -1,4 +1,4 @@
-"""Calls of AWS's services that are not served: what to call them, and how their clients read an error. PURE.
+"""Errors for calls to unsupported AWS services: the service's name, in its client's error format. PURE.
 
 No model is loaded for them: anybody can send such a call, and botocore has hundreds.
 """

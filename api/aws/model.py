@@ -1,4 +1,4 @@
-"""A service's own model, as botocore ships it: which operations there are, and what each holds.
+"""An AWS service's model, as botocore ships it: its operations, with their input and output shapes.
 
 A shape is botocore's (``botocore.model``): ``type_name``, ``members``, ``metadata``, ``serialization``...
 """

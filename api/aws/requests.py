@@ -1,4 +1,4 @@
-"""Which service and operation a request asks for, before its parameters are read. PURE.
+"""Identifies a request's service and operation, before its parameters are parsed. PURE.
 
 One address serves all. What tells a request apart is, in this order: ``smithy-protocol`` and the path
 (CBOR); ``X-Amz-Target`` (json); ``Action`` and ``Version`` (query, ec2); the service that it is signed for

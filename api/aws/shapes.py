@@ -1,4 +1,4 @@
-"""What the model says a call's parameters must be, checked; and its answer, in its own order. PURE.
+"""Validates a call's parameters against the service model, and builds responses in model order. PURE.
 
 A parameter is checked in full before a handler sees it, so handlers
 trust their parameters' types. An answer is made of the members of its shape and nothing else.

@@ -1,4 +1,4 @@
-"""What botocore's model of SQS leaves out. PURE.
+"""Adds the query protocol's names, which botocore's model of SQS lacks. PURE.
 
 SQS spoke the query protocol until 2023, and older SDKs still do. Today's model is for JSON only, so the names
 that the query protocol has for items of lists and maps, and for errors, are here.

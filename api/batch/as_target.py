@@ -1,4 +1,4 @@
-"""A job queue as the target of a rule: a SubmitJob for later, checked and authorized as one is now."""
+"""A job queue as a rule's target: a deferred SubmitJob, validated and authorized like an immediate one."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the handlers of AWS Batch share."""
+"""Helpers shared by the AWS Batch handlers."""
 
 from __future__ import annotations
 

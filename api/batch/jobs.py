@@ -1,4 +1,4 @@
-"""Describing, listing and ending jobs."""
+"""Describes, lists, cancels and terminates jobs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Job queues. A queue only says what its jobs are given."""
+"""Job queues. A queue only supplies settings for its jobs, such as their cluster and priority."""
 
 from __future__ import annotations
 

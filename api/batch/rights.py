@@ -1,4 +1,4 @@
-"""What each operation of Batch needs: its own action, and what the same would need in ECS.
+"""Permissions for each Batch operation: its own action, and those of the equivalent ECS call.
 
 A job is tasks. So submitting one needs RunTask with its role and secrets, seeing one needs DescribeTasks,
 and ending one needs StopTask. A job that the caller may not see does not exist for it.

@@ -1,4 +1,4 @@
-"""The daemon scheduler's calls. Each needs the rights that ECS asks for the environment's service."""
+"""The daemon scheduler's calls. Each needs the ECS permissions for the environment's service."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is done to an environment, as changes of its record and its DAEMON service. PURE.
+"""Operations on a Blox environment, as changes to its record and its DAEMON service. PURE.
 
 Both change in one offer. That an instance never has two of its tasks is the service scheduler's rule.
 """

@@ -1,4 +1,4 @@
-"""How far an environment's newest deployment is, in Blox's terms, as its service's tasks show. PURE."""
+"""Progress of an environment's newest deployment in Blox's terms, derived from its service's tasks. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What both of Blox's ports share."""
+"""REST helpers shared by Blox's two ports."""
 
 from __future__ import annotations
 

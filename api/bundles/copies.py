@@ -1,4 +1,4 @@
-"""Has agents copy a bundle from each other. Any number of processes may do that, and be killed."""
+"""Replicates a bundle between agents. Safe if several processes do so at once, or are killed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Evaluates alarms, in every API process. Its keys are their names.
+"""Controller that evaluates alarms in every API process, keyed by alarm name.
 
 ``reconcile`` asks the shell for the periods that are due, and judges them when they have been read. Only a
 change of state is written, conditional on the alarm and its state, so any number of copies may run. So is

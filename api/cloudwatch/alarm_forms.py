@@ -1,4 +1,4 @@
-"""Alarms, between the API's form and the record's. PURE."""
+"""Converts alarms between API shapes and stored records. PURE."""
 
 from __future__ import annotations
 

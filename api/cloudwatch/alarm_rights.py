@@ -1,4 +1,4 @@
-"""What each call on alarms needs: its action on the alarm, which is a team's by its name.
+"""Permissions for each alarm call: its action on the alarm, whose name determines the owning team.
 
 An alarm shows its metrics' values, and its actions change a service's count. So putting one also needs the
 permission to read those metrics, and to update that service. So does making its actions run.

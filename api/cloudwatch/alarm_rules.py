@@ -1,4 +1,4 @@
-"""Which state an alarm's data calls for, by CloudWatch's rules. PURE.
+"""Computes an alarm's state from its data points, by CloudWatch's rules. PURE.
 
 CloudWatch looks further back than the N evaluation periods, and judges the newest N data points that it
 finds. ``TreatMissingData`` counts only where there are fewer.

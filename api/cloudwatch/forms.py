@@ -1,4 +1,4 @@
-"""Metrics and queries, between the API's form and the records'. PURE."""
+"""Converts metrics and queries between API shapes and stored records. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What each call on metrics needs: its action on what the metric is about.
+"""Permissions for each metrics call: its action on the resource that the metric describes.
 
 That is a service, a cluster, a queue, a target group or a load balancer; for users' own metrics it is their
 namespace, ``arn:aws:cloudwatch:…:namespace/NAME``. So a team reaches only its own, and cannot drive another's

@@ -1,4 +1,4 @@
-"""This process's reader of metrics, and its samples of the queues that it has a copy of anyway."""
+"""This process's metrics reader, and its sampler of SQS queue depths from its existing replica."""
 
 from __future__ import annotations
 

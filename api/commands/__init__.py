@@ -1,4 +1,4 @@
-"""The cluster's side of the command line: the service ``synod``, for what no AWS operation carries.
+"""Server side of the command line: the service ``synod``, for operations that AWS's APIs lack.
 
 A command calls an operation by name (``synod.cli.client``). With nodes' endpoints the operation runs in the
 command's own process; with an access key, in an API process (``route``). Either way it is the same function,

@@ -1,4 +1,4 @@
-"""What to tell somebody whose new tasks keep failing: their last words, and the command that may help."""
+"""Diagnosis for a service whose new tasks keep failing: their last log lines, and a suggested command."""
 
 from __future__ import annotations
 

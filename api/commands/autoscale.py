@@ -1,4 +1,4 @@
-"""The operations of ``synod service autoscale``. They need what Application Auto Scaling's calls need."""
+"""The operations of ``synod service autoscale``, with the permissions of Application Auto Scaling."""
 
 from __future__ import annotations
 

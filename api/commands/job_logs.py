@@ -1,4 +1,4 @@
-"""What a job's attempts have written. An attempt names its instance, so this outlasts the task's record."""
+"""Logs of a job's attempts. An attempt names its instance, so its log outlives the task's record."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a job's tasks have left in ``SYNOD_OUTPUT``, on its way from agents to ``synod job fetch``."""
+"""Streams the files that a job's tasks left in ``SYNOD_OUTPUT`` from agents to ``synod job fetch``."""
 
 from __future__ import annotations
 

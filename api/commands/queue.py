@@ -1,4 +1,4 @@
-"""The operations of ``synod queue`` and ``unqueue``. Policies see what waits as the tasks that it will be."""
+"""The operations of ``synod queue`` and ``unqueue``. Policies treat queued work as its future tasks."""
 
 from __future__ import annotations
 

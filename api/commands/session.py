@@ -1,4 +1,4 @@
-"""What an operation is given, and how it is found by name and called."""
+"""The session passed to each command operation, and the lookup and invocation of operations by name."""
 
 from __future__ import annotations
 

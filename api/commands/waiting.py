@@ -1,4 +1,4 @@
-"""How an operation waits: it sends parts with ``progress``, which commands print on standard error."""
+"""Waiting in an operation: it streams ``progress`` messages, which commands print on standard error."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the ``build:`` keys of a model ask of `docker build`, and the model with the built images. PURE."""
+"""Turns a model's ``build:`` keys into `docker build` requests, and substitutes the built images. PURE."""
 
 from __future__ import annotations
 

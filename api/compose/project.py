@@ -1,4 +1,4 @@
-"""A Compose project as the cluster is to run it: what ``translate`` makes, and ApplyProject takes. PURE."""
+"""The specification of a Compose project: the output of ``translate`` and input of ApplyProject. PURE."""
 
 from __future__ import annotations
 

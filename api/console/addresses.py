@@ -1,4 +1,4 @@
-"""Where a service is reached: at balancers' listeners, or else at the ports that its tasks publish."""
+"""A service's addresses: load balancer listeners, or else the ports that its tasks publish."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What every page shows: what is wrong with the control plane itself, and built-in alarms."""
+"""Alerts shown on every page: control plane problems, and built-in alarms."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Passes a job's files on to an agent, for a user whom ``KeepFiles`` has told to send them.
+"""Forwards an upload of a job's files to an agent, after ``KeepFiles`` has requested it from the user.
 
 The request is one of ``agent.store.request``, which this process makes under its own identity. The agent
 checks the files against their digest and the team's quota; nothing is stored here.

@@ -1,4 +1,4 @@
-"""``synod exec`` and ``synod logs`` for those who have an access key and no certificate.
+"""Routes of ``synod exec`` and ``synod logs`` for users with an access key and no certificate.
 
 As for the console's terminal, this process checks the user's rights and asks the agent under its own
 identity. Both routes take ``cluster``, ``id`` (the start of a task's) and ``container``.

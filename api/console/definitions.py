@@ -1,4 +1,4 @@
-"""Task definitions, for those to whom ECS would describe them."""
+"""Task definitions, for users with the ECS permission to describe them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What pages need beyond the rows. With ``at``, each answers as of that revision, by today's rights."""
+"""Page data beyond the rows. With ``at``, each responds as of that revision, under current permissions."""
 
 from __future__ import annotations
 

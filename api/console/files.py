@@ -1,4 +1,4 @@
-"""The console's files. They hold nothing of the cluster, so anybody may have them."""
+"""The console's static files. They contain no cluster data, so they are served without authentication."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Passes the images that ``synod apply`` has built on to agents, for whoever may deploy their service.
+"""Forwards images built by ``synod apply`` to agents, for users who may deploy their service.
 
 The route takes ``cluster`` and ``family``, which is also the service's name. GET lists the instances that can
 keep the image, in order. POST is a request of ``agent.images.serve``, which this process makes under its own

@@ -1,4 +1,4 @@
-"""What only agents know of tasks: what they write."""
+"""Task logs, which only agents have."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the pages of jobs and teams ask for beyond the rows: a job's graph and attempts, and teams' shares."""
+"""Data for the job and team pages beyond the rows: a job's graph and attempts, and teams' shares."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The journal itself: its nodes as they are now, and its commits up to any revision."""
+"""The journal's pages: the current status of its nodes, and its commits up to any revision."""
 
 from __future__ import annotations
 

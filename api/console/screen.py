@@ -1,4 +1,4 @@
-"""What a terminal shows, as runs of styled text.
+"""Terminal emulator that renders a screen as runs of styled text.
 
 The terminal is emulated here and not in the browser: so no escape sequence reaches the page, which needs no
 third-party script and no inline styles.

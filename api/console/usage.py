@@ -1,4 +1,4 @@
-"""The course of what tasks use and balancers serve, from their histories.
+"""Time series of tasks' resource usage and load balancers' traffic, from their histories.
 
 Both routes take ``span``, in seconds, and ``until``, which is the present if absent.
 """

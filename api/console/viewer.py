@@ -1,4 +1,4 @@
-"""What somebody may see of a cluster: what the API would describe to them. PURE."""
+"""A user's view of a cluster: only the resources that the API would describe to that user. PURE."""
 
 from __future__ import annotations
 

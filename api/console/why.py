@@ -1,4 +1,4 @@
-"""Why tasks are not running, and what would help: by the schedulers' own judgement. PURE."""
+"""Explains why tasks are not running and suggests fixes, using the schedulers' own logic. PURE."""
 
 from __future__ import annotations
 

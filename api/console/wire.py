@@ -1,4 +1,4 @@
-"""Parameters in, JSON out. ``static/types.d.ts`` has the shapes."""
+"""Parameter parsing and JSON responses of the console's routes. ``static/types.d.ts`` has the shapes."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""What every service uses: the call, this process's state, routes and settings."""
+"""Infrastructure shared by all services: the call, this process's state, routes and settings."""

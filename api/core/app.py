@@ -1,4 +1,4 @@
-"""From a request to its answer.
+"""Request handling of an API process, from the HTTP request to its response.
 
 Every call of every service comes to one address; ``api.aws.requests`` tells them apart. ``GET /livez`` and
 ``/readyz`` say how the process is; ``POST /_synod/reset`` empties the cluster's state where a setting

@@ -1,4 +1,4 @@
-"""What a service is, and what its handlers are given: one call, the cluster's state, the way to change it.
+"""The service interface, and its handlers' context: one call, the cluster's state, and how to change it.
 
 A handler is ``async (Call) -> answer``. It looks at ``call.state``; to change something it gives
 ``call.change`` a function that decides from a state what to offer. That function runs again, on

@@ -1,4 +1,4 @@
-"""The journal as one user changes it: each offer's label begins with who it is for, so that tails show it."""
+"""A journal wrapper that prefixes each offer's label with one user's name, so that tails show the user."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The one state of this process, fed by one tail; and what a reader may count on.
+"""This process's one replica of the cluster's state, fed by one tail, and its consistency guarantees.
 
 * *Read your writes*: ``reached(revision)`` returns once the state stands there; every handler
   that has written waits for that before it answers.

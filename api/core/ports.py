@@ -1,4 +1,4 @@
-"""A port that speaks another system's REST API, such as Blox's, behind the same gate as AWS's services.
+"""A port that serves another system's REST API, such as Blox's, authenticated like AWS's services.
 
 It also takes an access key as Basic authentication (``api.auth.basic``).
 A ``Dialect`` lists the calls and says how errors look. ``api.main.Process.serve_ports`` listens for it.

@@ -1,4 +1,4 @@
-"""``POST /_synod/reset``: an empty cluster again, for people's test suites.
+"""``POST /_synod/reset``: empties the cluster, for users' test suites.
 
 Deletes what the cluster holds in the journal, range by range. What else is in the journal stays.
 An agent that runs will not register again by itself: this is for clusters without agents, or

@@ -1,4 +1,4 @@
-"""The one way to change the network.
+"""The single write path for network resources.
 
 Each change is conditional on all of the network's records, which seldom change. So no two calls can together
 take a name or a block twice, exceed a limit, or delete what the other refers to.

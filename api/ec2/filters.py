@@ -1,4 +1,4 @@
-"""What EC2's listings share: ``Filters`` and ``DryRun``."""
+"""Parameters common to EC2's listings: ``Filters`` and ``DryRun``."""
 
 from __future__ import annotations
 

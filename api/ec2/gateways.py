@@ -1,4 +1,4 @@
-"""Internet gateways: names for the way out that every task has, through its machine."""
+"""Internet gateways. They are only names: every task has outbound access through its machine."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The one way to list resources: by id, by filter and by page."""
+"""Shared implementation of EC2's listings: by id, by filter and by page."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""NAT gateways and their elastic IPs: more names for the way out that every task has, through its machine.
+"""NAT gateways and elastic IPs. They are only names: every task has outbound access through its machine.
 
 An elastic IP shows no address. One that was made up would end in somebody's allowlist, and match nothing.
 """

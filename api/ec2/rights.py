@@ -1,4 +1,4 @@
-"""What each operation needs. Ids are random, so a resource is a team's by its record, not by its name."""
+"""Permissions for each EC2 operation. Ids are random, so a resource's team is in its record, not its name."""
 
 from __future__ import annotations
 

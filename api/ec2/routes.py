@@ -1,4 +1,4 @@
-"""Route tables. They hold only the two routes that every task has: the local one, and the way out."""
+"""Route tables. They hold only the two routes that every task has: the local one and the outbound one."""
 
 from __future__ import annotations
 

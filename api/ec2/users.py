@@ -1,4 +1,4 @@
-"""What keeps a group or a subnet from being deleted."""
+"""Finds the dependencies that block the deletion of a security group or a subnet."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Account settings: stored and shown. Whatever they say, ARNs are long and policies do not look at tags."""
+"""Account settings: only stored and shown. ARNs are always long, and policies never evaluate tags."""
 
 from __future__ import annotations
 

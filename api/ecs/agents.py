@@ -1,4 +1,4 @@
-"""What an agent says: where it polls, and what became of its tasks and containers.
+"""ECS's agent calls: poll endpoint discovery, and state changes of tasks and containers.
 
 For agents of other people's, written against the API: an instance that was registered by an agent
 of Synod's is reported on by that agent alone, in the journal.

@@ -1,4 +1,4 @@
-"""CreateService and UpdateService with what they have no parameter for, under their own checks."""
+"""Runs CreateService and UpdateService, with their usual checks, plus changes that have no parameter."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""ARNs of ECS: made here, at the edge, and read here in every form that ECS takes. PURE.
+"""ECS ARNs: formatted at the API boundary, and parsed in every form that ECS accepts. PURE.
 
 ======================  ======================================  ===============================
 what                    made                                    read as well

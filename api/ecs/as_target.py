@@ -1,4 +1,4 @@
-"""ECS as the target of a rule or a schedule: a RunTask for later, checked and authorized as one is now."""
+"""ECS as a rule's or schedule's target: a deferred RunTask, checked and authorized like an immediate one."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What people sent and its record cannot say, so that what is described is what was sent. PURE.
+"""Preserves request details that a record cannot hold, so that descriptions match what was sent. PURE.
 
 People's tools compare the two, and plan a change wherever they differ. A record has a field's default
 where nothing was sent, and nothing where something empty was. ``difference`` finds that when it is

@@ -1,4 +1,4 @@
-"""Custom attributes of container instances. What an agent registers is its own and stays."""
+"""Custom attributes of container instances. Attributes that an agent registered are not changed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A service's ``loadBalancers``, checked against the target groups that there are."""
+"""Validates a service's ``loadBalancers`` against the existing target groups."""
 
 from __future__ import annotations
 

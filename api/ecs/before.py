@@ -1,4 +1,4 @@
-"""Has UpdateService run the command before a release: a Compose file's, or one that has yet to succeed."""
+"""Makes UpdateService run the pre-release command: a Compose file's, or one that has yet to succeed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A call of ECS, and what serves it: as ``api.core.calls`` has them, with ECS's ARNs."""
+"""The ``Call`` and ``Handler`` types of ``api.core.calls``, specialized for ECS's ARNs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a call of ECS can fail with. PURE."""
+"""Errors of ECS calls. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``serviceRegistries`` and ``serviceConnectConfiguration`` of a service: checked, and who may give them."""
+"""Validates and authorizes a service's ``serviceRegistries`` and ``serviceConnectConfiguration``."""
 
 from __future__ import annotations
 

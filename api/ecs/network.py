@@ -1,4 +1,4 @@
-"""Networks of tasks, and FARGATE: what ECS checks of them, and how it shows a task's own address. PURE.
+"""Task networking and FARGATE: ECS's validation rules, and its description of a task's own address. PURE.
 
 FARGATE is served by the cluster's own machines. What asks for it is checked as ECS does, so that a definition
 that is taken here is taken there.

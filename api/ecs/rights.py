@@ -1,4 +1,4 @@
-"""What each operation of ECS needs: its action, on what it names.
+"""Permissions for each ECS operation: its action, on the resources that it names.
 
 As AWS has it, with two differences that no policy for AWS minds: what AWS checks for ``*`` alone is checked
 by its name where it has one, and ``ecs:cluster`` is known wherever a call is about a cluster.

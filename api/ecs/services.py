@@ -1,4 +1,4 @@
-"""Services: what people want of one is written here, and done by the service scheduler."""
+"""Services: these calls write the desired state, and the service scheduler acts on it."""
 
 from __future__ import annotations
 

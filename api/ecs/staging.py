@@ -1,4 +1,4 @@
-"""``deploymentConfiguration.strategy`` and what goes with it, as a deployment's ``Staging``."""
+"""Converts ``deploymentConfiguration.strategy`` and related settings to a deployment's ``Staging``."""
 
 from __future__ import annotations
 

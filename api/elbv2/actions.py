@@ -1,4 +1,4 @@
-"""Actions and conditions of listeners and rules. All that passes here is something that HAProxy takes."""
+"""Actions and conditions of listeners and rules. Validation accepts only what HAProxy accepts."""
 
 from __future__ import annotations
 

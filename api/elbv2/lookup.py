@@ -1,4 +1,4 @@
-"""ARNs and what they name, pages, and the one way to change things. Lookups raise ``ApiError``."""
+"""ARNs, resource lookups, pagination, and the single write path of ELBv2. Lookups raise ``ApiError``."""
 
 from __future__ import annotations
 

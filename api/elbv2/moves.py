@@ -1,4 +1,4 @@
-"""Moves a route to another target group once that can answer.
+"""Moves a route to another target group once that group can serve requests.
 
 Until then the rule names the new group with weight 0, so that the balancers check its targets.
 """

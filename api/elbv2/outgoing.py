@@ -1,4 +1,4 @@
-"""Lets the services go that an apply has kept for their routes: see ``api.apply.routes``."""
+"""Releases the services that an apply kept until their routes have moved: see ``api.apply.routes``."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What each operation of ELBv2 needs: its action on all that it names. Reading is all or nothing."""
+"""Permissions for each ELBv2 operation: its action on each resource it names. Reading is all or nothing."""
 
 from __future__ import annotations
 

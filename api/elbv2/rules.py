@@ -1,4 +1,4 @@
-"""Rules. They live in their listener's record, so priorities are exchanged at once."""
+"""Listener rules. They are stored in their listener's record, so priorities are swapped atomically."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Targets that are registered by hand, and the health of all."""
+"""Manually registered targets, and the health of all targets."""
 
 from __future__ import annotations
 

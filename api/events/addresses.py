@@ -1,4 +1,4 @@
-"""Where a webhook may lead. PURE.
+"""Restricts the addresses that a webhook may connect to. PURE.
 
 An operator or an administrator gives the URL, but whoever runs its DNS zone gives the address. So each
 connection is made to an address that was checked here, and never to a name.

@@ -1,4 +1,4 @@
-"""How much the outbox and the dead letters hold, and their limits. PURE."""
+"""Size accounting and limits for the outbox and the dead letters. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One attempt at the first deliveries of a target."""
+"""Makes one attempt to send a target's next pending deliveries."""
 
 from __future__ import annotations
 

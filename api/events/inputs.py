@@ -1,4 +1,4 @@
-"""What a target gets of an event: all of it, ``Input``, ``InputPath`` or ``InputTransformer``. PURE.
+"""A target's payload: the whole event, ``Input``, ``InputPath`` or ``InputTransformer``. PURE.
 
 Unlike EventBridge, a template escapes what it is filled with: a quote in a task's reason stays inside
 its string, and can add no member to the JSON.

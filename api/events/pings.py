@@ -1,4 +1,4 @@
-"""Calls the webhooks of ``synod webhook add --ping`` while all is well. Their receivers watch for silence."""
+"""Pings the webhooks of ``synod webhook add --ping`` while the cluster is healthy: a dead man's switch."""
 
 from __future__ import annotations
 

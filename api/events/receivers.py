@@ -1,4 +1,4 @@
-"""From the name of a webhook, or the ``NAME/ID`` of an API destination, to what ``webhooks.post`` needs."""
+"""Resolves a webhook's name, or an API destination's ``NAME/ID``, to the arguments of ``webhooks.post``."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What becomes of a delivery: done, tried again later, or given up. PURE.
+"""Outcomes of a delivery attempt: done, retried later, or dead-lettered. PURE.
 
 Each of these offers stands on the delivery's record. Joined with a message for a queue or a run of a task,
 it makes that happen exactly once.

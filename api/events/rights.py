@@ -1,4 +1,4 @@
-"""What each operation of EventBridge needs. Whoever puts a target must be allowed what the target does."""
+"""Permissions for each EventBridge operation. Putting a target requires those of the target's action."""
 
 from __future__ import annotations
 

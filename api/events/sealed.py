@@ -1,4 +1,4 @@
-"""What connections and API destinations share: a record, and beside it one encrypted value."""
+"""Storage shared by connections and API destinations: a record, and beside it one encrypted value."""
 
 from __future__ import annotations
 

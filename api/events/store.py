@@ -1,4 +1,4 @@
-"""Reads and changes rules for the calls. They are few, and are read from the journal each time."""
+"""Reads and updates rules for the handlers. Rules are few, so they are read from the journal each time."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A job template as the target of a rule. Whoever puts the target needs what running its tasks would."""
+"""A job template as a rule's target. Putting the target requires the permissions to run its tasks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One request to a webhook: a CloudEvent, signed as Standard Webhooks has it.
+"""One request to a webhook: a CloudEvent, signed according to the Standard Webhooks specification.
 
 The URL and the headers are ours, an operator's or an administrator's.
 What users wrote is in the body alone.

@@ -1,4 +1,4 @@
-"""A file's values as parameters of an API's call: each is read as the type that is wanted there. PURE."""
+"""Converts a file's values to the parameters of an API call, each to its expected type. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a document gives to a role, and whether the caller may give it. PURE.
+"""The permissions that a policy document grants to a role, and whether the caller may grant them. PURE.
 
 All functions raise ``DocumentInvalid`` if a policy cannot be read.
 

@@ -1,4 +1,4 @@
-"""What a role or a user may do, by the evaluation that its calls get."""
+"""SimulatePrincipalPolicy: evaluates a role's or a user's permissions as its real calls are evaluated."""
 
 from __future__ import annotations
 

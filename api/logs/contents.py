@@ -1,4 +1,4 @@
-"""What a log group shows: not what has expired or was deleted, nor what another team wrote."""
+"""The visible contents of a log group, without expired or deleted events and those of other teams."""
 
 from __future__ import annotations
 

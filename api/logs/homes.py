@@ -1,4 +1,4 @@
-"""Which machine stores the next events of a pushed stream. PURE."""
+"""Chooses the machine that stores the next events of a pushed stream. PURE."""
 
 from __future__ import annotations
 

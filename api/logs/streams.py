@@ -1,4 +1,4 @@
-"""Which containers write to which log group, and the names of their streams."""
+"""Maps containers to the log groups that they write to, and names their streams."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Creates and deletes streams, and puts events. The journal says which agents have them."""
+"""Creates and deletes log streams, and puts log events. The journal records which agents store them."""
 
 from __future__ import annotations
 

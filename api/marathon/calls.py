@@ -1,4 +1,4 @@
-"""What the handlers of Marathon's calls are given, and how a change is committed."""
+"""The request context of Marathon's handlers, and the commit of a change."""
 
 from __future__ import annotations
 

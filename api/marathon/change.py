@@ -1,4 +1,4 @@
-"""Any change of apps and groups as one offer.
+"""Plans any change of apps and groups as one offer.
 
 The offer registers the task definitions, stores the versions and the deployment, and applies the first step.
 A new app gets its service at once, without tasks if it waits for others. So the caller's permissions, team

@@ -1,4 +1,4 @@
-"""The calls that change nothing. A listing has only what the caller may see."""
+"""Marathon's read-only calls. A listing has only what the caller may see."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""From the bodies of calls to changes."""
+"""Converts request bodies to changes of apps and groups."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is to be written to each framework's stream. PURE.
+"""Pending events for each framework's subscription stream. PURE.
 
 A commit only marks what it touched. Events are made from the state when the stream asks for them, so a slow
 reader costs no memory for offers and updates. A simulation needs no HTTP::

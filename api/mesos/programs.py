@@ -1,4 +1,4 @@
-"""What a ``TaskInfo`` or an ``ExecutorInfo`` runs, as a task definition and overrides. PURE.
+"""Translates a ``TaskInfo`` or an ``ExecutorInfo`` to a task definition and overrides. PURE.
 
 The command, the environment and the size are overrides, so tasks that differ only in those share a
 definition. Everything here raises ``Invalid``.

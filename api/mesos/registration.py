@@ -1,4 +1,4 @@
-"""What a framework says of itself, and whether it may subscribe. PURE."""
+"""Parses a framework's ``FrameworkInfo``, and decides whether it may subscribe. PURE."""
 
 from __future__ import annotations
 

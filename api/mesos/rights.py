@@ -1,4 +1,4 @@
-"""What a caller may do with frameworks: what it could do with their tasks through ECS.
+"""Permissions on frameworks: the same as the caller's ECS permissions on their tasks.
 
 Everything here raises ``ApiError``.
 """

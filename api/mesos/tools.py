@@ -1,4 +1,4 @@
-"""The master's paths for tools. Each shows what the caller could describe through ECS."""
+"""The master's HTTP endpoints for tools. Each shows what the caller could describe through ECS."""
 
 from __future__ import annotations
 

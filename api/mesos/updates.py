@@ -1,4 +1,4 @@
-"""Which status update a framework's task has to deliver next. PURE.
+"""Derives the next status update to deliver for a framework's task. PURE.
 
 Updates are not queued. They follow from the task's records and from what its framework has acknowledged,
 so every process finds the same one, with the same uuid.

@@ -1,4 +1,4 @@
-"""The secret that a call names: found, changed, and shown; and the errors that all calls share."""
+"""Finds, updates and describes the secret that a call names; also the errors common to all calls."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What each operation of Secrets Manager needs: its action, on the secret that it names."""
+"""Permissions for each Secrets Manager operation: its action, on the secret that it names."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What namespaces and services have in common: lookups, filters, operations and tags."""
+"""Code shared by namespaces and services: lookups, filters, operations and tags."""
 
 from __future__ import annotations
 

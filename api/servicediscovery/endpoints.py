@@ -1,4 +1,4 @@
-"""Cloud Map's instances. Tasks are among them, and are the scheduler's to register and deregister."""
+"""Cloud Map's instances. These include tasks, which the scheduler registers and deregisters."""
 
 from __future__ import annotations
 

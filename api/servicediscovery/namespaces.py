@@ -1,4 +1,4 @@
-"""Namespaces. There is one network here, so ``Vpc`` says nothing, and a name exists once."""
+"""Cloud Map's namespaces. There is one network, so ``Vpc`` is ignored and names are unique."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What each operation of Cloud Map needs: its action, on the namespace or service that it names."""
+"""Permissions for each Cloud Map operation: its action, on the namespace or service that it names."""
 
 from __future__ import annotations
 

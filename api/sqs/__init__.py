@@ -1,4 +1,4 @@
-"""SQS, in its JSON and its query protocol. ``cluster.messages`` has how the journal keeps the queues."""
+"""SQS, in its JSON and query protocols. ``cluster.messages`` defines how the journal stores queues."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A queue's attributes, which are all text in SQS: read into its record, and shown. PURE."""
+"""Parses a queue's attributes, all strings in SQS, into its record, and formats them for responses. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the handlers of SQS share: a call's queue, changes, and batches."""
+"""Helpers shared by the SQS handlers: a call's queue, changes, and batches."""
 
 from __future__ import annotations
 

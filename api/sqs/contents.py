@@ -1,4 +1,4 @@
-"""What a message may hold, and the checksums that SDKs verify. PURE."""
+"""Validation of message contents, and the checksums that SDKs verify. PURE."""
 
 from __future__ import annotations
 

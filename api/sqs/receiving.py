@@ -1,4 +1,4 @@
-"""ReceiveMessage, and what is done with a receipt handle.
+"""ReceiveMessage, and the calls that take a receipt handle.
 
 A message is hidden in the journal before it is handed out, and stays there until it is deleted. So whoever
 dies, consumer or API process, it comes again when its visibility timeout is over.

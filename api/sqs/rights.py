@@ -1,4 +1,4 @@
-"""What each operation of SQS needs: its action on its queue."""
+"""Permissions for each SQS operation: its action on its queue."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How parameters are named: by name or ARN, with a version or a label behind a colon."""
+"""Parameter references: a name or an ARN, optionally with a version or a label after a colon."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What each operation of Parameter Store needs: its action, on each parameter or path that it names."""
+"""Permissions for each Parameter Store operation: its action, on each parameter or path that it names."""
 
 from __future__ import annotations
 

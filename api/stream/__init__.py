@@ -1,4 +1,4 @@
-"""The cluster's events. They are stored nowhere: whoever wants them derives them from the journal's commits.
+"""The cluster's event stream. Events are not stored: each consumer derives them from journal commits.
 
 ===========  ===================================================================
 ``event``    an event, its position in the history, and filters. PURE

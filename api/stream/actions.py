@@ -1,4 +1,4 @@
-"""Which of a service's messages are service actions, with ECS's names and reasons. PURE.
+"""Maps a service's messages to ECS service action events, with ECS's names and reasons. PURE.
 
 The journal keeps only the message, so the name is read from its wording. That also works for the history of
 earlier versions. Messages about started and stopped tasks and about deployments have events of other types.

@@ -1,4 +1,4 @@
-"""Which Batch jobs a commit gives another status, and the details of their events. PURE.
+"""Finds the Batch jobs whose status a commit changes, and builds the details of their events. PURE.
 
 Only jobs whose own records a commit writes are looked at, and of an array only the children that are placed
 or were until then. So an array that waits, or is cancelled, makes one event whatever its size.

@@ -1,4 +1,4 @@
-"""Any number of readers on a few tails.
+"""Fans events out from a few journal tails to any number of readers.
 
 A *window* is one reading with its latest events in memory. A reader is only a position: each time it asks,
 the oldest window that covers the position answers. So all who are up to date share one window; one who

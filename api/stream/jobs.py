@@ -1,4 +1,4 @@
-"""Which jobs and steps a commit moves to another state, and the details of their events. PURE.
+"""Finds the jobs and steps whose state a commit changes, and builds the details of their events. PURE.
 
 A task that waits has no record, and so no event: a job makes a few events for each step, whatever its count.
 """

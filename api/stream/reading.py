@@ -1,4 +1,4 @@
-"""The events after any revision: the state as it was then, and one tail from there on."""
+"""Reads the events after any revision: loads the state at that revision, and tails the journal from it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""AWS STS, as far as ``aws sts get-caller-identity`` goes, by which people see whether all is set up."""
+"""AWS STS, limited to ``aws sts get-caller-identity``, with which users check their setup."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who may do what at the API: the part of AWS IAM that teams use. PURE.
+"""Authorization of API calls: the subset of AWS IAM that teams use. PURE.
 
 ===============  ==============================================================================
 ``builtin``      ``admin``, ``team`` and ``read-only``; ``teams``: who owns a name

@@ -1,4 +1,4 @@
-"""What a refusal tells a team: which resources of that kind are its own, and what to do. PURE."""
+"""Advice in a team's access-denied error: which resources of that kind it owns, and what to do. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who pays for new work in a cluster, and who may see work that is charged to a team. PURE.
+"""Charges new work in a cluster to a team, and decides who may see a team's work. PURE.
 
 Whatever starts tasks, now or later, calls ``payer_of`` and has the payer ``check`` each task definition::
 

@@ -1,4 +1,4 @@
-"""What a call needs: actions on resources. PURE."""
+"""Permissions that a call requires: actions on resources. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""People and programs with access keys, as the journal has them; and who a call is made by. PURE.
+"""Journal records of users and roles with access keys, and the principal that makes a call. PURE.
 
 ==============================  ==============================================================
 ``identity/user/NAME``          what a user or a role may do, and which keys it has

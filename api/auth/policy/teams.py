@@ -1,4 +1,4 @@
-"""Keeps teams apart. PURE.
+"""Team ownership of resources by name prefix, without overlap between teams. PURE.
 
 Team ``web`` owns what is named ``web-…``, which would include everything of a team ``web-staging``. Letting
 the longer name win would move secrets between teams whenever a user comes or goes, so the pair is refused.

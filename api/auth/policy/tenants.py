@@ -1,4 +1,4 @@
-"""What a team may do in a cluster of which it has a share. PURE.
+"""Permissions of a tenant: a team that has a share of a cluster. PURE.
 
 Every need that a member's policies are silent on comes here (``Principal.may``). Only the actions listed
 below are allowed, and on tasks and services only if their records name the team. So a new operation is

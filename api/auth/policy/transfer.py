@@ -1,4 +1,4 @@
-"""Which of a caller's permissions it can give to a role. PURE.
+"""The subset of a caller's permissions that it can grant to a role. PURE.
 
 Mostly those of its statements. But some restrictions follow from who the caller is, and a role belongs to
 no team and has none of its author's Denies. So what is allowed only with such a restriction is left out.

@@ -1,4 +1,4 @@
-"""AWS's protocols: how the parameters of a call, its answer and its errors are written. PURE.
+"""AWS wire protocols: the serialization of a call's parameters, response and errors. PURE.
 
 Whatever the protocol, a handler gets and returns the same values: times are seconds since the epoch, blobs
 are bytes, and names are the model's. What a parameter should be and is not is left as it came, for

@@ -1,4 +1,4 @@
-"""What a protocol does. PURE."""
+"""The interface that each wire protocol implements. PURE."""
 
 from __future__ import annotations
 

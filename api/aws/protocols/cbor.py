@@ -1,4 +1,4 @@
-"""Smithy's RPC v2: ``POST /service/SERVICE/operation/OPERATION``, parameters and answer as CBOR. PURE.
+"""Smithy's RPC v2: ``POST /service/SERVICE/operation/OPERATION``, parameters and response as CBOR. PURE.
 
 ``cbor2`` is imported by the first such request: most processes never see one.
 """

@@ -1,4 +1,4 @@
-"""The protocol json: ``POST /``, the operation in ``X-Amz-Target``, parameters and answer as JSON. PURE."""
+"""AWS's JSON protocol: ``POST /``, the operation in ``X-Amz-Target``, request and response in JSON. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The protocol query, and ec2's kind of it: parameters as a form, answers in XML. PURE.
+"""AWS's query protocol and its EC2 variant: form-encoded parameters, XML responses. PURE.
 
 What is nested is named by its way there: ``Tags.member.2.Key=env``.
 """

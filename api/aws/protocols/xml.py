@@ -1,4 +1,4 @@
-"""XML as the protocols query, ec2 and rest-xml have it, written and read by shapes. PURE.
+"""XML serialization and parsing by shape, for the query, ec2 and rest-xml protocols. PURE.
 
 Written as text and not by ElementTree, which lets through characters that XML cannot have, and lets readers
 take a carriage return for a line feed.

@@ -1,4 +1,4 @@
-"""What must hold between the keys of a project, once its files are merged. PURE."""
+"""Consistency checks across a project's keys, after its files are merged. PURE."""
 
 from __future__ import annotations
 

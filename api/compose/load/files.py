@@ -1,4 +1,4 @@
-"""Makes one document of a project's files: override files, ``extends`` and ``include``. PURE."""
+"""Merges a project's files into one document: override files, ``extends`` and ``include``. PURE."""
 
 from __future__ import annotations
 

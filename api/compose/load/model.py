@@ -1,4 +1,4 @@
-"""Makes the model of a project: its name, its active services, and what Compose adds to them. PURE."""
+"""Builds the model of a project: its name, its active services, and what Compose adds to them. PURE."""
 
 from __future__ import annotations
 

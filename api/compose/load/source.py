@@ -1,4 +1,4 @@
-"""Where a project's files and variables come from. PURE."""
+"""The source of a project's files and variables. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a service runs, as whom, and how it is checked and logged. PURE."""
+"""Translates a service's image, command, user, privileges, health check and logging. PURE."""
 
 from __future__ import annotations
 

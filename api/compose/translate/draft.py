@@ -1,4 +1,4 @@
-"""One Compose service on its way to a container. PURE."""
+"""Intermediate state of one Compose service while it is translated to a container definition. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When a service starts, whether it is restarted, and how it is updated. PURE."""
+"""Translates a service's start dependencies, restart policy and update settings. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Puts a project's members together, and in order. PURE."""
+"""Assembles a project's members from its Compose services, and orders them. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a file silently relies on: fixed addresses, its name at the engine, and one engine for all. PURE."""
+"""Detects a file's implicit reliance on fixed addresses, container names, or one Docker engine. PURE."""
 
 from __future__ import annotations
 

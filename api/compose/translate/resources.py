@@ -1,4 +1,4 @@
-"""What a service may use and reserves of a machine: CPU, memory, processes, devices. PURE."""
+"""Translates a service's resource limits and reservations: CPU, memory, processes, devices. PURE."""
 
 from __future__ import annotations
 
