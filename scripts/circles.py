@@ -1,4 +1,4 @@
-"""Check that no modules import each other in a circle, not even for their types.
+"""Check that there are no import cycles between modules, not even through imports for types.
 
 Who reads one module of a circle has to read them all. Where two seem to need each other, give what one wants
 of the other a name: a ``Protocol``, or a module of its own.

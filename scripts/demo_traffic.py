@@ -1,4 +1,4 @@
-"""The third part of ``make demo``: a service behind HAProxy, under load, while all around it changes."""
+"""The third part of ``make demo``: a service behind HAProxy, under load, while the cluster changes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The row ``api``: what a call of the ECS API takes on a small cluster and on a large one.
+"""The row ``api``: latency of ECS API calls on a small cluster and on a large one.
 
 Two clusters of three nodes, each with an API process: so one replica is small, and the other one is large.
 The same calls in turns to both, one at a time: ListTasks, a page of ten, and DescribeTasks of ten tasks

@@ -1,4 +1,4 @@
-"""What every row of the benchmark is given: both clusters, how long and how often, and the common loads."""
+"""Context shared by all benchmark rows: both clusters, duration, number of rounds, and the common loads."""
 
 from __future__ import annotations
 

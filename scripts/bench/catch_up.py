@@ -1,4 +1,4 @@
-"""A node that is a million revisions behind, and compaction of as many, under load: what do they cost?
+"""Measure the cost under load of catching up a node by a million revisions, and of compacting as many.
 
 ``make catch-up`` starts three real nodes, kills a follower, lets the others commit ``--revisions``
 offers, and then measures the same load in three situations:

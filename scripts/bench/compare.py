@@ -1,4 +1,4 @@
-"""``make bench-compare``: whether a change makes offers cheaper, beside the source tree that it changes.
+"""``make bench-compare``: compares the offer throughput of a change with that of its base source tree.
 
 The speed of a machine that others use as well varies by a third within minutes, and a cluster is quicker when
 it is new. So both trees have a cluster at the same time, and are measured in turns that take less than a

@@ -1,5 +1,5 @@
-"""The leader dies under load: how long nobody's offer is acknowledged. Both sides get the same treatment:
-concurrent writers that go to another node at once when theirs fails, and never wait longer than a second."""
+"""Failover time: the longest gap in acknowledged offers when the leader is killed under load. Both sides
+get concurrent writers that switch nodes at once when theirs fails, and never wait longer than a second."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Histories to measure on: so many keys, so many revisions, in both clusters."""
+"""Fills both clusters with a history to measure on: a given number of keys and of revisions."""
 
 from __future__ import annotations
 

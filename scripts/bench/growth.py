@@ -1,4 +1,4 @@
-"""The row ``growth``: whether the bulk stays what it was as keys and history grow.
+"""The row ``growth``: checks that bulk throughput holds up as keys and history grow.
 
 Two clusters of ours, both of which keep the last 100,000 revisions and compact what is older: one stays at
 10,000 live keys, the other grows. Each round measures both, one after the other, with offers that put to keys

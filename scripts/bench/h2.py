@@ -1,4 +1,4 @@
-"""Just enough HTTP/2 to read gRPC streams by the thousand: what a reader costs is not what is measured.
+"""A minimal HTTP/2 client that reads thousands of gRPC streams, so client cost does not skew results.
 
 A client in Python takes 70 µs of processor time for a message of a stream, which on a machine that runs the
 nodes as well is time taken from them. ``h2load`` writes requests; here is what reads. A connection opens its

@@ -1,4 +1,4 @@
-"""``h2load`` as a gRPC client: one unary method, one fixed request, so many calls in flight.
+"""``h2load`` as a gRPC client: one unary method, one fixed request, a given number of calls in flight.
 
 It is written in C and takes little of the machine, so what it measures is the server.
 """

@@ -1,4 +1,4 @@
-"""What our own clients do: offers, as packed batches over one connection or by the client library.
+"""Load generators for Synod: offers, as packed batches over one connection or through the client library.
 
 An offer has one read condition and puts one value. Two ways in:
 

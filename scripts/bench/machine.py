@@ -1,4 +1,4 @@
-"""What the machine itself needs: no journal is faster than its disk and its sockets."""
+"""Baseline measurements of the machine: no journal is faster than its disk and its sockets."""
 
 from __future__ import annotations
 

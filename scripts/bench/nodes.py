@@ -1,4 +1,4 @@
-"""The nodes of ours that are measured: whether they are done with what was before, and agree afterwards."""
+"""Checks on the measured Synod nodes: that they are idle before a measurement, and agree after it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What people read: a table, a line of JSON, and a picture of throughput against latency."""
+"""Benchmark output: a table, a line of JSON, and a plot of throughput against latency."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The row ``restart``: a node with a long history is started, and how long it is until it serves.
+"""The row ``restart``: the time from starting a node with a long history until it serves.
 
 Both clusters are filled with the same number of revisions, then a follower of each is killed (SIGKILL) and
 started again, round after round. It serves when a linearizable read that is sent to it is answered.

@@ -1,4 +1,4 @@
-"""What was measured: rounds of ours and of the peer's, their medians, and how they compare to the goal."""
+"""Benchmark results: Synod's and the peer's rounds, their medians, and how they compare to the goal."""
 
 from __future__ import annotations
 

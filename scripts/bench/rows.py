@@ -1,4 +1,4 @@
-"""What is measured, a function a row. Each measures the peer and ours in turns, round after round."""
+"""The benchmarks, one function per row. Each alternates between the peer and Synod, round after round."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The row ``secure``: what TLS and roles cost, beside a plain cluster in the same run.
+"""The row ``secure``: the cost of TLS and roles, against a plaintext cluster in the same run.
 
 The client is a scheduler, so the leader checks every key of every offer; an operator's are not looked at.
 """

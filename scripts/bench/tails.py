@@ -1,4 +1,4 @@
-"""The row ``tail``: how soon a commit is with those who tail, and what thousands of tails cost.
+"""The row ``tail``: the latency from a commit to its tail readers, and the cost of thousands of tails.
 
 ``followed``: 100 tails of everything, on the followers, while a writer has 5,000 offers a second committed in
 messages of 100. A delivery ends when the reader's process has it. It is measured from the *commit*, when the

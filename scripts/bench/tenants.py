@@ -1,4 +1,4 @@
-"""The load of the row ``mixed``. As a program, this is its scheduler of the SDK."""
+"""The load of the row ``mixed``. Run as a program, this is that row's SDK scheduler."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A Mesos framework that has cubes computed, one in each task, and launches again what is preempted."""
+"""A Mesos framework that computes cubes, one per task, and relaunches preempted tasks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who had what over time, from the journal's history: the CPU that teams' tasks claimed, as an SVG file."""
+"""Plots the CPU that each team's tasks claimed over time, from the journal's history, as an SVG file."""
 
 from __future__ import annotations
 

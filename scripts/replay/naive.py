@@ -1,4 +1,4 @@
-"""What the scheduler is compared with. Neither policy preempts, or holds room; both respect maxima.
+"""Baseline policies for the scheduler. Neither preempts or reserves capacity; both respect maxima.
 
 The twin is written from ``docs/reference/scheduling.md`` alone, and works the whole order out again for
 every task.

@@ -1,4 +1,4 @@
-"""Gives a trace what it lacks: a number of machines, and a share for each user."""
+"""Completes a trace to a scenario: adds a number of machines, and a share for each user."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who sets the count: Synod's own decider, and a model of ECS's documented timing."""
+"""The compared autoscalers: Synod's own decider, and a model of ECS's documented timing."""
 
 from __future__ import annotations
 

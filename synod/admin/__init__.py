@@ -1,3 +1,3 @@
-"""What operators do to a running cluster's members and history, for the commands and for programs."""
+"""Administration of a running cluster's members and history, for the commands and for programs."""
 
 from journal import moved as _moved  # noqa: F401  # keeps the released import paths

@@ -1,5 +1,5 @@
-"""What differs between two revisions of the journal: by its commits where they are kept and few, else by a
-comparison of all keys, page by page. Either way it is told in key order, and little of it is held at once."""
+"""Differences between two revisions of the journal: from its commits if they are retained and few, else by
+comparing all keys, page by page. Either way they are yielded in key order, with few in memory at once."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What lets processes and people into a cluster: tokens, the first identities, certificates from a disk."""
+"""Enrolment of processes and people: join tokens, the first identities, and offline certificate issuance."""
 
 from __future__ import annotations
 

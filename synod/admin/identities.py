@@ -1,4 +1,4 @@
-"""What an operator does about identities while the cluster runs: by offers, so it is known who did."""
+"""Administration of identities in a running cluster. Changes are offers, so their author is recorded."""
 
 from __future__ import annotations
 

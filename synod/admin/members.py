@@ -1,4 +1,4 @@
-"""The steps of growing, shrinking and replacing, each of which may be asked for again.
+"""Idempotent steps of membership changes: adding, removing and replacing nodes.
 
 A step looks first whether it is made already. So a command that was interrupted, or whose answer was
 lost, is simply run again, and goes on from where things are.

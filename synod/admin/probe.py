@@ -1,4 +1,4 @@
-"""Ask a cluster from a program that is not under trio."""
+"""Queries a cluster from a program that does not run under trio."""
 
 from __future__ import annotations
 

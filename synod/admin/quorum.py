@@ -1,4 +1,4 @@
-"""Who can reach whom, and why there is or is no leader: what ``synod quorum`` says. PURE.
+"""Diagnosis for ``synod quorum``: connectivity between nodes, and why there is or is no leader. PURE.
 
 What the nodes say of themselves and of each other goes in (``Asked``), a matrix and words come
 out. A link has two directions, and each is judged by who would know: that 1 reaches 2 is known

@@ -1,4 +1,4 @@
-"""Whether the keys that a restore was given are those of the snapshot's cluster."""
+"""Checks that the keys given to a restore belong to the snapshot's cluster."""
 
 from __future__ import annotations
 

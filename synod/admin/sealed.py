@@ -1,4 +1,4 @@
-"""Where the journal holds sealed values, and which keys they need."""
+"""Finds the encrypted values in the journal, and the keys that they need."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Rotates the key that seals secrets.
+"""Rotates the key that encrypts secrets.
 
 1. Every member stores a new key, and does not use it.
 2. Every member switches to it.

@@ -1,4 +1,4 @@
-"""Saving a snapshot of a running cluster, and what of one is not restored."""
+"""Saves a snapshot of a running cluster, and identifies the agent liveness keys that a restore expires."""
 
 from __future__ import annotations
 

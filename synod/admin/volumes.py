@@ -1,4 +1,4 @@
-"""What ``synod volume`` does: move, pin and remove pinned volumes.
+"""The operations of ``synod volume``: move, pin and remove pinned volumes.
 
 Each operation first changes the volume's record, which keeps tasks away and fences any earlier command. It
 then has agents do the work, and checks the result before it changes the record again. Whenever it is killed,

@@ -1,4 +1,4 @@
-"""Lists in sentences. PURE."""
+"""Formats lists for use in sentences. PURE."""
 
 from __future__ import annotations
 

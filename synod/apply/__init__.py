@@ -1,4 +1,4 @@
-"""What ``synod apply`` makes of a file that ``api.files`` has read: what it describes, and what is to change.
+"""Interprets the files of ``synod apply``, once ``api.files`` has read them, and plans the changes.
 
 * ``files``: which task definitions and services a file describes.
 * ``projects``: which Compose files belong together; ``api.compose`` reads them.

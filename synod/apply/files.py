@@ -1,4 +1,4 @@
-"""Which task definitions and services a file describes, in whichever of their forms.
+"""Extracts the task definitions and services that a file describes, in any of their formats.
 
 People keep what they once sent to the API, and what it answered: then it is wrapped in ``taskDefinition`` or
 ``services``, and has ARNs, a revision, a status and nulls. What only answers have is left out; what neither

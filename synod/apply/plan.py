@@ -1,4 +1,4 @@
-"""What is to be done so that the task definitions and services which files describe are there."""
+"""Plans the steps that create or update the task definitions and services that files describe."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which of a command's Compose files make one project.
+"""Groups a command's Compose files into projects.
 
 Files are merged, as by ``docker compose -f A -f B``. Earlier releases applied each as a project of its own,
 so one that plainly is still does: it has another ``name``, or is in another folder and can stand alone.

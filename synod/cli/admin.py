@@ -1,4 +1,4 @@
-"""``synod transfer-leader`` and ``compact``: what an operator does now and then."""
+"""``synod transfer-leader`` and ``compact``: occasional maintenance commands."""
 
 from __future__ import annotations
 

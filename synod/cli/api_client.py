@@ -1,4 +1,4 @@
-"""How commands reach the API: where it is, whom they trust there, and as whom they call."""
+"""The commands' API client: its endpoint, trusted CA and credentials."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The group of all commands, and the one place that turns faults into words and exit codes.
+"""The root command group, and the one place that turns errors into messages and exit codes.
 
 A command's module is imported only when it is run. So its summary is repeated here, which a test compares.
 """

@@ -1,4 +1,4 @@
-"""What ``synod apply`` does about a Compose file's ``build:``."""
+"""Builds and sends the images of a Compose file's ``build:`` keys, for ``synod apply``."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What ``synod apply`` says: each step as it is done, or all of them as JSON."""
+"""Output of ``synod apply``: each step as it completes, or all of them as JSON."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``synod balancer``: the program that takes traffic in."""
+"""``synod balancer``: the program that runs a load balancer (HAProxy)."""
 
 from __future__ import annotations
 

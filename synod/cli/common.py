@@ -1,4 +1,4 @@
-"""What the commands share: where the cluster is, how long to wait, and in which form to answer."""
+"""Options and helpers shared by commands: the cluster's endpoints, timeouts, and the output format."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The Compose files of ``synod apply``: what surrounds them on this machine, and their projects."""
+"""Loads the Compose files of ``synod apply`` in this machine's environment, and applies their projects."""
 
 from __future__ import annotations
 

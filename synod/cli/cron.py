@@ -1,4 +1,4 @@
-"""``synod cron``: what runs at given times."""
+"""``synod cron``: runs tasks and jobs on a schedule."""
 
 from __future__ import annotations
 

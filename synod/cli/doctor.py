@@ -1,4 +1,4 @@
-"""``synod doctor``: what usually goes wrong on a machine."""
+"""``synod doctor``: checks a machine for common problems."""
 
 from __future__ import annotations
 

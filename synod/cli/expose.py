@@ -1,4 +1,4 @@
-"""``synod expose`` and ``synod lb``: have requests reach a service, and see where they go."""
+"""``synod expose`` and ``synod lb``: put a service behind the load balancers, and list the routes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What went wrong, as an exit code and as words for a person. No traceback for expected faults."""
+"""Maps errors to exit codes and readable messages. Expected errors print no traceback."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What somebody who knows Docker types, and what that is here."""
+"""Synonyms and hints for users who type Docker's commands and arguments."""
 
 from __future__ import annotations
 

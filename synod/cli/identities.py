@@ -1,4 +1,4 @@
-"""``synod init`` and ``ca``: the authority of a cluster, and whom it has signed for."""
+"""``synod init`` and ``ca``: a cluster's CA, and the certificates that it has issued."""
 
 from __future__ import annotations
 

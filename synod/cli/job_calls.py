@@ -1,4 +1,4 @@
-"""What the commands of ``synod job`` share: their arguments, and the call that changes a job or waits."""
+"""Code shared by the ``synod job`` commands: their arguments, and the call that changes a job or waits."""
 
 from __future__ import annotations
 

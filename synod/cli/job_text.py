@@ -1,4 +1,4 @@
-"""How ``synod job`` shows jobs to people: tables, a job's graph, and progress."""
+"""Human-readable output of ``synod job``: tables, a job's graph, and progress."""
 
 from __future__ import annotations
 

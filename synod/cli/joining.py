@@ -1,4 +1,4 @@
-"""``--join-token``: a process of a cluster that knows everybody gets its identity before it begins."""
+"""``--join-token``: a process of a secure cluster obtains its certificate before it starts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Keeps out of a long-running program what its libraries load only because it is installed."""
+"""Saves memory in long-running programs by blocking their libraries' optional imports."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``synod lease``: keys that go when nobody keeps them."""
+"""``synod lease``: leases, whose keys are deleted unless the lease is renewed."""
 
 from __future__ import annotations
 

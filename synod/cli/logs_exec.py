@@ -1,4 +1,4 @@
-"""``synod logs`` and ``synod exec``: into a task, from any machine."""
+"""``synod logs`` and ``synod exec``: read a task's logs or run a command in it, from any machine."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What ``synod machine create``, ``synod join`` and their kin share: roles, address, and the manager."""
+"""Setup shared by ``synod machine create``, ``synod join`` and the like: roles, address, process manager."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What ``synod machine create`` and ``synod join`` say about a worker, such as its zone and GPUs."""
+"""Options of ``synod machine create`` and ``synod join`` for a worker's traits, such as zone and GPUs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``synod member``: who agrees on the journal, and how that is changed while it runs."""
+"""``synod member``: lists the journal's members, and changes them while it runs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What tasks have written, wherever they run: asked of their agents, and shown in the order of time."""
+"""Fetches tasks' logs from their agents on any machine, and prints them merged in time order."""
 
 from __future__ import annotations
 

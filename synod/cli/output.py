@@ -1,4 +1,4 @@
-"""How results are shown: JSON for programs, tables for people, a spinner while they wait."""
+"""Command output: JSON for programs, tables for people, and a spinner during waits."""
 
 from __future__ import annotations
 

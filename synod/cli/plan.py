@@ -1,4 +1,4 @@
-"""``synod plan``: what a run would do, without doing it."""
+"""``synod plan``: previews where a run's tasks would be placed, without starting them."""
 
 from __future__ import annotations
 

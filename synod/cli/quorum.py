@@ -1,4 +1,4 @@
-"""``synod quorum``: who reaches whom, and why there is or is no leader."""
+"""``synod quorum``: connectivity between nodes, and why there is or is no leader."""
 
 from __future__ import annotations
 

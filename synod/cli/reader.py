@@ -1,4 +1,4 @@
-"""Whoever reads what a command prints: when they have had enough, it ends (``synod tail | head -3``)."""
+"""Ends a command when the reader of its standard output closes the pipe (``synod tail | head -3``)."""
 
 from __future__ import annotations
 

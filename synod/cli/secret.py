@@ -1,4 +1,4 @@
-"""``synod secret``: secrets that tasks are given, sealed by the cluster's nodes."""
+"""``synod secret``: secrets for tasks, encrypted by the cluster's nodes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``synod snapshot save`` and ``restore``, and ``verify``: backups, and whether to trust them."""
+"""``synod snapshot save`` and ``restore``, and ``verify``: backups, and checks of their integrity."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``synod sql``: questions about the cluster."""
+"""``synod sql``: SQL queries on the cluster's state."""
 
 from __future__ import annotations
 

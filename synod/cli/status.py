@@ -1,4 +1,4 @@
-"""``synod status``: how the nodes of a cluster are, its other processes here, and what is wrong elsewhere."""
+"""``synod status``: the health of a cluster's nodes and its other local processes, and problems elsewhere."""
 
 from __future__ import annotations
 

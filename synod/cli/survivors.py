@@ -1,4 +1,4 @@
-"""What ``synod snapshot`` makes of the folders of stopped nodes, and how it says what may be missing."""
+"""Recovery by ``synod snapshot`` from stopped nodes' directories, and its report of what may be missing."""
 
 from __future__ import annotations
 

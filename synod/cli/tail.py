@@ -1,4 +1,4 @@
-"""``synod tail``: what is committed, as it is committed."""
+"""``synod tail``: follows the journal's commits as they happen."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Standard output and error where they are a terminal: they show what users wrote, and obey none of it.
+"""Escapes control characters in user-supplied text when standard output or error is a terminal.
 
 A value, a label, a task's log or the text of an error may hold what moves the cursor, changes the window's
 title or writes from right to left. All that commands print goes through ``sys.stdout`` and ``sys.stderr``,

@@ -1,4 +1,4 @@
-"""``synod token`` and ``revoke``: who gets into a cluster that runs, and who is put out of it."""
+"""``synod token`` and ``revoke``: create join tokens for a running cluster, and revoke identities."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``synod user``: who may call the API, with which keys, to do what."""
+"""``synod user``: API users, their access keys and their permissions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What was found on a machine. PURE."""
+"""Data types for the facts gathered about a machine. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a task of a job file runs, as parameters of RegisterTaskDefinition or RunTask. PURE.
+"""Translates a task of a job file to parameters of RegisterTaskDefinition or RunTask. PURE.
 
 The API checks them further, as it does for those calls. Every function raises ``Unfit``.
 """

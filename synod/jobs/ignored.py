@@ -1,4 +1,4 @@
-"""Decides which files stay behind: hidden ones, and what Git or ``.synodignore`` ignores. Blocks."""
+"""Decides which files are not sent: hidden ones, and what Git or ``.synodignore`` ignores. Blocks."""
 
 from __future__ import annotations
 

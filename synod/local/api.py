@@ -1,4 +1,4 @@
-"""The API process of a local cluster, as it is seen from outside."""
+"""Health and readiness checks of a local cluster's API process."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A cluster on this machine: real node and agent processes under one folder.
+"""A cluster on this machine: real node and agent processes under one directory.
 
 ``LocalCluster`` plans it (ports, folders, cluster id), starts, kills, pauses and stops its
 processes, and says when it is ready. ``synod up`` and ``down`` use it, and so do the chaos

@@ -1,4 +1,4 @@
-"""How the processes of a cluster on this machine are started: the words after ``synod`` for each."""
+"""Command lines of a local cluster's processes: the arguments after ``synod`` for each."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What ``synod up`` finds on this machine and uses without being asked: Docker and HAProxy."""
+"""Detects Docker and HAProxy on this machine, which ``synod up`` then uses by default."""
 
 from __future__ import annotations
 

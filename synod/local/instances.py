@@ -1,4 +1,4 @@
-"""Agents of a local cluster whose container instances were removed: they are of no more use."""
+"""Drops the agents of a local cluster whose container instances were removed: they are of no more use."""
 
 from __future__ import annotations
 

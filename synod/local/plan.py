@@ -1,4 +1,4 @@
-"""The plan of a local cluster: which processes it has, where, and as whom. ``cluster`` runs them."""
+"""The plan of a local cluster: its processes, their locations and identities. ``cluster`` runs them."""
 
 from __future__ import annotations
 

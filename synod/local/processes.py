@@ -1,4 +1,4 @@
-"""Processes that outlive the command which started them, found again without mistakes.
+"""Tracks processes that outlive the command which started them, safely against pid reuse.
 
 A pid alone names nobody: the kernel gives it to the next process. So a ``ProcessRef`` also
 holds when the process started (in the kernel's own ticks, and of which boot), and a signal goes

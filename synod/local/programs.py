@@ -1,4 +1,4 @@
-"""The agents, schedulers and the API of a local cluster, as they are seen from outside."""
+"""Health and readiness checks of a local cluster's agents, schedulers and API."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Where the nodes of a local cluster are, for a command that only speaks to them: it is there at once.
+"""Fast lookup of a local cluster's node endpoints, for commands that only connect to them.
 
 It reads what it needs of ``cluster.json`` (see ``state``), and nothing else has to be imported.
 """

@@ -1,4 +1,4 @@
-"""What each agent of a local cluster offers: its share of this machine."""
+"""The CPU and memory of each agent of a local cluster: its share of this machine."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What tells a process from every other that had or will have its pid."""
+"""A process's start time, which distinguishes it from every other that had or will have its pid."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What ``DIR/cluster.json`` holds: the plan of a local cluster, and which processes run it.
+"""The contents of ``DIR/cluster.json``: the plan of a local cluster, and the processes that run it.
 
 It is written whole and renamed into place, under a lock, so any process may read it at any
 time; and it is only believed as far as it can be checked (``ProcessRef``), so a stale one, after a

@@ -1,4 +1,4 @@
-"""The tasks that run under a local cluster's folder: they outlive their agents, and are stopped here."""
+"""Finds and stops the tasks under a local cluster's directory, which outlive their agents."""
 
 from __future__ import annotations
 

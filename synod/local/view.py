@@ -1,4 +1,4 @@
-"""How the nodes of a local cluster look from outside: their processes, and what they say."""
+"""Status of a local cluster's nodes: their processes, and the status that they report."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How a machine gets its identities and its node: as the first of a cluster, or by a token."""
+"""Sets up a machine's identities and its node: as the first of a cluster, or with a join token."""
 
 from __future__ import annotations
 

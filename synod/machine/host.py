@@ -1,4 +1,4 @@
-"""What is found on this machine: its address, its name, systemd, Docker and free ports."""
+"""Inspects this machine: its address, its name, systemd, Docker and free ports."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which machines a cluster has, and how one is taken out: of the cluster, and on the machine itself."""
+"""Lists a cluster's machines and removes one: from the cluster, and by uninstalling on the machine."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What keeps a machine's programs running, and its form with systemd."""
+"""The interface of process managers that keep a machine's programs running, and its systemd version."""
 
 from __future__ import annotations
 

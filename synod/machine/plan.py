@@ -1,4 +1,4 @@
-"""What a machine is, and with which options each of its programs runs. PURE."""
+"""A machine's configuration, and the options with which each of its programs runs. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What this machine's programs say of themselves. Asking them needs neither the journal nor a role."""
+"""Readiness probes of this machine's programs. They need neither the journal nor a role."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How a cluster comes back from a backup, and how its machines go over to the restored journal.
+"""Restores a cluster from a backup, and switches its machines to the restored journal.
 
 The cluster keeps its id and its CA, so every certificate stays valid. What tells its new history from the old
 one, and from that of any other restore, is a mark (``journal.witness``). A machine notes the mark that it

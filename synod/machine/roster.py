@@ -1,4 +1,4 @@
-"""What the journal keeps of each server, at ``synod/machine/NAME``, and how a machine reaches the journal."""
+"""Each server's record in the journal, at ``synod/machine/NAME``, and a machine's journal client."""
 
 from __future__ import annotations
 

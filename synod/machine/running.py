@@ -1,4 +1,4 @@
-"""Starting and restarting a machine's programs, and what is looked after while they run."""
+"""Starts and restarts a machine's programs, and does periodic maintenance while they run."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What systemd does for an agent's tasks when the machine goes down.
+"""Stops an agent's tasks when the machine shuts down. Run by systemd.
 
 The agent's unit leaves a note before it sends SIGTERM, by which the agent tells a shutdown from its own
 restart (``agent.host.boots``), and stops its tasks. An agent that is not running then can do neither, so a

@@ -1,4 +1,4 @@
-"""Which servers vote. PURE.
+"""Chooses the servers that are voters. PURE.
 
 An even number of voters tolerates no more failures than one less, and has one more machine that can fail. So
 the second and the fourth server wait as learners for the next one.

@@ -1,4 +1,4 @@
-"""The yardstick for a fleet's return: how long it takes to open one connection for each machine, and no more.
+"""Baseline for a fleet's reconnection: the time just to open one connection for each machine.
 
 One process connects to each node: ``python -m scripts.bench.fleet.handshakes IDENTITY ENDPOINT COUNT``.
 """

@@ -1,4 +1,4 @@
-"""What is done to a fleet and measured, in order. Each scene adds to ``figures``."""
+"""The fleet benchmark's scenarios and measurements, in order. Each scene adds to ``figures``."""
 
 from __future__ import annotations
 

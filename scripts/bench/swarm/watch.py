@@ -1,4 +1,4 @@
-"""Requests at a steady rate, and what their answers show. Neither side is asked how far it is."""
+"""Sends requests at a steady rate and tracks the responses. Neither orchestrator is asked for progress."""
 
 from __future__ import annotations
 
