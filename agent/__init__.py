@@ -1,4 +1,4 @@
-"""Runs tasks on one machine and reports what became of them. From the top; each imports only what is below:
+"""The agent: runs tasks on one machine and reports their status. Each layer imports only those listed below:
 
 * ``main``: the program, and its list of features. ``assembly`` builds what they share.
 * ``features``: each one's attributes, hooks, routes and background work. Their machinery is further down.

@@ -1,4 +1,4 @@
-"""Containers and processes on one agent: each call goes to the runtime that its task was given."""
+"""Runs containers and processes on one agent, by dispatching each call to its task's runtime."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The agent as a program: ``run(options)``. Expected faults are one log line and an exit code.
+"""Entry point of the agent: ``run(options)``. Expected errors produce one log line and an exit code.
 
 Whatever starts agents must not end their tasks with them: under systemd that is
 ``KillMode=process``.

@@ -1,4 +1,4 @@
-"""What an agent is started with, and the checks on it."""
+"""The agent's startup options and their validation."""
 
 from __future__ import annotations
 

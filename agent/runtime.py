@@ -1,4 +1,4 @@
-"""The port to whatever runs containers, and a runtime in memory for tests.
+"""The container runtime interface, and an in-memory runtime for tests.
 
 A runtime keeps its own durable notes of what it started, so that it can be asked
 after an agent's crash. Containers are named by (task, container).

@@ -1,4 +1,4 @@
-"""What runs where traffic comes in: it has HAProxy serve the cluster's load balancers.
+"""The balancer: runs on ingress machines, and drives HAProxy to serve the cluster's load balancers.
 
 It learns by tailing what should be, and offers what it sees of the targets. It keeps nothing: when it is
 killed HAProxy goes on with what it has, and the next balancer on the folder takes it over.

@@ -1,4 +1,4 @@
-"""Keeps traffic flowing past records that are set aside (``ClusterState.invalid``). PURE.
+"""Keeps traffic flowing when records that it depends on are invalid (``ClusterState.invalid``). PURE.
 
 Such a record counts as absent, which would drain every target that depends on it. Instead, a target that this
 balancer holds stays a target, subject to its health checks; the hold has its address, also after a restart.

@@ -1,4 +1,4 @@
-"""Listeners' certificates: from the secrets' store into the balancer's folder, and into HAProxy as it runs.
+"""Copies listeners' certificates from the secret store to the balancer's directory and the running HAProxy.
 
 A secret that is deleted, or whose new value is no certificate, changes nothing: the last good one is served.
 """

@@ -1,4 +1,4 @@
-"""Who may connect to each port, as HAProxy's pattern files. They change without a reload. PURE."""
+"""Client allowlists for each port, as HAProxy pattern files. They change without a reload. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""HAProxy's configuration of what is wanted. PURE.
+"""Renders the desired state as HAProxy configuration. PURE.
 
 Paths are relative to the balancer's folder, where HAProxy runs: the path of a socket has to be short.
 """

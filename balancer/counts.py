@@ -1,4 +1,4 @@
-"""What HAProxy's counters and its log of latencies come to, by target group. PURE.
+"""Aggregates HAProxy's counters and its latency log by target group. PURE.
 
 That log is a ring, which costs the same to read at any rate. HAProxy's ``rtime`` is of no use: it averages
 1,024 requests, however old they are.

@@ -1,4 +1,4 @@
-"""Targets whose address leads somewhere else from this machine. PURE.
+"""Rejects targets whose address, from this machine, routes to a different host. PURE.
 
 Task subnets are unique only within an ECS cluster, and an agent routes those of its own. A task of another
 cluster may have an address in one of them, where a stranger would pass its checks and get its requests.

@@ -1,4 +1,4 @@
-"""What security groups allow at this balancer. PURE.
+"""Applies security groups at this balancer. PURE.
 
 A task sees only the machine's address, whichever load balancer or client of an alias is behind it. The
 balancer knows, so it applies the task's rules to them, and each load balancer's own rules too.

@@ -1,4 +1,4 @@
-"""HAProxy as a program: started, reloaded without losing a connection, and told by its sockets."""
+"""Manages HAProxy: starts it, reloads it without losing a connection, and controls it through its sockets."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A balancer's holds: its word in the journal that it may send requests to a target. PURE.
+"""A balancer's holds: journal records declaring that it may send requests to a target. PURE.
 
 1. A slot is opened only for a target that is held.
 2. The offer that takes a hold stands on the task's records: a balancer that lags gets none on a task that was

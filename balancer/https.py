@@ -1,4 +1,4 @@
-"""What balancers do for hosts whose certificates come by ACME. PURE.
+"""Challenge responses, redirects and certificate selection for hosts with ACME certificates. PURE.
 
 The answer to an HTTP-01 challenge is its token and the account's thumbprint (RFC 8555, 8.3). So every
 balancer can give it without knowing of any order, and it proves nothing for another account.

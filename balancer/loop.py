@@ -1,4 +1,4 @@
-"""Follows the state, makes what HAProxy does what is wanted, and reports the health of targets.
+"""The balancer's main loop: follows the cluster state, reconciles HAProxy with it, and reports target health.
 
 Each round begins with what HAProxy and the journal say, so a kill at any point leaves nothing that the next
 balancer does not see. HAProxy is served first and the journal last: it may be away.

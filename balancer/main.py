@@ -1,4 +1,4 @@
-"""A balancer as a program: ``run(options)``. Expected faults are one log line and an exit code.
+"""Entry point of the balancer: ``run(options)``. Expected errors produce one log line and an exit code.
 
 HAProxy goes on when it ends, whichever way; ``retire`` ends that.
 """

@@ -1,4 +1,4 @@
-"""How a request is compared with a rule's conditions, as HAProxy configuration. PURE.
+"""Renders the conditions of a listener rule as HAProxy configuration that matches requests. PURE.
 
 A rule must see what the target will see. So paths, hosts and queries are compared in one canonical form,
 however the client spelled them, and a request that targets could read in several ways is answered with 400.

@@ -1,4 +1,4 @@
-"""What a balancer and its HAProxy count, as metrics."""
+"""Metrics of a balancer and its HAProxy."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the balancer reads of its machine's network: addresses, routes and free ports."""
+"""Reads the network configuration of the balancer's machine: addresses, routes and free ports."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How targets are, from what HAProxy says of their slots. PURE."""
+"""Derives the health of targets from the status of their HAProxy server slots. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The balancer's port for the cluster: its history of requests, for those who may read it."""
+"""The balancer's listener for the cluster: serves its history of request metrics to authorized callers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a balancer reports of staged releases: the share that it gives each, and the errors since. PURE."""
+"""A balancer's reports on staged releases: the traffic share it gives each, and the errors since. PURE."""
 
 from __future__ import annotations
 

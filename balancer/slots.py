@@ -1,4 +1,4 @@
-"""Which target is in which slot. PURE.
+"""Assigns targets to HAProxy server slots. PURE.
 
 A slot is a server of HAProxy's configuration that is given an address while it runs, at once and without a
 reload. Who reads HAProxy knows what is in each slot, so nothing of it is kept anywhere else.

@@ -1,4 +1,4 @@
-"""What should be served, from the cluster's state. PURE."""
+"""Derives the balancer's desired state from the cluster state. PURE."""
 
 from __future__ import annotations
 

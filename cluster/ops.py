@@ -1,4 +1,4 @@
-"""What people and programs do to a cluster: register a definition, find and stop a task, drain."""
+"""Common cluster operations: register a task definition, find and stop a task, drain an instance."""
 
 from __future__ import annotations
 

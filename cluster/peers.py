@@ -1,4 +1,4 @@
-"""HTTP between the cluster's processes: where an agent or a balancer listens, and how it is asked.
+"""HTTP between the cluster's processes: listen addresses of agents and balancers, and a client for them.
 
 With an identity it is asked by TLS, and has to be the very one that is meant.
 """

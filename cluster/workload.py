@@ -1,4 +1,4 @@
-"""What the journal's nodes need to know of the cluster's records: see ``journal.workload``. PURE."""
+"""The cluster's implementation of ``journal.workload``: hints to journal nodes about its records. PURE."""
 
 from __future__ import annotations
 

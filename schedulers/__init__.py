@@ -1,4 +1,4 @@
-"""What decides where tasks go, as controllers (``cluster.controller``).
+"""The schedulers: controllers (``cluster.controller``) that decide where tasks run.
 
 * ``placement``: which instance takes a task, and why another does not. PURE.
 * ``run_task``: places tasks once, one offer a task, and follows them. ``dry_run``: what that would do. PURE.

@@ -1,4 +1,4 @@
-"""What would be placed where, why the rest has no place, and the least that would change that. PURE.
+"""Placement dry run: where tasks would go, why the rest do not fit, and the smallest fix for that. PURE.
 
 The same placement and the same judgement as in earnest; nothing is offered.
 """

@@ -1,4 +1,4 @@
-"""Which instances are lost: away for longer than the grace period, or deregistered. PURE.
+"""Detects lost instances: those disconnected for longer than the grace period, or deregistered. PURE.
 
 The journal says that an agent is away, not since when: each copy of the scheduler counts from
 when it first saw it. So a copy that starts anew waits the whole period again, which errs on the

@@ -1,4 +1,4 @@
-"""The schedulers as a program: ``run(options)``. Expected faults are one log line and an exit code.
+"""Entry point of the schedulers: ``run(options)``. Expected errors produce one log line and an exit code.
 
 It keeps nothing: whatever it knows is in the journal, so it may be killed and started at any time,
 and any number of copies may run at once.

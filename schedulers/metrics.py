@@ -1,4 +1,4 @@
-"""What a scheduler process counts, as metrics."""
+"""Metrics of a scheduler process."""
 
 from __future__ import annotations
 

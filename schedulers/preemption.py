@@ -1,4 +1,4 @@
-"""Victims of a preemption, and its limits. Releases predict what the job scheduler will do. PURE."""
+"""Preemption victims and limits. Service releases use them to predict the job scheduler's choice. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Follows an instance's runs in the journal. One that ends or is deleted there is cancelled here."""
+"""Follows an instance's backup and restore runs in the journal; cancels any that ends or is deleted there."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""restic, as a store of streams. A snapshot has one file, and tags that say whose it is.
+"""Wraps restic as a store of streams. A snapshot has one file, and tags that identify its owner.
 
 restic saves whatever it has read when its input ends, and an agent that is killed ends it. So each call has a
 guard: a shell that holds the input open, and kills restic if the agent goes without saying that all was sent.

@@ -1,4 +1,4 @@
-"""Whether a snapshot fits on the disk of the volume that it replaces."""
+"""Checks that a snapshot fits on the disk of the volume that it replaces."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What backups and restores share: their order, stopping the volume's tasks, and running commands.
+"""Code shared by backups and restores: tracking the run, stopping the volume's tasks, and running commands.
 
 While the agent holds a volume's lock no task of it starts, and the lock ends with the run or with the agent.
 """

@@ -1,4 +1,4 @@
-"""What calls an agent.
+"""Clients of the agent.
 
 * ``reach``, ``ask``: a connection to one agent, and HTTP requests on it.
 * ``logs`` asks one agent, ``merge`` and ``follow`` many; ``deletions`` hides deleted groups.

@@ -1,4 +1,4 @@
-"""Asks agents over HTTP."""
+"""HTTP client for agents."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A command in a container, of this machine or another one, with this terminal's input and output."""
+"""Runs a command in a local or remote container, attached to this terminal's input and output."""
 
 from __future__ import annotations
 

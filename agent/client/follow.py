@@ -1,4 +1,4 @@
-"""What ``synod logs`` shows of some tasks, whether the command asks their agents or the API does."""
+"""Produces the output of ``synod logs`` for a set of tasks, whether the CLI or the API queries the agents."""
 
 from __future__ import annotations
 

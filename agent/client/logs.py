@@ -1,4 +1,4 @@
-"""Reads what containers wrote from the agents that have it, wherever they are."""
+"""Reads container logs from the agents that store them, on any machine."""
 
 from __future__ import annotations
 

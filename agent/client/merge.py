@@ -1,4 +1,4 @@
-"""What several containers write, in the order of time, read from their agents page by page."""
+"""Merges the logs of several containers in time order, reading them from their agents page by page."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Where a task runs, for whoever looks into it from the same machine: its logs, a command in it."""
+"""Locates a task on this machine, for local clients that read its logs or run a command in it."""
 
 from __future__ import annotations
 

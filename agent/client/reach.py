@@ -1,4 +1,4 @@
-"""The way to an agent on another machine: by TLS, to the very one that is meant."""
+"""Connects to an agent on another machine over TLS, and verifies that it is the intended one."""
 
 from __future__ import annotations
 

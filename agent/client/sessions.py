@@ -1,4 +1,4 @@
-"""A command in a container on another machine, as who asked for it has it."""
+"""Client side of an exec session: a command in a container on another machine."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Sits at a command, wherever it runs, with this process's own input and output: a terminal, or pipes."""
+"""Connects a local or remote command to this process's standard streams: a terminal, or pipes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Asks agents about volumes, and has them copy and remove these (``agent.volumes.serve``)."""
+"""Client of ``agent.volumes.serve``: inspects, copies and removes volumes on agents."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The agent's loop: what it hears of the journal and of its containers, and what it does about it.
+"""The agent's main loop: receives journal changes and container events, and acts on them.
 
 Tasks in one nursery, and one short task per offer, start or stop under way:
 

@@ -1,4 +1,4 @@
-"""The agent's hands on its machine: the states of its containers, and what is done to them.
+"""Starts and stops the containers on the agent's machine, and tracks their states.
 
 Everything here runs in the agent's nursery, in short tasks that ``under_way`` starts once at a time
 for each thing, and wakes the agent's decision when it is done. A machine that refuses (disk full, no

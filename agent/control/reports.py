@@ -1,4 +1,4 @@
-"""Offers the reports of many tasks as one: the journal and every reader pay for a commit, not for a task."""
+"""Batches task status reports into one offer: the journal and its readers pay per commit, not per task."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What SIGTERM means to an agent: its own end, which stops no task, or its machine's, which stops all."""
+"""SIGTERM handling: an agent exit stops no task, whereas a machine shutdown stops all of them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When another cluster comes to be behind the journal's address: restored from a snapshot, or made anew.
+"""Handles another journal cluster appearing at the journal's address: restored from a snapshot, or recreated.
 
 An agent never follows it by itself: what runs here was asked for by another history. It leaves its tasks as
 they are, says so, and looks now and then whether an operator has said, once for all agents and in the new

@@ -1,4 +1,4 @@
-"""What an agent knows beyond its own tasks: the cluster's names, and the other machines' registrations.
+"""The agent's copy of cluster-wide records: service discovery, and the other machines' registrations.
 
 One tail brings both, and only what the agent was told to serve: a node has a limit of tails, and there may be
 thousands of agents. While the journal is away, what was heard last stays.

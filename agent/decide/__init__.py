@@ -1,1 +1,1 @@
-"""What an agent decides, apart from how it is done. PURE: no clock, no containers, no journal."""
+"""The agent's decision logic, separate from its I/O. PURE: no clock, no containers, no journal."""

@@ -1,4 +1,4 @@
-"""Whether this machine has room for a task that is to start. PURE.
+"""Admission check: verifies that this machine has the resources for a task that is about to start. PURE.
 
 The scheduler's claim says that there should be. It may not be so yet: of a task that was forgotten
 something may still run, and a port may be held by a program that is nobody's task. Such a task

@@ -1,4 +1,4 @@
-"""The room that a server's agent sets aside for the journal. PURE.
+"""Ballast: disk space that the agent on a server reserves for the journal. PURE.
 
 One call can allocate a whole disk, and a job can make it on all servers at once. Room that is merely left
 free is gone then, and files in volumes are never deleted. What a file holds is safe, and is given back once

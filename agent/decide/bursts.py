@@ -1,4 +1,4 @@
-"""Which services are starting containers on this machine. PURE.
+"""Tracks the services that are starting containers on this machine. PURE.
 
 A stop costs Docker's engine about as much as a start. In an update the stops of old tasks, which no longer
 get requests, would slow down the starts of the new ones. So they wait for those, for a limited time.

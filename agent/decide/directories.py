@@ -1,4 +1,4 @@
-"""What a job's directories add to the report that a task has stopped. PURE."""
+"""Adds the result of saving a job's directories to a stopped task's status report. PURE."""
 
 from __future__ import annotations
 

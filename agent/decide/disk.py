@@ -1,4 +1,4 @@
-"""When a file system is short of bytes or inodes, and whose fault that is. PURE.
+"""Disk pressure: detects a file system that is low on bytes or inodes, and the tasks responsible. PURE.
 
 The journal may share it, so the lines follow from the journal's reserve. From more room to less, an agent
 

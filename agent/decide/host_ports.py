@@ -1,4 +1,4 @@
-"""Who reaches the host ports of tasks, as nftables tables of the agent's. PURE.
+"""The agent's nftables tables that restrict access to tasks' host ports. PURE.
 
 They act before any NAT, so they hold whichever firewall backend Docker uses, for processes, and for IPv6.
 """

@@ -1,4 +1,4 @@
-"""Whether a task is idle, from the results of its idle probes. PURE.
+"""Derives a task's idle state from the results of its idle probes. PURE.
 
 Each change is a write to the journal, so it is damped: a container is busy from the first probe that fails,
 but idle only after several passes in a row. One that keeps alternating stays busy, and writes nothing.

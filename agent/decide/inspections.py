@@ -1,4 +1,4 @@
-"""When a task is inspected although no event has told of it, and what follows from that. PURE.
+"""Schedules inspections of a task in the absence of runtime events, and interprets their results. PURE.
 
 An engine that hangs or has died sends no events, just like one whose containers all run. So a task is
 confirmed only by an inspection, and is reported as unseen while inspections fail.

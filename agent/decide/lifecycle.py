@@ -1,4 +1,4 @@
-"""What the states of a task's containers mean for the task: who may start, who may stop, what ends it. PURE.
+"""Task lifecycle rules: the start and stop order of its containers, and the conditions that end it. PURE.
 
 * A container starts when each of its ``dependsOn`` holds (and what it links to was started, what it has
   volumes from was made): START (running, or stopped already),

@@ -1,4 +1,4 @@
-"""Tells the end of a machine from the ends of its tasks, and says how long a shutdown waits. PURE.
+"""Distinguishes tasks lost with their machine from tasks that exited, and sets shutdown deadlines. PURE.
 
 A task is written down with the boot that it belongs to. When that boot is over, or is about to be, the task
 is lost with its machine unless it had ended by itself before. Its exit code alone cannot tell: a program that

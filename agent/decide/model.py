@@ -1,4 +1,4 @@
-"""What an agent knows of a task and of its containers. PURE."""
+"""The agent's data model of a task and its containers. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The network of a machine's tasks: which links, addresses, rules and routes there should be. PURE.
+"""The desired task network of a machine: links, addresses, rules and routes. PURE.
 
 Tasks in the network mode ``awsvpc`` have a network namespace and an address each. They are on a bridge of
 their agent's, which is their gateway. What is an agent's is known by looking, whoever was killed when, and

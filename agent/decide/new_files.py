@@ -1,4 +1,4 @@
-"""Who fills a disk with files that are never seen open: empty ones, or ones that are only allocated. PURE.
+"""Finds the workloads that fill a disk with files never seen open: empty or merely allocated ones. PURE.
 
 No counter of a process shows those. So after each loss of room, the places where tasks may write are searched
 for new files. That is weaker evidence than a ``Gauge`` has, and it takes more of it.

@@ -1,4 +1,4 @@
-"""Which containers at an engine that are not Synod's write to a task's data. PURE."""
+"""Detects Docker containers not managed by Synod that write to a task's data. PURE."""
 
 from __future__ import annotations
 

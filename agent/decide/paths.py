@@ -1,4 +1,4 @@
-"""Whether the tasks of two machines reach each other directly or by WireGuard. PURE.
+"""Chooses between direct routing and WireGuard for the tasks of each pair of machines. PURE.
 
 Each agent pings the others' gateways from its own, as a task's packets would go. If that fails it *tries* the
 tunnel: it makes the other machine a WireGuard peer, but leaves the route alone. Only a handshake moves the

@@ -1,4 +1,4 @@
-"""What an agent does next: ``reconcile(view) -> Decision``. PURE.
+"""Computes the agent's next actions: ``reconcile(view) -> Decision``. PURE.
 
 Called after every change of anything, with everything that is known; it remembers
 nothing itself. So a crash between any two actions is harmless: the next agent process

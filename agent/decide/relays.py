@@ -1,4 +1,4 @@
-"""Whose turn it is in the relays on this machine (see ``schedulers.job.relays``). PURE.
+"""Sequences the tasks of each relay on this machine (see ``schedulers.job.relays``). PURE.
 
 While a relay is open, its tasks are written down and started one by one, and none is reported. It closes for
 good after its last task, after ``RELAY_S``, or when a task fails or is to stop. ``reconcile`` then reports

@@ -1,4 +1,4 @@
-"""What a machine keeps from its tasks, and which of them gives way first. PURE."""
+"""Resources that a machine withholds from its tasks, and the order of OOM kills. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which resolver a container is told. PURE."""
+"""Chooses the DNS resolver to configure in a container. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which stopped tasks an agent forgets before their time. PURE."""
+"""Selects the stopped tasks that an agent deletes before their retention period is over. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Keeps a task from sending as another, since security groups admit by address. PURE.
+"""Prevents a task from spoofing another's source address, since security groups match by address. PURE.
 
 The check is a classic BPF program on the machine's end of the task's link. Unlike a firewall rule it also
 sees ARP, survives a reload of the firewall, and ends with the link.

@@ -1,4 +1,4 @@
-"""Containers' times, moved from the machine's clock to the agent's. PURE.
+"""Converts containers' timestamps from the machine's clock to the agent's. PURE.
 
 Docker and the supervisors date a start and an end by the machine's clock. When that is wrong, the agent goes
 by the journal's time (``journal.clocks``), and must neither compare the two nor report the machine's.

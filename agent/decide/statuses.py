@@ -1,4 +1,4 @@
-"""What is reported of a task: the least of its containers' statuses, and why it stopped. PURE."""
+"""Builds a task's status report: the least advanced of its containers' statuses, and stop reason. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which machine has which addresses for its tasks. PURE.
+"""Allocates a task subnet to each machine. PURE.
 
 Each agent registers its subnet; no two overlap, and all others have a route to it until the instance is
 deregistered: tasks outlive their agent.

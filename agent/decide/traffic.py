@@ -1,4 +1,4 @@
-"""Where balancers may send requests on this machine, and what has to wait for that. PURE.
+"""Tracks balancers' holds on this machine's tasks, and the actions that must wait for their release. PURE.
 
 A balancer's hold is accepted only while the task runs and is not asked to stop (``balancer.holds``). Holds
 come by the same tail as stops and reports, so an agent that has heard of a stop, or of its own report of an

@@ -1,4 +1,4 @@
-"""An agent's WireGuard device: which peers, routes and rule there should be. PURE.
+"""The desired peers, routes and routing rule of an agent's WireGuard device. PURE.
 
 Other machines' task subnets are routed into it. So are the machines' own addresses, by a rule and a table,
 but only for packets that leave with a source in the subnet, such as replies to a balancer: a router would

@@ -1,4 +1,4 @@
-"""What a volume is on this machine, and which ones a container sees. PURE.
+"""Resolves a task's volumes on this machine, and the mounts of each container. PURE.
 
 A volume is what its definition says, or its task is refused with the reason: data must not go to a folder
 that nobody meant.

@@ -1,4 +1,4 @@
-"""Whose data makes room in a full store: that of the team which holds most. PURE."""
+"""Chooses the data to evict from a full store: that of the team that uses the most space. PURE."""
 
 from __future__ import annotations
 

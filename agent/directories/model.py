@@ -1,4 +1,4 @@
-"""Which archives a task needs, which it may read, and which nothing needs any more. PURE."""
+"""Rules for job archives: those a task needs, those it may read, and those that are obsolete. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Finds what a task has written in place of its job's directory.
+"""Finds the results that a task wrote to its stand-in for the job's directory.
 
 A script that writes its results beside itself expects them to stay. On a machine without its directory it
 runs in a copy of the job's files, or else in an empty directory, so what is new there becomes its output.

@@ -1,4 +1,4 @@
-"""Measures what tasks take of the disk, for ``agent.features.disk``. ``agent.decide.disk`` has the rules.
+"""Measures tasks' disk usage, for ``agent.features.disk``. ``agent.decide.disk`` has the rules.
 
 * ``places``: where a task's files are. ``layers``: where those of its containers are;
 * ``meter``: adds them up, a slice of time at once;

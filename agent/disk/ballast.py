@@ -1,4 +1,4 @@
-"""The files that hold what ``agent.decide.ballast`` sets aside. They have no content. Blocks."""
+"""Ballast files, which occupy the space that ``agent.decide.ballast`` reserves. No content. Blocks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tells which files are younger than a task, and deletes those in temporary directories. Blocks.
+"""Identifies files created after a task started, and deletes those in temporary directories. Blocks.
 
 Linux does not record who created a file. One counts as a task's if it was born after the task's start, and
 the task was seen to fill it. In any doubt, as on a file system without birth times, it stays.

@@ -1,4 +1,4 @@
-"""What confined processes keep in the machine's temporary directories. Blocks.
+"""Measures and deletes the files of confined processes in the machine's temporary directories. Blocks.
 
 Nothing else runs as a family's user, so the owner of a file tells whose it is, however it was written: by one
 ``fallocate``, by short commands in a loop, or by a task that has long ended. It does not tell which of the

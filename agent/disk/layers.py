@@ -1,4 +1,4 @@
-"""Where the engine keeps a task's files. It is asked in the background: on a full disk it may be slow."""
+"""Locates a task's files in Docker's storage. Queries run in the background: a full disk may slow them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Finds what tasks have left outside their own directories, however quickly they wrote that."""
+"""Finds the files that tasks have left outside their own directories, however quickly they were written."""
 
 from __future__ import annotations
 

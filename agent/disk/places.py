@@ -1,4 +1,4 @@
-"""Where a task's files are in the agent's directory, and what they count as."""
+"""Locates and classifies a task's files in the agent's directory."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What processes have open for writing, and how much they have written, from ``/proc``. Blocks."""
+"""Reads from ``/proc`` the files that processes have open for writing, and their bytes written. Blocks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the cluster's names say to a query. PURE."""
+"""Answers DNS queries from the cluster's service discovery records. PURE."""
 
 from __future__ import annotations
 

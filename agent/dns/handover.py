@@ -1,4 +1,4 @@
-"""How the DNS server's sockets pass from a stand-in (``stand_in``) to the next agent.
+"""Protocol for handing the DNS server's sockets from a stand-in (``stand_in``) to the next agent.
 
 The stand-in listens at ``dns.sock`` in the agent's directory, and exits when that file is no longer its own.
 This protocol crosses releases, so it must not change: whoever connects gets one byte with the sockets

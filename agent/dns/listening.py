@@ -1,4 +1,4 @@
-"""Where the DNS server listens: where it was told to, and at port 53 wherever containers are.
+"""The DNS server's listening sockets: the configured address, and port 53 in every container network.
 
 ``resolv.conf`` cannot name a port. So containers get an address that is this agent's alone, also after
 a restart: other agents and resolvers may share the machine and its gateways.

@@ -1,4 +1,4 @@
-"""An agent's side of ``stand_in``: it relieves its predecessor's, and keeps one of its own up to date."""
+"""The agent's side of ``stand_in``: takes over from the previous stand-in, and keeps its own up to date."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What an agent sends its own stand-in: a stream of msgpack messages. Both are of one release. PURE."""
+"""The stream of msgpack updates from an agent to its own stand-in. Both run the same release. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Asks the machine's resolvers what the cluster does not know. Nothing is cached here."""
+"""Forwards queries for names outside the cluster to the machine's resolvers. Nothing is cached here."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the engine says of containers and images, in our words."""
+"""Translates Docker Engine responses about containers and images into the agent's types."""
 
 from __future__ import annotations
 

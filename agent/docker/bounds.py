@@ -1,4 +1,4 @@
-"""What a reserve means for a container (``agent.decide.reserve``), in the words of the Docker Engine API."""
+"""Applies the machine's reserve (``agent.decide.reserve``) to a container's Docker Engine API settings."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a confined agent adds to ``cluster.containers.confinement`` when it creates a container."""
+"""Restrictions that a confined agent adds to ``cluster.containers.confinement`` at container creation."""
 
 from __future__ import annotations
 

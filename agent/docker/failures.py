@@ -1,4 +1,4 @@
-"""What the engine did not do: a container's final failure, or a fault that is tried again."""
+"""Classifies Docker Engine errors: a container's permanent failure, or an error that is retried."""
 
 from __future__ import annotations
 

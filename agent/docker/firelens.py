@@ -1,4 +1,4 @@
-"""``awsfirelens``: a task's containers hand what they write to the router container that its definition has.
+"""``awsfirelens``: routes the output of a task's containers to the log router container in its definition.
 
 The engine sends it to a socket in the agent's folder, where the router listens. The router's configuration is
 made here, out of each container's log options. While the router is not up, no container is held up.

@@ -1,4 +1,4 @@
-"""Keeps the firewall rules of Docker's containers: does what ``agent.decide.engine_rules`` says."""
+"""Maintains the firewall rules of Docker containers, as computed by ``agent.decide.engine_rules``."""
 
 from __future__ import annotations
 

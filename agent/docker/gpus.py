@@ -1,4 +1,4 @@
-"""Which of the machine's GPUs a container gets. PURE.
+"""Assigns the machine's GPUs to containers. PURE.
 
 The journal counts them, so there are always enough for a task that has a place. Which ones is the agent's to
 say: the engine, told a number only, would give each container the first ones. A container's label says which

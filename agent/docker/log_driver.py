@@ -1,4 +1,4 @@
-"""Where the engine puts what a container writes, and how much of it."""
+"""Chooses a container's Docker log driver and log size limits."""
 
 from __future__ import annotations
 

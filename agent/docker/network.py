@@ -1,4 +1,4 @@
-"""A network of a task's own, in the words of the Docker Engine API. PURE.
+"""Docker Engine API settings for a task that has its own network namespace. PURE.
 
 In the network mode awsvpc all containers of a task are in the network namespace of its pause container
 (``agent.docker.pause``), which has an address in the engine's bridge, or in the agent's own subnet

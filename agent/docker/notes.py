@@ -1,4 +1,4 @@
-"""The note in a container's folder, ``docker.json``.
+"""The agent's metadata file in a container's directory, ``docker.json``.
 
 It says what the engine cannot: the container's id before it was started (so that one that is gone has
 vanished, and is not made again), which attempt is meant, why it was refused.

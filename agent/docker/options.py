@@ -1,4 +1,4 @@
-"""A container's options (``cluster.records.container_options``) in the words of the Docker Engine API."""
+"""Translates a container's options (``cluster.records.container_options``) for the Docker Engine API."""
 
 from __future__ import annotations
 

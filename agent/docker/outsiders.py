@@ -1,4 +1,4 @@
-"""The containers at an engine that are not Synod's: whether they write a task's data, and Compose's projects.
+"""Docker containers not managed by Synod: finds those that write a task's data, and Compose's projects.
 
 Functions raise ``DockerError``.
 """

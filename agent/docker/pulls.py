@@ -1,4 +1,4 @@
-"""Having a container's image here: when it is pulled, and one pull for all that wait."""
+"""Image pulls: the pull policy, and one shared pull for all containers that wait for an image."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a restart of the engine does to containers, and what of that is not their own doing.
+"""Distinguishes the effects of a Docker Engine restart on containers from their own exits and failures.
 
 Without live-restore the engine stops them all, with whatever exit code that gives. With it, an engine may
 miss an exit code, and one before version 23 never takes up health checks again.

@@ -1,4 +1,4 @@
-"""A container definition in the words of the Docker Engine API."""
+"""Translates a container definition into a Docker Engine API request."""
 
 from __future__ import annotations
 

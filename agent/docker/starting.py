@@ -1,4 +1,4 @@
-"""The way of a container to its start, which a stop can cut short.
+"""The start sequence of a container, which a stop can interrupt.
 
 A container is created, then noted, then started: an agent that dies in between finds it by its name, and
 goes on.

@@ -1,4 +1,4 @@
-"""Where an engine keeps images and containers' writable layers."""
+"""Locates the directory in which a Docker engine keeps images and containers' writable layers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Starts take turns: the engine gets through a few at a time sooner than through all at once."""
+"""Limits concurrent container starts: the engine finishes sooner with a few at a time than all at once."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What executors need of their agent and its machine."""
+"""The interface through which executors use their agent and its machine."""
 
 from __future__ import annotations
 

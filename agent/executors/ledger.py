@@ -1,4 +1,4 @@
-"""What an agent writes down of a task inside an executor, and what follows from it. PURE.
+"""Ledger: the agent's durable record of a task inside an executor, and the state derived from it. PURE.
 
 An update is *accepted* into the ledger, then *recorded* in the journal, and only then acknowledged. The
 task's state follows what is recorded, so a report never overtakes the update that caused it. An end that the

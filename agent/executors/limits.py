@@ -1,4 +1,4 @@
-"""How long an executor may take, how large it may be, and what its end means for its tasks. PURE."""
+"""An executor's deadlines and resource limits, and the effect of its exit on its tasks. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What travels between an agent's executors and their frameworks, through the journal."""
+"""Carries messages between an agent's executors and their frameworks, through the journal."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who has connected to an executor's listener. Executors send no credentials, so the kernel is asked.
+"""Authenticates connections to an executor's listener through the kernel: executors send no credentials.
 
 The other end of the connection is looked up in the executor's network, and must be an open file of one of its
 processes. A check of the user would not do: tasks of different frameworks may share one.

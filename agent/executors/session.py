@@ -1,4 +1,4 @@
-"""The conversation with one executor: its tasks, its calls, and the stream of its events."""
+"""The session with one executor: its tasks, its calls, and its event stream."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What an executor and its agent say to each other: Mesos's v1 executor API, in JSON. PURE."""
+"""Messages between an executor and its agent: Mesos's v1 executor API, in JSON. PURE."""
 
 from __future__ import annotations
 

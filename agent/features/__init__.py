@@ -1,4 +1,4 @@
-"""What an agent does besides starting and stopping containers. ``agent.main.FEATURES`` lists it.
+"""Agent features: everything besides starting and stopping containers. ``agent.main.FEATURES`` lists them.
 
 A feature is one object: its attributes, routes, background work, and hooks (``agent.task_hooks``). A large
 one keeps its machinery in a package below this one, which can be tested without an agent.

@@ -1,4 +1,4 @@
-"""Takes and gives the room that a server's agent holds for the journal (``agent.decide.ballast``)."""
+"""Allocates and releases the disk space a server's agent holds for the journal (``agent.decide.ballast``)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Names the task that has put this machine out of service with its files, before its retry is placed."""
+"""Identifies the task whose files put this machine out of service, before its retry is placed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Searches for new files after each loss of room, and stops who makes them (``agent.decide.new_files``)."""
+"""Searches for new files when free space drops, and stops their creators (``agent.decide.new_files``)."""
 
 from __future__ import annotations
 

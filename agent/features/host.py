@@ -1,4 +1,4 @@
-"""What an agent is built from, but can change under it: the machine's address, and the engine's settings.
+"""Watches for changes in the host facts that an agent is built from: its address, and Docker's settings.
 
 Its registration, listeners, attributes and runtimes all depend on these. Tasks outlive their agent, so the
 simplest way to have every part follow a change is to build the agent again (``agent.main``).

@@ -1,4 +1,4 @@
-"""The agent's chores: its redo log, processes' mounts, the engine's leftovers, its journal's successor."""
+"""Agent maintenance: the redo log, processes' mounts, Docker leftovers, and the journal's successor."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""This machine.
+"""The agent's interface to its host machine.
 
 Its ``size`` and ``attributes``, its ``cgroups`` and their place under systemd (``scope``, ``vacate``), the
 agent's directory (``folder``) and what ``confine`` does to it, with ``acls``. ``task_inputs`` fetches a

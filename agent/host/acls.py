@@ -1,4 +1,4 @@
-"""POSIX access control lists, for what one owner and one group cannot say."""
+"""POSIX access control lists, for permissions that one owner and one group cannot express."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What an agent says of its machine in ECS's names: attributes that placement constraints ask about.
+"""Detects the machine's attributes, under ECS's names, for use in placement constraints.
 
 The machine itself is asked, and what cloud-init has left of what the cloud said when it started; no
 metadata service is called. An operator's own attributes come before all of these.

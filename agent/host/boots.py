@@ -1,4 +1,4 @@
-"""The notes in an agent's directory that say when a boot of its machine ended.
+"""Marker files in an agent's directory that record when a boot of its machine ended.
 
 ==================================  ==========================================================================
 ``shutdown.<boot>``                 the init system is shutting the machine down (``synod.machine.shutdown``)

@@ -1,4 +1,4 @@
-"""What the kernel has counted of a container: from its control groups, or else from its processes."""
+"""Reads a container's CPU and memory counters from its control groups, or else from its processes."""
 
 from __future__ import annotations
 

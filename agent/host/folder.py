@@ -1,4 +1,4 @@
-"""The agent's folder: who it is, and each task written down before it is acted on.
+"""The agent's state directory: its identity, and each task, persisted before it is acted on.
 
 ======================================  ================================================
 ``lock``                                held by the one agent that uses the folder

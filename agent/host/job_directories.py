@@ -1,4 +1,4 @@
-"""Where a task of a job has its directories. ``agent.directories`` fills and saves them.
+"""Layout of the directories of a job's task. ``agent.directories`` fills and saves them.
 
 They are below ``tasks/<task>/.job/``. That directory decides who gets to them; they themselves are open to
 any user, because only an image knows which user its container runs as. What is in them keeps its

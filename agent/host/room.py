@@ -1,4 +1,4 @@
-"""Keeps the agent's own copies of jobs' data and of volumes out of the journal's reserve."""
+"""Keeps the agent's own copies of job data and of volumes out of the disk space reserved for the journal."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Where tasks live under systemd: outside their agent's unit, in a slice for all of them.
+"""The systemd scope and slice of tasks: outside their agent's unit, in one slice for all of them.
 
 Processes and their supervisors are in a delegated scope of that slice, and Docker's containers beside it.
 They cannot be below the agent's unit: from version 258 systemd starts a unit's process in the unit's own

@@ -1,4 +1,4 @@
-"""How large this machine is for tasks: its cores and memory, or less where a control group allows less.
+"""Measures the cores and memory available to tasks: the machine's, or less if a control group limits them.
 
 ``size_of`` decides from what it is given to read; ``measure`` lets it read this machine.
 """

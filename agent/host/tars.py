@@ -1,4 +1,4 @@
-"""The reader of every tar archive: of outputs, volumes, images, and Mesos's URIs. It blocks.
+"""The reader for all tar archives: outputs, volumes, images, and Mesos URIs. It blocks.
 
 ``tarfile`` alone reads a header into memory however long that claims to be, remembers every entry, and takes
 a damaged header for the archive's end. Only the standard library is used: Mesos's fetcher runs in any image.

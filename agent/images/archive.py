@@ -1,4 +1,4 @@
-"""Checks an image against the name that it is said to have.
+"""Verifies an image archive against its claimed name.
 
 Agents do not trust each other, and an engine that loads an archive takes every image in it, under whatever
 names it gives: ``postgres:17``, say. So the engine gets a new archive, with one image and one name. Its

@@ -1,4 +1,4 @@
-"""Asks an agent for a built image, or gives it one (``agent.images.serve``)."""
+"""Client of ``agent.images.serve``: downloads a built image from an agent, or uploads one."""
 
 from __future__ import annotations
 

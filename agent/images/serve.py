@@ -1,4 +1,4 @@
-"""What the API and other agents ask of an agent: whether it has an image, to send it, or to keep it.
+"""Serves image requests from the API and other agents: check for an image, send it, or store it.
 
 The request is an HTTP upgrade, as for volumes. Only built images are served, never the engine's others.
 """

@@ -1,4 +1,4 @@
-"""What containers wrote, from the runtime's buffer to whoever reads it.
+"""Container logs, from the runtime's buffer to their readers.
 
 ``lines`` says what is asked for and what comes back. ``files`` reads what processes wrote, ``engine`` what a
 Docker engine has, ``archive`` what earlier agents kept. ``collect`` copies from these into the ``store``

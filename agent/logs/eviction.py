@@ -1,4 +1,4 @@
-"""Which lines to drop when an agent's streams take more than their limit. PURE.
+"""Chooses the lines to drop when an agent's log streams exceed their size limit. PURE.
 
 Room is taken from whoever has most, so that one task that writes too much costs nobody else their logs: from
 the largest group, and there from a stream that dominates it, or else from the oldest lines.

@@ -1,4 +1,4 @@
-"""What a process wrote, out of its log files and the times beside them (``agent.supervision.output``)."""
+"""Reads a process's output from its log files and their timestamp files (``agent.supervision.output``)."""
 
 from __future__ import annotations
 

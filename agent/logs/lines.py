@@ -1,4 +1,4 @@
-"""Lines of a container's output, and which of them are asked for. PURE.
+"""Log lines of a container, and the queries that select them. PURE.
 
 A line's place is a number that grows along the output and never changes: whoever has read up to ``end`` goes
 on there, and sees each line once, however often files are put aside meanwhile.

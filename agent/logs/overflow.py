@@ -1,4 +1,4 @@
-"""Whether a Docker engine may have deleted the beginning of a container's log. PURE.
+"""Detects that a Docker engine may have deleted the beginning of a container's log. PURE.
 
 The engine does not report that. It deletes a file only when all the others are full, so a log that is smaller
 than those is whole. Each size here errs towards "full", so that no loss goes unreported.

@@ -1,4 +1,4 @@
-"""Puts the agent's notice to a task of a job before what its container wrote at the engine."""
+"""Prepends the agent's notice for a job's task to the log of its Docker container."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Serves what an agent's containers wrote to whoever reads the cluster's logs. It tells, and changes nothing.
+"""Read-only HTTP endpoints that serve the logs of an agent's containers to the cluster's log readers.
 
 ``GET /v1/logs?task=…&container=…`` takes the parameters of ``agent.logs.lines.Wanted``; with ``tasks=…,…`` it
 returns those of their logs that are small, whole. ``GET /v1/streams?group=…&prefix=…`` lists the stored

@@ -1,1 +1,1 @@
-"""What Mesos and Marathon give a task: a sandbox, files fetched into it, and a way to read it."""
+"""Mesos sandboxes for Mesos and Marathon tasks: creating them, fetching files into them, and reading them."""

@@ -1,4 +1,4 @@
-"""The fetcher: a program that fills a sandbox, and has the rights of its task while it does.
+"""The fetcher: a program that fills a sandbox, running with the permissions of its task.
 
 ``python -I -S fetcher.py DIRECTORY``, with the files that ``agent.mesos.fetching`` describes. For a process
 it starts as the agent's user, and becomes like the task before it reads a URI. It imports everything first:

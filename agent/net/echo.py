@@ -1,4 +1,4 @@
-"""Probes of other machines. Their kernels answer, so no agent has to run there, nor a new one."""
+"""Reachability probes of other machines. Their kernels respond, so no agent of any version is needed."""
 
 from __future__ import annotations
 

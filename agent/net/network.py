@@ -1,4 +1,4 @@
-"""The network of this machine's tasks: does what ``agent.decide.network`` says.
+"""Configures the network of this machine's tasks, as computed by ``agent.decide.network``.
 
 What is there is looked at each time, so an agent that was killed at any step leaves nothing that the next one
 does not know of. A namespace lives as long as a process is in it, and its link with it: nobody has to tidy up

@@ -1,4 +1,4 @@
-"""Ports of this machine: which are held by somebody, and free ones to give away."""
+"""Host ports: detects those in use, and picks free ones."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One HTTP, HTTPS or TCP health check. The caller says where to; nothing that comes back is followed."""
+"""One HTTP, HTTPS or TCP health check. The caller gives the address; redirects are never followed."""
 
 from __future__ import annotations
 

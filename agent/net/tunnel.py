@@ -1,4 +1,4 @@
-"""WireGuard on this machine: does what ``agent.decide.tunnel`` says. Everything here blocks.
+"""Configures WireGuard on this machine, as computed by ``agent.decide.tunnel``. Everything here blocks.
 
 The device is the kernel's, or else that of a ``wireguard-go`` process, which outlives the agent and exits
 when its device is deleted. The private key is in the agent's directory and in the device, and nowhere else.

@@ -1,4 +1,4 @@
-"""Whom a process asks for names. In a network of its own, the machine's loopback is not there."""
+"""DNS resolver configuration of a process. In its own network, the machine's loopback is unreachable."""
 
 from __future__ import annotations
 

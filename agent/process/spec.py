@@ -1,4 +1,4 @@
-"""What a supervisor is told of a container: ``spec.json``, out of its definition.
+"""Builds ``spec.json``, the supervisor's description of a container, from the container's definition.
 
 A process lives on the machine itself, so of a definition it takes what a process can have, and what
 would be a broken promise is refused: no read-only root, no other user without being root.

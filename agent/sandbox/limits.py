@@ -1,4 +1,4 @@
-"""What a guard measures of a sandbox, and its verdict: the file that says which limit was hit."""
+"""A guard's measurements of a sandbox, and its verdict: the file that records which limit was hit."""
 
 from __future__ import annotations
 

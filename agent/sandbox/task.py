@@ -1,4 +1,4 @@
-"""What a sandboxed task gets from either runtime. PURE."""
+"""Limits and user of a sandboxed task, common to both runtimes. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What an agent serves.
+"""The agent's HTTP endpoints.
 
 * To tasks: ``task_metadata``, and the ``relay`` for their API calls.
 * To programs on its machine: ``introspection``, ``metrics``.

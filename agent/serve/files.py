@@ -1,4 +1,4 @@
-"""Mesos's ``/files`` on the agent's port: the sandboxes of its tasks, for those who may read logs."""
+"""Mesos's ``/files`` on the agent's port: serves task sandboxes to callers with permission to read logs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the agent tells programs on its machine over HTTP, in the ECS agent's own form.
+"""The ECS agent introspection API, served over HTTP to programs on the agent's machine.
 
 ``/v1/metadata`` says who it is, ``/v1/tasks`` what it runs; ``?taskarn=`` (or the task's id) and
 ``?dockerid=`` (a container's id at its runtime, or its beginning) pick one task. It tells, and changes

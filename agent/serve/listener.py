@@ -1,4 +1,4 @@
-"""The agent's port for the cluster: commands in containers, and the routes of features, for those who may."""
+"""The agent's listener for the cluster: serves exec sessions and features' routes to authorized callers."""
 
 from __future__ import annotations
 

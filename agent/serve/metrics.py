@@ -1,4 +1,4 @@
-"""What an agent knows of itself and its tasks, as metrics."""
+"""Metrics of an agent and its tasks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a task is told of itself: the ECS task metadata endpoint, version 4.
+"""The ECS task metadata endpoint, version 4.
 
 Each container has an address in ``ECS_CONTAINER_METADATA_URI_V4``. It answers with the container; behind it
 are ``/task``, ``/stats`` and ``/task/stats``. Sidecars and SDKs ask for them. It tells, and changes nothing.

@@ -1,4 +1,4 @@
-"""A command beside a container that is a process: with its groups, limits, user, environment and folder."""
+"""Exec for the process runtime: uses the container's groups, limits, user, environment and directory."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A command that somebody wants to run in a container, and what a session asks of one that runs."""
+"""An exec request, and the interface through which a session controls the running command."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the two ends of a session say to each other, once HTTP has handed the connection over. PURE.
+"""The framing protocol of an exec session, used after the HTTP upgrade. PURE.
 
 A frame is a byte for its kind, four for its length (big-endian), and its data:
 

@@ -1,4 +1,4 @@
-"""A command in a container of a Docker engine."""
+"""Runs the command of an exec session in a Docker container."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Takes the terminal that is its standard input for its session's own, and becomes the command that follows.
+"""Makes its standard input the controlling terminal of its session, then executes the given command.
 
 A program of its own: between fork and exec a process with threads may do next to nothing.
 """

@@ -1,4 +1,4 @@
-"""The processes of a session: a command, and all that it started and did not send away (``setsid``)."""
+"""The processes of a session: a command, and all its descendants that did not detach (``setsid``)."""
 
 from __future__ import annotations
 

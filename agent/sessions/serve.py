@@ -1,4 +1,4 @@
-"""The agent's end of sessions: commands in its containers, for those who may.
+"""Server side of exec sessions: runs commands in the agent's containers for authorized callers.
 
 ``POST /v1/exec`` with ``command.Wanted`` as its body and ``Upgrade: synod-session`` hands the connection over
 to ``frames``. Each session is in the audit: who, which task, the command, how it ended; never what was typed.

@@ -1,4 +1,4 @@
-"""Asks an agent's store (``agent.store.serve``). Functions raise ``StoreError``."""
+"""Client of an agent's store (``agent.store.serve``). Functions raise ``StoreError``."""
 
 from __future__ import annotations
 

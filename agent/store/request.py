@@ -1,4 +1,4 @@
-"""What an agent is asked of its store, and who may ask it. PURE."""
+"""Requests to an agent's store, and their authorization. PURE."""
 
 from __future__ import annotations
 

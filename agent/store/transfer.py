@@ -1,4 +1,4 @@
-"""How a bundle goes from its holder to a receiver. Either may be the one that has connected.
+"""Protocol for sending a bundle from its holder to a receiver. Either side may open the connection.
 
 1. The holder sends the manifest.
 2. The receiver answers with the SHA-256 of each blob that it lacks.

@@ -1,4 +1,4 @@
-"""Notes when this process got SIGTERM, which may have been its machine's end (``agent.host.boots``)."""
+"""Records when this process got SIGTERM, which may have been a machine shutdown (``agent.host.boots``)."""
 
 from __future__ import annotations
 

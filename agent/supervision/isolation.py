@@ -1,4 +1,4 @@
-"""Makes a process the container's: its control groups, limits, user, network, mounts and variables."""
+"""Applies a container's control groups, limits, user, network, mounts and variables to a process."""
 
 from __future__ import annotations
 

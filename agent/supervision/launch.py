@@ -1,4 +1,4 @@
-"""Creates a container's process, which executes its command only after a word from its supervisor.
+"""Creates a container's process, which executes its command only once its supervisor releases it.
 
 If the supervisor dies first, the process exits. So no command runs that was not written down.
 

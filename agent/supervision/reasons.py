@@ -1,4 +1,4 @@
-"""Why a container ended, in the same words for every runtime. Guards import this: it imports nothing."""
+"""Container stop reasons, worded the same for every runtime. Guards import this, so it imports nothing."""
 
 OUT_OF_MEMORY = "OutOfMemoryError: Container killed due to memory usage"
 CHILD_OUT_OF_MEMORY = "OutOfMemoryError: a process in the container was killed due to memory usage"

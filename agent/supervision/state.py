@@ -1,4 +1,4 @@
-"""Writes files whole or not at all, and tells a process from a later one with the same pid."""
+"""Writes files atomically, and distinguishes a process from a later one with the same pid."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How an agent serves bulk data: volumes, jobs' archives and built images.
+"""The channel over which an agent serves bulk data: volumes, jobs' archives and built images.
 
 The request is an HTTP upgrade with a record as its body. The rest goes in the frames of
 ``agent.sessions.frames``.

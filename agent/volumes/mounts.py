@@ -1,4 +1,4 @@
-"""Tells a disk that is mounted at a volume's data from the directory below it.
+"""Distinguishes a disk mounted at a volume's data directory from the underlying directory.
 
 A volume's id is kept beside its data, because databases refuse a directory that is not empty. So the id is
 still there when the disk is not, and must depend on that disk.

@@ -1,4 +1,4 @@
-"""What ``synod volume`` asks of an agent: to inspect, export, import, checksum, accept or remove one volume.
+"""Serves ``synod volume`` requests: inspect, export, import, checksum, accept or remove one volume.
 
 The protocol is that of ``agent.volumes.channel``. All operations but
 ``inspect`` name the revision of the volume's record. The agent reads that record itself, and does only what

@@ -1,4 +1,4 @@
-"""The port to whatever holds the data of pinned volumes."""
+"""The interface of the stores that hold the data of pinned volumes."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""What each role's certificate may do in the journal, and which certificates are revoked."""
+"""Journal permissions of each certificate role, and certificate revocation."""

@@ -1,4 +1,4 @@
-"""Which identities a scheduler with a provider may create and revoke. PURE.
+"""Rules for the identities that a scheduler with a pool provider may create and revoke. PURE.
 
 It has no such permission until an operator grants it. Then it may admit new agents, each bound to one of
 its own clusters, and revoke those. It cannot touch any other identity: the name of a pool's agent ends in a

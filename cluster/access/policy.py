@@ -1,4 +1,4 @@
-"""The rules of ``cluster.access.roles``, asked by nodes: ``journal.security.policy.Policy``. PURE."""
+"""The ``journal.security.policy.Policy`` by which journal nodes enforce ``cluster.access.roles``. PURE."""
 
 from __future__ import annotations
 

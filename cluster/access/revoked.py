@@ -1,4 +1,4 @@
-"""Which certificates count no more, for a process that serves a port."""
+"""The list of revoked certificates, kept up to date for a process that accepts connections."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What each role may do. Its permissions on keys follow from ``cluster.kinds``. PURE.
+"""Permissions of each certificate role. Those on keys are derived from ``cluster.kinds``. PURE.
 
 ``docs/reference/security.md`` has the same tables for people; a test compares them. In keys ``*`` is one
 name, ``**`` all that follows, ``{self}`` the caller's own name, and ``{cluster}`` a cluster that it may work

@@ -1,4 +1,4 @@
-"""Which state a composite alarm's children call for. PURE."""
+"""Evaluates a composite alarm from the states of its children. PURE."""
 
 from __future__ import annotations
 

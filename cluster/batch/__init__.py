@@ -1,1 +1,1 @@
-"""Batch jobs as they are submitted and looked up, and the order in which teams get their turn."""
+"""Submission and lookup of batch jobs, and the fair-share order of teams."""

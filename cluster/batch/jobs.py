@@ -1,4 +1,4 @@
-"""What every way of submitting or inspecting jobs shares: ids, lookup by id or name, and past attempts."""
+"""Helpers shared by all job interfaces: job ids, lookup by id or name, and past attempts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How teams rank in a cluster: the one order of everything that waits, and who may preempt whom. PURE.
+"""Fair sharing between a cluster's teams: the single order of all pending work, and preemption rules. PURE.
 
 Between teams: guarantees first, then priority, then the smallest weighted dominant share (Ghodsi et al.,
 Dominant Resource Fairness), then age. A priority counts against other teams only up to the ceiling that the

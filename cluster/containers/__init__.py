@@ -1,1 +1,1 @@
-"""How a task definition runs: its runtime, its images, and how it is isolated from the machine."""
+"""Runtimes, images and host isolation of task definitions."""

@@ -1,4 +1,4 @@
-"""Which task definitions could take a machine over, and so are refused under confinement. PURE.
+"""Confinement rules: reject task definitions that could take over the host. PURE.
 
 Confinement applies to all tasks of an agent with ``--confine``, and on any agent to a task that a member of
 a team submits to a shared cluster (``Task.confined``). Agents register what they do as attributes, so

@@ -1,4 +1,4 @@
-"""Whether a task runs in containers or as processes. PURE.
+"""Chooses a task's runtime: containers or plain processes. PURE.
 
 Placement and the agent ask the same function, ``runtime_for``. The agent writes the result down with the
 task, which then keeps it.

@@ -1,4 +1,4 @@
-"""Makes a task definition a sandboxed one, and says what contradicts a sandbox. PURE.
+"""Converts a task definition to a sandboxed one, and reports settings that a sandbox forbids. PURE.
 
 Programs of earlier releases ignore ``TaskDefinition.sandbox``, so ``sandboxed`` also says it in terms that
 they know. Their schedulers follow a placement constraint. Their agents, should one get the task anyway, fail

@@ -1,4 +1,4 @@
-"""Controllers: what follows the journal, decides and offers. This module is their interface. PURE.
+"""The interface of controllers: control loops that follow the journal, decide, and submit offers. PURE.
 
 A controller has a name, says which of its keys a change concerns, and reconciles one key at a time. It does
 no I/O, keeps no timer and retries nothing, so a test can call it with a state alone. The design is that of

@@ -1,4 +1,4 @@
-"""What the controllers of a process did, and which of their keys fail, as metrics."""
+"""Metrics of a process's controllers: activity counters and failing keys."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The time in which nobody could report, because the journal was away. PURE. Times are monotonic seconds."""
+"""Tracks journal outages, during which no process could report. PURE. Times are monotonic seconds."""
 
 from __future__ import annotations
 

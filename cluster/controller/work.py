@@ -1,4 +1,4 @@
-"""The work queue of one controller: which key is reconciled when. PURE. Times are monotonic seconds.
+"""The work queue of one controller: schedules the reconciliation of keys. PURE. Times are monotonic seconds.
 
 **Backoff.** A key whose offers are rejected or unanswered is retried within a second, and listed as failing
 once that has happened several times in a row. One that raises or is refused is listed at once and retried

@@ -1,1 +1,1 @@
-"""A service's deployments: what each one changes, what became of it, and which to return to."""
+"""Service deployments: their settings, outcomes and rollback targets."""

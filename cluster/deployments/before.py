@@ -1,4 +1,4 @@
-"""The command before a release: its task definition, and which deployments need it. PURE.
+"""The pre-release command: its task definition, and the deployments that need it. PURE.
 
 ``schedulers.service.before`` runs it.
 """

@@ -1,4 +1,4 @@
-"""Which deployment a service falls back on when a release fails. PURE.
+"""Chooses the deployment that a service rolls back to when a release fails. PURE.
 
 Completion cannot be the only test. A deployment that is superseded before its tasks are healthy never
 completes, and boto3's ``services_stable`` waiter returns as soon as they run.

@@ -1,4 +1,4 @@
-"""What became of each deployment of a service. PURE.
+"""The outcome of each deployment of a service. PURE.
 
 A service's record drops a deployment that is over, and a rollback rolls an old one out again. A client that
 waits for a release must still learn how it ended. So the scheduler records the outcome of every deployment

@@ -1,4 +1,4 @@
-"""Which services a Compose project has, and whether each is up. PURE."""
+"""The services of a Compose project, and their readiness. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a service ran before, from its record and the journal's own history."""
+"""Finds a service's earlier releases for a rollback, in its record and in the journal's history."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The offers by which a person continues, promotes or gives up a staged release. PURE.
+"""Offers that let a user resume, promote or abort a staged release. PURE.
 
 Each is None unless the release is still under way. The service scheduler does the rest.
 """

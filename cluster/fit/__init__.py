@@ -1,1 +1,1 @@
-"""Which pool and which instances can take a task, and why the others cannot."""
+"""Placement feasibility: the pool and instances that can take a task, and reasons for rejecting others."""

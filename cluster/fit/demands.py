@@ -1,4 +1,4 @@
-"""What a task definition asks of an instance without a constraint of its own. PURE.
+"""Instance attributes that a task definition requires implicitly, without a placement constraint. PURE.
 
 A file system is on some machines only, and a program is made for one kind of machine: a task that lands
 elsewhere starts with an empty folder, or not at all. So placement asks the instance's attributes, which its

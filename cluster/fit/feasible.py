@@ -1,4 +1,4 @@
-"""Which instances can take a task, and why not the others. PURE.
+"""Placement filters: find the instances that can take a task, with a reason for each rejection. PURE.
 
 One judgement for placement, for tasks that are started on named instances, for daemons, for the
 dry run and for the API. A refusal has ECS's code where ECS has one, and a reason that a person

@@ -1,4 +1,4 @@
-"""Capacity provider strategies: which pool the next task of a service, a run or a job's step goes to. PURE.
+"""Capacity provider strategies: choose the pool for the next task of a service, run or job step. PURE.
 
 A strategy fills the one ``base`` first, and divides the rest by ``weight``. Every task has a *turn*: the
 n-th beyond a pool's base has n / weight, and the earliest goes next. So the proportions hold at every count,

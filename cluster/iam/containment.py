@@ -1,4 +1,4 @@
-"""Whether statements allow nothing beyond what others allow. PURE.
+"""Checks that policy statements allow nothing beyond what other statements allow. PURE.
 
 The check is conservative: it may report an excess that is none, but never misses one. Each pair of an
 action and a resource must be covered by a single statement; it does not try unions of patterns. Statements

@@ -1,4 +1,4 @@
-"""How the journal keeps users' metrics. PURE.
+"""Storage format of users' custom metrics in the journal. PURE.
 
 A value is added to one bucket at each resolution, so nothing has to be rolled up later. A record holds a few
 consecutive buckets of one metric. Its key begins with the time at which it expires: readers compute their

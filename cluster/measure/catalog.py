@@ -1,4 +1,4 @@
-"""Which metrics can exist in the namespaces that users cannot write."""
+"""Catalog of the metrics that can exist in the namespaces that users cannot write."""
 
 from __future__ import annotations
 

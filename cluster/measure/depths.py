@@ -1,4 +1,4 @@
-"""How many messages a queue has held, as one process has seen it. PURE.
+"""History of a message queue's depth, as sampled by one process. PURE.
 
 Samples stay in memory, so that an idle queue writes nothing to the journal.
 """

@@ -1,4 +1,4 @@
-"""A history as the bytes of a file. PURE.
+"""File format of a metric history. PURE.
 
 The file begins with a copy of the history, a frame for each track. Each round of samples appends a frame. A
 frame is a mark, a length, a CRC-32 and MessagePack, so a torn or damaged one costs only what it held.

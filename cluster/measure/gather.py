@@ -1,4 +1,4 @@
-"""Asks many agents or balancers for their histories at once, and says who did not answer."""
+"""Queries the metric histories of many agents or balancers concurrently, and lists those that failed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A day of samples at growing intervals, in bounded memory. PURE.
+"""Metric history: a day of samples, downsampled with age, in bounded memory. PURE.
 
 A *track* is the rows of one thing, such as a task, with labels that say what it is. A row is a time and
 columns; the time is the end of the interval that was sampled, so that the last 30 seconds always hold 30

@@ -1,4 +1,4 @@
-"""Points, series, and what a source of them does. PURE."""
+"""Metric data points, series, and the interface of a metric source. PURE."""
 
 from __future__ import annotations
 

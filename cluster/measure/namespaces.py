@@ -1,4 +1,4 @@
-"""Synod's own namespaces, and what is known of a metric without reading it. PURE."""
+"""Synod's own metric namespaces, and static properties of metrics, such as retention. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What agents and balancers keep in their histories: the columns and the labels. PURE."""
+"""Columns and labels of the metric histories of agents and balancers. PURE."""
 
 from __future__ import annotations
 

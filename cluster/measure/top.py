@@ -1,4 +1,4 @@
-"""Who used how much in a span of time: by task, service, team or machine. PURE."""
+"""Resource usage over a time span, ranked by task, service, team or machine. PURE."""
 
 from __future__ import annotations
 

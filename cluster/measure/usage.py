@@ -1,4 +1,4 @@
-"""The namespace ``AWS/ECS``: what tasks use, from the histories of their agents."""
+"""The namespace ``AWS/ECS``: tasks' resource usage, from the metric histories of their agents."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which messages of a queue are next. PURE.
+"""Delivery order of the messages in a queue. PURE.
 
 Messages stand in lines: one for each group, and one for each message without a group. A line is served from
 its front, and not while any of it is in flight. So every receive from a line changes its first message, and

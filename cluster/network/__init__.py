@@ -1,1 +1,1 @@
-"""Who reaches a task, and by which name: discovery, load balancers' targets, security groups."""
+"""Network access to tasks: service discovery, load balancer targets and security groups."""

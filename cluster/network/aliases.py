@@ -1,4 +1,4 @@
-"""Service Connect's aliases: which there are, who sees them, and their addresses. PURE.
+"""Service Connect aliases, with their visibility and addresses. PURE.
 
 There is no proxy in each task. Each alias has a virtual address, the same on every machine, at which that
 machine's balancer listens. So any number of aliases share a port, with each other and with a load balancer,

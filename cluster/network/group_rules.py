@@ -1,4 +1,4 @@
-"""Whom the rules of security groups match. Agents and balancers enforce the same answers. PURE."""
+"""Resolves security group rules to the peers they match, identically for agents and balancers. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which hosts get their certificates by ACME, and when each is ordered. PURE.
+"""Selects the hosts that get ACME certificates, and the time to order each certificate. PURE.
 
 Nothing but the routes says so: a host has one while a listener names its secret and has a rule for it.
 """

@@ -1,4 +1,4 @@
-"""Which tasks a name leads to. PURE."""
+"""Service discovery: derives the endpoints under which tasks are published. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Where a task reaches the other members of its networks. PURE.
+"""Placement rule that keeps a task where it can reach the other members of its networks. PURE.
 
 Instances with the same value of the attribute ``REACH`` form a *reach*: one Docker engine, or all machines
 that route to each other. Networks that a service joins together stay in one reach. There is no record of

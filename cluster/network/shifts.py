@@ -1,4 +1,4 @@
-"""Where the requests go while a release is staged (``cluster.records.staging``). PURE.
+"""Traffic shifting during a staged release (``cluster.records.staging``). PURE.
 
 The new tasks are targets of an *alternate* group: that of ``advancedConfiguration``, or else a twin of the
 service's, which has no record. Balancers give it its share of what any rule forwards to the service's group.

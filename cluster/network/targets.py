@@ -1,4 +1,4 @@
-"""Where load balancers send requests: derived from services and their tasks, written down by nobody. PURE.
+"""Load balancer targets, which are derived from services and their tasks and never stored. PURE.
 
 A task is a target of its deployment's groups while it runs. A balancer writes a hold (``SeenTargets``) before
 it sends anything there, and deletes it once the target has drained. The agent stops a task when its holds are

@@ -1,4 +1,4 @@
-"""Clusters, task definitions, tokens of requests, account settings. PURE."""
+"""Offers for clusters, task definitions, idempotency tokens and account settings. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What every offer of the cluster shares. PURE."""
+"""Building blocks shared by all of the cluster's offers. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a Mesos master changes for its frameworks. PURE."""
+"""Offers that a Mesos master submits on behalf of its frameworks. PURE."""
 
 from __future__ import annotations
 

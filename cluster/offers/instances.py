@@ -1,4 +1,4 @@
-"""Container instances: registration, settings, liveness. PURE."""
+"""Offers for container instances: registration, settings, liveness. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What people do with jobs. The scheduler's offers are made in ``schedulers.job``. PURE."""
+"""Offers for user operations on jobs. The scheduler's offers are built in ``schedulers.job``. PURE."""
 
 from __future__ import annotations
 

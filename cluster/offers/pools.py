@@ -1,4 +1,4 @@
-"""What providers and the API report of a pool's machines. PURE."""
+"""Offers by which providers and the API report on a pool's machines. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Runs that wait for capacity. PURE."""
+"""Offers for queued runs, which wait for capacity. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Resource offers: holds of free room for a Mesos framework. Making and rescinding them. PURE."""
+"""Creates and rescinds resource offers: holds on free capacity for a Mesos framework. PURE."""
 
 from __future__ import annotations
 

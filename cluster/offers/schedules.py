@@ -1,4 +1,4 @@
-"""Schedules, and the runs that are due. PURE."""
+"""Offers for schedules and their due runs. PURE."""
 
 from __future__ import annotations
 

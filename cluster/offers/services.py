@@ -1,4 +1,4 @@
-"""Services: what people want of one, its tasks, how far it is. PURE."""
+"""Offers for services: their desired state, their tasks and their rollout progress. PURE."""
 
 from __future__ import annotations
 

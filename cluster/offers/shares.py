@@ -1,4 +1,4 @@
-"""Teams' shares, their quotas, and holds. PURE."""
+"""Offers for teams' shares, quotas and holds. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How much one offer to the journal can take. PURE."""
+"""Size limits of a single offer to the journal. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Taking the place of another journal, and taking in what ran under it. PURE."""
+"""Offers that declare a journal the successor of another, and adopt the tasks that ran under it. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tasks: placing, stopping, reporting, forgetting. PURE."""
+"""Offers that place, stop, report on and delete tasks. PURE."""
 
 from __future__ import annotations
 

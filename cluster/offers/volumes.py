@@ -1,4 +1,4 @@
-"""Pinned volumes: their homes, and the agents' inventories. PURE."""
+"""Offers for pinned volumes: their home instances, and the agents' inventories. PURE."""
 
 from __future__ import annotations
 

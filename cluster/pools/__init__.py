@@ -1,4 +1,4 @@
-"""A pool as one cluster has it: its record, its status, its machines and its instances. PURE."""
+"""View of a pool within one cluster: its record, status, machines and instances. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The pool FARGATE: machines for a cluster that has none, which nobody has to ask for. PURE.
+"""The implicit pool FARGATE, which supplies machines to a cluster that has none, without any setup. PURE.
 
 Where a provider serves it, it exists in every cluster without other machines. It has a record only once an
 operator has changed its settings.

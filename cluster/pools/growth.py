@@ -1,4 +1,4 @@
-"""Whether a task that finds no room in a pool should wait for a new machine. PURE.
+"""Decides if a task that does not fit in a pool should wait for a new machine. PURE.
 
 A pool is *full* for a task if it has no room for it now and ``why_full`` gives a reason. Then the task's
 strategy goes on to its next pool.

@@ -1,4 +1,4 @@
-"""What a pool's next machine will look like, so that placement's rules can be asked about it. PURE.
+"""Predicts a pool's next machine, so that placement rules can be evaluated against it. PURE.
 
 The provider describes its size and attributes. Only its agent knows the rest, such as its runtimes. So the
 registration of the latest machine is kept as a sample; without one, the agent is assumed to meet whatever a

@@ -1,4 +1,4 @@
-"""What the state says of providers: the programs that start and stop a pool's machines. PURE."""
+"""Looks up providers, the programs that start and stop a pool's machines, in the cluster state. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The cluster query language: which container instances an expression means. PURE.
+"""The cluster query language: expressions that select container instances. PURE.
 
 ``compiled(text)`` parses once and remembers; ``Query.matches(facts)`` says whether an instance is
 meant. A bad expression raises ``QueryInvalid``, which points at the place. The grammar is in

@@ -1,4 +1,4 @@
-"""What an expression means for an instance, compiled once to a function. PURE.
+"""Semantics of query expressions: compiles each one once into a predicate on instances. PURE.
 
 * Strings compare case-sensitively, and as strings; ``agentVersion`` part by part as numbers,
   ``runningTasksCount`` as a number, ``registeredAt`` as an instant.

@@ -1,4 +1,4 @@
-"""The records of the cluster, with ECS's words and field names. PURE.
+"""The records of the cluster, with ECS's terms and field names. PURE.
 
 Times are seconds since the epoch as a float, as ECS sends them; cpu is in CPU units
 (1024 a core) and memory in MiB.

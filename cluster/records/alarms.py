@@ -1,4 +1,4 @@
-"""CloudWatch's alarms: what people want, the state that each is in, and its history. PURE."""
+"""Records of CloudWatch alarms: configuration, current state and history. PURE."""
 
 from __future__ import annotations
 

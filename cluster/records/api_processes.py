@@ -1,4 +1,4 @@
-"""Where the API is served. PURE."""
+"""The record that advertises where an API process listens. PURE."""
 
 from __future__ import annotations
 

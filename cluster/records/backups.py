@@ -1,4 +1,4 @@
-"""Backups of volumes: what people want, what an agent is told to do, and what it reports. PURE."""
+"""Records of volume backups: plans, runs assigned to agents, and agents' reports. PURE."""
 
 from __future__ import annotations
 

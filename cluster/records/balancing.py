@@ -1,4 +1,4 @@
-"""Load balancers: what people want of them, and what each balancer sees of its targets. PURE.
+"""Records of load balancers: their configuration, and the target health that each balancer observes. PURE.
 
 Names and attributes are those of ELBv2.
 """

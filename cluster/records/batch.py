@@ -1,4 +1,4 @@
-"""What AWS Batch has besides jobs. No scheduler reads these: the API translates them into a ``Job``. PURE."""
+"""AWS Batch records other than jobs. No scheduler reads them: the API translates them to a ``Job``. PURE."""
 
 from __future__ import annotations
 

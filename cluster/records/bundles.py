@@ -1,4 +1,4 @@
-"""Sets of files in the agents' store: whose they are, and where. The files never pass the journal. PURE."""
+"""Owner and location of bundles (file sets in the agents' store). The files bypass the journal. PURE."""
 
 from __future__ import annotations
 

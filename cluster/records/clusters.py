@@ -1,4 +1,4 @@
-"""Clusters, and what is kept beside them: tokens, queued runs, account settings. PURE."""
+"""Records of clusters, idempotency tokens, queued runs and account settings. PURE."""
 
 from __future__ import annotations
 

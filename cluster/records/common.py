@@ -1,4 +1,4 @@
-"""What several records share: statuses, tags, attributes, resources, what a task claims. PURE."""
+"""Types shared by several records: statuses, tags, attributes, resources and task claims. PURE."""
 
 from __future__ import annotations
 

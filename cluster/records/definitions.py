@@ -1,4 +1,4 @@
-"""Task definitions: containers, volumes, and what a task of one claims. PURE."""
+"""Task definitions: containers, volumes, and the resources that each task claims. PURE."""
 
 from __future__ import annotations
 

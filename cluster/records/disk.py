@@ -1,4 +1,4 @@
-"""How a task ends that its agent stops for the disk space that it takes. PURE."""
+"""Stop reasons of tasks that an agent evicts for their disk usage. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Blox's environments, at ``blox/environment/<name>``: read when asked for, and followed by nobody. PURE."""
+"""Blox environments, at ``blox/environment/<name>``. They are read on demand, never tailed. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Mesos frameworks, their tasks and executors, and what travels between them. PURE.
+"""Records of Mesos frameworks, their tasks and executors, and the messages between them. PURE.
 
 A resource offer is a ``cluster.records.shares.Hold``. Mesos's own messages are kept as JSON text: they are
 passed on whole, also the fields that Synod does not know.

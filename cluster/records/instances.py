@@ -1,4 +1,4 @@
-"""Container instances: what the agent registers, what operators set, what is left. PURE."""
+"""Records of container instances: agent registration, operator settings and remaining capacity. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Jobs: what people want run (``Job``), and what the scheduler has made of it (the others). PURE.
+"""Records of jobs: the user's specification (``Job``), and the scheduler's progress (all others). PURE.
 
 A job is a graph of steps, a step is an array of tasks, and an attempt is one run of one task. Tasks that have
 not begun have no record: they are the indexes that are missing from ``StepProgress.begun``.

@@ -1,4 +1,4 @@
-"""Log groups that people created, configured or deleted; and which container writes to which stream. PURE.
+"""Log groups that users created, configured or deleted, and the mapping of containers to log streams. PURE.
 
 What containers write is with their agents.
 """

@@ -1,4 +1,4 @@
-"""Who belongs to which security groups and subnets. PURE."""
+"""Records of membership in security groups and subnets. PURE."""
 
 from __future__ import annotations
 

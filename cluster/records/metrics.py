@@ -1,4 +1,4 @@
-"""How a metric is named, and asked for, in the records of alarms and scaling policies. PURE."""
+"""Metric identifiers and queries, as used in the records of alarms and scaling policies. PURE."""
 
 from __future__ import annotations
 

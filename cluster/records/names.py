@@ -1,4 +1,4 @@
-"""Names: Cloud Map's namespaces, services and instances, and what an ECS service asks of them. PURE.
+"""Service discovery records: Cloud Map namespaces, services and instances, and ECS services' settings. PURE.
 
 Cloud Map's "service" is a *registry* here, as ECS calls it, and its "instance" an *endpoint*: both words are
 taken. Every agent reads these records, so they hold addresses and ports and nothing else of a task.

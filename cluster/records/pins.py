@@ -1,4 +1,4 @@
-"""Which volumes of a task definition are pinned to one machine. PURE.
+"""Finds the volumes of a task definition that are pinned to one machine. PURE.
 
 A definition asks with the label ``io.synod.pinned`` on a shared Docker volume. A label, because the ECS API
 has no field for it, and programs of earlier releases pass labels on unchanged.

@@ -1,4 +1,4 @@
-"""What a machine is asked to have before a service's old task is stopped, and how far it is. PURE.
+"""Requests that a machine prepare for a service's new task before the old one stops, with progress. PURE.
 
 Unlike a pending task it claims no room, port or volume, so it works where the two tasks cannot coexist.
 """

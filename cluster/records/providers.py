@@ -1,4 +1,4 @@
-"""Which pools a live scheduler can start machines for, and what those machines look like. PURE."""
+"""Provider records: the pools that a live scheduler can start machines for, and the machine specs. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How a service scales: what people want (``Scaling``), and what was decided (``ScalingStatus``). PURE.
+"""Service auto scaling records: configuration (``Scaling``) and decisions (``ScalingStatus``). PURE.
 
 The fields are those of Application Auto Scaling. None stands for "not given", so that what was put can be
 described as it was. ``cluster.autoscaling.scaling`` reads and writes these records;

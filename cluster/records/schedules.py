@@ -1,4 +1,4 @@
-"""Schedules: what is to run when, and what became of each run. PURE."""
+"""Records of schedules: their targets and times, and the outcome of each run. PURE."""
 
 from __future__ import annotations
 

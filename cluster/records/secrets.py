@@ -1,4 +1,4 @@
-"""Secrets and parameters: what is known of them. Their values stand apart, sealed (``keys.sealed``). PURE."""
+"""Metadata of secrets and parameters. Values are stored separately, encrypted (``keys.sealed``). PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Services: what people want, how far a deployment is, and which tasks a service has. PURE."""
+"""Records of services: desired state, deployment progress, and the index of their tasks. PURE."""
 
 from __future__ import annotations
 

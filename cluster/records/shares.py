@@ -1,4 +1,4 @@
-"""How teams share a cluster: what each is entitled to, what it is charged, and room that is held. PURE.
+"""Records for sharing a cluster between teams: entitlements, charges, and holds on capacity. PURE.
 
 Amounts are maps with the keys of ``Claim.numbers`` (``cpu``, ``memory``, ``resource:GPU``) and ``tasks``.
 """

@@ -1,4 +1,4 @@
-"""Blue/green, canary and linear releases: what is asked for, and how far one is. PURE.
+"""Settings and progress of blue/green, canary and linear releases. PURE.
 
 Shares of requests are in permille: ECS counts in tenths of a percent.
 """

@@ -1,4 +1,4 @@
-"""That one journal takes the place of another: an operator's word. PURE."""
+"""The record by which an operator declares that one journal replaces another. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tasks: what is desired of one, and what is observed. PURE."""
+"""Records of tasks: desired state and observed status. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which changes of status are legal, as tables. PURE.
+"""Tables of the legal status transitions. PURE.
 
 Each table maps a status to what may follow it. A status may always be followed by
 itself. None is "no record yet". The documentation's tables are drawn from these.

@@ -1,4 +1,4 @@
-"""What the attempts of a team's jobs have taken, by month. PURE."""
+"""Monthly resource usage of a team's job attempts. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Pinned volumes: where each one lives, and which ones each machine has. PURE."""
+"""Records of pinned volumes: each volume's home instance, and each machine's inventory. PURE."""
 
 from __future__ import annotations
 

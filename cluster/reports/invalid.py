@@ -1,4 +1,4 @@
-"""Reports the records that a state has set aside (``ClusterState.invalid``)."""
+"""Logs the invalid records that a cluster state has skipped (``ClusterState.invalid``)."""
 
 from __future__ import annotations
 

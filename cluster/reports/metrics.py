@@ -1,4 +1,4 @@
-"""What a process that holds the cluster's state can tell of it, as metrics: schedulers and the API."""
+"""Metrics of the cluster state, exported by the processes that hold it: schedulers and the API."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Secrets and parameters: written sealed, read by who may, and referred to by task definitions.
+"""Secrets and parameters: stored encrypted, read with permission, and referenced by task definitions.
 
 ===============  ====================================================================================
 ``references``   what a task definition refers to, in every form, and what is missing of it. PURE

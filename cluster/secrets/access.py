@@ -1,4 +1,4 @@
-"""Which secrets an agent may open: those that a task or a backup on its own instance refers to. PURE.
+"""Limits an agent to decrypting the secrets that a task or a backup on its own instance references. PURE.
 
 The reason that it gives is the key of the task, of the preparation for one, or of the backup's run. So a
 machine that was taken over shows what it was given, and nothing of what runs elsewhere.

@@ -1,4 +1,4 @@
-"""What a secret's resource policy says to its readers outside the API: tasks, balancers, backups. PURE."""
+"""Evaluates a secret's resource policy for readers outside the API: tasks, balancers, backups. PURE."""
 
 from __future__ import annotations
 

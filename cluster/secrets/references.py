@@ -1,4 +1,4 @@
-"""Which secrets and parameters a task definition refers to, and where their values are. PURE.
+"""Resolves a task definition's references to secrets and parameters to the locations of their values. PURE.
 
 The forms of ``valueFrom`` are ECS's:
 

@@ -1,4 +1,4 @@
-"""Writes and reads secrets: a record that anyone may read, and its values, which the nodes seal."""
+"""Writes and reads secrets: a record that anyone may read, and values that the journal nodes encrypt."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Short-lived access keys of tasks, with the rights of their role. PURE.
+"""Short-lived access keys of tasks, with the permissions of their task role. PURE.
 
 A role has a secret of its own, sealed in the journal. An agent opens it for a task that has this role, and
 derives keys from it; the API derives the same ones, and so knows a signature by them. Nothing is written when

@@ -1,4 +1,4 @@
-"""What becomes of a secret's versions and their stages. PURE.
+"""Lifecycle of a secret's versions and their staging labels. PURE.
 
 A stage is at one version only. Who gets AWSCURRENT leaves AWSPREVIOUS to the version that had it. So a
 secret is exchanged in one step by a new value; or in several, without Lambda, by a new value at AWSPENDING

@@ -1,4 +1,4 @@
-"""The wanted tasks of each service, grouped by all that their health depends on. PURE.
+"""Cohorts: each service's tasks that should run, grouped by everything that determines their health. PURE.
 
 Tasks of one cohort are in the same state of health, so ``cluster.status.health`` judges one of each.
 A service's health then costs the same however many tasks it has.

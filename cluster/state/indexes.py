@@ -1,4 +1,4 @@
-"""Members by label, in order, and pages of them. PURE.
+"""Sorted indexes by label, with pagination. PURE.
 
 A listing asks for members that have several labels at once, from a place on. It walks the
 shortest of the labels' lists, so a page costs what it holds, however many there are of

@@ -1,4 +1,4 @@
-"""A job with everything that the state has of it. PURE."""
+"""View of a job with all its records in the cluster state. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The table of names: everything under ``names/``, decoded. PURE."""
+"""The service discovery table: all records under ``names/``, decoded. PURE."""
 
 from __future__ import annotations
 

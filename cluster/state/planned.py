@@ -1,4 +1,4 @@
-"""A state as it will be if what a scheduler has planned so far is accepted. PURE."""
+"""The cluster state as it will be if the offers that a scheduler has planned so far are accepted. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The steps of a blue/green, canary or linear release, and at which one it is. PURE."""
+"""The steps of a blue/green, canary or linear release, and its current step. PURE."""
 
 from __future__ import annotations
 

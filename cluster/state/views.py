@@ -1,4 +1,4 @@
-"""What ``ClusterState`` hands out: records with the revision that wrote them, put together. PURE."""
+"""Views that ``ClusterState`` returns: related records, joined, with the revisions that wrote them. PURE."""
 
 from __future__ import annotations
 

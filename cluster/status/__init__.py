@@ -1,1 +1,1 @@
-"""How tasks, services and processes are doing, and what they wait for."""
+"""Health and progress of tasks, services and processes, and their reasons for waiting."""

@@ -1,4 +1,4 @@
-"""What state a task, a service, a machine and a load balancer is in, and why. PURE.
+"""Computes the health of tasks, services, machines and load balancers, with reasons. PURE.
 
 The console, live and past, and the commands all show what these functions return; none has a rule of its own.
 They read only the cluster's records and no clock, so a revision has the same health whenever it is viewed.

@@ -1,4 +1,4 @@
-"""When a service's tasks may start, and which that have ended are not replaced. PURE.
+"""Start conditions and restart policies of a service's tasks. PURE.
 
 These are Compose's ``depends_on`` and ``restart``. The service scheduler enforces them, and counts in each
 deployment's rollout record; whoever shows or waits for a service asks here too.

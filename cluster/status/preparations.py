@@ -1,4 +1,4 @@
-"""Which machines prepare for a service's newest deployment (``cluster.records.preparations``). PURE."""
+"""Lists the machines preparing for a service's newest deployment (``cluster.records.preparations``). PURE."""
 
 from __future__ import annotations
 

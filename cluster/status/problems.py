@@ -1,4 +1,4 @@
-"""What an operator is told by an alarm, and how long each problem may last before that. PURE."""
+"""Problems that raise built-in alarms, and how long each may last before its alarm fires. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the nodes know of the other processes: which are missing or failing, and whose clock is wrong. PURE.
+"""Warnings about processes that journal nodes see as missing, failing, or having clock skew. PURE.
 
 ``synod status`` and the console both show these warnings. A process counts as missing only if every node
 that could know of it was asked, so a rolling upgrade or a restarted node causes no false alarm.

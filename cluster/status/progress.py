@@ -1,4 +1,4 @@
-"""How far tasks and deployments are, in words for whoever waits for them. PURE."""
+"""Progress messages for users who wait for tasks and deployments. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The pinned volumes of a cluster, as people are shown them. PURE."""
+"""Rows for displaying a cluster's pinned volumes. PURE."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""Where tasks' data is: volumes and their backups, logs and Mesos's sandboxes."""
+"""Location of task data: volumes and their backups, logs and Mesos sandboxes."""

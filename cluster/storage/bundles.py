@@ -1,4 +1,4 @@
-"""Which machines keep a bundle (``cluster.records.bundles``), and for how long. PURE."""
+"""Replica placement and retention of bundles (``cluster.records.bundles``). PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Data that one container of a project gives up and another takes over never has both as writers. PURE.
+"""Hands data over from one container of a Compose project to another, so that both never write at once. PURE.
 
 That happens when a Compose service is renamed, when a volume moves to another one, and when a task into which
 an earlier release merged several is split. The offer that applies the project then does three things:

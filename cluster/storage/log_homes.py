@@ -1,4 +1,4 @@
-"""Where tasks' logs go when a pool removes their machine. PURE.
+"""Chooses the machines that receive tasks' logs when a pool removes their machine. PURE.
 
 No record says where a log went. Writers and readers compute the same order of machines, so a reader usually
 finds it at the first. Only two clusters qualify, so no other cluster's machine can pass off a log as moved.

@@ -1,4 +1,4 @@
-"""When a backup reads a part of its repository's data back, and which part. PURE.
+"""Schedules the checks in which a backup reads back a part of its repository's data. PURE.
 
 restic stores each piece once, so a new snapshot silently depends on old packs, even on damaged ones.
 """

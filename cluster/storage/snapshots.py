@@ -1,4 +1,4 @@
-"""Which of a volume's snapshots are restored, kept and listed. Sequences are oldest first. PURE.
+"""Selects the snapshots of a volume to restore, retain and list. Sequences are oldest first. PURE.
 
 Each snapshot is tagged with the size that was expected of it. So the repository alone shows which ones have
 shrunk, also after their predecessors were pruned or the cluster was lost. Another tag gives their order.

@@ -1,4 +1,4 @@
-"""Where a pinned volume is, and what that means for placement. PURE.
+"""Locates a pinned volume, and derives the resulting placement constraints. PURE.
 
 A volume's home is its record (``VolumeHome``). The offer that places its first task creates the record, and
 every later one is conditional on it, so a volume never gets two homes. A volume without a record may exist

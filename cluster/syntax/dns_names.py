@@ -1,4 +1,4 @@
-"""What a DNS name of ours may look like. PURE."""
+"""Validates the DNS names that Synod serves. PURE."""
 
 from __future__ import annotations
 

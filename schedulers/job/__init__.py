@@ -1,4 +1,4 @@
-"""The job scheduler: one queue for everything that waits for room.
+"""The job scheduler: one queue for all work that waits for capacity.
 
 ``docs/reference/scheduling.md`` has its rules.
 

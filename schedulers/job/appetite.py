@@ -1,4 +1,4 @@
-"""What each Mesos framework seems to want, and which instances it has yet to be offered. PURE.
+"""Estimates each Mesos framework's demand, and tracks the instances that it has yet to be offered. PURE.
 
 A framework never says what it needs, so this is learned from commits: what it launches, and which offers it
 leaves unused. Every copy of the scheduler learns the same. After a restart, each framework is taken to want

@@ -1,4 +1,4 @@
-"""All that waits in one cluster, kept up to date at the cost of what has changed. PURE.
+"""The pending work of one cluster, updated incrementally. PURE.
 
 It is a cache: a new one that is told of every source comes to the same requests.
 """

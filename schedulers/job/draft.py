@@ -1,4 +1,4 @@
-"""The next move of one job: its pending requests, and the one offer that a round makes for it. PURE."""
+"""The planned changes to one job: its pending requests, and the single offer a round makes for it. PURE."""
 
 from __future__ import annotations
 

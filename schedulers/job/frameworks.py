@@ -1,4 +1,4 @@
-"""A Mesos framework as a source of the round: when it takes turns, and what room is made for. PURE."""
+"""A Mesos framework's demand in a scheduling round: when it competes, and what to free capacity for. PURE."""
 
 from __future__ import annotations
 

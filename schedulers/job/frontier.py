@@ -1,4 +1,4 @@
-"""Which steps of a large job one round looks at, so that a round costs about the same at any size. PURE."""
+"""Selects the steps of a large job that a round examines, so its cost barely depends on job size. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Takes and releases holds, and preempts. PURE.
+"""Takes and releases holds (capacity reservations), and preempts tasks. PURE.
 
 All of a round's new holds and their victims are one offer, conditional on no other having been taken: so
 two copies of the scheduler never both make room for the same task. Those of ``regroup`` are in their

@@ -1,4 +1,4 @@
-"""What a round has given away so far: room, quota and share. PURE."""
+"""Accounts for the capacity, quota and share that a scheduling round has allocated so far. PURE."""
 
 from __future__ import annotations
 

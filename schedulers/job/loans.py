@@ -1,4 +1,4 @@
-"""Quota that a task waits for is lent to its team's later work, until taking it back is enough. PURE.
+"""Quota backfill: a team's later work borrows the quota a task waits for, until a recall suffices. PURE.
 
 If it were kept idle, team-mates would wait for hours beside idle machines.
 """

@@ -1,4 +1,4 @@
-"""How an attempt ended, and whether another one follows. PURE.
+"""Classifies the outcome of an attempt, and decides on a retry. PURE.
 
 Why the scheduler stopped a task is kept in that task's stop code and reason. People who stop a task can give
 any reason, but not these codes.

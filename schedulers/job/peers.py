@@ -1,4 +1,4 @@
-"""Running tasks that may be interrupted, in groups of which one verdict holds for all. PURE."""
+"""Groups preemptible running tasks so that one preemption decision holds for a whole group. PURE."""
 
 from __future__ import annotations
 

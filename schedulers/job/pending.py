@@ -1,4 +1,4 @@
-"""Tasks that could start now, and what they come from. PURE."""
+"""Pending requests (tasks that are ready to start) and their sources. PURE."""
 
 from __future__ import annotations
 

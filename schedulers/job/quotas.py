@@ -1,4 +1,4 @@
-"""Keeps quotas right where an agent's report did not. PURE.
+"""Corrects teams' quotas when an agent's report did not adjust them. PURE.
 
 An agent of an earlier release reports that a task has stopped without refunding its team, and later deletes
 the task. The charge is a record of its own, so it is found here, and refunded once.

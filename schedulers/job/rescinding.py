@@ -1,4 +1,4 @@
-"""Takes resource offers back for work that waits. PURE.
+"""Rescinds resource offers in favor of pending work. PURE.
 
 An offer gives way at once to work that ranks ahead of its framework, and to any work once it is stale. The
 framework is ranked as it was when it got the offer, without it: so it keeps what it was given in turn.

@@ -1,4 +1,4 @@
-"""Where room can be made for tasks that find none: by preempting others, or by waiting for them. PURE.
+"""Finds capacity for tasks that do not fit, by preempting other tasks or waiting for them to finish. PURE.
 
 Only amounts count: a task that waits for a port or for a constraint gets no room made.
 """

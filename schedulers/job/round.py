@@ -1,4 +1,4 @@
-"""One round of the job scheduler in one cluster: jobs move on, then room is given out in turns. PURE."""
+"""One job scheduler round in one cluster: advances jobs, then allocates capacity in fair order. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The tasks that services lack, in the same order as jobs. PURE.
+"""Queues the missing tasks of services in the same order as jobs. PURE.
 
 The service scheduler places them. This one leaves them the room that is theirs by that order, and preempts
 for them; the offer that places a task releases its hold. Within its team, a service goes before every job.

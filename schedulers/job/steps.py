@@ -1,4 +1,4 @@
-"""One step of a job while a round changes it: its sets of tasks, and which of them are ready. PURE."""
+"""Working copy of a job's step during a round: its sets of tasks, and their readiness. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A job that was stored for later, when a schedule or a rule starts it. PURE."""
+"""Prepares a stored job for submission when a schedule or an event rule starts it. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whose turn it is. PURE.
+"""The order in which pending requests are served. PURE.
 
 Teams go by ``cluster.batch.sharing``. Within a team the highest priority goes first; then owners take
 turns, task by task; then the highest ``Job.rank``; then the oldest. Within a job, tasks that may still be

@@ -1,4 +1,4 @@
-"""What waits in a cluster, in the order of turns, and why. PURE.
+"""Lists a cluster's pending work in scheduling order, with the reason why each item waits. PURE.
 
 This is computed when asked and never stored: it changes with every task that starts or stops.
 """

@@ -1,4 +1,4 @@
-"""Carries Marathon's deployments on, step by step. Tasks are started and stopped by ``schedulers.service``.
+"""Advances Marathon deployments step by step. Tasks are started and stopped by ``schedulers.service``.
 
 * ``steps`` PURE: what an action does to a service, and when that service is ready. The API applies a
   deployment's first step with the same functions, in the offer that creates it.

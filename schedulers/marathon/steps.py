@@ -1,4 +1,4 @@
-"""What a deployment's actions do to services, and when those are ready. PURE."""
+"""Applies a Marathon deployment's actions to services, and checks those services' readiness. PURE."""
 
 from __future__ import annotations
 

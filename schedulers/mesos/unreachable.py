@@ -1,4 +1,4 @@
-"""Which of frameworks' tasks on unreachable instances to give up. PURE.
+"""Selects the framework tasks to abandon on unreachable instances. PURE.
 
 Such a task may well run on. Its framework launches a replacement only after it has been told of the loss, so
 the task cannot be given up together with that launch, as a job's is. It is given up once there is room

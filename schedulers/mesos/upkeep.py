@@ -1,4 +1,4 @@
-"""What is due for a framework: its absence and removal, and the expiry of its offers and filters. PURE."""
+"""Framework maintenance: disconnection, removal, and the expiry of resource offers and filters. PURE."""
 
 from __future__ import annotations
 

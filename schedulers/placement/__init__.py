@@ -1,4 +1,4 @@
-"""Which instances take a request's tasks. PURE."""
+"""Task placement: chooses instances for a request's tasks. PURE."""
 
 from cluster.fit.feasible import Need, Refusal, need_of
 from schedulers.placement.place import (

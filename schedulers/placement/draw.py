@@ -1,4 +1,4 @@
-"""Instances at random, without looking at all of them. PURE.
+"""Samples instances at random, without scanning all of them. PURE.
 
 Each draw is uniform among the instances that still have room: one is drawn among all that are left, and
 where it has no room it is set aside for good and another one is drawn (rejection leaves what is uniform

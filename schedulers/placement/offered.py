@@ -1,4 +1,4 @@
-"""Placing in room that is only offered to a Mesos framework. PURE.
+"""Places tasks on capacity that is held only by a resource offer to a Mesos framework. PURE.
 
 A scheduler that does not wait in the job scheduler's order would have taken that room had it been free. So
 where nothing else fits, the offer that places its task rescinds the resource offer; or, if that would be too

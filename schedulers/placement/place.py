@@ -1,4 +1,4 @@
-"""Which instances take a request's tasks. PURE: ``place(state, request, rng) -> Plan``.
+"""Chooses instances for a request's tasks. PURE: ``place(state, request, rng) -> Plan``.
 
 ``cluster.fit.feasible`` says of each instance how many of the tasks it takes, or why none. Then the
 strategies choose, in the order given: an earlier one decides, a later one among what the earlier

@@ -1,4 +1,4 @@
-"""Gives each task of a plan to the pool whose turn it is (``cluster.fit.strategies``). PURE.
+"""Assigns each task of a plan to the next pool of its strategy (``cluster.fit.strategies``). PURE.
 
 If that pool has no room and can grow, the task waits for it, and the other pools get their own shares only.
 If it is full, the next pool takes the task. Work under the cluster's default strategy never waits beside free

@@ -1,4 +1,4 @@
-"""The few instances of a large cluster that a spread has to look at. PURE.
+"""Shortlists the few instances of a large cluster that the spread strategy has to consider. PURE.
 
 Spread over instances, and perhaps over zones, finds all instances of a zone equal that have room and no task
 of the group, and better than the zone's others. So a plan of n tasks is as good among n random ones of each

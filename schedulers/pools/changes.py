@@ -1,4 +1,4 @@
-"""Collects what is to happen to a pool, and makes the offer. PURE."""
+"""Collects the planned changes to a pool, and builds the offer. PURE."""
 
 from __future__ import annotations
 

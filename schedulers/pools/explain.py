@@ -1,4 +1,4 @@
-"""What people are shown of a pool: why it has its size, and why each machine stays. PURE.
+"""Explains to users why a pool has its size, and why each machine is kept. PURE.
 
 This is computed when asked and never stored.
 """

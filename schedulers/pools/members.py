@@ -1,4 +1,4 @@
-"""The machines of a pool as they count, and what keeps each one from being given up. PURE."""
+"""Counts the machines of a pool, and finds what blocks the removal of each one. PURE."""
 
 from __future__ import annotations
 

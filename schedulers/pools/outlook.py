@@ -1,4 +1,4 @@
-"""How large each pool should be, and which of its machines it could do without. PURE.
+"""Computes the desired size of each pool, and the machines that it does not need. PURE.
 
 A machine whose tasks fit elsewhere is not needed. ECS counts every machine with a task; but services spread
 onto spare machines, so a target below 100 would keep adding more.

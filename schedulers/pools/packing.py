@@ -1,4 +1,4 @@
-"""How many machines each pool needs: what waits is packed onto its own, and then onto new ones. PURE.
+"""Computes each pool's machine count by packing pending tasks onto its machines, then onto new ones. PURE.
 
 The work grows with the number of machines and of different requests, never with the length of an array: a
 machine takes all the tasks that it has room for at once, and those beyond the maximum are divided out.

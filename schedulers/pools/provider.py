@@ -1,4 +1,4 @@
-"""``synod scheduler --provider``. It imports its shell only once there is a pool to serve."""
+"""Controller of ``synod scheduler --provider``. It imports its I/O shell only once it has a pool to serve."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Makes the world match the records of pools' machines, by calling the operator's programs.
+"""Starts and stops pools' machines to match their records, by calling the operator's provider programs.
 
 It may be killed at any point. A machine's name is in the journal before its ``start``, and an outcome is
 written only after the call: so the next scheduler repeats a call at worst, which the contract allows. A

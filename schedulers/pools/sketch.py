@@ -1,4 +1,4 @@
-"""A cluster as it would be with more machines, for placement's own rules to judge. PURE."""
+"""A simulated cluster with additional machines, to evaluate with the real placement rules. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Brings the records of a pool's machines up to date with what became of them. PURE."""
+"""Updates the records of a pool's machines to match their observed state. PURE."""
 
 from __future__ import annotations
 

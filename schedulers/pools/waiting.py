@@ -1,4 +1,4 @@
-"""Everything that waits for room in a cluster, as counts of tasks that need the same. PURE."""
+"""A cluster's unmet demand for capacity, as counts of tasks with identical requirements. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Why a service scales, in words and with the numbers. PURE."""
+"""Messages that explain why a service scales, with the numbers. PURE."""
 
 from __future__ import annotations
 

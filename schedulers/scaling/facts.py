@@ -1,4 +1,4 @@
-"""What the state says of a service that scales. PURE."""
+"""Collects the inputs of a service's scaling decision from the cluster state. PURE."""
 
 from __future__ import annotations
 

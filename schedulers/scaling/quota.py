@@ -1,4 +1,4 @@
-"""How far a team's quota lets a service scale out. PURE.
+"""Limits a service's scale-out to its team's quota. PURE.
 
 A deployment that bakes has given its old tasks' quota back, and needs it again if an alarm rolls it back. So
 policies leave that much. It is no hold: jobs, and counts that are set by hand, may still take it.

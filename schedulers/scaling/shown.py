@@ -1,4 +1,4 @@
-"""How a service scales, as commands show it. PURE."""
+"""Formats a service's scaling configuration and status for commands. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Step scaling: the count that a policy wants while one of its alarms acts. PURE."""
+"""Step scaling: computes a policy's desired count while one of its alarms triggers it. PURE."""
 
 from __future__ import annotations
 

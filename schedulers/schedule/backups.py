@@ -1,4 +1,4 @@
-"""Orders volumes' backups when they are due, stops the tasks that are in a run's way, and ends runs. PURE.
+"""Starts volume backups when they are due, stops the tasks that block a run, and completes runs. PURE.
 
 Nothing in the journal keeps a stopped writer away. Its room is held until its service places the next task,
 and that waits on the agent, which locks the volume in memory only. So whichever process dies, the writer

@@ -1,4 +1,4 @@
-"""The scheduler of schedules as a controller. Its keys are (cluster, schedule).
+"""The time-based scheduler as a controller. Its keys are (cluster, schedule).
 
 A commit costs the same however many schedules there are.
 """

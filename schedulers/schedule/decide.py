@@ -1,4 +1,4 @@
-"""What becomes of a schedule's runs: ``decide(view, state, now) -> Step``. PURE.
+"""Starts, skips and completes a schedule's runs: ``decide(view, state, now) -> Step``. PURE.
 
 * Each time at which a schedule is due gets a record, once: the offer is conditional on the schedule and its
   progress. So any number of copies may decide.

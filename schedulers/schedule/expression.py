@@ -1,4 +1,4 @@
-"""When something is due: ``rate(…)``, ``cron(…)``, ``at(…)`` and the five fields of Unix. PURE.
+"""Schedule expressions: ``rate(…)``, ``cron(…)``, ``at(…)`` and five-field Unix cron. PURE.
 
 Times are those of a time zone. When its clocks change, ``cron(…)`` does as AWS: a time that does not exist is
 passed over, and one that comes twice counts the first time. Five fields do as Vixie cron: a fixed time that

@@ -1,4 +1,4 @@
-"""What a schedule sends to message queues and event buses: its target's input, and dead letters. PURE.
+"""Messages that a schedule sends to queues and event buses: its target's input, and dead letters. PURE.
 
 A message is a part of the offer that decides its run, so it is sent once.
 """

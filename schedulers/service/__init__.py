@@ -1,4 +1,4 @@
-"""The service scheduler: keeps services at what people want of them, with no election.
+"""The service scheduler: keeps services in their desired state, with no leader election.
 
 ``reconcile(state, cluster, service, ...) -> Step`` is PURE, and everything it decides at once
 becomes ONE offer (``offer``): the tasks it starts, the tasks it stops, the tasks whose end it takes

@@ -1,4 +1,4 @@
-"""Records in the journal since when agents are unreachable: an expired lease tells no time. PURE.
+"""Records in the journal when each agent became unreachable: an expired lease has no timestamp. PURE.
 
 Every copy of the scheduler sees the same at the same moment, so each waits a while of its own: the first
 one writes, and the others see that it was done. What is over sooner is not worth a record.

@@ -1,4 +1,4 @@
-"""The command before a release, such as a migration: a job, which must succeed before a task starts. PURE.
+"""Runs the pre-release command, such as a migration, as a job that must succeed before a task starts. PURE.
 
 Its id follows from the deployment's, so it is submitted once. It runs the very image that the tasks will.
 """

@@ -1,4 +1,4 @@
-"""The numbers that rule a deployment, with ECS's rounding. PURE."""
+"""Task count limits, failure threshold and delays of a deployment, with ECS's rounding. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What people read of a service, in ECS's words. PURE."""
+"""Service event messages, in ECS's wording. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Holds for the tasks that a release or a drain lacks, so that nobody else takes their room meanwhile. PURE.
+"""Reserves capacity for the tasks that a release or a drain lacks, so that other work cannot take it. PURE.
 
 Room is held where a task is stopped for its successor, and where a new task has failed: a rollback needs it.
 Until the stopped task has ended, its hold takes the room a second time, which can keep a neighbour waiting.

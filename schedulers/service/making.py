@@ -1,4 +1,4 @@
-"""A step of a service while it is made, and the rules that replicas and daemons share. PURE."""
+"""Builder of one reconcile step of a service, and the rules shared by replica and daemon services. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The part of a step that begins and follows moves between zones; ``zones`` chooses them. PURE."""
+"""Zone rebalancing within a step: starts and tracks the task moves that ``zones`` chooses. PURE."""
 
 from __future__ import annotations
 

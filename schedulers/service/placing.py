@@ -1,4 +1,4 @@
-"""Where the tasks of a service go. PURE: asks ``schedulers.placement`` in a service's terms."""
+"""Places the tasks of a service. PURE: adapts ``schedulers.placement`` to services."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Prepare, then stop: a task makes room only when the machine has what its successor needs. PURE.
+"""Prepare, then stop: a task is stopped only once the machine has what its replacement needs. PURE.
 
 A preparation that fails counts as a failed task, so it backs off and trips the circuit breaker, while the old
 tasks run on. The same step decides whether a tag has moved, and when Docker Compose's containers stop.

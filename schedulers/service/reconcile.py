@@ -1,4 +1,4 @@
-"""What the service scheduler does next: ``reconcile(state, cluster, service, …) -> Step``. PURE.
+"""Computes the service scheduler's next step: ``reconcile(state, cluster, service, …) -> Step``. PURE.
 
 The rules are in the package's docstring. A step is everything that is decided from one revision of
 the state; ``schedulers.service.offer`` makes one offer of it. Called again after every change, and

@@ -1,4 +1,4 @@
-"""Which services refer to a record, for their warnings or their targets' health. PURE."""
+"""Index of the services that refer to each record, for their warnings or their targets' health. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Announces that tasks have joined and left target groups: once each, whoever stopped them. PURE."""
+"""Emits one event when a task joins a target group and one when it leaves, whatever stopped it. PURE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which tasks of a service to start and to stop, within its bounds. PURE.
+"""Rolling updates: chooses the tasks of a service to start and to stop, within its bounds. PURE.
 
 Knows nothing of records: a service is a list of members, each with a phase. Starting is asked
 first (``starts``), then placement says how many of them have a place, then ``stops`` is told how

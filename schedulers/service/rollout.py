@@ -1,4 +1,4 @@
-"""How far a service's deployments are: failures, the circuit breaker, completion, events. PURE.
+"""Tracks the progress of a service's deployments: failures, the circuit breaker, completion, events. PURE.
 
 ``Progress`` is the working copy of a rollout record during one step: what it was, and what the
 step makes of it. It is written back with the step, or not at all.

@@ -1,4 +1,4 @@
-"""Whether a task could start if others stopped for it. PURE. Ask before stopping a task that works.
+"""Checks that a task could start if others stopped for it. PURE. Use it before stopping a working task.
 
 The answer comes from placement's own filters, on a state without the tasks that would make room.
 """

@@ -1,4 +1,4 @@
-"""The jobs' tasks that the job scheduler would preempt for a service's successors. PURE.
+"""Predicts the job tasks that the job scheduler would preempt for a service's replacement tasks. PURE.
 
 A service preempts only when it lacks a task, so it must know the answer before it stops one. In doubt the
 answer is no: a release that waits costs less than a task without a place.

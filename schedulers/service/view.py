@@ -1,4 +1,4 @@
-"""What a service's records say, in the terms that its decisions are made in. PURE.
+"""Translates a service's records into the model that the service scheduler decides on. PURE.
 
 How long a task runs is told by the records: by the clocks of the machine it is on and of who asks. Time
 alone makes it healthy only if its agent is too old to confirm that it still runs.

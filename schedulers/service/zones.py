@@ -1,4 +1,4 @@
-"""Moves a service's tasks from crowded zones to others, start first. PURE.
+"""Zone rebalancing: moves a service's tasks out of crowded zones, starting each replacement first. PURE.
 
 A move is a new task, and the one whose place it takes. The rollout record keeps it, so that every copy of
 the scheduler knows which task is the one too many. The old one then leaves as that of a draining instance
