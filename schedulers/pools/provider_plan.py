@@ -1,4 +1,4 @@
-"""Which calls of a provider program are due. PURE."""
+"""Determines the calls to a provider program that are due. PURE."""
 
 from __future__ import annotations
 
