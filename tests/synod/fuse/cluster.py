@@ -23,7 +23,7 @@ class FuseCluster(LocalCluster):
 
     disks: Mapping[int, FuseDisk] = {}
     program: Sequence[str] = ("-m", "synod")
-    """What Python runs as a node."""
+    """The arguments with which Python starts a node."""
 
     def node_folder(self, node: int) -> Path:
         return self.disks[node].folder / "data"
@@ -32,7 +32,7 @@ class FuseCluster(LocalCluster):
         return [sys.executable, "-P", *self.program, *command]
 
     def lose_power(self, *nodes: int, keep: str = "nothing", seed: int = 0) -> int:
-        """The power of these nodes goes, at once; return how many unsynced bytes there were."""
+        """Cut the power of these nodes simultaneously, and return the number of unsynced bytes."""
         running = self.running()
         for node in nodes:
             if f"node-{node}" in running:
@@ -43,8 +43,8 @@ class FuseCluster(LocalCluster):
         return next(view for view in self.status() if view.node == node)
 
     def health(self, node: int) -> str:
-        said = self.view(node).said
-        return said.health if said is not None else ""
+        status = self.view(node).said
+        return status.health if status is not None else ""
 
     def journal(self) -> AbstractContextManager[SyncJournal]:
         return connect(self.endpoints, config=PATIENT, **self.terms)

@@ -15,35 +15,35 @@ from tests.synod.fuse.cluster import plan
 
 @pytest.fixture(scope="module")
 def disks(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[int], dict[int, FuseDisk]]]:
-    """Mount disks that end with the module. Skips where there is no FUSE: in CI a failure, as any skip."""
+    """Yield a function that mounts disks for this module. Skips without FUSE; in CI any skip is a failure."""
     try:
-        found = python()
+        interpreter = python()
     except FuseMissing as missing:
         pytest.skip(str(missing))
     with ExitStack() as stack, pytest.MonkeyPatch.context() as patch:
-        patch.setattr("synod.chaos.fuse.disk.python", lambda: found)  # each search starts a Python
+        patch.setattr("synod.chaos.fuse.disk.python", lambda: interpreter)  # a search starts a subprocess
 
         def mount(count: int) -> dict[int, FuseDisk]:
             folder = tmp_path_factory.mktemp("disks")
-            made = {}
+            mounted = {}
             for number in range(1, count + 1):
-                made[number] = FuseDisk(folder / f"disk-{number}", log=folder / f"disk-{number}.log")
-                stack.callback(made[number].unmount)
-            return made
+                mounted[number] = FuseDisk(folder / f"disk-{number}", log=folder / f"disk-{number}.log")
+                stack.callback(mounted[number].unmount)
+            return mounted
 
         yield mount
 
 
 @pytest.fixture
 def stormy(tmp_path: Path, disks: Callable[[int], dict[int, FuseDisk]]) -> Iterator[Callable[..., Chaos]]:
-    """Start clusters with recorded clients; ``program`` is what runs as a node."""
-    made: list[Chaos] = []
+    """Yield a function that starts a chaos cluster with recorded clients; ``program`` runs as each node."""
+    clusters: list[Chaos] = []
 
     def start(program: Sequence[str] = ("-m", "synod"), nodes: int = 3) -> Chaos:
         chaos = Chaos(tmp_path, nodes, plan(tmp_path, disks(nodes), program))
-        made.append(chaos)
+        clusters.append(chaos)
         return chaos
 
     yield start
-    for one in made:
-        one.clean_up()
+    for cluster in clusters:
+        cluster.clean_up()

@@ -1,4 +1,4 @@
-"""A node's disk fails to sync, to write, to read; is full; is slow. The cluster is one for the module."""
+"""Disk faults under a node: failing fsyncs, writes and reads, full and slow disks. Tests share a cluster."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ MIB = 1 << 20
 def cluster(
     tmp_path_factory: pytest.TempPathFactory, disks: Callable[[int], dict[int, FuseDisk]]
 ) -> Iterator[FuseCluster]:
-    """Three nodes; a test leaves all of them running, and their disks whole."""
+    """Three nodes. Each test must leave all of them running, with healthy disks."""
     cluster = plan(tmp_path_factory.mktemp("cluster"), disks(3))
     cluster.start()
     cluster.wait_ready(DEADLINE_S)
@@ -43,7 +43,7 @@ def cluster(
 
 @pytest.fixture
 def journal(cluster: FuseCluster) -> Iterator[SyncJournal]:
-    cluster.start()  # where the test before has failed
+    cluster.start()  # in case the previous test failed with a node down
     cluster.wait_ready(DEADLINE_S)
     with cluster.as_operator(), cluster.journal() as journal:
         journal.put(b"first", b"1")
@@ -56,7 +56,7 @@ def follower(cluster: FuseCluster) -> int:
 
 
 def ended(cluster: FuseCluster, node: int) -> str:
-    """Wait until a node has ended because of its disk; return the last line that it wrote."""
+    """Wait until a node exits with a storage failure, and return its last log line."""
     until(lambda: cluster.pid(node) is None, f"node {node} ends")
     assert cluster.exit_code(f"node-{node}") == STORAGE_FAILED
     log = cluster.log(f"node-{node}").read_text()
@@ -75,13 +75,13 @@ def start_again(cluster: FuseCluster, node: int, journal: SyncJournal) -> None:
 
 
 @pytest.mark.parametrize("operation", in_ci(1, ["sync", "write"]))
-def test_a_disk_that_fails_stops_its_node_at_once_and_the_rest_goes_on(
+def test_disk_error_stops_its_node_immediately_and_the_cluster_continues(
     cluster: FuseCluster, journal: SyncJournal, operation: str
 ) -> None:
-    """The leader, then a follower. What failed is never tried again.
+    """First the leader, then a follower. The failed operation is never retried.
 
-    The kernel hands a write that begins within a page on in two pieces; where the second one fails, the
-    node is told of a short write, and goes on with the rest: so that has to fail, too.
+    The kernel splits a write that starts within a page into two. If the second piece fails, the node sees
+    a short write and continues with the remainder, so that write has to fail too.
     """
     times = 2 if operation == "write" else 1
     for node in (cluster.leader(), follower(cluster)):
@@ -101,9 +101,7 @@ def test_a_disk_that_fails_stops_its_node_at_once_and_the_rest_goes_on(
         start_again(cluster, node, journal)
 
 
-def test_a_disk_that_cannot_be_read_keeps_its_node_from_starting(
-    cluster: FuseCluster, journal: SyncJournal
-) -> None:
+def test_node_does_not_start_on_an_unreadable_disk(cluster: FuseCluster, journal: SyncJournal) -> None:
     node = follower(cluster)
     cluster.kill_node(node)
     cluster.disks[node].fail("read", errno.EIO, files=LOG_FILES)
@@ -114,10 +112,8 @@ def test_a_disk_that_cannot_be_read_keeps_its_node_from_starting(
 
 
 @pytest.mark.long
-def test_a_disk_that_cannot_be_read_any_more_stops_its_node(
-    cluster: FuseCluster, journal: SyncJournal
-) -> None:
-    """LevelDB maps its tables into memory, so that the kernel says it by a signal. The log says where."""
+def test_read_error_stops_a_running_node(cluster: FuseCluster, journal: SyncJournal) -> None:
+    """LevelDB memory-maps its tables, so the error arrives as SIGBUS. The log shows where it happened."""
     for number in range(200):
         journal.put(b"wide/%d" % number, os.urandom(1000))
     node = follower(cluster)
@@ -138,14 +134,14 @@ def test_a_disk_that_cannot_be_read_any_more_stops_its_node(
                 local.get(b"wide/%d" % number, consistency=LOCAL)
     until(lambda: cluster.pid(node) is None, "the node ends")
     assert cluster.exit_code(f"node-{node}") == -signal.SIGBUS
-    said = cluster.log(f"node-{node}").read_text()
-    assert "Fatal Python error: Bus error" in said
-    assert "journal/storage/leveldb.py" in said.partition("Bus error")[2]
+    log = cluster.log(f"node-{node}").read_text()
+    assert "Fatal Python error: Bus error" in log
+    assert "journal/storage/leveldb.py" in log.partition("Bus error")[2]
     start_again(cluster, node, journal)
     assert journal.get(b"wide/0") is not None
 
 
-def test_a_majority_of_full_disks_refuses_what_grows_and_recovers_by_itself(
+def test_majority_of_full_disks_refuses_growth_and_recovers_automatically(
     cluster: FuseCluster, journal: SyncJournal
 ) -> None:
     node = follower(cluster)
@@ -179,7 +175,7 @@ def test_a_majority_of_full_disks_refuses_what_grows_and_recovers_by_itself(
     until(lambda: all(cluster.health(each) == "ok" for each in cluster.nodes), "the alarms go")
 
 
-def test_a_disk_without_any_space_loses_nothing_and_its_node_comes_back(
+def test_node_survives_enospc_without_data_loss_or_restart(
     cluster: FuseCluster, journal: SyncJournal
 ) -> None:
     node = follower(cluster)
@@ -194,7 +190,7 @@ def test_a_disk_without_any_space_loses_nothing_and_its_node_comes_back(
         assert local.get(b"kept", consistency=at_least(kept)) is not None
 
 
-def test_a_slow_disk_of_a_minority_slows_nobody(cluster: FuseCluster, journal: SyncJournal) -> None:
+def test_slow_disk_on_a_minority_does_not_slow_commits(cluster: FuseCluster, journal: SyncJournal) -> None:
     node = follower(cluster)
     cluster.disks[node].slow("sync", 2.0)
     try:
@@ -210,10 +206,10 @@ def test_a_slow_disk_of_a_minority_slows_nobody(cluster: FuseCluster, journal: S
     until(lambda: cluster.health(node) == "ok", "the node is well again")
 
 
-def test_damage_that_may_be_more_than_unsynced_writes_stops_the_node(stormy) -> None:
-    """Of what was not synced each sector is there by chance. A node either finds its data whole or says
-    that it cannot be opened; it never goes on with half of it."""
-    cluster = stormy().cluster  # not the module's: the node may be lost for good
+def test_node_recovers_fully_or_refuses_to_start_after_losing_random_unsynced_sectors(stormy) -> None:
+    """Each unsynced sector survives at random. The node either finds its data intact or reports that it
+    cannot be opened; it never continues with partial data."""
+    cluster = stormy().cluster  # not the shared cluster: the node may be lost permanently
     with cluster.journal() as journal:
         node = follower(cluster)
         for number in range(100):
@@ -227,6 +223,6 @@ def test_damage_that_may_be_more_than_unsynced_writes_stops_the_node(stormy) -> 
         if cluster.pid(node) is None:
             assert "cannot be opened" in ended(cluster, node)
         for number in range(100):
-            found = journal.get(b"key/%d" % number)
-            assert found is not None
-            assert found.value == b"%d" % number
+            record = journal.get(b"key/%d" % number)
+            assert record is not None
+            assert record.value == b"%d" % number

@@ -1,4 +1,4 @@
-"""A sync fails under the store alone, without a node: nothing is retried, and nothing is lost."""
+"""Failed fsyncs under the storage layer, without a node: nothing is retried, and nothing is lost."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ pytestmark = pytest.mark.system
 MIB = 1 << 20
 
 
-def test_the_check_for_retries_sees_one(disks: Callable[[int], dict[int, FuseDisk]]) -> None:
-    """A program that syncs again after a failure is told that all is well, and is convicted by the disk."""
+def test_fuse_disk_detects_a_retried_fsync(disks: Callable[[int], dict[int, FuseDisk]]) -> None:
+    """An fsync that is retried after a failure reports success, but the disk records the retry."""
     [disk] = disks(1).values()
     handle = os.open(disk.folder / "file", os.O_CREAT | os.O_RDWR)
     try:
@@ -39,7 +39,7 @@ def test_the_check_for_retries_sees_one(disks: Callable[[int], dict[int, FuseDis
 
 
 @pytest.mark.parametrize("first", ["write", "reclaim"])
-def test_neither_writer_nor_reclaimer_repeats_the_sync_that_is_failing_in_the_other(disks, first) -> None:
+def test_neither_writer_nor_reclaimer_retries_the_others_failing_fsync(disks, first) -> None:
     [disk] = disks(1).values()
     with closing(LevelDBStorage(disk.folder / "data")) as storage, ThreadPoolExecutor() as threads:
         calls = {
@@ -68,18 +68,18 @@ def test_a_growing_ballast_writes_nothing_after_a_failed_sync(disks) -> None:
     assert forbidden_operations(disk.look(), "data") == []
 
 
-def test_a_merge_that_outlasts_a_failed_sync_is_no_retry_and_loses_nothing(disks) -> None:
+def test_leveldb_compaction_that_outlasts_a_failed_fsync_is_not_a_retry_and_loses_nothing(disks) -> None:
     [disk] = disks(1).values()
     folder = disk.folder / "data"
     folder.mkdir()
     sync_path(disk.folder)
-    for number in range(4):  # each opening makes a table of the log, and four tables start a merge
+    for number in range(4):  # each open turns the log into a table; four tables trigger a compaction
         with closing(LevelDBStorage(folder)) as storage:
             storage.write_now([(b"a", b""), (b"key/%d" % number, b"kept")], sync=True)
     disk.fail("write", 0, files="*.ldb", slow_s=3.0)
     disk.fail("sync", files=LOG_FILES, times=1)
     with closing(LevelDBStorage(folder)) as storage:
-        # LevelDB begins no merge after an error.
+        # LevelDB starts no compaction after an error.
         until(lambda: len(list(folder.glob("*.ldb"))) > 4, "the merge has begun its table")
         for _ in range(2):
             with pytest.raises(StorageFailed):
@@ -101,13 +101,13 @@ def test_a_merge_that_outlasts_a_failed_sync_is_no_retry_and_loses_nothing(disks
 @pytest.mark.parametrize(
     "operation", ["sync 000017.log", "write 000019.log", "write SYNCED", "sync data", "write 000020.dbtmp"]
 )
-def test_a_merge_hides_no_retry_new_write_or_reopening(operation: str) -> None:
+def test_compaction_filter_does_not_hide_a_retry_a_new_write_or_a_reopen(operation: str) -> None:
     merge = ["write MANIFEST-000015", "sync data", "sync MANIFEST-000015", "write LOG", "write 000018.ldb"]
     assert without_merges([*merge, operation, *merge, operation], "data", "000017.log") == [operation] * 2
 
 
 @pytest.mark.parametrize("failed_file", ["000018.ldb", "MANIFEST-000015", "data"])
-def test_the_file_that_failed_is_never_excused_as_part_of_a_merge(failed_file: str) -> None:
+def test_compaction_filter_never_excuses_the_file_whose_fsync_failed(failed_file: str) -> None:
     merge = ["sync 000018.ldb", "sync data", "sync MANIFEST-000015"]
     assert without_merges(merge, "data", failed_file) == [f"sync {failed_file}"]
     report = {"failed_file": failed_file, "failed_syncs": 1, "after_failed_sync": ["sync 000019.log", *merge]}

@@ -1,4 +1,4 @@
-"""Power is lost under real nodes and a recorded load: of all at once, of one, with torn writes."""
+"""Power loss under real nodes and a recorded load: on all nodes at once, on one, and with torn writes."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ LevelDBStorage.write_now = lambda self, writes, *, sync: whole(self, writes, syn
 from synod.cli.app import run
 sys.exit(run(sys.argv[1:]))
 """
-"""A node that after some time acknowledges what it has not synced."""
+"""A node with a planted bug: after 40 synced writes, it acknowledges writes without fsync."""
 
 BULK = WRITE_BUFFER_BYTES_MAX // 2**20 + 2
-"""So many batches of 1 MiB begin another log file."""
+"""The number of 1 MiB batches that makes LevelDB start a new log file."""
 
 
 def lose_power(c: Chaos, *nodes: int, keep: str, seed: int = 0) -> int:
-    """The power of these nodes goes and comes back."""
+    """Cut the power of these nodes and restart them; return the number of unsynced bytes."""
     assert isinstance(c.cluster, FuseCluster)
     c.note(f"the power of nodes {nodes} goes; of what was not synced there is left: {keep}")
     lost = c.cluster.lose_power(*nodes, keep=keep, seed=seed)
@@ -43,7 +43,7 @@ def lose_power(c: Chaos, *nodes: int, keep: str, seed: int = 0) -> int:
 
 
 def storm(c: Chaos, more_seeds: tuple[int, ...]) -> int:
-    """Lose power again and again, under load; return how many unsynced bytes were at stake."""
+    """Cut the power repeatedly under load, and return the total of unsynced bytes."""
     c.start_client("ann")
     c.start_client("bob")
     c.progress()
@@ -64,28 +64,28 @@ def storm(c: Chaos, more_seeds: tuple[int, ...]) -> int:
 
 
 @pytest.mark.parametrize("more_seeds", [(), long((3, 4))])
-def test_nothing_acknowledged_is_lost_with_the_power(stormy: Callable[..., Chaos], more_seeds) -> None:
+def test_power_loss_loses_no_acknowledged_write(stormy: Callable[..., Chaos], more_seeds) -> None:
     c = stormy()
     assert storm(c, more_seeds) > 0, "there was nothing to lose: it tests too little"
     assert c.finish().counts["accepted"] > 200
 
 
 def test_nodes_that_skip_their_syncs_are_caught(stormy: Callable[..., Chaos]) -> None:
-    """The bug is planted in what the process runs; the node stays up, and the history convicts it."""
+    """The bug is planted in the node's program; the node keeps running, and the history check detects it."""
     c = stormy(("-c", SKIPS_SYNCS), nodes=1)
     ann = c.start_client("ann")
     c.progress(100)
-    ann.stop(DEADLINE_S)  # it would notice by itself that history went backwards, and refuse to go on
+    ann.stop(DEADLINE_S)  # otherwise the client itself would detect the rollback and refuse to continue
     lose_power(c, 1, keep="nothing")
     with pytest.raises(AssertionError, match="history check: VIOLATED"):
         c.finish()
 
 
-def test_a_log_file_begun_a_moment_ago_is_kept_and_so_is_the_one_before(
+def test_power_loss_just_after_log_rotation_keeps_both_log_files(
     disks: Callable[[int], dict[int, FuseDisk]],
 ) -> None:
-    """LevelDB syncs what it writes into a new log file, and neither that there is one (see ``_sync_names``)
-    nor the end of the one before (see ``_ends_its_log``)."""
+    """LevelDB fsyncs a new log file's contents, but neither its directory entry (see ``_sync_names``)
+    nor the end of the previous log file (see ``_ends_its_log``)."""
     [disk] = disks(1).values()
     folder = disk.folder / "data"
     folder.mkdir()
@@ -108,13 +108,13 @@ async def fill_a_log_and_begin_another(folder: Path, disk: FuseDisk) -> None:
     await storage.write([(b"before", b"1")], sync=True)
     sync_path(folder)
     logs = logs_in(folder)
-    disk.fail("sync", 0, files="*.ldb", slow_s=3.0)  # so the manifest, and the folder with it, comes later
+    disk.fail("sync", 0, files="*.ldb", slow_s=3.0)  # delays the fsyncs of the manifest and the directory
     value = bytes(range(256)) * 4096
     for number in range(BULK):
         await storage.write([(b"bulk/%d" % number, value)], sync=False)
     assert logs_in(folder) - logs, "no other log file was begun"
     await storage.write([(b"after", b"2")], sync=True)
-    disk.fail("sync", 5)  # from here on nothing more comes to the platter
+    disk.fail("sync", 5)  # from here on, nothing more becomes durable
     storage.close()
 
 
