@@ -92,7 +92,6 @@ class History:
 
     @property
     def needs_recall(self) -> bool:
-        """Whether ages matter, and those of what happened before the start are still unknown."""
         """True if retention is by age, and the ages of revisions from before startup are not loaded yet."""
         return not self._is_recalled and bool(self._retention.hours)
 
