@@ -81,9 +81,9 @@ from cluster.records import ContainerInstance, VersionInfo, attributes, resource
 from cluster.records.names import DNS_ATTRIBUTE, DnsMode
 from journal.client import ClientConfig, Journal
 from journal.lazy import dataclass
+from journal.program.monitoring import version
 from journal.program.process import leaves
 from journal.program.skeleton import Program
-from journal.program.watched import version
 from journal.security.audit import Audit
 
 

@@ -32,7 +32,7 @@ from cluster.containers.confinement import CONFINED, Confinement
 from cluster.keys import DEFAULT_CLUSTER, check_name
 from cluster.measure.history import INTERVAL_S
 from cluster.records.instances import NOT_NAMED
-from journal.fleet import TERM_S_DEFAULT
+from journal.fleet import TTL_S_DEFAULT
 from journal.lazy import dataclass
 from journal.program.skeleton import ProgramOptions
 from journal.security.access import Access, find_access
@@ -73,7 +73,7 @@ class AgentOptions(ProgramOptions):
     attributes: Mapping[str, str] = field(default_factory=dict)
     file_systems: Mapping[str, str] = field(default_factory=dict)
     """Shared file systems that volumes name, by id: the folders where they are on this machine."""
-    lease_ttl_s: float = TERM_S_DEFAULT
+    lease_ttl_s: float = TTL_S_DEFAULT
     """How long after its last word an agent counts as connected."""
     keep_stopped_s: float = KEEP_STOPPED_S_DEFAULT
     """How long stopped tasks and their logs are kept."""
@@ -123,7 +123,7 @@ class AgentOptions(ProgramOptions):
 
     def access(self) -> Access | None:
         """Without ``identity`` it is ``folder/identity``, if that exists."""
-        from journal.program.secure import find_identity  # it knows how to sign, which takes long to import
+        from journal.program.node_tls import find_identity  # it knows how to sign, which takes long to import
 
         return find_access(find_identity(self.identity, self.folder), self.tls)
 

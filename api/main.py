@@ -36,10 +36,10 @@ from journal.http import Door, HttpServer, Limits, listeners
 from journal.lazy import dataclass
 from journal.program.clock import Clock
 from journal.program.logs import get_logger
+from journal.program.monitoring import Monitoring
 from journal.program.skeleton import ProgramOptions, open_program, run_with
-from journal.program.watched import Watched
 from journal.security.access import Access
-from journal.security.audit import PLACE
+from journal.security.audit import AUDIT_LOG_PATH
 
 HEAD_BYTES_MAX = 64 * 1024
 BURST_S = 5
@@ -71,7 +71,7 @@ class Process:
     app: App
     """With the gate and the audit log, and without services."""
     door: Door
-    watched: Watched
+    watched: Monitoring
     stop: trio.Event
     feed: SharedFeed
 
@@ -153,7 +153,7 @@ def _start(
     api: Api,
     services: Sequence[Service[Any]],
     feed: SharedFeed,
-    watched: Watched,
+    watched: Monitoring,
     access: Access | None,
 ) -> None:
     """Start the services' background work. All of it acts on the time, and waits until that is known."""
@@ -199,7 +199,7 @@ def _bare_app(
         teams=gate.teams,
         access=access,
     )
-    audit_log = options.audit_log or (access.credentials.folder / PLACE if access else None)
+    audit_log = options.audit_log or (access.credentials.folder / AUDIT_LOG_PATH if access else None)
     return App(api, (), gate, ApiAudit(audit_log, BUILTIN.secret_reads, BUILTIN.sessions), clock=clock)
 
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from prometheus_client.core import HistogramMetricFamily
 
 from cluster.reports.metrics import metrics_of as metrics_of_state
-from journal.program.families import add, gauge
+from journal.program.metric_families import add, gauge
 
 if TYPE_CHECKING:
     from prometheus_client import Metric

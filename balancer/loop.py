@@ -43,7 +43,7 @@ from cluster.records import BalancerProcess, SeenTarget
 from cluster.records.balancing import TLS_PROTOCOLS
 from cluster.reports.invalid import logging_invalid
 from journal.client import Journal, LeaseLost, OfferRejected
-from journal.client.reach import delayed
+from journal.client.reachability import delayed
 from journal.errors import JournalError, PermissionDenied
 from journal.files import write_synced
 from journal.lazy import dataclass

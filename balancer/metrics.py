@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from journal.program.families import counter, counter_by, counter_table, gauge, gauge_by
+from journal.program.metric_families import counter, counter_by, counter_table, gauge, gauge_by
 
 if TYPE_CHECKING:
     from prometheus_client import Metric

@@ -109,7 +109,7 @@ def why_not(caller: Caller, roles: Sequence[Role], *, plain_too: bool) -> str:
     """
     if caller.identity is not None and caller.identity.role in roles:
         return ""
-    if plain_too and not caller.is_secret:
+    if plain_too and not caller.is_tls:
         return ""
     who = str(caller) if caller.identity is not None else "an unauthenticated caller"
     return f"{who} may not do this: it requires the role {' or '.join(roles)}"
@@ -117,7 +117,7 @@ def why_not(caller: Caller, roles: Sequence[Role], *, plain_too: bool) -> str:
 
 def _may_be_plain(access: Access, address: str) -> bool:
     try:
-        return access.may_be_plain(host_of(address))
+        return access.allows_plaintext_with(host_of(address))
     except ValueError:  # it is a name: who knows of which machine
         return False
 

@@ -37,7 +37,7 @@ def is_future(stored: float, now: float) -> bool:
     return stored > now + FUTURE_MIN_S
 
 
-class Repairs:
+class RepairSchedule:
     """Schedules the reset of stored times that lie in the future. All times here are monotonic.
 
     The reset is delayed: all clocks may just have stepped forward, with this process the last to notice.

@@ -300,7 +300,7 @@ class HasHandshake(Protocol):
 
 
 @runtime_checkable
-class SeesTransfers(Protocol):
+class ReportsTransfers(Protocol):
     """A connection that reports progress while a response is being received."""
 
     transfer_listeners: set[Callable[[float], None]]

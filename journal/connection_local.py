@@ -98,7 +98,7 @@ class LocalConnection:
             raise NotSent(f"no node runs at {self._endpoint}")
         if self._pin.witness is not None:
             node.check_history(self._pin.witness)
-        self._pin.meet(node.config.cluster, node.history)
+        self._pin.observe(node.config.cluster, node.history)
         return node
 
     async def submit(self, data: bytes) -> list[Verdict]:
@@ -241,13 +241,13 @@ class LocalConnection:
 
     async def seal(self, name: bytes, data: bytes) -> bytes:
         await trio.lowlevel.checkpoint()
-        return self._opened().seal(name, data)
+        return self._require_vault().seal(name, data)
 
     async def open_sealed(self, name: bytes, sealed: bytes, reason: bytes) -> bytes:
         await trio.lowlevel.checkpoint()
-        return self._opened().open(name, sealed)
+        return self._require_vault().open(name, sealed)
 
-    def _opened(self) -> Vault:
+    def _require_vault(self) -> Vault:
         self._node()
         if self._vault is None:
             raise VaultClosed("this node has no keys to encrypt secrets")

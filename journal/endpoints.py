@@ -17,13 +17,13 @@ PORT_MAX = 65_535
 
 FORM = "host:port (such as 127.0.0.1:7401 or [::1]:7401)"
 
-_BETWEEN = re.compile(r"[\s,;]+")
+_SEPARATOR = re.compile(r"[\s,;]+")
 _ADDRESS = re.compile(r"(?:(?:http|grpc)://)?(\[[^\[\]]+\]|[\w.-]+):([0-9]{1,5})/?", re.IGNORECASE)
 
 
 def split(text: str) -> list[str]:
     """Split a list that is separated by commas, semicolons or whitespace."""
-    return [part for part in _BETWEEN.split(text) if part]
+    return [part for part in _SEPARATOR.split(text) if part]
 
 
 def parse_endpoints(given: str | Iterable[str], where: str = "endpoints") -> tuple[str, ...]:

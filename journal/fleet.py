@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from journal.status import NodeStatus
 
 SIZE_MAX, DECAY = 5_000, 0.9
-TERMS_PER_S = 50
+CLIENTS_PER_TTL_S = 50
 """Clients per second of lease TTL. This bounds the renewal rate, and gives the whole fleet time to
 reconnect."""
 MOVES_PER_S = 200
@@ -19,15 +19,15 @@ SLOWDOWN_DOWN, SLOWDOWN_MAX = 2, 64
 """Divisors of that rate while no node responds: if the nodes are down, and at most if they are overloaded.
 ``Fleet.longest_wait_s`` bounds the result."""
 WINDOW_S_MAX = 400.0
-TRIES_PER_TERM = 3
+TRIES_PER_TTL = 3
 HANDSHAKE_S = 20.0
 """Timeout, on both sides, of a handshake that the node has admitted."""
 DEFERRAL_S_MAX = 30.0
 SIZE_ASSUMED = 25
 """Fleet size assumed by a client that has seen only overloaded nodes so far, as after a power cut."""
-TERM_S_DEFAULT = 10.0
+TTL_S_DEFAULT = 10.0
 """TTL of an agent's lease, unless the fleet is so large that it needs a longer one."""
-TERM_SLACK = 1.5
+TTL_SLACK = 1.5
 
 
 def longest_backoff_s(size: int) -> float:
@@ -55,18 +55,18 @@ class Fleet:
         self.size = max(self.size * DECAY, min(status.leases, tails, SIZE_MAX))
         self.is_known = True
 
-    def note_failure(self, *, may_be_overrun: bool) -> None:
-        if self.slowdown < (SLOWDOWN_MAX if may_be_overrun else SLOWDOWN_DOWN):
+    def note_failure(self, *, may_be_overloaded: bool) -> None:
+        if self.slowdown < (SLOWDOWN_MAX if may_be_overloaded else SLOWDOWN_DOWN):
             self.slowdown = max(1, 2 * self.slowdown)
 
     @property
-    def is_overrun(self) -> bool:
+    def is_overloaded(self) -> bool:
         """True if the nodes appear to be overloaded."""
         return self.slowdown > SLOWDOWN_DOWN
 
     def window_s(self) -> float:
         """Return the interval over which the clients spread their switches to another node."""
-        size = SIZE_ASSUMED if self.is_overrun and not self.is_known else self.size
+        size = SIZE_ASSUMED if self.is_overloaded and not self.is_known else self.size
         return min(size / MOVES_PER_S * max(1, self.slowdown), self.longest_wait_s())
 
     def longest_wait_s(self) -> float:
@@ -75,26 +75,27 @@ class Fleet:
         A sleeping client cannot know that an outage has ended, and from then on its lease TTL runs. A client
         that has never reached a node has no lease.
         """
-        return self.term_s(TERM_S_DEFAULT) / TRIES_PER_TERM if self.is_known else WINDOW_S_MAX
+        return self.scaled_ttl_s(TTL_S_DEFAULT) / TRIES_PER_TTL if self.is_known else WINDOW_S_MAX
 
     def longest_deferral_s(self) -> float:
         """Return the longest delay that a node may request. It leaves time for a retry within the TTL."""
-        return (TRIES_PER_TERM - 1) * self.longest_wait_s()
+        return (TRIES_PER_TTL - 1) * self.longest_wait_s()
 
     def interval_s(self, usual_s: float, per_s: float) -> float:
         """Return the per-client interval that limits the whole fleet to ``per_s`` calls per second."""
         return max(usual_s, self.size / per_s)
 
-    def patience_s(self, usual_s: float) -> float:
+    def response_timeout_s(self, usual_s: float) -> float:
         """Return the response timeout. Clients that all leave a busy node at once would overload the next."""
         return self.interval_s(usual_s, MOVES_PER_S)
 
-    def term_s(self, least_s: float) -> float:
-        return self.interval_s(least_s, TERMS_PER_S)
+    def scaled_ttl_s(self, least_s: float) -> float:
+        return self.interval_s(least_s, CLIENTS_PER_TTL_S)
 
     def suits(self, ttl_s: float, least_s: float) -> bool:
-        """Return whether a lease's TTL is close enough to ``term_s``. A new lease costs three writes."""
-        term_s = self.term_s(least_s)
-        if self.size * TERM_SLACK < least_s * TERMS_PER_S:
+        """Return whether a lease's TTL is close enough to ``scaled_ttl_s``. A new lease costs three
+        writes."""
+        scaled_ttl_s = self.scaled_ttl_s(least_s)
+        if self.size * TTL_SLACK < least_s * CLIENTS_PER_TTL_S:
             return ttl_s == least_s
-        return term_s / TERM_SLACK <= ttl_s <= term_s * TERM_SLACK
+        return scaled_ttl_s / TTL_SLACK <= ttl_s <= scaled_ttl_s * TTL_SLACK

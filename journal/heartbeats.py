@@ -50,11 +50,11 @@ class Heartbeats:
     """The latest heartbeat of each process, on one node. ``now`` is always in monotonic seconds."""
 
     def __init__(self) -> None:
-        self._heard: dict[str, dict[str, tuple[Heartbeat, float]]] = {program: {} for program in PROGRAMS}
+        self._latest: dict[str, dict[str, tuple[Heartbeat, float]]] = {program: {} for program in PROGRAMS}
         self._followed: Counter[bytes] = Counter()
 
-    def hear(self, heartbeat: Heartbeat, now: float) -> None:
-        heard = self._heard.get(heartbeat.program)
+    def receive(self, heartbeat: Heartbeat, now: float) -> None:
+        heard = self._latest.get(heartbeat.program)
         if heard is None:
             return
         name = _shortened(heartbeat.name)
@@ -67,7 +67,7 @@ class Heartbeats:
             del heard[next(iter(heard))]  # the one with the oldest heartbeat
 
     def alive(self, now: float) -> list[Heartbeat]:
-        heard = (entry for of_program in self._heard.values() for entry in of_program.values())
+        heard = (entry for of_program in self._latest.values() for entry in of_program.values())
         return sorted(heartbeat for heartbeat, heard_at in heard if now - heard_at <= TTL_S)
 
     def older_tail_opened(self, prefixes: Iterable[bytes]) -> None:

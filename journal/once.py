@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 CLIENT_ID_BYTES = 16
-TRY_S = 3.0
+ATTEMPT_TIMEOUT_S = 3.0
 """Timeout of one attempt if there are other nodes to try."""
 PAUSE_S = 0.05
 """Pause before another round over all nodes."""
@@ -48,7 +48,7 @@ _LEVELS = {
 }
 
 
-def _expecting(cluster: str | None) -> tuple[tuple[str, str], ...]:
+def _cluster_metadata(cluster: str | None) -> tuple[tuple[str, str], ...]:
     """Return the request metadata that names the expected cluster id or history id."""
     if cluster is None:
         return ()
@@ -64,7 +64,7 @@ def statuses(
     """
     from journal.rpc.client.replies import status_of
 
-    metadata = _expecting(cluster)
+    metadata = _cluster_metadata(cluster)
     answers: dict[str, NodeStatus | str] = {}
 
     def status(endpoint: str) -> None:
@@ -102,7 +102,7 @@ class Once:
         from random import sample  # `synod status` needs only ``statuses``
 
         self._ring = sample(endpoints, len(endpoints))
-        self._metadata = _expecting(cluster)
+        self._metadata = _cluster_metadata(cluster)
         self._timeout_s = timeout_s
 
     def get_many(
@@ -113,7 +113,7 @@ class Once:
 
         level = consistency if at is None else LINEARIZABLE
         request = pb.GetRequest(keys=keys, at=at, consistency=_LEVELS[level.level], at_least=level.revision)
-        tries = _Tries(self._ring, self._timeout_s)
+        tries = _Attempts(self._ring, self._timeout_s)
 
         def get(endpoint: str, try_s: float) -> pb.GetReply:
             due = time.monotonic() + try_s
@@ -123,7 +123,7 @@ class Once:
             finally:
                 tries.extend(max(time.monotonic() - due, 0))  # an attempt overruns only while receiving
 
-        reply = tries.until_answered(get)
+        reply = tries.first_response(get)
         return GetReply(Revision(reply.revision), [record_of(record) for record in reply.records])
 
     def offer(self, offer: Offer) -> Verdict | JournalError:
@@ -131,7 +131,7 @@ class Once:
         from journal.offers import Expired, pack_batch, pack_offer, unpack_verdicts
 
         client = self._new_client()
-        tries = _Tries(self._ring, self._timeout_s)
+        tries = _Attempts(self._ring, self._timeout_s)
         may_be_taken, data, metadata = False, b"", self._metadata
 
         def submit(endpoint: str, try_s: float) -> Verdict:
@@ -167,7 +167,7 @@ class Once:
 
         try:
             packed = pack_offer(1, offer)
-            verdict = tries.until_answered(submit)
+            verdict = tries.first_response(submit)
             if not isinstance(verdict, Expired):
                 return verdict
             why = "the journal has forgotten this client; an earlier try may have been applied"
@@ -187,7 +187,7 @@ class Once:
         return self._access.credentials.identity.new_client(SystemRandom())
 
 
-class _Tries:
+class _Attempts:
     """Tries the nodes in turn until one responds, following leader hints first."""
 
     def __init__(self, ring: Sequence[str], timeout_s: float) -> None:
@@ -204,7 +204,7 @@ class _Tries:
         now = time.monotonic()
         return endpoint in self._ring and now - self._silent_since.get(endpoint, now) < OUT_OF_REACH_S
 
-    def until_answered(self, call: Callable[[str, float], T]) -> T:
+    def first_response(self, call: Callable[[str, float], T]) -> T:
         """Return what ``call(endpoint, timeout_s)`` returns.
 
         Raises ``Unavailable`` at the deadline. Errors that every node would return are raised immediately.
@@ -221,7 +221,7 @@ class _Tries:
                 asked.add(endpoint)
                 began = self._deadline - left
                 try:
-                    return call(endpoint, left if len(self._ring) == 1 else min(left, TRY_S))
+                    return call(endpoint, left if len(self._ring) == 1 else min(left, ATTEMPT_TIMEOUT_S))
                 except WrongCluster:
                     self._ring = [other for other in self._ring if other != endpoint]  # it may be only a hint
                     if not self._ring:

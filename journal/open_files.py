@@ -21,7 +21,7 @@ C = TypeVar("C")
 OPEN_FILES_WANTED = 65_536
 """The soft limit is raised to this. It is enough for every listener's default limit."""
 RESERVE_FILES_MIN = 64
-EVICTION_LOOKS_MAX = 256
+EVICTION_SCAN_MAX = 256
 """Connections examined in one search for an idle one. The next search continues after them."""
 
 
@@ -93,7 +93,7 @@ class ConnectionPool(Generic[C]):
         self._members.pop(connection, None)
 
     def _evict(self) -> bool:
-        for _ in range(min(len(self._members), EVICTION_LOOKS_MAX)):
+        for _ in range(min(len(self._members), EVICTION_SCAN_MAX)):
             oldest = next(iter(self._members))
             if self._is_idle(oldest):
                 del self._members[oldest]

@@ -63,7 +63,7 @@ class Driver(Protocol):
         """Schedule a turn in about ``delay_s``. The node does not call this again until that has happened."""
         ...
 
-    def ring_in(self, delay_s: float, ring: Callable[[], None]) -> None:
+    def set_timer(self, delay_s: float, ring: Callable[[], None]) -> None:
         """Call ``ring`` after ``delay_s``, replacing any timer that was set before."""
         ...
 

@@ -18,7 +18,7 @@ HOURS: Final = 72.0
 """The default, long enough to investigate a Friday incident on Monday."""
 DISK_PERCENT: Final = 10.0
 
-SET_IT: Final = "`synod retention set`"
+SET_COMMAND: Final = "`synod retention set`"
 """The command that bounds the history of a running cluster."""
 
 _MAXIMA: Final = {"hours": 1_000_000, "revisions": 2**62, "disk_percent": 100}
@@ -47,7 +47,9 @@ class Retention(NamedTuple):
         return f"{age}, up to {self.disk_percent:g} % of a node's disk" if self.disk_percent else age
 
 
-def in_force(record: bytes | None, *, node_hours: float = 0.0, node_revisions: int = 0) -> Retention:
+def effective_retention(
+    record: bytes | None, *, node_hours: float = 0.0, node_revisions: int = 0
+) -> Retention:
     """Return a node's effective retention policy. Raises ``ValueError`` for a malformed record.
 
     The record takes precedence, then the node's options, then the defaults.

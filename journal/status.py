@@ -357,12 +357,12 @@ def is_stalled(health: str) -> bool:
     return _CANNOT_COMMIT in health or (write is not None and int(write[1]) >= _HUNG_S)
 
 
-_UNFIT = ("stopping", "disowned", "removed", "no_leader", "refused")
+_NOT_READY_ALARMS = ("stopping", "disowned", "removed", "no_leader", "refused")
 
 
 def not_ready(alarms: tuple[Alarm, ...], lag: int) -> str:
     """Return the reason why a node should not receive clients now; empty if it is ready."""
-    if unfit := tuple(alarm for alarm in alarms if alarm.name in _UNFIT):
+    if unfit := tuple(alarm for alarm in alarms if alarm.name in _NOT_READY_ALARMS):
         return health_of(unfit)
     if lag > READY_LAG_SLOTS_MAX:
         return f"{lag} slots behind, ready from {READY_LAG_SLOTS_MAX}"

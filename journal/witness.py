@@ -43,7 +43,7 @@ _MARKS_FROM = 5_000_000_000
 """A mark's number is this plus the Unix time in seconds. Node ids are below 2**32."""
 MARKED_AT_MAX = 10**10 - 1 - _MARKS_FROM
 """The last time that fits into ten digits, in the year 2128."""
-_TOLD_BYTES = 4
+_PREFIX_BYTES = 4
 """Bytes of each incarnation that a witness includes."""
 
 _EXAMPLE = "prod/1.0a1b2c3d,2.4e5f6a7b"
@@ -80,7 +80,7 @@ class Witness(NamedTuple):
 
 def new_mark(at_s: int, random: bytes) -> str:
     """Return the mark of a restore at ``at_s``, in seconds since 1970."""
-    return f"{_MARKS_FROM + at_s}.{random[:_TOLD_BYTES].hex()}"
+    return f"{_MARKS_FROM + at_s}.{random[:_PREFIX_BYTES].hex()}"
 
 
 def is_mark(text: str) -> bool:
@@ -120,7 +120,7 @@ def witness_of(cluster: str, incarnations: Iterable[tuple[NodeId, bytes]], mark:
     """Return the witness of a node that knows these incarnations. Empty incarnations are ignored."""
     known = sorted((node, incarnation) for node, incarnation in incarnations if incarnation)
     newest = known[bool(mark) - FOLDERS_MAX :]
-    return Witness(cluster, {node: incarnation[:_TOLD_BYTES].hex() for node, incarnation in newest}, mark)
+    return Witness(cluster, {node: incarnation[:_PREFIX_BYTES].hex() for node, incarnation in newest}, mark)
 
 
 def find_witness(text: str) -> Witness | None:
@@ -158,7 +158,7 @@ def read_witness(text: str) -> Witness:
     return witness
 
 
-_TRAVELS = re.compile(r"[!-~]([ -~]*[!-~])?")
+_VALID_METADATA = re.compile(r"[!-~]([ -~]*[!-~])?")
 """Text that is valid in gRPC metadata: printable ASCII."""
 
 
@@ -182,13 +182,13 @@ class Pin:
     def metadata(self) -> tuple[tuple[str, str], ...]:
         """The metadata to send with each call."""
         cluster = self.cluster
-        if cluster is None or not _TRAVELS.fullmatch(cluster):
-            return ()  # ``meet`` still checks the node's response
+        if cluster is None or not _VALID_METADATA.fullmatch(cluster):
+            return ()  # ``observe`` still checks the node's response
         if self.witness is None:
             return ((MD_CLUSTER, cluster),)
         return ((MD_CLUSTER, cluster), (MD_HISTORY, str(self.witness)))
 
-    def meet(self, cluster: str, history: str) -> None:
+    def observe(self, cluster: str, history: str) -> None:
         """Check and record the ``cluster`` and ``history`` that a node reported after receiving ``metadata``.
 
         Raises ``WrongCluster`` if they are not the pinned ones.

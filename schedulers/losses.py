@@ -23,7 +23,7 @@ from typing import NamedTuple
 from cluster.records import InstanceStatus
 from cluster.records.instances import GRACE_S_DEFAULT as GRACE_S_DEFAULT
 from cluster.state import ClusterState, TaskView
-from journal.fleet import TERM_S_DEFAULT, Fleet, longest_backoff_s
+from journal.fleet import TTL_S_DEFAULT, Fleet, longest_backoff_s
 
 UNSEEN_S_MAX = 120.0
 """Unseen tasks get two graces more, or at most so long: containers often outlast an engine that hangs."""
@@ -105,7 +105,9 @@ class Losses:
         self._note_changes(state, timed, now)
         self._unseen = {where: known for where, known in self._unseen.items() if state.unseen_tasks(*where)}
         size = _size(state)
-        self.least_s = min(self.grace_s, Fleet(size).term_s(TERM_S_DEFAULT)) if size >= LARGE_MIN else 0.0
+        self.least_s = (
+            min(self.grace_s, Fleet(size).scaled_ttl_s(TTL_S_DEFAULT)) if size >= LARGE_MIN else 0.0
+        )
         retried_at, longest_s = now + longest_backoff_s(size), max(PUT_OFF_S, recovery_s(state))
         lost = [
             where

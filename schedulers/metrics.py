@@ -9,7 +9,7 @@ from prometheus_client import Metric
 from cluster.controller.metrics import counts
 from cluster.controller.runtime import Runtime
 from cluster.reports.metrics import metrics_of as metrics_of_state
-from journal.program.families import counter, counter_by
+from journal.program.metric_families import counter, counter_by
 
 
 def metrics_of(runtime: Runtime) -> Iterator[Metric]:

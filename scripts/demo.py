@@ -45,7 +45,7 @@ from scripts.demo_service import HEALTHY_AFTER_S, ServicePart
 from scripts.demo_traffic import TrafficPart
 from synod.history import History, Recorder, Report, Rule, check, load
 from synod.history.client import record_end
-from synod.history.format import Commit, TailAsked
+from synod.history.format import Commit, TailRequest
 from synod.history.placements import Placements
 from synod.local import LocalCluster
 
@@ -432,7 +432,7 @@ def final_commits(history: History) -> dict[int, list[Commit]]:
     return {
         operation.asked.node: [commit for message in operation.messages for commit in message.commits]
         for operation in history.operations
-        if isinstance(operation.asked, TailAsked) and operation.asked.final and operation.asked.node
+        if isinstance(operation.asked, TailRequest) and operation.asked.final and operation.asked.node
     }
 
 

@@ -123,7 +123,7 @@ class TrafficPart:
                 ", ".join(sorted({one.answer.split()[1] for one in during if one.answer})),
             )
         self.console.print(table)
-        failed = [one for one in outcomes if one.failure or one.is_astray]
+        failed = [one for one in outcomes if one.failure or one.is_misrouted]
         in_flight = [
             one for one in failed if one.failure and one.began <= self.loss[1] and one.ended >= self.loss[0]
         ]

@@ -74,9 +74,9 @@ from cluster.records import ContainerInstance, DesiredStatus, LastStatus, Task, 
 from cluster.records.tasks import TAKEN_IN
 from cluster.state import At
 from journal.client import Journal, at_least
-from journal.client.reach import delayed
+from journal.client.reachability import delayed
 from journal.errors import JournalError
-from journal.fleet import TERM_S_DEFAULT
+from journal.fleet import TTL_S_DEFAULT
 from journal.types import Revision
 
 NOTHING = ContainerState()
@@ -118,7 +118,7 @@ class Agent:
         is_time_certain: Callable[[], bool],
         rng: random.Random,
         log: FilteringBoundLogger,
-        lease_ttl_s: float = TERM_S_DEFAULT,
+        lease_ttl_s: float = TTL_S_DEFAULT,
         keep_stopped_s: float = KEEP_STOPPED_S_DEFAULT,
         measured: Collection[str] = (),
         file_systems: Mapping[str, str] | None = None,

@@ -25,7 +25,7 @@ from cluster.offers.instances import change_alive
 from cluster.records import Alive, ContainerInstance, InstanceStatus, attributes, resources
 from cluster.records.instances import Tunnel
 from journal.client import Journal, Lease, OfferRejected, OfferUnknown
-from journal.client.reach import delayed
+from journal.client.reachability import delayed
 from journal.connection import NotTrusted
 from journal.errors import JournalError, PermissionDenied, SpaceFull, WrongCluster
 from journal.lazy import dataclass
@@ -86,7 +86,7 @@ class Presence:
     rng: random.Random
     log: FilteringBoundLogger
     ttl_s: float
-    """The least; see ``Fleet.term_s``."""
+    """The least; see ``Fleet.scaled_ttl_s``."""
     before_connecting: Callable[[], Awaitable[None]]
     measured: Collection[str] = ()
     """Has "cpu", "memory", or both, where nobody said how much there is: it was found so."""
@@ -243,7 +243,7 @@ class Presence:
             backoff = min(backoff * 2, BACKOFF_S_MAX)
 
     def _new_lease(self) -> AbstractAsyncContextManager[Lease]:
-        return self.journal.lease(self.journal.fleet.term_s(self.ttl_s), cancel_on_loss=False)
+        return self.journal.lease(self.journal.fleet.scaled_ttl_s(self.ttl_s), cancel_on_loss=False)
 
     async def _until_lost(self, held: AsyncExitStack) -> None:
         """Keep a lease in ``held`` whose term suits the number of machines."""

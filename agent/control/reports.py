@@ -12,7 +12,7 @@ from agent.decide.actions import Report
 from cluster import offers
 from cluster.state import At
 from journal.client import Journal, OfferRejected
-from journal.client.reach import delayed
+from journal.client.reachability import delayed
 from journal.errors import JournalError
 from journal.lazy import dataclass
 from journal.offers import Offer, Reason

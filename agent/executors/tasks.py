@@ -16,7 +16,7 @@ from agent.executors.ledger import Ending, Ledger
 from agent.executors.mail import Mail
 from agent.executors.stored import StoredLedger
 from cluster.records.frameworks import ExecutorEvent
-from journal.client.reach import delayed
+from journal.client.reachability import delayed
 from journal.errors import JournalError, OfferInvalid
 
 

@@ -26,7 +26,7 @@ from agent.volumes.store import Store
 from cluster.records import ContainerInstance
 from journal.client import Journal
 from journal.lazy import dataclass
-from journal.program.watched import Watched
+from journal.program.monitoring import Monitoring
 from journal.security.access import Access
 from journal.security.audit import Audit
 
@@ -53,7 +53,7 @@ class Context:
     metadata_sockets: list[trio.SocketListener]
     port_sockets: list[trio.SocketListener]
     audit: Audit
-    watched: Watched
+    watched: Monitoring
     nursery: trio.Nursery
     log: FilteringBoundLogger
     hooks: list[TaskHooks]

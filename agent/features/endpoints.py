@@ -15,7 +15,7 @@ from agent.serve.introspection import OFF, serve
 from agent.serve.listener import Route
 from agent.serve.task_metadata import LIMITS, answering
 from journal.http import HttpServer
-from journal.program.watched import version
+from journal.program.monitoring import version
 
 
 class TaskMetadata(Feature):

@@ -28,7 +28,7 @@ from agent.decide.tunnel import (
     table_of,
 )
 from agent.net.network import run
-from journal.security.authority import write_whole
+from journal.security.authority import write_atomically
 
 KEY = "wireguard.key"
 """In the agent's directory."""
@@ -60,7 +60,7 @@ def public_key(folder: Path) -> str:
         private = (folder / KEY).read_text("ascii", "replace").strip()
     if not is_key(private):
         private = run("wg", "genkey")
-        write_whole(folder / KEY, private.encode(), 0o600)
+        write_atomically(folder / KEY, private.encode(), 0o600)
     return run("wg", "pubkey", given=private).strip()
 
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from agent.host.size import CPU_UNITS_A_CORE
 from cluster.records import DesiredStatus, LastStatus
-from journal.program.families import counter_table, gauge, gauge_by, gauge_table
+from journal.program.metric_families import counter_table, gauge, gauge_by, gauge_table
 
 if TYPE_CHECKING:
     from prometheus_client import Metric

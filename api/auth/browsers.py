@@ -22,6 +22,6 @@ def why_foreign(request: Request, *, is_local: bool) -> str:
         return "Cross-origin requests are not allowed."
     # DNS rebinding: a site points its own name at 127.0.0.1. Browsers send Origin with all but GET and HEAD.
     may_be_browser = origin is not None or request.method in ("GET", "HEAD")
-    if is_local and may_be_browser and not request.caller.is_secret and not _FIXED_HOST.fullmatch(host):
+    if is_local and may_be_browser and not request.caller.is_tls and not _FIXED_HOST.fullmatch(host):
         return "Without an access key, address this API as localhost or by its IP address."
     return ""

@@ -81,7 +81,7 @@ def call_of(visit: Visit) -> Call[Any]:
         params={},
         arns=viewer_of(visit, DEFAULT_CLUSTER).arns,
         here="",
-        scheme="https" if visit.request.caller.is_secret else "http",
+        scheme="https" if visit.request.caller.is_tls else "http",
         who=visit.who,
     )
 

@@ -315,7 +315,7 @@ class App:
             params=params,
             arns=service.arns(signed.region if signed else settings.region, settings.account),
             here=request.headers.get("host", settings.listen),
-            scheme="https" if request.caller.is_secret else "http",
+            scheme="https" if request.caller.is_tls else "http",
             is_relayed=is_relayed(request),
             user_agent=request.headers.get("user-agent", ""),
             who=who,

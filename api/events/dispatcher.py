@@ -24,7 +24,7 @@ from api.events.timers import RuleTimers, dead_letters
 from api.stream.event import Event
 from api.stream.reading import earliest, read_after
 from cluster.records.events import ALL_RULES, DISPATCHER, ROUTED, Delivery, Routed, Rule, readable, routed
-from journal.client.reach import delayed
+from journal.client.reachability import delayed
 from journal.commits import Commit
 from journal.errors import JournalError
 from journal.offers import Offer, prefix_range
@@ -53,7 +53,10 @@ class Dispatcher:
         return sum(map(len, self._outbox.lanes.values())) if self._outbox else 0
 
     def metrics(self) -> Iterable[Metric]:
-        from journal.program.families import counter_by, gauge  # only a process that is scraped pays for it
+        from journal.program.metric_families import (  # only a process that is scraped pays for it
+            counter_by,
+            gauge,
+        )
 
         yield gauge("synod_api_event_backlog", "Events that wait for a target of a rule.", self.backlog)
         yield counter_by(

@@ -14,7 +14,7 @@ from cluster.controller import Context, Controller, Key, Result
 from cluster.records.events import DEAD, FIRED, RULES, Fired, Rule, fired_key, readable, rule_key
 from cluster.records.schedules import STARTING_DEADLINE_S
 from cluster.state import At
-from journal.clocks import Repairs
+from journal.clocks import RepairSchedule
 from journal.offers import Offer, Put
 from journal.types import Revision
 
@@ -29,7 +29,7 @@ class RuleTimers(Controller):
 
     def __init__(self, arns: Arns, attempts: Counter[str]) -> None:
         self._arns, self._attempts = arns, attempts
-        self._repairs = Repairs()
+        self._repairs = RepairSchedule()
 
     def keys(self, context: Context) -> Iterable[Key]:
         self._repairs.forget(context.monotonic)

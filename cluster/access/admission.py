@@ -18,7 +18,7 @@ from journal.offers import DELETE
 from journal.security.identity import Role
 from journal.security.policy import Read
 from journal.security.records import (
-    FOR_GOOD,
+    PERMANENT_SERIAL,
     REVOKED,
     TOKENS,
     Token,
@@ -29,7 +29,7 @@ from journal.security.records import (
 )
 
 GRANTED: Final = b"yes"
-PERMANENTLY: Final = pack_revoked(FOR_GOOD)
+PERMANENTLY: Final = pack_revoked(PERMANENT_SERIAL)
 """Nodes delete such an identity's records once its certificates have expired: ``journal.program.retired``."""
 _OWN_DIGITS: Final = 20
 _DIGITS: Final = 32

@@ -8,7 +8,7 @@ from itertools import islice
 from prometheus_client import Metric
 
 from cluster.controller.runtime import Runtime, shown
-from journal.program.families import counter_by, gauge_by, gauge_table
+from journal.program.metric_families import counter_by, gauge_by, gauge_table
 
 ERRORS_MAX = 20
 """Listed for each controller."""

@@ -12,8 +12,8 @@ from cluster.controller import Controller
 from cluster.controller.runtime import Runtime, prefixes_of
 from cluster.feed import share
 from journal.collector import calm_the_collector
+from journal.program.monitoring import Monitoring
 from journal.program.skeleton import ProgramOptions, open_program, run_with
-from journal.program.watched import Watched
 
 if TYPE_CHECKING:
     from prometheus_client import Metric
@@ -60,7 +60,7 @@ async def _run(
             await run_watched(runtime, watched)
 
 
-async def run_watched(runtime: Runtime, watched: Watched) -> None:
+async def run_watched(runtime: Runtime, watched: Monitoring) -> None:
     """Run, with failing keys in the process's heartbeats and metrics, once it is known what time it is."""
 
     def metrics() -> Iterable[Metric]:

@@ -143,7 +143,7 @@ class Runtime:
         return failing + [f"record {key.decode()} is set aside: {reason}" for key, reason in invalid]
 
     async def run(self, rounds_of: Callable[[str], Callable[[], None]] = lambda _name: lambda: None) -> None:
-        """Run until cancelled. ``rounds_of``: see ``Watched.rounds_of``."""
+        """Run until cancelled. ``rounds_of``: see ``Monitoring.rounds_of``."""
         stop_listening = self.feed.listen(self._hear)
         try:
             with logging_invalid(self.feed, self.log):

@@ -15,7 +15,7 @@ from cluster.records.shares import TASKS, Amounts
 from cluster.state import ClusterState, InstanceView, Phase, ServiceView
 from cluster.status.health import State, instance_health, service_health
 from cluster.status.problems import IMPAIRED
-from journal.program.families import gauge, gauge_by, gauge_table
+from journal.program.metric_families import gauge, gauge_by, gauge_table
 
 if TYPE_CHECKING:
     from prometheus_client import Metric

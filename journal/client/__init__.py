@@ -6,13 +6,13 @@ Modules:
 * ``submitter``: batches offers and retries them by id, for exactly-once commits. ``pending``: its records of
   offers without a verdict.
 * ``router``: leader discovery, failover, retry pacing, and the highest revision seen.
-* ``gather``: batches concurrent gets into one request.
+* ``get_batching``: batches concurrent gets into one request.
 * ``reads``, ``tails``, ``leases``, ``transactions``: the implementation of each.
 * ``replica``: a live local copy of part of the key space. ``snapshots``: downloads all of it, for a backup.
 * ``members``: member discovery and membership changes. ``leader``: other leader-only requests.
 * ``background``: tasks that last as long as a tail, a replica or a lease.
-* ``reach``: reachability monitor, for the logs and probes of long-running processes.
-* ``keeper``: certificate renewal for such processes.
+* ``reachability``: reachability monitor, for the logs and probes of long-running processes.
+* ``cert_renewal``: certificate renewal for such processes.
 * ``portal``, ``facade``: the client in a thread, and its methods, for ``journal.aio`` and ``journal.sync``.
 * ``run``: ``trio.run`` with gRPC in the same thread.
 * ``config``, ``errors``: settings, and the exceptions that are not in ``journal.errors``.

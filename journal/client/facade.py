@@ -68,7 +68,7 @@ class Method(Protocol[P, R]):
     def __get__(self, facade: Awaiting, owner: Any = None, /) -> Callable[P, Coroutine[Any, Any, R]]: ...
 
 
-def either(function: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Method[P, T]:
+def blocking_or_async(function: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Method[P, T]:
     """Wrap a coroutine method so that it blocks or is awaited, depending on the facade."""
 
     @wraps(function)
@@ -83,7 +83,7 @@ def _remote(function: Callable[Concatenate[Journal, P], Coroutine[Any, Any, T]])
     async def method(self: Facade, /, *args: P.args, **kwargs: P.kwargs) -> T:
         return await self._portal.call(function, *args, **kwargs)
 
-    return either(method)
+    return blocking_or_async(method)
 
 
 class Facade:
@@ -257,11 +257,11 @@ class ReplicaFacade:
     def __contains__(self, key: bytes) -> bool:
         return self.get(key) is not None
 
-    @either
+    @blocking_or_async
     async def wait_for(self, revision: int) -> None:
         await self._portal.run(self._thread, self._replica.wait_for, revision)
 
-    @either
+    @blocking_or_async
     async def changed(self, since: int) -> Revision:
         return await self._portal.run(self._thread, self._replica.changed, since)
 

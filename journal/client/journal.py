@@ -26,7 +26,7 @@ from journal.client.background import Background
 from journal.client.config import ClientConfig
 from journal.client.errors import OfferId, OfferRejected, OfferUnknown
 from journal.client.leader import call_leader
-from journal.client.leases import CANCELLING, Lease, grant
+from journal.client.leases import CANCELLING_LEASES, Lease, grant
 from journal.client.leases import GRANT_ATTEMPTS_MAX as GRANT_ATTEMPTS_MAX
 from journal.client.members import change_members, follow_members, leader_status
 from journal.client.reads import PAGE_KEYS_MAX, Pages, Reads
@@ -34,7 +34,7 @@ from journal.client.router import Counters, Router
 from journal.client.submitter import Submitter
 from journal.client.tails import SnapshotPage, Tail
 from journal.client.transactions import Transaction, transact
-from journal.client.vault import where_keys_are
+from journal.client.vault import call_node_with_keys
 from journal.connection import (
     LINEARIZABLE,
     Connection,
@@ -392,7 +392,7 @@ class Journal:
         with Background(self._nursery) as start_soon:
             start_soon(lease.keep, cancel_on_loss)
             if cancel_on_loss:
-                CANCELLING.get([]).append(lease)
+                CANCELLING_LEASES.get([]).append(lease)
             try:
                 with lease.scope if cancel_on_loss else nullcontext():
                     yield lease
@@ -430,7 +430,7 @@ class Journal:
 
         Raises ``VaultClosed`` if no node has a sealing key.
         """
-        return await where_keys_are(
+        return await call_node_with_keys(
             self._router, lambda node: node.seal(name, data), self._timeout(timeout_s)
         )
 
@@ -442,7 +442,7 @@ class Journal:
 
         Raises ``PermissionDenied``, ``InvalidRequest`` (not encrypted for that key) or ``VaultClosed``.
         """
-        return await where_keys_are(
+        return await call_node_with_keys(
             self._router, lambda node: node.open_sealed(name, sealed, reason), self._timeout(timeout_s)
         )
 
@@ -551,7 +551,9 @@ class Journal:
 
     def _timeout(self, timeout_s: Timeout) -> float | None:
         return (
-            self.fleet.term_s(self._router.config.timeout_s) if isinstance(timeout_s, _Default) else timeout_s
+            self.fleet.scaled_ttl_s(self._router.config.timeout_s)
+            if isinstance(timeout_s, _Default)
+            else timeout_s
         )
 
 
@@ -612,9 +614,11 @@ class connect(AbstractAsyncContextManager[Journal]):
             await self._nursery.start(journal._submitter.run)
             self._nursery.start_soon(follow_members, self._router)
             if self._router.config.renews_identity and journal.credentials is not None:
-                from journal.client.keeper import Keeper
+                from journal.client.cert_renewal import CertificateRenewer
 
-                self._nursery.start_soon(Keeper(journal.credentials, lambda: journal.endpoints).run)
+                self._nursery.start_soon(
+                    CertificateRenewer(journal.credentials, lambda: journal.endpoints).run
+                )
         except BaseException as error:  # such as cancellation: ``__aexit__`` would not be called
             await self.__aexit__(type(error), error, error.__traceback__)
             raise

@@ -39,4 +39,4 @@ async def call_leader(
             except Unavailable:
                 if not repeat:
                     raise
-    raise Unavailable(f"no leader answered within {limit:g} s; last error: {router.trouble}")
+    raise Unavailable(f"no leader answered within {limit:g} s; last error: {router.last_failure}")

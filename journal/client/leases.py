@@ -35,14 +35,14 @@ from journal.offers import LeaseGrant, Offer, Reason
 
 log = logging.getLogger("journal.client")
 
-KEEP_ALIVES_PER_TERM = 3
-HOME_PATIENCE = 0.8
+KEEP_ALIVES_PER_TTL = 3
+FOLLOWER_TIMEOUT_SHARE = 0.8
 """Follower timeout as a fraction of the keep-alive interval: two nodes may hang, and a third is in time."""
 GRANT_ATTEMPTS_MAX = 3
 SURE_SHARE = 0.9
 """Fraction of the TTL to rely on. The rest allows for a faster leader clock, as while NTP slews it."""
 
-CANCELLING: ContextVar[list[Lease]] = ContextVar("journal.client.leases")
+CANCELLING_LEASES: ContextVar[list[Lease]] = ContextVar("journal.client.leases")
 """Set by a task that holds a context manager open for another thread (``portal``). It collects the leases
 whose loss cancels that task."""
 
@@ -64,12 +64,12 @@ class Lease:
         """The time, by ``trio.current_time()``, until which the lease is certain to be alive."""
         self._now = trio.lowlevel.current_clock().current_time  # callable from other threads, too
         self._renewed = trio.lowlevel.ParkingLot()
-        self._ends_in_doubt = False
+        self._cancels_when_unsure = False
         self.scope = trio.CancelScope()
         """Cancelled when the lease is lost; the body of ``journal.lease`` runs in it."""
         self._router = router
         self._nursery = nursery
-        self._forfeited_for = ""
+        self._forfeit_reason = ""
         self._keeper = trio.CancelScope()
 
     @property
@@ -98,17 +98,17 @@ class Lease:
             if self.is_lost:
                 raise self.loss()
             await self._renewed.park()
-        self._ends_in_doubt = True
+        self._cancels_when_unsure = True
         self.scope.deadline = self.sure_until
 
     def loss(self) -> LeaseLost:
         """Return the ``LeaseLost`` error to raise after this lease has cancelled a body."""
-        return LeaseLost(self.id, is_known=self.is_lost, why=self._forfeited_for)
+        return LeaseLost(self.id, is_known=self.is_lost, why=self._forfeit_reason)
 
     @property
     def may_exist(self) -> bool:
         """True if the journal may still have the lease, so that it needs to be revoked."""
-        return not self.is_lost or bool(self._forfeited_for)
+        return not self.is_lost or bool(self._forfeit_reason)
 
     @contextmanager
     def tied_to(self, watch: Callable[[], Awaitable[str]]) -> Iterator[None]:
@@ -125,7 +125,7 @@ class Lease:
     def forfeit(self, why: str) -> None:
         """Count the lease as lost, although the journal may still have it."""
         if not self.is_lost:
-            self._forfeited_for = why
+            self._forfeit_reason = why
             self._lose(cancel=True)
 
     def _lose(self, *, cancel: bool) -> None:
@@ -138,7 +138,7 @@ class Lease:
     async def keep_while_asked_for(self) -> None:
         """Send keep-alives while the grant is pending, until cancelled. Its verdict may take longer than the
         TTL, because other offers in the same message may wait for a slow disk."""
-        interval = self.ttl_s / KEEP_ALIVES_PER_TERM
+        interval = self.ttl_s / KEEP_ALIVES_PER_TTL
         while True:
             await trio.sleep(interval)
             with suppress(JournalError):  # includes ``LeaseNotFound``: not granted yet
@@ -146,7 +146,7 @@ class Lease:
 
     async def keep(self, cancel_on_loss: bool) -> None:
         """Send keep-alives until cancelled or the lease is lost."""
-        interval = self.ttl_s / KEEP_ALIVES_PER_TERM
+        interval = self.ttl_s / KEEP_ALIVES_PER_TTL
         backoff = self._router.backoff()
         delay = self._until_due(interval)
         with self._keeper, ExitStack() as at_exit:
@@ -190,13 +190,13 @@ class Lease:
 
         sent_at, router, ttl_ms = trio.current_time(), self._router, None
         if router.config.is_quiet:
-            ttl_ms = await renew_at_home(router, self.id, max(interval * HOME_PATIENCE, 0.1))
+            ttl_ms = await renew_at_home(router, self.id, max(interval * FOLLOWER_TIMEOUT_SHARE, 0.1))
         if ttl_ms is None:
             router.fleet.generation = 0
             ttl_ms = await router.at_leader(keep_alive, max(interval, 0.1), is_urgent=True)
         self.sure_until = sent_at + sure_s(ttl_ms / 1000)
         self._renewed.unpark_all()
-        if self._ends_in_doubt:
+        if self._cancels_when_unsure:
             self.scope.deadline = self.sure_until
 
     def release(self) -> None:

@@ -35,13 +35,13 @@ if TYPE_CHECKING:
     from journal.status import NodeMember, NodeStatus
 
 
-FIRST_LOOK_S = 1.0
+FIRST_POLL_S = 1.0
 """Delay before the first member poll. Short-lived clients, such as CLI commands, never poll."""
-LOOKS_PER_S = 10
+POLLS_PER_S = 10
 """Combined poll rate of all quiet clients."""
 
 
-def is_made(change: MemberChange, members: Iterable[NodeMember]) -> bool:
+def is_change_applied(change: MemberChange, members: Iterable[NodeMember]) -> bool:
     """Return whether ``members`` already reflects ``change``."""
     target = next((member for member in members if member.node == change.node), None)
     if isinstance(change, AddLearner | Move):
@@ -56,7 +56,7 @@ async def follow_members(router: Router) -> None:
 
     async def ask(connection: Connection) -> NodeStatus:
         status = await connection.status()
-        if router.config.is_quiet and trio.current_time() > router.vouched_until:
+        if router.config.is_quiet and trio.current_time() > router.home_healthy_until:
             router.learn_members(status.applied, [member.endpoint for member in status.members])
             await connection.get([], at=None, consistency=LINEARIZABLE)  # fails if it is cut off or stuck
         return status
@@ -64,12 +64,12 @@ async def follow_members(router: Router) -> None:
     interval_s, fleet = router.config.members_interval_s, router.fleet
     status: NodeStatus | None
     await router.reached.wait()
-    await trio.sleep(0 if router.config.is_quiet else min(FIRST_LOOK_S, interval_s))
+    await trio.sleep(0 if router.config.is_quiet else min(FIRST_POLL_S, interval_s))
     while True:
         await router.close_retired()
         router.began_forwarding, leader, generation = trio.Event(), None, fleet.generation
         try:
-            status = await router.anywhere(ask, fleet.term_s(interval_s), leader_first=True)
+            status = await router.anywhere(ask, fleet.scaled_ttl_s(interval_s), leader_first=True)
         except JournalError:
             status, generation = None, 0  # the application's own calls report errors; just poll again
         else:
@@ -78,38 +78,38 @@ async def follow_members(router: Router) -> None:
             if router.config.is_quiet:
                 fleet.learn(status, is_proxied=router.may_be_proxy(router.home))
                 router.learn_leader(_leader_endpoint(status))
-        if unconfirmed := {*router.unheard(), *filter(None, [leader])}:
+        if unconfirmed := {*router.unverified_members(), *filter(None, [leader])}:
             async with trio.open_nursery() as nursery:
                 for endpoint in sorted(unconfirmed):
-                    nursery.start_soon(_look_at, router, endpoint)
+                    nursery.start_soon(_probe_member, router, endpoint)
         if status is not None and router.config.is_quiet:
             await leave_the_leader(router, status)
-        await _until_next_look(router, generation)
+        await _until_next_poll(router, generation)
 
 
-async def _until_next_look(router: Router, generation: int) -> None:
+async def _until_next_poll(router: Router, generation: int) -> None:
     """Wait for the next poll. A large fleet skips polls while lease renewals show that nothing changed."""
     fleet, home, interval_s = router.fleet, router.home, router.config.members_interval_s
-    due = trio.current_time() + fleet.interval_s(0, LOOKS_PER_S)
+    due = trio.current_time() + fleet.interval_s(0, POLLS_PER_S)
     while True:
-        with trio.move_on_after(fleet.term_s(interval_s)):
+        with trio.move_on_after(fleet.scaled_ttl_s(interval_s)):
             await router.began_forwarding.wait()
-            await trio.sleep(FIRST_LOOK_S)
+            await trio.sleep(FIRST_POLL_S)
             return
         is_same = (fleet.generation, router.home) == (generation, home)
-        if not is_same or trio.current_time() >= min(due, router.vouched_until):
+        if not is_same or trio.current_time() >= min(due, router.home_healthy_until):
             return
 
 
-async def _look_at(router: Router, endpoint: str) -> None:
+async def _probe_member(router: Router, endpoint: str) -> None:
     """Probe whether a member is reachable, so that application calls need not find out by timing out."""
     with trio.move_on_after(router.config.attempt_timeout_s), suppress(JournalError):
         status = await (await router.connection(endpoint)).status()
-        router.heard(endpoint)
+        router.note_response(endpoint)
         if status.role == "leader":
             router.stop_forwarding()
         return
-    router.missed(endpoint)
+    router.note_failed_probe(endpoint)
 
 
 def _leader_endpoint(status: NodeStatus) -> str | None:
@@ -138,7 +138,7 @@ async def leader_status(router: Router, timeout_s: float | None) -> NodeStatus:
             except Unavailable:
                 if router.closed:
                     raise
-    raise Unavailable(f"no leader answered within {limit:g} s; last error: {router.trouble}")
+    raise Unavailable(f"no leader answered within {limit:g} s; last error: {router.last_failure}")
 
 
 async def change_members(
@@ -168,7 +168,7 @@ async def change_members(
             except InvalidRequest:
                 if may_be_made:
                     members = (await leader_status(router, None)).members
-                    if is_made(change, members):
+                    if is_change_applied(change, members):
                         return members
                 raise
             except (NotLeader, NotSent, Overloaded) as error:

@@ -49,10 +49,10 @@ class Message:
 
     __slots__ = (
         "base",
-        "disbelieved",
         "error",
+        "expired_base",
         "in_flight",
-        "maybe",
+        "may_be_applied",
         "offers",
         "overloads",
         "renewals",
@@ -66,9 +66,9 @@ class Message:
         self.offers = offers  # empty until the first attempt takes them from the queue
         self.sent: list[Pending] = []  # the offers of the last attempt, in order
         self.base: Revision | None = None
-        self.disbelieved: Revision | None = None  # the base for which the verdict was ``Expired``
+        self.expired_base: Revision | None = None  # the base for which the verdict was ``Expired``
         self.in_flight = False  # an attempt is in progress
-        self.maybe = False  # an attempt got no response, and may have been applied
+        self.may_be_applied = False  # an attempt got no response, and may have been applied
         self.taken_bytes = 0  # from the queue: they count against the send window
         self.tries = 0
         self.timeouts = 0
@@ -79,8 +79,8 @@ class Message:
     def part(self, offers: list[Pending]) -> Message:
         """Return a message with a subset of the offers, which inherits the base and the retry state."""
         other = Message(offers)
-        other.base, other.maybe, other.renewals = self.base, self.maybe, self.renewals
-        other.disbelieved = self.disbelieved
+        other.base, other.may_be_applied, other.renewals = self.base, self.may_be_applied, self.renewals
+        other.expired_base = self.expired_base
         for pending in offers:
             pending.message = other
         return other

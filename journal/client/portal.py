@@ -28,7 +28,7 @@ import trio
 
 from journal.client.errors import LeaseLost
 from journal.client.journal import Journal, connect
-from journal.client.leases import CANCELLING, Lease
+from journal.client.leases import CANCELLING_LEASES, Lease
 from journal.connection import Connector, NotSent
 from journal.endpoints import parse_endpoints
 from journal.errors import InvalidRequest
@@ -151,7 +151,7 @@ class ClientThread:
                 self.is_stopped = True
                 self.nursery.cancel_scope.cancel()
                 for block in self.blocks:
-                    block.patience.cancel()
+                    block.body_wait_scope.cancel()
 
 
 _running: dict[ClientThread, None] = {}
@@ -171,7 +171,7 @@ def _stop_all(threads: Iterable[ClientThread]) -> None:
 
 
 @atexit.register
-def _end_the_forgotten() -> None:
+def _stop_unclosed_clients() -> None:
     threads = list(_running)
     _stop_all(threads)
     for thread in threads:
@@ -258,7 +258,7 @@ class Portal(ABC):
         Inside a block whose lease is lost, raises ``LeaseLost`` where trio would raise ``Cancelled``.
         """
         thread.check_usable()
-        around = [block for block in _entered.get() if block.thread is thread and block.is_around(self)]
+        around = [block for block in _entered.get() if block.thread is thread and block.encloses_caller(self)]
         return await self.unguarded(thread, partial(function, *args, **kwargs), around)
 
     async def unguarded(
@@ -342,7 +342,7 @@ class Block(Generic[T]):
         self.leases: list[Lease] = []
         self.calls: set[trio.CancelScope] = set()
         """The cancel scopes of the block's calls in progress."""
-        self.patience = trio.CancelScope(shield=True)
+        self.body_wait_scope = trio.CancelScope(shield=True)
         self._portal = portal
         self._manager = manager
         self._caller = portal.caller()
@@ -355,11 +355,11 @@ class Block(Generic[T]):
         self._left = trio.Event()
         self._is_started = False
         self._value: T
-        self._of_block: BaseException | None = None
-        self._is_swallowed = False
+        self._body_error: BaseException | None = None
+        self._is_suppressed = False
         self._error: BaseException | None = None
 
-    def is_around(self, portal: Portal) -> bool:
+    def encloses_caller(self, portal: Portal) -> bool:
         return not self._is_over and self._caller is portal.caller()
 
     async def enter(self, on_loss: Callable[[], object] = lambda: None) -> T:
@@ -388,7 +388,7 @@ class Block(Generic[T]):
         _entered.set(tuple([block for block in _entered.get() if not block._is_over]))
         if self.thread.is_inherited:
             return False
-        self._of_block = error
+        self._body_error = error
         self.thread.soon(self._leave.set)
         try:
             await self._portal.unguarded(self.thread, self._left.wait)
@@ -398,13 +398,13 @@ class Block(Generic[T]):
             return False
         if self._error is not None and self._error is not error:
             raise self._error
-        return self._is_swallowed
+        return self._is_suppressed
 
     def abandon(self) -> None:
         """Exit the manager as if the block were cancelled, without waiting."""
         self._is_over = True
         self.thread.soon(self._scope.cancel)
-        self.thread.soon(self.patience.cancel)
+        self.thread.soon(self.body_wait_scope.cancel)
 
     # In the client's thread:
 
@@ -413,7 +413,7 @@ class Block(Generic[T]):
             raise _closed()
         self._is_started = True
         self.thread.blocks.add(self)
-        self.thread.nursery.start_soon(self._stay)
+        self.thread.nursery.start_soon(self._hold_open)
         await self._entered.wait()
         if self._error is not None:
             raise self._error
@@ -423,16 +423,16 @@ class Block(Generic[T]):
         if self._is_started:
             await self._left.wait()
 
-    async def _stay(self) -> None:
-        CANCELLING.set(self.leases)
+    async def _hold_open(self) -> None:
+        CANCELLING_LEASES.set(self.leases)
         try:
             with self._scope:
                 async with self._manager(self.thread.journal) as self._value:
                     self._entered.set()
                     await self._await_block()
-                self._is_swallowed = self._of_block is not None
+                self._is_suppressed = self._body_error is not None
         except BaseException as error:
-            if isinstance(error, trio.Cancelled) and error is not self._of_block:
+            if isinstance(error, trio.Cancelled) and error is not self._body_error:
                 self._error = _closed()
                 raise
             self._error = error
@@ -452,9 +452,9 @@ class Block(Generic[T]):
                 if not self.thread.is_stopped:
                     for call in self.calls:
                         call.cancel()
-                with self.patience:
+                with self.body_wait_scope:
                     await self._leave.wait()
-            if self._of_block is None:
+            if self._body_error is None:
                 raise
-        if self._of_block is not None:
-            raise self._of_block
+        if self._body_error is not None:
+            raise self._body_error

@@ -1,7 +1,7 @@
 """Low-traffic mode (``ClientConfig.is_quiet``), for a *fleet* of thousands of clients such as agents.
 
 Only offers go to the leader. Everything else goes to the client's *home* node, a follower if possible. An
-idle client sends only lease renewals, which that node forwards in batches (``journal.node.renewals``).
+idle client sends only lease renewals, which that node forwards in batches (``journal.node.lease.renewals``).
 Their responses show that the node is healthy, so tails need no frequent progress messages: they move when
 the client changes its home. Other periodic requests become rarer as the fleet grows, which bounds the load
 on the nodes; a renewal's response signals when the members or the CAs have changed.
@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from journal.client.router import ANOTHER_NODE, NoAnswer, Router
+from journal.client.router import FAILOVER_ERRORS, AttemptTimeout, Router
 from journal.connection import LINEARIZABLE, CanRenew
 from journal.errors import JournalError, NotLeader, Overloaded, WrongCluster
 
@@ -42,14 +42,16 @@ async def renew_at_home(router: Router, lease: int, timeout_s: float) -> int | N
             if not isinstance(connection, CanRenew):
                 return None
             ttl_ms, router.fleet.generation = await connection.lease_renew(lease)
-            router.heard(endpoint)
+            router.note_response(endpoint)
             router.counters.answered()
-            router.vouched_until = trio.current_time() + router.fleet.term_s(router.config.members_interval_s)
+            router.home_healthy_until = trio.current_time() + router.fleet.scaled_ttl_s(
+                router.config.members_interval_s
+            )
             return ttl_ms
-        raise NoAnswer(f"{endpoint} did not answer within {timeout_s:g} s", timeout_s)
+        raise AttemptTimeout(f"{endpoint} did not answer within {timeout_s:g} s", timeout_s)
     except (Overloaded, WrongCluster):  # the latter also comes from an older node that lacks the method
         return None
-    except ANOTHER_NODE as error:
+    except FAILOVER_ERRORS as error:
         if isinstance(error, NotLeader) and error.endpoint:
             return None
         router.leave(endpoint, error)
@@ -59,7 +61,7 @@ async def renew_at_home(router: Router, lease: int, timeout_s: float) -> int | N
 
 async def leave_the_leader(router: Router, home: NodeStatus) -> None:
     """If the client's home node is the leader, move to the follower with the fewest tails."""
-    if router.is_fleet_returning:  # the choice costs a handshake with each follower
+    if router.is_fleet_reconnecting:  # the choice costs a handshake with each follower
         return
     healthy = {peer.node for peer in home.peers if peer.connected and peer.lag <= LAG_SLOTS_MAX}
     endpoints = [member.endpoint for member in home.members if member.node in healthy]

@@ -15,8 +15,8 @@ from typing import TypeVar
 
 import trio
 
-from journal.client.gather import Gather
-from journal.client.router import Router, StaleAnswer
+from journal.client.get_batching import GetBatcher
+from journal.client.router import Router, StaleResponse
 from journal.connection import (
     LINEARIZABLE,
     LOCAL,
@@ -59,7 +59,7 @@ class Reads:
 
     def __init__(self, router: Router) -> None:
         self._router = router
-        self._gather = Gather(self.get_many)
+        self._gather = GetBatcher(self.get_many)
 
     async def get(
         self, key: bytes, at: int | None, consistency: Consistency, timeout_s: float | None
@@ -78,7 +78,7 @@ class Reads:
         floor = self._floor(level)
 
         async def call(connection: Connection) -> GetReply:
-            with _BehindNode(self._router, revision):
+            with _FailOverIfLagging(self._router, revision):
                 reply = await connection.get(keys, at=revision, consistency=level)
                 if reply.revision < floor and revision is None:
                     self._refuse_stale(connection, reply.revision, floor, level)
@@ -115,12 +115,12 @@ class Reads:
                 start, end, at=revision, consistency=required, limit_keys=limit_keys, limit_bytes=limit_bytes
             )
             if size is not None and reply.next_key is not None:
-                attempt_s = self._router.fleet.patience_s(self._router.config.attempt_timeout_s)
+                attempt_s = self._router.fleet.response_timeout_s(self._router.config.attempt_timeout_s)
                 size.adapt(reply.items.size(), trio.current_time() - began, attempt_s)
             return reply
 
         async def call(connection: Connection) -> ScanReply:
-            with _BehindNode(self._router, revision):
+            with _FailOverIfLagging(self._router, revision):
                 reply = await ask(connection, level)
                 if reply.revision < floor and revision is None:
                     self._refuse_stale(connection, reply.revision, floor, level)
@@ -196,9 +196,10 @@ class Reads:
     def _refuse_stale(
         self, connection: Connection, revision: Revision, floor: Revision, level: Consistency
     ) -> None:
-        """Raise ``StaleAnswer``, except for a local read: that may be stale, and is retried on this node."""
+        """Raise ``StaleResponse``, except for a local read: that may be stale, and is retried on this
+        node."""
         if level != LOCAL:
-            raise StaleAnswer(
+            raise StaleResponse(
                 f"{connection.endpoint} answered at revision {revision}, but {floor} was seen before"
             )
         self._router.counters.stale_answers += 1
@@ -212,7 +213,7 @@ class Reads:
                     f"{connection.endpoint} answered at revision {revision} instead of {at}"
                 )
         elif revision < floor:
-            raise StaleAnswer(
+            raise StaleResponse(
                 f"{connection.endpoint} answered at revision {revision}, but {floor} was seen before"
             )
         else:
@@ -263,8 +264,8 @@ class Pages:
         return page
 
 
-class _BehindNode:
-    """Converts ``RevisionInFuture`` to ``StaleAnswer`` (try another node) for a revision already seen."""
+class _FailOverIfLagging:
+    """Converts ``RevisionInFuture`` to ``StaleResponse`` (try another node) for a revision already seen."""
 
     def __init__(self, router: Router, at: Revision | None) -> None:
         self._router = router
@@ -275,4 +276,4 @@ class _BehindNode:
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         if isinstance(error, RevisionInFuture) and error.asked <= self._router.seen:
-            raise StaleAnswer(f"this node is behind: {error}") from error
+            raise StaleResponse(f"this node is behind: {error}") from error

@@ -44,11 +44,11 @@ class Replica:
         self.lock = threading.RLock()  # held while the copy changes: for readers in other threads
         self._tail = tail
         self._records: SortedDict = SortedDict()  # bytes -> Record
-        self._filling: SortedDict | None = None
+        self._loading: SortedDict | None = None
         self._ready = False
         self._failed: JournalError | None = None
         self._replaced: WrongCluster | None = None
-        self._moved = trio.lowlevel.ParkingLot()
+        self._revision_waiters = trio.lowlevel.ParkingLot()
         self._listeners: dict[object, Listener] = {}
 
     # -- reads ----------------------------------------------------------------------
@@ -88,7 +88,7 @@ class Replica:
         while self.revision < revision or not self._ready:
             if self._failed is not None:
                 raise self._failed
-            await self._moved.park()
+            await self._revision_waiters.park()
 
     async def wait_ready(self) -> None:
         """Return once the first snapshot is loaded."""
@@ -117,12 +117,12 @@ class Replica:
             async for message in self._tail:
                 with self.lock:
                     if isinstance(message, SnapshotPage):
-                        self._fill(message)
+                        self._load_page(message)
                     else:
                         for commit in message.commits:
                             self._apply(commit)
                         self.revision = message.last
-                self._moved.unpark_all()
+                self._revision_waiters.unpark_all()
         except JournalError as error:
             log.warning("replica stopped at revision %d: %s", self.revision, error)
             self._failed = error
@@ -130,23 +130,23 @@ class Replica:
                 self._replaced = error
         finally:
             self._failed = self._failed or Unavailable("the replica is closed")
-            self._moved.unpark_all()
+            self._revision_waiters.unpark_all()
 
-    def _fill(self, page: SnapshotPage) -> None:
+    def _load_page(self, page: SnapshotPage) -> None:
         if page.first:
-            self._filling = SortedDict()
-        assert self._filling is not None
-        self._filling.update(page.items)
+            self._loading = SortedDict()
+        assert self._loading is not None
+        self._loading.update(page.items)
         if page.last:
-            old, self._records, self._filling = self._records, self._filling, None
+            old, self._records, self._loading = self._records, self._loading, None
             self.revision = page.revision
             self._ready = True
             if self._listeners:
                 for key in old.keys() - self._records.keys():
-                    self._tell(key, None)
+                    self._notify(key, None)
                 for key, record in self._records.items():
                     if old.get(key) != record:
-                        self._tell(key, record)
+                        self._notify(key, record)
 
     def _apply(self, commit: Commit) -> None:
         revision = self.revision = commit.revision
@@ -162,8 +162,8 @@ class Replica:
             self._records[key] = record
         if self._listeners:
             for key, _value, _lease in commit.changes:
-                self._tell(key, self._records.get(key))
+                self._notify(key, self._records.get(key))
 
-    def _tell(self, key: bytes, record: Record | None) -> None:
+    def _notify(self, key: bytes, record: Record | None) -> None:
         for listener in list(self._listeners.values()):
             listener(key, record)

@@ -37,7 +37,7 @@ from typing import TYPE_CHECKING, TypeVar
 import trio
 
 from journal.client.config import ClientConfig
-from journal.client.spare import Spare
+from journal.client.spare import SpareConnections
 from journal.connection import (
     OUT_OF_REACH_S,
     CanForward,
@@ -48,7 +48,7 @@ from journal.connection import (
     NotAdmitted,
     NotSent,
     NotTrusted,
-    SeesTransfers,
+    ReportsTransfers,
 )
 from journal.errors import (
     InvalidRequest,
@@ -60,7 +60,7 @@ from journal.errors import (
     Unavailable,
     WrongCluster,
 )
-from journal.fleet import TERM_S_DEFAULT, Fleet
+from journal.fleet import TTL_S_DEFAULT, Fleet
 from journal.lazy import dataclass
 from journal.limits import LEASE_ID_BITS
 from journal.paxos import timeouts
@@ -77,11 +77,11 @@ T = TypeVar("T")
 CLIENT_ID_BYTES = 16
 
 
-class StaleAnswer(Unavailable):
+class StaleResponse(Unavailable):
     """A node responded with a revision older than the client has seen; another node is tried."""
 
 
-class NoAnswer(Unavailable):
+class AttemptTimeout(Unavailable):
     """A node did not respond within the timeout of one attempt."""
 
     def __init__(self, message: str, timeout_s: float = 0.0) -> None:
@@ -91,7 +91,7 @@ class NoAnswer(Unavailable):
 
 REDIAL_S = 1.0
 """The minimum interval between reconnects to a load balancer."""
-ANOTHER_NODE = (Unavailable, StorageError, ProtocolViolation)
+FAILOVER_ERRORS = (Unavailable, StorageError, ProtocolViolation)
 """Errors that are specific to the node that was called, so that another node may succeed."""
 
 
@@ -120,7 +120,7 @@ class Counters:
     answered_at: float = -math.inf
     """The time, by ``trio.current_time()``, of the last response that proved a leader and a quorum."""
     is_away: bool = False
-    """True while the journal is logged as unreachable (``journal.client.reach``)."""
+    """True while the journal is logged as unreachable (``journal.client.reachability``)."""
     transfer_s: float = 0.0
     """With ``waits_for_transfers``: the total time that reads have waited for incoming messages."""
     answer_interval_s: float = math.inf
@@ -166,40 +166,40 @@ class Router:
         self.fleet = Fleet()
         self.seen = Revision(0)
         """The highest revision in any response."""
-        self.trouble: JournalError | None = None
+        self.last_failure: JournalError | None = None
         """The last error, to include in timeout messages. Cleared when a leader is confirmed."""
 
         self._connector = connector
-        self.spare = Spare(connector)
+        self.spare = SpareConnections(connector)
         self._connections: dict[str, Connection] = {}
         self._connected_at: dict[str, float] = {}
         self._retired: deque[tuple[float, Connection]] = deque()  # each with the time to close it
         self._locks: dict[str, trio.Lock] = {}
         self.closed = False
-        self._wrong: dict[str, WrongCluster] = {}
-        self._ours: set[str] = set()  # endpoints where a node of the client's cluster has responded
+        self._wrong_cluster: dict[str, WrongCluster] = {}
+        self._responded: set[str] = set()  # endpoints where a node of the client's cluster has responded
         self._silent_since = math.inf
-        self._silent: dict[str, float] = {}  # by endpoint: since when leader calls have failed
-        self._out_of_reach: set[str] = set()  # members that were probed and have never responded
+        self._failing_since: dict[str, float] = {}  # by endpoint: since when leader calls have failed
+        self._unreachable: set[str] = set()  # members that were probed and have never responded
         self._forwarder: CanForward | None = None
         self.began_forwarding = trio.Event()
 
         # In random order, so that many clients do not all begin with the same node.
         self._ring = list(dict.fromkeys(endpoints))
         rng.shuffle(self._ring)
-        self._given = tuple(self._ring)
-        self._proxies = frozenset(self._given if len(self._given) == 1 else ())
+        self._configured = tuple(self._ring)
+        self._proxies = frozenset(self._configured if len(self._configured) == 1 else ())
         """Configured endpoints that are not members. Until those are known, a sole one may be a proxy."""
         self._learned = Slot(0)
         self.reached = trio.Event()
         """Set by the first response from any node."""
         self._home = 0
         self._at_home: dict[trio.CancelScope, str] = {}
-        self.vouched_until = -math.inf
+        self.home_healthy_until = -math.inf
         """The home counts as healthy until this time. Each lease renewal extends it well in advance."""
-        self._moves_at = self._troubled_at = -math.inf
+        self._moves_at = self._failed_at = -math.inf
         self._is_deferred = False
-        self._left_for = ""
+        self._failover_reason = ""
         self._awaiting_move = trio.lowlevel.ParkingLot()
         self._is_renewal_searching = False
         self._behind_renewal = trio.lowlevel.ParkingLot()
@@ -250,8 +250,8 @@ class Router:
 
     async def connection(self, endpoint: str, *, is_urgent: bool = False) -> Connection:
         """Return the shared connection to ``endpoint``, opening it on first use."""
-        if self._holds_back and not is_urgent:
-            raise NotSent(self._left_for)
+        if self._is_throttled and not is_urgent:
+            raise NotSent(self._failover_reason)
         connection = self._connections.get(endpoint)
         if connection is not None:
             return connection
@@ -298,13 +298,13 @@ class Router:
         await self.spare.aclose()
         await self._connector.aclose()
 
-    def heard(self, endpoint: str) -> None:
+    def note_response(self, endpoint: str) -> None:
         """Record that a node of the client's cluster has responded at ``endpoint``."""
         self.reached.set()
-        self._ours.add(endpoint)
-        self._wrong.pop(endpoint, None)
-        self._silent.pop(endpoint, None)
-        self._out_of_reach.discard(endpoint)
+        self._responded.add(endpoint)
+        self._wrong_cluster.pop(endpoint, None)
+        self._failing_since.pop(endpoint, None)
+        self._unreachable.discard(endpoint)
         self._silent_since = math.inf
         self._end_slowdown(is_at_home=endpoint == self.home)
         if self._is_renewal_searching and endpoint == self.home:
@@ -312,33 +312,33 @@ class Router:
 
     def _end_slowdown(self, *, is_at_home: bool = False) -> None:
         """Cancel the staggered reconnect delay if the handshake is done or the overload is over."""
-        may_go = is_at_home or (self.fleet.is_overrun and not self._is_deferred)
+        may_go = is_at_home or (self.fleet.is_overloaded and not self._is_deferred)
         was_slowed, self.fleet.slowdown = self.fleet.slowdown > 0 or self._is_deferred, 0
         if was_slowed and may_go:  # else it would count as connected while its tails sleep
             self._is_deferred = False
             self._home_changed(0.0)
             self._awaiting_move.unpark_all()
 
-    def unheard(self) -> list[str]:
+    def unverified_members(self) -> list[str]:
         """Return the discovered members that have never responded, and so may be unreachable."""
         if not any(isinstance(connection, CanForward) for connection in self._connections.values()):
             return []  # without forwarding there is no other route to the leader
-        return [endpoint for endpoint in self._ring if self._is_unheard(endpoint)]
+        return [endpoint for endpoint in self._ring if self._has_never_responded(endpoint)]
 
-    def _is_unheard(self, endpoint: str) -> bool:
-        return endpoint not in self._ours and endpoint not in self._given
+    def _has_never_responded(self, endpoint: str) -> bool:
+        return endpoint not in self._responded and endpoint not in self._configured
 
-    def missed(self, endpoint: str) -> None:
+    def note_failed_probe(self, endpoint: str) -> None:
         """Record a failed probe. A member that has never responded is then skipped until it does."""
-        if self._is_unheard(endpoint):
-            self._out_of_reach.add(endpoint)
+        if self._has_never_responded(endpoint):
+            self._unreachable.add(endpoint)
 
     def is_skipped(self, endpoint: str) -> bool:
-        return endpoint in self._wrong or endpoint in self._out_of_reach
+        return endpoint in self._wrong_cluster or endpoint in self._unreachable
 
-    def refuse_cluster(self, endpoint: str, error: WrongCluster) -> None:
+    def note_wrong_cluster(self, endpoint: str, error: WrongCluster) -> None:
         """Record that ``endpoint`` belongs to another cluster, then call ``check_replaced``."""
-        self._wrong[endpoint] = error
+        self._wrong_cluster[endpoint] = error
         self._end_slowdown()
         self.check_replaced()
 
@@ -351,13 +351,15 @@ class Router:
         """
         now = trio.current_time()
         self._silent_since = min(self._silent_since, now)
-        if not self._wrong:
+        if not self._wrong_cluster:
             return
         is_over = now - self._silent_since >= self.config.replaced_after_s
         # One certificate error says nothing about the other nodes: they may come back and accept this client.
-        replaced = {address for address, error in self._wrong.items() if not isinstance(error, NotTrusted)}
-        if all(map(self.is_skipped, self._ring)) or (is_over and self._ours & replaced):
-            endpoint, error = next(reversed(self._wrong.items()))
+        replaced = {
+            address for address, error in self._wrong_cluster.items() if not isinstance(error, NotTrusted)
+        }
+        if all(map(self.is_skipped, self._ring)) or (is_over and self._responded & replaced):
+            endpoint, error = next(reversed(self._wrong_cluster.items()))
             if isinstance(error, NotTrusted):
                 raise NotTrusted(str(error)) from error
             raise WrongCluster(
@@ -372,7 +374,7 @@ class Router:
             return  # older than the current list
         self._learned = applied
         kept = [endpoint for endpoint in self._ring if endpoint in endpoints]
-        others = [endpoint for endpoint in self._given if endpoint not in endpoints]
+        others = [endpoint for endpoint in self._configured if endpoint not in endpoints]
         for scope, endpoint in self._at_home.items():
             if self.may_be_proxy(endpoint) != (endpoint in others):
                 scope.cancel()  # restart the tail: quiet mode depends on whether this is a proxy
@@ -400,40 +402,40 @@ class Router:
         needs no backoff of its own unless it is urgent.
         """
         if not is_urgent:
-            if self._holds_back:
+            if self._is_throttled:
                 await self.pause(0)
-            await self._turn()
+            await self._await_leader_or_probe()
         endpoint, epoch, began = self._leader, self._epoch, trio.current_time()
         try:
             with trio.move_on_after(timeout_s):
                 result = await call(await self.connection(endpoint, is_urgent=True))
-                self.heard(endpoint)
+                self.note_response(endpoint)
                 self._confirm(epoch)
                 return result
-            raise NoAnswer(f"{endpoint} did not answer within {timeout_s:g} s", timeout_s)
+            raise AttemptTimeout(f"{endpoint} did not answer within {timeout_s:g} s", timeout_s)
         except NotLeader as error:
-            self.heard(endpoint)
+            self.note_response(endpoint)
             if not self._begin_forwarding(epoch, endpoint, error):
-                self._move_on(epoch, error, error.endpoint)
+                self._try_next_leader(epoch, error, error.endpoint)
             raise
         except Deferred as error:
             self._defer_probe(epoch, error)
             raise
         except Unavailable as error:
-            self._silent.setdefault(endpoint, began)
-            self._move_on(epoch, error, None)
+            self._failing_since.setdefault(endpoint, began)
+            self._try_next_leader(epoch, error, None)
             self.check_replaced()
             raise
         except (StorageError, ProtocolViolation) as error:
-            self._move_on(epoch, error, None)
+            self._try_next_leader(epoch, error, None)
             raise Unavailable(f"{endpoint}: {error}") from error
         except WrongCluster as error:
-            self._silent.setdefault(endpoint, began)
-            self._move_on(epoch, error, None)
-            self.refuse_cluster(endpoint, error)
+            self._failing_since.setdefault(endpoint, began)
+            self._try_next_leader(epoch, error, None)
+            self.note_wrong_cluster(endpoint, error)
             raise Unavailable(str(error)) from error
         except JournalError:
-            self.heard(endpoint)
+            self.note_response(endpoint)
             self._confirm(epoch)  # it rejected the call, but as the leader
             raise
         finally:
@@ -442,7 +444,7 @@ class Router:
 
     def learn_leader(self, endpoint: str | None) -> None:
         """Adopt the leader that a node reports. Else a quiet client would try a dead one even hours later."""
-        is_reached = endpoint is not None and not (self._is_unheard(endpoint) or self.is_forwarding)
+        is_reached = endpoint is not None and not (self._has_never_responded(endpoint) or self.is_forwarding)
         if endpoint and endpoint != self._leader and self._confirmed and is_reached:
             self._leader, self._epoch = endpoint, self._epoch + 1
 
@@ -457,8 +459,8 @@ class Router:
             return False
         if hint is None:
             return False
-        silent_s = trio.current_time() - self._silent.get(hint, math.inf)
-        if silent_s < OUT_OF_REACH_S and not self._is_unheard(hint):
+        silent_s = trio.current_time() - self._failing_since.get(hint, math.inf)
+        if silent_s < OUT_OF_REACH_S and not self._has_never_responded(hint):
             return False
         log.debug("%s: %s; it is asked to forward", endpoint, error)
         self._forwarder, connection.forwards = connection, True
@@ -472,7 +474,7 @@ class Router:
         if self._forwarder is not None:
             self._forwarder.forwards, self._forwarder = False, None
 
-    async def _turn(self) -> None:
+    async def _await_leader_or_probe(self) -> None:
         """Wait until the leader is known, or this caller is next to probe for it."""
         while not self._confirmed:
             if self._probing:
@@ -500,15 +502,15 @@ class Router:
         self._confirmed = True
         self._probes_failed = 0
         self._probe_backoff.reset()
-        self.trouble = None
+        self.last_failure = None
         self._end_probe(wake_all=True)
 
-    def _move_on(self, epoch: int, error: JournalError, hint: str | None) -> None:
+    def _try_next_leader(self, epoch: int, error: JournalError, hint: str | None) -> None:
         """Choose the next node to try, after the presumed leader of ``epoch`` redirected or failed."""
         if epoch != self._epoch:
             return
-        if not isinstance(error, NotLeader) or self.trouble is None:
-            self.trouble = error
+        if not isinstance(error, NotLeader) or self.last_failure is None:
+            self.last_failure = error
         previous = self._leader
         is_redirect = hint is not None and not self.is_forwarding
         self.stop_forwarding()
@@ -517,7 +519,7 @@ class Router:
         self.counters.troubles += 1
         if isinstance(error, NotLeader):
             self.counters.redirects += 1
-        if hint is not None and hint != previous and hint not in self._out_of_reach:
+        if hint is not None and hint != previous and hint not in self._unreachable:
             self._leader = hint
         else:
             self._leader = self._next_in_ring(previous)
@@ -530,7 +532,7 @@ class Router:
         if self._probes_failed == 1:
             self._probing_since = trio.current_time()
         elif self.fleet.size:  # jitter grows with the outage: short for an election, long for an overload
-            window_s = min(trio.current_time() - self._probing_since, self.fleet.term_s(0))
+            window_s = min(trio.current_time() - self._probing_since, self.fleet.scaled_ttl_s(0))
             delay = max(delay, self.rng.uniform(0.0, window_s))
         self._probe_not_before = trio.current_time() + delay
         self._end_probe(wake_all=False)
@@ -540,7 +542,7 @@ class Router:
         if epoch != self._epoch:
             return
         endpoint = self._leader
-        self._move_on(epoch, error, None)
+        self._try_next_leader(epoch, error, None)
         if self._can_wait_for(error):
             self._leader = endpoint
         self._probe_not_before = trio.current_time() + self._deferral_s(error)
@@ -571,12 +573,12 @@ class Router:
 
     def leave(self, endpoint: str, error: JournalError | None = None) -> None:
         """Record a failure of ``endpoint``; if it is the home, move reads and tails to another node."""
-        if self._holds_back or self._was_connecting(endpoint, error):
+        if self._is_throttled or self._was_connecting(endpoint, error):
             return
         self.counters.troubles += 1
         self._redial_if_proxy(endpoint, error)
         if isinstance(error, NotLeader):  # its disk is full, and it may be the only node that is known
-            self.heard(endpoint)
+            self.note_response(endpoint)
             if error.endpoint and error.endpoint not in self._ring:
                 self._ring.append(error.endpoint)
         if self.home != endpoint:
@@ -584,8 +586,10 @@ class Router:
         if not self._can_wait_for(error):
             self._choose_next_home()
         if self.config.is_quiet:
-            self.fleet.note_failure(may_be_overrun=isinstance(error, NotAdmitted | NoAnswer | Overloaded))
-            self._left_for, self._troubled_at = str(error), trio.current_time()
+            self.fleet.note_failure(
+                may_be_overloaded=isinstance(error, NotAdmitted | AttemptTimeout | Overloaded)
+            )
+            self._failover_reason, self._failed_at = str(error), trio.current_time()
         self._is_deferred = isinstance(error, Deferred)
         self._home_changed(self._deferral_s(error) if isinstance(error, Deferred) else None)
 
@@ -597,15 +601,17 @@ class Router:
         """
         connection = self._connections.get(endpoint)
         if not (
-            self.config.is_quiet and isinstance(error, NoAnswer) and isinstance(connection, HasHandshake)
+            self.config.is_quiet
+            and isinstance(error, AttemptTimeout)
+            and isinstance(connection, HasHandshake)
         ):
             return False
         return connection.handshake_age_s() < error.timeout_s / 2
 
     def _choose_next_home(self) -> None:
         # While a lease runs out there is no time for the addresses of former members.
-        is_urgent = trio.current_time() < self.vouched_until
-        has_members = any(self._ours.intersection(self._ring) - self._proxies - {self.home})
+        is_urgent = trio.current_time() < self.home_healthy_until
+        has_members = any(self._responded.intersection(self._ring) - self._proxies - {self.home})
         passed_over = self._proxies if is_urgent and has_members else ()
         for _ in range(len(self._ring)):
             self._home = (self._home + 1) % len(self._ring)
@@ -613,9 +619,9 @@ class Router:
                 break
 
     @property
-    def is_fleet_returning(self) -> bool:
+    def is_fleet_reconnecting(self) -> bool:
         """True if this client's last failure is so recent that other clients may still be reconnecting."""
-        return trio.current_time() < self._troubled_at + 2 * self.fleet.term_s(0)
+        return trio.current_time() < self._failed_at + 2 * self.fleet.scaled_ttl_s(0)
 
     def may_be_proxy(self, endpoint: str) -> bool:
         return endpoint in self._proxies
@@ -644,19 +650,19 @@ class Router:
     async def _let_renewal_go_first(self) -> None:
         """Wait while a renewal searches for a node. Other calls would only fail with it, or delay it."""
         if self._is_renewal_searching:
-            with trio.move_on_after(self.fleet.term_s(TERM_S_DEFAULT)):  # a long lease searches slowly
+            with trio.move_on_after(self.fleet.scaled_ttl_s(TTL_S_DEFAULT)):  # a long lease searches slowly
                 await self._behind_renewal.park()
 
     def note_renewal(self, error: JournalError | None = None) -> None:
         """Record a lease renewal's result: the ``error`` to be retried, or None on success or exit."""
-        self._is_renewal_searching = self.config.is_quiet and isinstance(error, NotSent | NoAnswer)
+        self._is_renewal_searching = self.config.is_quiet and isinstance(error, NotSent | AttemptTimeout)
         if not self._is_renewal_searching:
             self._behind_renewal.unpark_all()
 
     @property
-    def _holds_back(self) -> bool:
+    def _is_throttled(self) -> bool:
         """True while the nodes seem overloaded: only renewals are sent before the staggered reconnect."""
-        return (self.fleet.is_overrun or self._is_deferred) and self.until_move_s() > 0
+        return (self.fleet.is_overloaded or self._is_deferred) and self.until_move_s() > 0
 
     @contextmanager
     def while_home(self, endpoint: str) -> Iterator[trio.CancelScope]:
@@ -683,7 +689,7 @@ class Router:
     ) -> T:
         """Try ``call`` at one node after another until it succeeds or ``timeout_s`` has passed.
 
-        Fails over on ``ANOTHER_NODE`` errors (which include ``StaleAnswer`` and ``NotLeader``),
+        Fails over on ``FAILOVER_ERRORS`` errors (which include ``StaleResponse`` and ``NotLeader``),
         ``Overloaded`` and ``WrongCluster``; any other error propagates. On timeout, raises
         ``Overloaded`` if that was the last error, else ``Unavailable``.
         """
@@ -695,18 +701,20 @@ class Router:
                 if self.closed:
                     raise NotSent("this client is closed")
                 endpoint = self._leader if leader_first and tries == 0 and self._confirmed else self.home
-                delay, attempt_s = 0.0, self.fleet.patience_s(self.config.attempt_timeout_s)
+                delay, attempt_s = 0.0, self.fleet.response_timeout_s(self.config.attempt_timeout_s)
                 attempt_s *= timeouts.backoff(unanswered - 1)  # a large response may need that long
                 try:
                     with trio.move_on_after(attempt_s) as attempt:
                         connection = await self.connection(endpoint)
                         if self.config.waits_for_transfers:
-                            result = await self._read_patiently(call, connection, (attempt, overall))
+                            result = await self._read_extending_deadlines(
+                                call, connection, (attempt, overall)
+                            )
                         else:
                             result = await call(connection)
-                        self.heard(endpoint)
+                        self.note_response(endpoint)
                         return result
-                    error = NoAnswer(f"{endpoint} did not answer within {attempt_s:g} s", attempt_s)
+                    error = AttemptTimeout(f"{endpoint} did not answer within {attempt_s:g} s", attempt_s)
                     unanswered += 1
                 except Overloaded as overloaded:
                     error = overloaded
@@ -714,10 +722,10 @@ class Router:
                     delay = overloaded.retry_after_ms / 1000 * self.rng.uniform(1.0, 1.5)
                 except WrongCluster as wrong:
                     error = wrong
-                    self.refuse_cluster(endpoint, wrong)
-                except ANOTHER_NODE as unavailable:
+                    self.note_wrong_cluster(endpoint, wrong)
+                except FAILOVER_ERRORS as unavailable:
                     error = unavailable
-                    self.counters.stale_answers += isinstance(unavailable, StaleAnswer)
+                    self.counters.stale_answers += isinstance(unavailable, StaleResponse)
                     self.check_replaced()
                 log.debug("read at %s: %s", endpoint, error)
                 self.leave(endpoint, error)
@@ -732,14 +740,14 @@ class Router:
             f"no node answered{within}; last error: {error or f'{endpoint} had not answered yet'}"
         ) from error
 
-    async def _read_patiently(
+    async def _read_extending_deadlines(
         self,
         call: Callable[[Connection], Awaitable[T]],
         connection: Connection,
         scopes: Sequence[trio.CancelScope],
     ) -> T:
         """Run ``call``, extending the deadlines while any response is arriving: its own may be behind it."""
-        if not isinstance(connection, SeesTransfers):
+        if not isinstance(connection, ReportsTransfers):
             return await call(connection)
 
         def extend(seconds: float) -> None:

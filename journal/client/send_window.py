@@ -11,11 +11,11 @@ from __future__ import annotations
 from typing import Final
 
 WINDOW_BYTES_MIN: Final = 256 * 1024
-WINDOW_BYTES_AT_FIRST: Final = 1024 * 1024
+WINDOW_BYTES_INITIAL: Final = 1024 * 1024
 LIGHT_BYTES: Final = 64 * 1024
 """A load this small causes little queueing on any link."""
 GROWTH_MAX: Final = 4
-RISKED_S: Final = 5.0
+PROBE_LATENCY_S_MAX: Final = 5.0
 """The latency to risk when probing: only more load distinguishes a slow disk from a slow link."""
 QUEUEING_S: Final = 1.0
 BASE_S_MAX: Final = 1.5
@@ -27,13 +27,13 @@ class SendWindow:
 
     def __init__(self) -> None:
         self.unanswered_bytes = 0
-        self._window_bytes = WINDOW_BYTES_AT_FIRST
+        self._window_bytes = WINDOW_BYTES_INITIAL
         self._base_s = BASE_S_MAX
         """The part of the latency that does not depend on this client's bytes."""
         self._latency_s = 0.0
 
     @property
-    def room_bytes(self) -> int:
+    def available_bytes(self) -> int:
         return max(0, self._window_bytes - self.unanswered_bytes)
 
     def timeout_s(self, usual_s: float) -> float:
@@ -48,7 +48,9 @@ class SendWindow:
         has_risen = load_bytes <= WINDOW_BYTES_MIN + offer_bytes and latency_s > QUEUEING_S + 2 * self._base_s
         self._base_s = min(latency_s, BASE_S_MAX if has_risen or load_bytes <= LIGHT_BYTES else self._base_s)
         allowed_s = QUEUEING_S + self._base_s  # a message may have to wait for the previous fsync, too
-        factor = 1 / max((latency_s - self._base_s) / allowed_s, latency_s / RISKED_S, 1 / GROWTH_MAX)
+        factor = 1 / max(
+            (latency_s - self._base_s) / allowed_s, latency_s / PROBE_LATENCY_S_MAX, 1 / GROWTH_MAX
+        )
         least_bytes = WINDOW_BYTES_MIN if factor < 1 else self._window_bytes
         self._window_bytes = max(int(load_bytes * factor), least_bytes)
 

@@ -16,7 +16,7 @@ from journal.errors import JournalError
 LATE_S_MIN: Final = 0.25
 
 
-class Spare:
+class SpareConnections:
     """The spare connections of one client, by endpoint."""
 
     def __init__(self, connector: Connector) -> None:
@@ -31,7 +31,7 @@ class Spare:
         async def try_spare() -> None:
             await trio.sleep(max(LATE_S_MIN, timeout_s / 3))
             with suppress(JournalError):
-                results.append(await (await self._beside(usual)).lease_keep_alive(lease))
+                results.append(await (await self._spare_for(usual)).lease_keep_alive(lease))
                 nursery.cancel_scope.cancel()
 
         async with trio.open_nursery() as nursery:
@@ -45,7 +45,7 @@ class Spare:
             raise results[0]
         return results[0]
 
-    async def _beside(self, usual: Connection) -> Connection:
+    async def _spare_for(self, usual: Connection) -> Connection:
         async with self._connecting:
             if usual.endpoint not in self._connections:
                 self._connections[usual.endpoint] = await self._connector.connect(usual.endpoint)

@@ -44,7 +44,7 @@ import trio
 
 from journal.client.errors import OfferId, OffersUnresolved, OfferUnknown
 from journal.client.pending import Message, Pending, Waiter
-from journal.client.router import NoAnswer, Router
+from journal.client.router import AttemptTimeout, Router
 from journal.client.send_window import SendWindow
 from journal.connection import LINEARIZABLE, LOCAL, Connection, NotSent, at_least
 from journal.errors import (
@@ -96,7 +96,7 @@ WITHDRAWN = Offer(
 """An offer that adjusts a key it has just deleted. The fold always rejects it, and the leader never
 rejects it early (it violates no lasting fact), so the rejection is recorded under its id."""
 
-_PLACE = re.compile(r"offers\[(\d+)\]\.?(.*)", re.DOTALL)
+_OFFER_PATH = re.compile(r"offers\[(\d+)\]\.?(.*)", re.DOTALL)
 
 
 class _NothingToSend(Exception):
@@ -120,7 +120,7 @@ class Submitter:
         self._send_window = SendWindow()
         self._idle = trio.lowlevel.ParkingLot()
         self._waking = False
-        self._based = False
+        self._has_base = False
         self._closed: JournalError | None = NotSent("the client is not running yet")
         self._sweep: trio.CancelScope | None = None
         self._sweep_at = math.inf
@@ -256,7 +256,7 @@ class Submitter:
         """Detach ``pending`` from its caller. Return whether it may still be committed."""
         pending.waiter = None
         message = pending.message
-        if message is not None and (message.maybe or message.in_flight):
+        if message is not None and (message.may_be_applied or message.in_flight):
             self._unsettled[pending.sequence] = trio.Event()
             return True
         pending.finish()
@@ -308,7 +308,7 @@ class Submitter:
         waiter = pending.waiter
         assert waiter is not None
         message = pending.message
-        last_error = (message.error if message is not None else None) or self._router.trouble
+        last_error = (message.error if message is not None else None) or self._router.last_failure
         if self._abandon(pending):
             why = f"its deadline passed; last error: {last_error or 'no answer came'}"
             pending.result = OfferUnknown(OfferId(self.client, pending.sequence), why)
@@ -363,7 +363,7 @@ class Submitter:
             while not self._has_next():
                 await self._idle.park()
                 self._waking = False
-            await self._carry()
+            await self._submit_message()
 
     def _has_next(self) -> bool:
         """Return whether a queued, unabandoned offer fits both the sequence window and the send window."""
@@ -371,7 +371,7 @@ class Submitter:
         while queue and queue[0].done:
             queue.popleft()
             self._queue_dead -= 1
-        if not queue or not self._send_window.room_bytes:
+        if not queue or not self._send_window.available_bytes:
             return False
         return queue[0].sequence < self.acked + FOLD_SESSION_WINDOW_OFFERS_MAX
 
@@ -382,7 +382,7 @@ class Submitter:
         size = 0
         sequence_end = self.acked + FOLD_SESSION_WINDOW_OFFERS_MAX
         offers_max = config.message_offers_max
-        bytes_max = min(config.message_bytes_max, self._send_window.room_bytes)
+        bytes_max = min(config.message_bytes_max, self._send_window.available_bytes)
         if self._router.leader is None:  # it may be redirected several times: keep it small
             offers_max, bytes_max = min(offers_max, PROBE_OFFERS_MAX), min(bytes_max, PROBE_BYTES_MAX)
         while queue and bytes_max and len(offers) < offers_max:
@@ -401,7 +401,7 @@ class Submitter:
         if queue:
             self._wake_worker()
 
-    async def _carry(self) -> None:
+    async def _submit_message(self) -> None:
         """Submit one message, retrying until each of its offers has a result or was dropped.
 
         The message is filled in the same step in which it is first sent. So messages leave in queue
@@ -416,7 +416,7 @@ class Submitter:
             if message.tries:
                 self._counters.resubmissions += 1
             message.tries += 1
-            usual_s = self._router.fleet.patience_s(self._config.attempt_timeout_s)
+            usual_s = self._router.fleet.response_timeout_s(self._config.attempt_timeout_s)
             timeout_s = max(self._send_window.timeout_s(usual_s), usual_s * 2 ** min(message.timeouts, 2))
             if message.tries > TRIES_UNPACED_MAX:
                 # The router paces the search for a leader; this paces a leader that fails quickly.
@@ -426,7 +426,7 @@ class Submitter:
             except _NothingToSend:
                 pass
             except OfferInvalid as error:
-                todo.extend(self._refused(message, error))
+                todo.extend(self._handle_invalid(message, error))
             except WrongCluster as error:
                 if not message.offers:  # the read of the base already failed
                     self._take(message)
@@ -436,20 +436,20 @@ class Submitter:
                 if len(message.sent) == 1:
                     self._refuse_all(message, error)
                 else:
-                    todo.extend(self._halves(message))
+                    todo.extend(self._bisect(message))
             except PermissionDenied as error:
                 if not message.offers:
                     self._take(message)
                 if len(message.sent) > 1:  # bisect, so that permitted offers in the batch still succeed
-                    todo.extend(self._halves(message))
+                    todo.extend(self._bisect(message))
                 else:
                     self._refuse_all(message, error)
             except Overloaded as error:
                 message.error = error
                 self._counters.overloads += 1
-                todo.extend(await self._overloaded(message, error))
+                todo.extend(await self._handle_overload(message, error))
             except Unavailable as error:
-                if isinstance(error, NoAnswer):
+                if isinstance(error, AttemptTimeout):
                     message.timeouts += 1
                     self._send_window.note_timeout()
                 if not (isinstance(error, NotLeader) and error.leader and message.timeouts):
@@ -461,7 +461,7 @@ class Submitter:
                 if not message.offers:  # it failed before anything was taken from the queue
                     await trio.sleep(self._config.backoff_max_s)
             else:
-                todo.extend(self._answered(message, verdicts))
+                todo.extend(self._handle_verdicts(message, verdicts))
         self._send_window.unanswered_bytes -= whole.taken_bytes
 
     def _sending(self, message: Message) -> Callable[[Connection], Any]:
@@ -490,13 +490,13 @@ class Submitter:
                     raise Unavailable(
                         f"{connection.endpoint} answered {len(packed)} offers with {len(verdicts)} verdicts"
                     )
-                if not message.maybe:  # else the response may be an earlier attempt's work
+                if not message.may_be_applied:  # else the response may be an earlier attempt's work
                     self._send_window.note_response(trio.current_time() - sent_at, load_bytes, len(packed[0]))
                 return verdicts
             except (NotLeader, NotSent, Overloaded, OfferInvalid, PermissionDenied, SpaceFull, WrongCluster):
                 raise  # ``Connection`` guarantees that this attempt had no effect
             except BaseException:
-                message.maybe = True
+                message.may_be_applied = True
                 raise
             finally:
                 message.in_flight = False
@@ -510,24 +510,24 @@ class Submitter:
         """Fix the base of a message that is sent for the first time."""
         if message.base is not None:
             return
-        if message.renewals or (self._router.seen == 0 and not self._based):
+        if message.renewals or (self._router.seen == 0 and not self._has_base):
             consistency = LINEARIZABLE if message.renewals else LOCAL
             reply = await connection.get([], at=None, consistency=consistency)
-            if message.disbelieved is not None and reply.revision <= message.disbelieved:
+            if message.expired_base is not None and reply.revision <= message.expired_base:
                 # The revision has not advanced, and the same base would be refused again.
-                above = at_least(message.disbelieved + 1)
+                above = at_least(message.expired_base + 1)
                 try:
                     reply = await connection.get([], at=None, consistency=above)
                 except RevisionInFuture as error:
                     why = f"the journal has forgotten this client, and accepts no base yet: {error}"
                     raise Unavailable(why) from error
             self._router.saw(reply.revision)
-            self._based = True  # the journal may well be empty, and seen stay at 0
+            self._has_base = True  # the journal may well be empty, and seen stay at 0
         message.base = self._router.seen
 
     # -- responses ----------------------------------------------------------------------
 
-    def _answered(self, message: Message, verdicts: list[Verdict]) -> list[Message]:
+    def _handle_verdicts(self, message: Message, verdicts: list[Verdict]) -> list[Message]:
         """Deliver the verdicts; return a message with the offers to resend under a newer base, if any."""
         forgotten: list[Pending] = []
         highest = self._router.seen
@@ -538,15 +538,15 @@ class Submitter:
             elif isinstance(verdict, Expired):
                 forgotten.append(pending)
                 continue
-            elif isinstance(verdict, Rejected) and verdict.reason in _HAPPENED:
+            elif isinstance(verdict, Rejected) and verdict.reason in _REASONS_WITH_REACHED_REVISION:
                 highest = max(highest, Revision(verdict.revision))
             self._deliver(pending, verdict)
         self._router.saw(highest)
-        again = self._forgotten(message, forgotten) if forgotten else []
+        again = self._handle_expired(message, forgotten) if forgotten else []
         self._advance()
         return again
 
-    def _forgotten(self, message: Message, forgotten: list[Pending]) -> list[Message]:
+    def _handle_expired(self, message: Message, forgotten: list[Pending]) -> list[Message]:
         """Handle ``Expired`` verdicts: this client's session was evicted, and the message's base is too old.
 
         Offers that cannot have been applied by an earlier attempt are resent under a newer base.
@@ -555,7 +555,7 @@ class Submitter:
         for pending in forgotten:
             if pending.waiter is None:
                 self._deliver(pending, EXPIRED)
-            elif message.maybe:
+            elif message.may_be_applied:
                 why = "the journal has forgotten this client; an earlier try may have been applied"
                 self._deliver_unknown(pending, why)
             elif message.renewals >= RENEWALS_MAX:
@@ -566,18 +566,18 @@ class Submitter:
         if not renew:
             return []
         again = message.part(renew)
-        again.base, again.disbelieved = None, message.base
+        again.base, again.expired_base = None, message.base
         again.renewals = message.renewals + 1
         return [again]
 
-    def _refused(self, message: Message, error: OfferInvalid) -> list[Message]:
+    def _handle_invalid(self, message: Message, error: OfferInvalid) -> list[Message]:
         """Fail the one invalid offer of the message, and retry the others without it."""
-        place = _PLACE.fullmatch(error.where)
+        place = _OFFER_PATH.fullmatch(error.where)
         index = int(place[1]) if place else -1
         if len(message.sent) == 1:
             index = 0
         if not 0 <= index < len(message.sent):
-            return self._halves(message)  # the error names no offer: bisect
+            return self._bisect(message)  # the error names no offer: bisect
         pending = message.sent[index]
         where = (place[2] if place else error.where) or "offer"
         self._fail(pending, message, OfferInvalid(where, error.why))
@@ -592,7 +592,7 @@ class Submitter:
 
     def _fail(self, pending: Pending, message: Message, error: JournalError) -> None:
         """Fail a refused offer; with ``OfferUnknown`` if an earlier attempt may have been applied."""
-        if message.maybe and pending.waiter is not None:
+        if message.may_be_applied and pending.waiter is not None:
             self._deliver_unknown(pending, f"a retry was refused: {error}")
         else:
             self._deliver(pending, error)
@@ -602,15 +602,16 @@ class Submitter:
         self._remember(pending.sequence, EXPIRED)
         self._deliver(pending, OfferUnknown(OfferId(self.client, pending.sequence), why))
 
-    async def _overloaded(self, message: Message, error: Overloaded) -> list[Message]:
+    async def _handle_overload(self, message: Message, error: Overloaded) -> list[Message]:
         delay = max(error.retry_after_ms / 1000, self._config.backoff_min_s) * 2 ** min(message.overloads, 8)
         message.overloads += 1
         await trio.sleep(min(delay, self._config.overload_delay_max_s) * self._router.rng.uniform(1.0, 1.5))
         # Split it eventually: a message that alone exceeds the node's limit would never be admitted.
-        return self._halves(message) if message.overloads >= 3 else [message]
+        return self._bisect(message) if message.overloads >= 3 else [message]
 
-    def _halves(self, message: Message) -> list[Message]:
-        """Split the message in two. The first half comes last, since ``_carry`` pops from the end."""
+    def _bisect(self, message: Message) -> list[Message]:
+        """Split the message in two. The first half comes last, since ``_submit_message`` pops from the
+        end."""
         offers = [pending for pending in message.offers if not pending.done]
         if len(offers) < 2:
             return [message]
@@ -618,7 +619,7 @@ class Submitter:
         return [message.part(offers[middle:]), message.part(offers[:middle])]
 
 
-_HAPPENED = frozenset(
+_REASONS_WITH_REACHED_REVISION = frozenset(
     {
         Reason.READ,
         Reason.RANGE,

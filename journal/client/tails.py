@@ -29,7 +29,7 @@ import trio
 
 from journal.client.quiet import PROGRESS_S
 from journal.client.reads import Reads
-from journal.client.router import ANOTHER_NODE, NoAnswer, Router
+from journal.client.router import FAILOVER_ERRORS, AttemptTimeout, Router
 from journal.commits import interest
 from journal.connection import LINEARIZABLE, CanRenew, TailMessage, at_least
 from journal.errors import (
@@ -107,7 +107,7 @@ class Tail(Generic[E]):
         self._advanced_at = -math.inf
         self._target = Revision(0)
         self._target_at = 0.0
-        self._silences = 0  # stream timeouts since the tail was last up to date
+        self._stream_timeouts = 0  # stream timeouts since the tail was last up to date
         self._backoff = router.backoff()
 
     def __aiter__(self) -> Tail[E]:
@@ -195,11 +195,11 @@ class Tail(Generic[E]):
                 if self._snapshot and self._after is None:
                     await self._deliver_snapshot()
                 while True:
-                    await self._one_node()
+                    await self._stream_from_home()
             except JournalError as error:
                 self._error = error
 
-    async def _one_node(self) -> None:
+    async def _stream_from_home(self) -> None:
         """Stream from the home node until it fails or the home changes, then prepare to resume."""
         endpoint = self._router.home
         before = self._position
@@ -209,11 +209,11 @@ class Tail(Generic[E]):
                 await self._stream(endpoint)
             if at_home.cancelled_caught:
                 return
-            error: JournalError = NoAnswer(
-                f"{endpoint} sent nothing for {self._silence_s:g} s",
-                self._router.fleet.term_s(self._silence_s),
+            error: JournalError = AttemptTimeout(
+                f"{endpoint} sent nothing for {self._stream_timeout_s:g} s",
+                self._router.fleet.scaled_ttl_s(self._stream_timeout_s),
             )
-            self._silences += 1
+            self._stream_timeouts += 1
         except RevisionCompacted:
             if not self._snapshot:
                 raise
@@ -230,8 +230,8 @@ class Tail(Generic[E]):
             delay = overloaded.retry_after_ms / 1000 * self._router.rng.uniform(1.0, 1.5)
         except WrongCluster as wrong:
             error = wrong
-            self._router.refuse_cluster(endpoint, wrong)
-        except ANOTHER_NODE as failed:
+            self._router.note_wrong_cluster(endpoint, wrong)
+        except FAILOVER_ERRORS as failed:
             error = failed
             self._router.counters.tail_violations += isinstance(failed, ProtocolViolation)
             self._router.check_replaced()
@@ -243,9 +243,9 @@ class Tail(Generic[E]):
         await self._router.pause(max(delay, self._backoff.next_s()))
 
     @property
-    def _silence_s(self) -> float:
+    def _stream_timeout_s(self) -> float:
         """The stream timeout. It grows if several nodes time out, since the link may just be slow."""
-        return self._config.tail_silence_max_s * timeouts.backoff(self._silences - 1)
+        return self._config.tail_silence_max_s * timeouts.backoff(self._stream_timeouts - 1)
 
     async def _stream(self, endpoint: str) -> None:
         """Deliver the messages from ``endpoint``. Returns when the stream times out."""
@@ -254,7 +254,9 @@ class Tail(Generic[E]):
         self._advanced_at, self._target = now, Revision(0)
         # One cancel scope for the whole stream, with a deadline that each message extends, so that
         # the stream's own scopes are exited in the order of nesting.
-        with trio.CancelScope(deadline=now + self._router.fleet.term_s(self._silence_s)) as silence:
+        with trio.CancelScope(
+            deadline=now + self._router.fleet.scaled_ttl_s(self._stream_timeout_s)
+        ) as silence:
             connection = await self._router.connection(endpoint)
             key_filter = self.interest
             is_quiet = (
@@ -272,7 +274,7 @@ class Tail(Generic[E]):
             ) as messages:
                 async for message in messages:
                     silence.deadline = math.inf
-                    self._prove(message, endpoint)
+                    self._verify_contiguous(message, endpoint)
                     if key_filter.keys:
                         message = message._replace(commits=key_filter.of(message.commits))
                     if message.last >= message.first:
@@ -284,11 +286,13 @@ class Tail(Generic[E]):
                     elif not is_quiet and message.current <= message.last:  # else it is queued at the node
                         await self._check_idle(endpoint)
                     if message.current <= message.last:
-                        self._silences = 0
-                    silence.deadline = trio.current_time() + (2 * PROGRESS_S if is_quiet else self._silence_s)
+                        self._stream_timeouts = 0
+                    silence.deadline = trio.current_time() + (
+                        2 * PROGRESS_S if is_quiet else self._stream_timeout_s
+                    )
             raise Unavailable(f"{endpoint} ended the stream")
 
-    def _prove(self, message: TailMessage, endpoint: str) -> None:
+    def _verify_contiguous(self, message: TailMessage, endpoint: str) -> None:
         """Raise ``ProtocolViolation`` unless ``message`` continues the verified history without a gap."""
         first, last = message.first, message.last
         if first != self._position + 1 or last < first - 1:

@@ -9,7 +9,7 @@ from journal.connection import Connection
 from journal.errors import VaultClosed
 
 
-async def where_keys_are(
+async def call_node_with_keys(
     router: Router, ask: Callable[[Connection], Awaitable[bytes]], timeout_s: float | None
 ) -> bytes:
     """Try each node until one has the keys: while a key is being added, or nodes are getting their

@@ -12,7 +12,7 @@ from structlog.typing import FilteringBoundLogger
 
 from journal.endpoints import host_of
 from journal.security.access import Access
-from journal.security.alerts import Telling
+from journal.security.alerts import AlertSendingSSLObject
 from journal.security.credentials import Credentials, CredentialsUnusable, caller_of
 from journal.security.policy import Caller
 
@@ -38,11 +38,11 @@ class Door:
         self._allows_plain = allows_plain
         self._access = access
         self._is_revoked = is_revoked
-        self._trouble = ""
+        self._last_error = ""
         if access is not None:
-            # A separate instance, because ``_newest`` restricts its context's ALPN to HTTP/1.1.
+            # A separate instance, because ``_load_context`` restricts its context's ALPN to HTTP/1.1.
             self._credentials = Credentials(access.credentials.folder)
-            self._context = self._newest()
+            self._context = self._load_context()
 
     @property
     def scheme(self) -> str:
@@ -62,7 +62,7 @@ class Door:
                 return stream, caller_of(address, None)
         except OSError as error:
             raise trio.BrokenResourceError("the client has disconnected") from error
-        tls_stream = trio.SSLStream(stream, self._usable(log), server_side=True)
+        tls_stream = trio.SSLStream(stream, self._valid_context(log), server_side=True)
         await tls_stream.do_handshake()
         return tls_stream, caller_of(address, tls_stream)  # type: ignore[arg-type]  # acts as an SSLObject
 
@@ -75,25 +75,25 @@ class Door:
             return f"{who.short} belongs to cluster {who.cluster}, not to {cluster}"
         if who is not None and self._is_revoked(caller):
             return f"the certificate of {who.short} was revoked"
-        if caller.is_secret or self._allows_plain or self._access.may_be_plain(host_of(caller.address)):
+        if caller.is_tls or self._allows_plain or self._access.allows_plaintext_with(host_of(caller.address)):
             return ""
         return "This port serves HTTPS only: use an https URL."
 
-    def _newest(self) -> ssl.SSLContext:
+    def _load_context(self) -> ssl.SSLContext:
         context = self._credentials.server_context()
         context.set_alpn_protocols([ALPN])
-        context.sslobject_class = Telling
+        context.sslobject_class = AlertSendingSSLObject
         return context
 
-    def _usable(self, log: FilteringBoundLogger) -> ssl.SSLContext:
+    def _valid_context(self, log: FilteringBoundLogger) -> ssl.SSLContext:
         """Return the TLS context of the newest valid certificate."""
         try:
-            self._context = self._newest()
-            self._trouble = ""
+            self._context = self._load_context()
+            self._last_error = ""
         except CredentialsUnusable as error:
-            if self._trouble != str(error):
+            if self._last_error != str(error):
                 log.error("identity.unusable", reason=str(error), action="keeping the previous one")
-            self._trouble = str(error)
+            self._last_error = str(error)
         return self._context
 
 

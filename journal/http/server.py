@@ -29,7 +29,7 @@ from journal.open_files import ConnectionPool, allowed
 from journal.security.policy import NOBODY, Caller
 
 RECEIVE_BYTES = 64 * 1024
-GOODBYE_S = 1.0
+CLOSE_TIMEOUT_S = 1.0
 OVERFLOW_MAX = 128
 """Connections over the limit that may wait for their first request; a new one evicts the oldest."""
 
@@ -133,7 +133,7 @@ class HttpServer:
                 accepting.cancel_scope.cancel()
             self._stopping = True
             for connection in list(self._connections):
-                connection.patience.cancel()
+                connection.wait_scope.cancel()
             connections.cancel_scope.deadline = trio.current_time() + self._limits.graceful_s
 
     async def _connection(self, stream: trio.SocketStream) -> None:
@@ -178,7 +178,7 @@ class HttpServer:
             return False
         return True
 
-    def _has_room_for_bodies(self) -> bool:
+    def _is_within_body_budget(self) -> bool:
         limit = self._limits.bodies_bytes_max
         return limit is None or sum(connection.body_bytes for connection in self._connections) <= limit
 
@@ -186,7 +186,7 @@ class HttpServer:
         """Read one request and send its response; return whether to keep the connection open."""
         connection.is_idle, connection.body_bytes = True, 0
         try:
-            request = await connection.request(self._has_room_for_bodies)
+            request = await connection.request(self._is_within_body_budget)
         except h11.RemoteProtocolError as error:
             status = error.error_status_hint or HTTPStatus.BAD_REQUEST
             await connection.refuse(self._refusal(status, "The request is not valid HTTP/1.1."))
@@ -195,7 +195,7 @@ class HttpServer:
             why = f"The body is larger than {self._limits.body_bytes_for(error.head.headers)} bytes."
             await connection.refuse(self._oversized(error.head, why))
             return False
-        except _NoRoom:
+        except _BodyBudgetExceeded:
             why = "Too many large requests at once. Retry later."
             await connection.refuse(self._refusal(HTTPStatus.TOO_MANY_REQUESTS, why))
             return False
@@ -213,7 +213,7 @@ class HttpServer:
             return False
         why = self._door.refusal(request.caller)
         if why:
-            status = HTTPStatus.FORBIDDEN if request.caller.is_secret else HTTPStatus.BAD_REQUEST
+            status = HTTPStatus.FORBIDDEN if request.caller.is_tls else HTTPStatus.BAD_REQUEST
             await connection.refuse(self._refusal(status, why))
             return False
         try:
@@ -223,7 +223,7 @@ class HttpServer:
             why = "internal error of this process; its log has the details"
             reply = self._refusal(HTTPStatus.INTERNAL_SERVER_ERROR, why)
         if reply.upgrade is not None:
-            await connection.hand_over(reply, reply.upgrade)
+            await connection.switch_protocols(reply, reply.upgrade)
             return False
         await connection.send(request.method, reply, last=self._stopping)
         return connection.next() and not self._stopping
@@ -236,7 +236,7 @@ class BodyTooLarge(Exception):
         self.head = head
 
 
-class _NoRoom(Exception):
+class _BodyBudgetExceeded(Exception):
     """The bodies of all connections together exceed ``bodies_bytes_max``."""
 
 
@@ -256,20 +256,20 @@ class _Connection:
         self.is_evicted = False
         self.body_bytes = 0
         """The body size of the request that is being read or served."""
-        self._cut = False
+        self._is_send_interrupted = False
         """True after a send was interrupted; nothing more can be sent."""
-        self.patience = trio.CancelScope()
+        self.wait_scope = trio.CancelScope()
         """Cancelled when the server stops. It encloses long waits: for the next request, and for a
         streaming response."""
 
     async def enter(self, socket: trio.SocketStream, door: Door, log: FilteringBoundLogger) -> None:
         """Negotiate TLS or plaintext. Raises ``trio.BrokenResourceError`` on failure or timeout."""
-        with self.patience:
-            self.patience.deadline = trio.current_time() + self._limits.entry_timeout_s
+        with self.wait_scope:
+            self.wait_scope.deadline = trio.current_time() + self._limits.entry_timeout_s
             self._stream, self._caller = await door.enter(socket, log)
-        if self.patience.cancelled_caught:
+        if self.wait_scope.cancelled_caught:
             raise trio.BrokenResourceError("it was not received in time")
-        self.patience = trio.CancelScope()
+        self.wait_scope = trio.CancelScope()
 
     def evict(self) -> None:
         """Close the socket now. The connection's task ends with ``trio.ClosedResourceError``."""
@@ -277,23 +277,27 @@ class _Connection:
         self._abort()
 
     async def aclose(self) -> None:
-        """Close the connection, sending TLS's close_notify if that takes at most ``GOODBYE_S``."""
-        with trio.move_on_after(GOODBYE_S), suppress(trio.BrokenResourceError, trio.ClosedResourceError):
+        """Close the connection, sending TLS's close_notify if that takes at most ``CLOSE_TIMEOUT_S``."""
+        with (
+            trio.move_on_after(CLOSE_TIMEOUT_S),
+            suppress(trio.BrokenResourceError, trio.ClosedResourceError),
+        ):
             await self._stream.aclose()
 
     async def request(self, has_room: Callable[[], bool]) -> Request | None:
         """Return the next request, or None if the client has disconnected or was idle for too long.
 
-        Raises ``h11.RemoteProtocolError``, ``BodyTooLarge``, ``_NoRoom`` or ``trio.TooSlowError``.
+        Raises ``h11.RemoteProtocolError``, ``BodyTooLarge``, ``_BodyBudgetExceeded`` or
+        ``trio.TooSlowError``.
         """
-        with self.patience:
-            self.patience.deadline = trio.current_time() + self._limits.keep_alive_s
+        with self.wait_scope:
+            self.wait_scope.deadline = trio.current_time() + self._limits.keep_alive_s
             if not self._h11.trailing_data[0] and not await self._receive():
                 return None
-            self.patience.deadline = float("inf")
-        if self.patience.cancelled_caught:
+            self.wait_scope.deadline = float("inf")
+        if self.wait_scope.cancelled_caught:
             return None
-        self.patience = trio.CancelScope()
+        self.wait_scope = trio.CancelScope()
         with trio.fail_after(self._limits.request_timeout_s):
             head = await self._event()
             if isinstance(head, h11.ConnectionClosed):
@@ -321,7 +325,7 @@ class _Connection:
             if len(body) > limit:
                 return None
             if len(body) > RECEIVE_BYTES and not has_room():
-                raise _NoRoom
+                raise _BodyBudgetExceeded
         return bytes(body)
 
     async def _event(self) -> h11.Event:
@@ -362,7 +366,7 @@ class _Connection:
                     await close()
         await self._send(h11.EndOfMessage())
 
-    async def hand_over(self, reply: Reply, use: Callable[[trio.abc.Stream], Awaitable[None]]) -> None:
+    async def switch_protocols(self, reply: Reply, use: Callable[[trio.abc.Stream], Awaitable[None]]) -> None:
         """Upgrade the connection, and let ``use`` run another protocol on it until the server stops.
 
         Raises ``h11.LocalProtocolError`` if the request did not ask for an upgrade.
@@ -371,7 +375,7 @@ class _Connection:
             raise trio.BrokenResourceError("it did not wait for the response")
         headers = [*reply.headers.items(), ("connection", "upgrade")]
         await self._send(h11.InformationalResponse(status_code=reply.status, headers=headers))
-        with self.patience:
+        with self.wait_scope:
             await use(self._stream)
 
     async def _stream_out(self, pieces: AsyncIterator[bytes], reply: Reply) -> None:
@@ -394,7 +398,7 @@ class _Connection:
             await until()
             sending.cancel_scope.cancel()
 
-        with self.patience:
+        with self.wait_scope:
             async with trio.open_nursery() as sending:
                 sending.start_soon(watch)
                 if reply.until is not None:
@@ -407,7 +411,7 @@ class _Connection:
                 except Exception as error:  # kept, because the nursery would wrap it in a group
                     failure = error
                 sending.cancel_scope.cancel()
-        self.patience = trio.CancelScope()
+        self.wait_scope = trio.CancelScope()
         if failure is not None:
             raise failure
         if is_gone:
@@ -421,15 +425,15 @@ class _Connection:
             await self.send("", reply, last=True)
 
     async def _send(self, *events: h11.Event) -> None:
-        if self._cut:
+        if self._is_send_interrupted:
             raise trio.BrokenResourceError("the previous response was cut short")
         data = b"".join(self._h11.send(event) or b"" for event in events)
-        self._cut = True
+        self._is_send_interrupted = True
         with trio.move_on_after(self._limits.request_timeout_s) as scope:
             await self._stream.send_all(data)
         if scope.cancelled_caught:
             raise trio.BrokenResourceError("the client does not read its response")
-        self._cut = False
+        self._is_send_interrupted = False
 
     def next(self) -> bool:
         """Prepare for the next request; return False if the connection cannot be reused."""

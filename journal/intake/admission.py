@@ -38,7 +38,7 @@ from journal.entries import pack_offers
 from journal.errors import JournalError, Overloaded
 from journal.intake.compares import DEFERRED_AT, is_written, resolved
 from journal.intake.entry_check import Decoded
-from journal.intake.fair_queue import FairQueue, backlog_share, is_prompt
+from journal.intake.fair_queue import FairQueue, backlog_share, is_disk_bound_commit
 from journal.intake.footprint import BYTES_PER_WORK, Footprint, Growth, explained, measure, replaced, stand_in
 from journal.lazy import dataclass
 from journal.limits import Limits
@@ -76,7 +76,7 @@ _KEYED = frozenset((PUT, DELETE, ADJUST, SET_ADD, SET_REMOVE))
 """Mutations whose first operand is the one key that they write."""
 
 
-_UNWON = frozenset((Reason.COMPACTED, Reason.FUTURE))
+_NO_WINNER_REASONS = frozenset((Reason.COMPACTED, Reason.FUTURE))
 """Rejection reasons whose revision describes the journal's position, not a conflicting write."""
 
 
@@ -124,7 +124,7 @@ class Proposal:
     """The number of offers in the entry."""
     work: int = 0
     """The cost of folding them."""
-    is_searching: bool = False
+    is_cost_unknown: bool = False
     """True if that cost depends on the contents of the key space."""
     proposed_at: float = 0.0
     growth: Growth | None = None
@@ -157,7 +157,7 @@ class Admission:
         """Packed size of the undivided batches in the queue. Shows whether they would fill an entry."""
         self.rejected_early: dict[str, int] = {}
         """The number of offers rejected by the early check, per reason."""
-        self._lost: deque[tuple[Revision, bytes, str, Rejected]] = deque(maxlen=CONFLICTS_KEPT)
+        self._rejections: deque[tuple[Revision, bytes, str, Rejected]] = deque(maxlen=CONFLICTS_KEPT)
 
     def conflicts(self) -> list[Conflict]:
         """Return the most recent rejections, oldest first."""
@@ -166,11 +166,11 @@ class Admission:
                 revision,
                 client,
                 label,
-                0 if rejection.reason in _UNWON else rejection.revision,
+                0 if rejection.reason in _NO_WINNER_REASONS else rejection.revision,
                 rejection.label,
                 str(rejection),
             )
-            for revision, client, label, rejection in self._lost
+            for revision, client, label, rejection in self._rejections
         ]
 
     @property
@@ -210,7 +210,7 @@ class Admission:
         if must_wait:
             self._backlog.add(raw.client, size, part)
         else:
-            self._backlog.let_pass(size)
+            self._backlog.note_bypass(size)
             self.waiting_bytes += size
             self._queue.append(part)
 
@@ -277,7 +277,7 @@ class Admission:
                 work += part.work
                 replaced_bytes += replaces
                 if raw.work >= UNKNOWN:
-                    proposal.is_searching = True
+                    proposal.is_cost_unknown = True
         self._take_from_backlog()
         if not blobs:
             return None
@@ -404,7 +404,7 @@ class Admission:
                     self.rejected_early[reason] = self.rejected_early.get(reason, 0) + 1
                 self._settle(submission, index, verdict)
                 continue
-            slot = _awaited(offers[index], writers) if may_wait else None
+            slot = _conflicting_slot(offers[index], writers) if may_wait else None
             if slot is not None:
                 parked = _Part(submission, [index], work_of(offers[index]), waited=True)
                 self._parked.setdefault(slot, []).append(parked)
@@ -430,15 +430,15 @@ class Admission:
         proposal = self._inflight.get(slot)
         if proposal is None or proposal.value is not value:
             return None
-        return proposal.batches, proposal.is_searching
+        return proposal.batches, proposal.is_cost_unknown
 
     def folded(self, folded: Folded, value: bytes, now: float, sync_s: float) -> None:
         """Reply with the verdicts of ``folded.slot``, and requeue the offers parked on it."""
         slot = folded.slot
         proposal = self._inflight.pop(slot, None)
         if proposal is not None:
-            was_prompt = is_prompt(now - proposal.proposed_at, sync_s)
-            self._backlog.note_commit(len(value), now, was_prompt=was_prompt)
+            was_disk_bound = is_disk_bound_commit(now - proposal.proposed_at, sync_s)
+            self._backlog.note_commit(len(value), now, was_disk_bound=was_disk_bound)
             self._is_held = False
             writers = self._writers
             for key in proposal.keys:
@@ -508,9 +508,9 @@ class Admission:
         if not isinstance(verdict, Rejected):
             return verdict
         verdict = explained(verdict)
-        if verdict.revision and verdict.reason not in _UNWON:
+        if verdict.revision and verdict.reason not in _NO_WINNER_REASONS:
             verdict = replace(verdict, label=self._label_of(Revision(verdict.revision)))
-        self._lost.append((self._space.revision, raw.client, raw.offers[index][1], verdict))
+        self._rejections.append((self._space.revision, raw.client, raw.offers[index][1], verdict))
         return verdict
 
     def _release(self, submission: Submission) -> None:
@@ -546,7 +546,7 @@ def _within(steps: Steps[Footprint], work_max: int) -> Footprint | None:
     return None
 
 
-def _awaited(offer: Any, writers: dict[bytes, Slot]) -> Slot | None:
+def _conflicting_slot(offer: Any, writers: dict[bytes, Slot]) -> Slot | None:
     """Return the latest slot in flight that writes a key this offer's conditions name."""
     latest: Slot | None = None
     for key in offer[3]:

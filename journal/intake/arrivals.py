@@ -21,10 +21,10 @@ from journal.space.work import Steps
 
 LARGE_BYTES: Final = 64 * 1024
 """Messages larger than this are validated incrementally."""
-JUDGED_OFFERS: Final = 32
+AUTHORIZE_STEP_OFFERS: Final = 32
 """Offers authorized per step of an incremental validation."""
 
-Judge = Callable[[Caller, bytes, Sequence[Any]], None]
+Authorizer = Callable[[Caller, bytes, Sequence[Any]], None]
 """Authorizes a caller's raw offers under a client id. Raises ``PermissionDenied``."""
 
 
@@ -32,7 +32,7 @@ class Arrivals:
     """One node's validation queue. ``take`` receives each valid batch in arrival order, and may raise."""
 
     def __init__(self, limits: Limits, take: Callable[[RawBatch, Reply], None]) -> None:
-        self.judge: Judge | None = None
+        self.judge: Authorizer | None = None
         """The authorization check. If None, all offers are allowed."""
         self._limits = limits
         self._take = take
@@ -98,8 +98,8 @@ class Arrivals:
     def _in_steps(self, data: bytes, caller: Caller | None) -> Steps[RawBatch]:
         batch = yield from unpack_in_steps(data, self._limits)
         if caller is not None and self.judge is not None:
-            for start in range(0, len(batch.offers), JUDGED_OFFERS):
-                offers = batch.offers[start : start + JUDGED_OFFERS]
+            for start in range(0, len(batch.offers), AUTHORIZE_STEP_OFFERS):
+                offers = batch.offers[start : start + AUTHORIZE_STEP_OFFERS]
                 self.judge(caller, batch.client, offers)
                 yield len(offers)
         return batch

@@ -63,7 +63,7 @@ def check_entry(entry: bytes) -> tuple[Sequence[Any] | None, int]:
     return None, 0
 
 
-class Checked:
+class EntryValidator:
     """Validates entries and caches their decoded form."""
 
     def __init__(self) -> None:

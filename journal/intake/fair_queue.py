@@ -26,7 +26,8 @@ WINDOW_BYTES_MIN: Final = 2 * 1024 * 1024
 DISK_BOUND_WINDOW_BYTES: Final = 16 * 1024 * 1024
 """The minimum window while only disks delay commits. On slow disks it would otherwise grow too slowly."""
 SYNC_S_MAX: Final = 1.05
-"""Cap on the fsync time in ``is_prompt``. Longer ones could mask a window's transfer time on a slow link."""
+"""Cap on the fsync time in ``is_disk_bound_commit``. Longer ones could mask a window's transfer time on a
+slow link."""
 SMALL_BYTES: Final = 64 * 1024
 OVERTAKING_BYTES_MAX: Final = 256 * 1024
 """Bytes of small batches that may bypass a full window before the backlog is served again."""
@@ -37,7 +38,7 @@ def backlog_share(limit: int) -> int:
     return limit - limit // 16
 
 
-def is_prompt(commit_s: float, sync_s: float, syncs: int = 2) -> bool:
+def is_disk_bound_commit(commit_s: float, sync_s: float, syncs: int = 2) -> bool:
     """Return whether a commit's latency is explained by its own fsync and one already in progress."""
     return commit_s <= (syncs + 0.1) * min(sync_s, SYNC_S_MAX)
 
@@ -68,12 +69,12 @@ class FairQueue(Generic[T]):
         """The last queued batch of each client with a backlog."""
         self._overtaking_bytes = 0
 
-    def note_commit(self, size: int, now: float, *, was_prompt: bool = False) -> None:
+    def note_commit(self, size: int, now: float, *, was_disk_bound: bool = False) -> None:
         self._commits.append((now, size))
         self._committed_bytes += size
         while self._commits[0][0] < now - WINDOW_S:
             self._committed_bytes -= self._commits.popleft()[1]
-        if not was_prompt:
+        if not was_disk_bound:
             self._late_at = now
         is_disk_bound = self._late_at < now - WINDOW_S and self._committed_bytes >= WINDOW_BYTES_MIN
         least_bytes = DISK_BOUND_WINDOW_BYTES if is_disk_bound else WINDOW_BYTES_MIN
@@ -92,7 +93,7 @@ class FairQueue(Generic[T]):
             size > SMALL_BYTES or client in self._last or self._overtaking_bytes + size > OVERTAKING_BYTES_MAX
         )
 
-    def let_pass(self, size: int) -> None:
+    def note_bypass(self, size: int) -> None:
         """Count a batch that does not wait."""
         self._overtaking_bytes = self._overtaking_bytes + size if self._is_congested else 0
         self.unanswered_bytes += size

@@ -34,7 +34,7 @@ from journal.offers import (
     Rejected,
 )
 from journal.space import Space
-from journal.space.looked import Looked
+from journal.space.range_set import RangeSet
 from journal.space.record import PAYLOAD, VERSION
 from journal.space.work import Steps
 
@@ -127,7 +127,7 @@ def measure(
     """
     footprint = Footprint()
     sizes: dict[bytes, int] = {}
-    looked = Looked()
+    looked = RangeSet()
     for mutation in offer[6]:
         kind, key = mutation[:2]
         if kind == DELETE_RANGE:

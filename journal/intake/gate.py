@@ -38,7 +38,7 @@ from journal.offers import (
     RawBatch,
 )
 from journal.space import plain
-from journal.space.work import PLAIN, Steps, at_once, work_of
+from journal.space.work import PLAIN, Steps, run_to_completion, work_of
 
 NOT_MSGPACK: Final = (ValueError, TypeError, msgpack.UnpackException, RecursionError)
 """The exceptions that msgpack raises for undecodable input."""
@@ -50,7 +50,7 @@ def unpack_batch(data: bytes, limits: Limits) -> RawBatch:
     """Decode and validate a packed batch. Raises ``OfferInvalid``, naming the invalid field."""
     _check_length(data, limits)
     try:
-        raw = msgpack.unpackb(data, **_safely(limits))
+        raw = msgpack.unpackb(data, **_unpack_options(limits))
     except NOT_MSGPACK as error:
         raise _undecodable(error) from error
     work = check_batch(raw, limits)
@@ -63,7 +63,7 @@ def unpack_batch(data: bytes, limits: Limits) -> RawBatch:
 def unpack_in_steps(data: bytes, limits: Limits) -> Steps[RawBatch]:
     """Like ``unpack_batch``, but yield after each offer, so that a large message does not block the node."""
     _check_length(data, limits)
-    unpacker = msgpack.Unpacker(max_buffer_size=limits.batch_bytes_max, **_safely(limits))
+    unpacker = msgpack.Unpacker(max_buffer_size=limits.batch_bytes_max, **_unpack_options(limits))
     unpacker.feed(data)
     try:
         if (count := unpacker.read_array_header()) != 4:
@@ -94,7 +94,7 @@ def _check_length(data: bytes, limits: Limits) -> None:
         raise OfferInvalid("batch", f"{len(data)} bytes is over batch_bytes_max={limits.batch_bytes_max}")
 
 
-def _safely(limits: Limits) -> dict[str, Any]:
+def _unpack_options(limits: Limits) -> dict[str, Any]:
     """Return msgpack options for decoding untrusted input.
 
     Container sizes are limited, so that a header that announces millions of elements cannot make the decoder
@@ -125,7 +125,7 @@ def check_batch(raw: Any, limits: Limits) -> int:
     if type(offers) is not tuple:
         raise OfferInvalid("offers", "must be a list of at least one offer")
     check_head(client, acked, base, offers, limits)
-    return at_once(_check_offers(client, acked, offers, limits))
+    return run_to_completion(_check_offers(client, acked, offers, limits))
 
 
 def check_head(client: Any, acked: Any, base: Any, offers: Sequence[Any], limits: Limits) -> None:
@@ -153,7 +153,7 @@ def _check_offers(client: bytes, acked: int, offers: tuple[Any, ...], limits: Li
         if client and index:
             sequence_min = max(sequence_min, offers[index - 1][0] + 1)
         offer = offers[index]
-        if not _is_usual(offer, sequence_min, sequence_end, limits):
+        if not _passes_fast_check(offer, sequence_min, sequence_end, limits):
             _check_offer(f"offers[{index}]", offer, sequence_min, sequence_end, limits)
         cost = work_of(offer)
         work += cost - PLAIN
@@ -218,7 +218,7 @@ def _check_offer(where: str, offer: Any, sequence_min: int, sequence_end: int, l
         )
 
 
-def _is_usual(offer: Any, sequence_min: int, sequence_end: int, limits: Limits) -> bool:
+def _passes_fast_check(offer: Any, sequence_min: int, sequence_end: int, limits: Limits) -> bool:
     """Return True if an offer of puts, deletes, lease grants and lease revocations is certainly valid.
 
     This is a fast path. ``_check_offer`` is much slower, but applies every rule and names the invalid field.

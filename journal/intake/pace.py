@@ -20,29 +20,29 @@ from typing import Final
 GATHER_S_MAX: Final = 0.02
 """The longest that offers wait for a disk write to finish."""
 
-COMPANY_WAIT_S: Final = 0.0005
+DELAY_PER_CALL_S: Final = 0.0005
 """Delay per request in recent slots. It slightly exceeds a node's time to handle one request, so that batches
 grow with the load."""
-COMPANY_WAIT_S_MAX: Final = 0.005
-COMPANY_MIN: Final = 1.5
+DELAY_S_MAX: Final = 0.005
+CONCURRENCY_MIN: Final = 1.5
 """With fewer requests per slot than this, there is no delay."""
-COMPANY_KEPT: Final = 0.9
+CONCURRENCY_DECAY: Final = 0.9
 """Decay factor, per slot, of the estimated number of concurrent requests."""
 
 
-class Pace:
+class BatchingPolicy:
     """Computes the batching delay from the number of requests in recent slots."""
 
     def __init__(self, *, slots_max: int, full_bytes: int) -> None:
         """Wait while ``slots_max`` slots are in flight, unless ``full_bytes`` are queued."""
         self._slots_max = slots_max
         self._full_bytes = full_bytes
-        self._company = 0.0
+        self._concurrency = 0.0
         self._proposed_at = -inf
 
     def proposed(self, calls: int, now: float) -> None:
         """Record that a slot was proposed with the offers of ``calls`` requests."""
-        self._company = max(float(calls), self._company * COMPANY_KEPT)
+        self._concurrency = max(float(calls), self._concurrency * CONCURRENCY_DECAY)
         self._proposed_at = now
 
     def wait_s(
@@ -57,7 +57,7 @@ class Pace:
             return 0.0
         if (write_s is not None and write_s < GATHER_S_MAX) or slots_in_flight >= self._slots_max:
             return inf
-        if self._company < COMPANY_MIN or calls >= self._company:
+        if self._concurrency < CONCURRENCY_MIN or calls >= self._concurrency:
             return 0.0
-        pause_s = min(self._company * COMPANY_WAIT_S, COMPANY_WAIT_S_MAX)
+        pause_s = min(self._concurrency * DELAY_PER_CALL_S, DELAY_S_MAX)
         return max(0.0, self._proposed_at + pause_s - now)

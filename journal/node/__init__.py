@@ -11,7 +11,7 @@ wires the components, ``inbox`` queues peer messages, and ``trio_driver`` runs t
 
 Three guarantees, and where to read them:
 
-* **A promise is synced before it is sent.** ``Turns.drain`` gives the core's records, and the Promise and
+* **A promise is synced before it is sent.** ``NodeLoop.drain`` gives the core's records, and the Promise and
   Accepted messages that depend on them, to ``disk.writer``, which releases the messages after the fsync.
 * **Reads are linearizable** by the read-index protocol, which uses no clock: ``Node.read_barrier``.
 * **A lease cannot expire early.** Its TTL restarts at every election, and a renewal is acknowledged only
@@ -20,6 +20,6 @@ Three guarantees, and where to read them:
 
 from journal.node.config import NodeConfig
 from journal.node.node import Node
-from journal.node.on_trio import TrioClock
+from journal.node.trio_driver import TrioClock
 
 __all__ = ["Node", "NodeConfig", "TrioClock"]

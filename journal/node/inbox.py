@@ -9,9 +9,9 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from journal.errors import ProtocolViolation
-from journal.node.forwarding import Serve
-from journal.node.leader_calls import Kind
 from journal.node.parts import Parts
+from journal.node.requests.forwarding import Serve
+from journal.node.requests.leader_calls import Kind
 from journal.paxos.messages import (
     REPAIR_MESSAGES,
     SNAPSHOT_MESSAGES,
@@ -32,14 +32,14 @@ from journal.types import NodeId
 IDLE_MESSAGES = frozenset({Heartbeat, HeartbeatReply, ReadIndex, ReadIndexReply})
 """Messages that create no work for ticks, so an idle node stays at its slow tick rate."""
 
-QUIET_ANSWERS_MAX = 64
+DEFERRED_REPLIES_MAX = 64
 """Limit on heartbeat replies that are queued without waking the loop, while the core awaits none."""
 
 INBOX_MESSAGES_MAX = 20_000
 """Limit on queued messages. Further ones are dropped, which the protocol tolerates."""
 
 VALUE_MESSAGES = (Accept, Learned)
-ASIDE_MESSAGES = (Heartbeat, HeartbeatReply, Forward, Forwarded, *SNAPSHOT_MESSAGES, *REPAIR_MESSAGES)
+DISPATCHED_MESSAGES = (Heartbeat, HeartbeatReply, Forward, Forwarded, *SNAPSHOT_MESSAGES, *REPAIR_MESSAGES)
 
 
 class Host(Protocol):
@@ -85,7 +85,7 @@ class Inbox:
         """Queue a received message, and wake the loop if it needs prompt handling."""
         if (
             type(envelope.message) is HeartbeatReply
-            and len(self._answers) < min(QUIET_ANSWERS_MAX, self.limits.turn_answers_max)
+            and len(self._answers) < min(DEFERRED_REPLIES_MAX, self.limits.turn_answers_max)
             and not self._core.awaits_answers
         ):
             self._answers.append((self._clock.now(), envelope))
@@ -114,7 +114,7 @@ class Inbox:
 
     def _step_one(self, envelope: Envelope, now: float) -> None:
         try:
-            self._step_aside(envelope, now)
+            self._dispatch(envelope, now)
         except ProtocolViolation as violation:
             self._logger.warning("peer.violation", peer=envelope.sender, reason=str(violation))
 
@@ -135,15 +135,15 @@ class Inbox:
             message = envelope.message
             try:
                 if isinstance(message, VALUE_MESSAGES):
-                    if self._has_no_room_for(taken):
+                    if self._is_write_queue_full(taken):
                         continue
                     if isinstance(message, Learned) and not checked.prepare(message.entries, work_max):
                         self._leave(inbox, index)
                         return
                     taken += message_bytes(message)
                     step(envelope, now)
-                elif isinstance(message, ASIDE_MESSAGES):
-                    self._step_aside(envelope, now)
+                elif isinstance(message, DISPATCHED_MESSAGES):
+                    self._dispatch(envelope, now)
                     if self._identities.disowned:
                         return
                 else:
@@ -154,7 +154,7 @@ class Inbox:
             except ProtocolViolation as violation:
                 self._logger.warning("peer.violation", peer=envelope.sender, reason=str(violation))
 
-    def _step_aside(self, envelope: Envelope, now: float) -> None:
+    def _dispatch(self, envelope: Envelope, now: float) -> None:
         """Dispatch a message that is not only for the Paxos core. Raises ``ProtocolViolation``."""
         message = envelope.message
         if isinstance(message, Forward):
@@ -182,7 +182,7 @@ class Inbox:
             del inbox[index:]
             self._node.wake()
 
-    def _has_no_room_for(self, taken: int) -> bool:
+    def _is_write_queue_full(self, taken: int) -> bool:
         """Return whether the write queue is full, so a value must be dropped. It is resent or requested.
 
         ``taken``: bytes of the values already processed in this turn, which are not in the write queue yet.

@@ -1,6 +1,6 @@
 """A journal node's API for clients, peers and monitoring.
 
-The event loop is the base class, ``Turns``; the components are in ``parts``.
+The event loop is the base class, ``NodeLoop``; the components are in ``parts``.
 
 Storage, transport, driver, clock and randomness are injected, so the simulator can replace them all. Methods
 are synchronous and take a callback if the result comes later. Call them from the node's own OS thread, inside
@@ -32,25 +32,25 @@ from journal.errors import (
     Unavailable,
 )
 from journal.intake.admission import Reply
-from journal.intake.arrivals import Arrivals, Judge
+from journal.intake.arrivals import Arrivals, Authorizer
 from journal.intake.footprint import explained
 from journal.intake.read_barriers import ReadReply
-from journal.node.commands import CommandReply
 from journal.node.config import Environment
 from journal.node.config import NodeConfig as NodeConfig
-from journal.node.identities import PeerReply
-from journal.node.leader_calls import Call, Kind
-from journal.node.on_trio import TrioClock as TrioClock
+from journal.node.loop import NodeLoop
+from journal.node.membership.incarnations import PeerReply
 from journal.node.parts import build
-from journal.node.repeats import compared
 from journal.node.report import RESTS, Report, members_of
-from journal.node.turns import Turns
+from journal.node.requests.commands import CommandReply
+from journal.node.requests.duplicates import compared
+from journal.node.requests.leader_calls import Call, Kind
+from journal.node.trio_driver import TrioClock as TrioClock
 from journal.offers import RawBatch, Rejected, Verdict
 from journal.paxos.changes import MemberChange
 from journal.paxos.membership import Membership
 from journal.paxos.messages import Reached
 from journal.ports import Clock, Driver, Log, Transport
-from journal.security.life import Life
+from journal.security.lifetime import Lifetime
 from journal.security.policy import Caller
 from journal.security.records import AUTHORITIES
 from journal.snapshots.serve import SnapshotPart
@@ -63,7 +63,7 @@ from journal.types import Ballot, NodeId, Revision, Slot
 from journal.witness import Witness, check_mark
 
 
-class Node(Turns):
+class Node(NodeLoop):
     """A journal node. Start ``run`` in a nursery, then call its methods."""
 
     def __init__(
@@ -79,7 +79,7 @@ class Node(Turns):
         incarnation: bytes = b"",
         links: Callable[[], Mapping[NodeId, LinkStatus]] = dict,
         disk_free: Callable[[], int | None] = lambda: None,
-        certificate: Callable[[], Life | None] = lambda: None,
+        certificate: Callable[[], Lifetime | None] = lambda: None,
         driver: Driver | None = None,
         disk: Disk | None = None,
     ) -> None:
@@ -125,7 +125,7 @@ class Node(Turns):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._driver.run, self._turn)
                 nursery.start_soon(self._snapshots.run)
-                nursery.start_soon(self._upkeep.run)
+                nursery.start_soon(self._maintenance.run)
                 task_status.started()
                 await self._has_stopped.wait()
                 nursery.cancel_scope.cancel()
@@ -203,7 +203,7 @@ class Node(Turns):
             return
         self._identities.refused[peer] = str(error)
         if isinstance(error, Disowned):
-            self._keep_still(str(error))
+            self._stop_participating(str(error))
 
     def known_of(self, peer: NodeId) -> tuple[Reached, ...]:
         """Return the known storage positions of ``peer``."""
@@ -215,9 +215,9 @@ class Node(Turns):
         """Set the authorization hook for calls that other nodes forward."""
         self._receiver.judge = judge
 
-    def _pass_on(self, call: Call, forward: bool) -> None:
+    def _forward_call(self, call: Call, forward: bool) -> None:
         if not forward or self._stopping or self._identities.disowned:
-            raise self._standing.leader_error()
+            raise self._leader_state.leader_error()
         self.check_following()
         self._forwarder.add(call)
         self.wake()
@@ -229,10 +229,10 @@ class Node(Turns):
             case Kind.SUBMIT | Kind.SUBMIT_COMPARED:
                 self.submit(argument, reply, caller, compare=kind is Kind.SUBMIT_COMPARED)
             case Kind.KEEP_ALIVE | Kind.LEASE_LEFT:
-                barrier = partial(self.read_barrier, may_skip=partial(self._folding.outlives, argument))
+                barrier = partial(self.read_barrier, may_skip=partial(self._folding.lease_survives, argument))
                 self._leases.keep_alive(argument, barrier, reply, renew=kind is Kind.KEEP_ALIVE)
             case Kind.KEEP_ALIVES:
-                barrier = partial(self.read_barrier, may_skip=partial(self._all_outlive, argument))
+                barrier = partial(self.read_barrier, may_skip=partial(self._all_leases_survive, argument))
                 self._leases.keep_all_alive(argument, barrier, reply)
             case Kind.COMPACT:
                 self.compact(argument[0], reply, force=argument[1])
@@ -241,18 +241,18 @@ class Node(Turns):
             case Kind.CHANGE_MEMBERS:
                 self.change_members(argument, reply)
 
-    def _all_outlive(self, leases: list[int], slot: Slot) -> bool:
-        return all(self._folding.outlives(lease, slot) for lease in leases)
+    def _all_leases_survive(self, leases: list[int], slot: Slot) -> bool:
+        return all(self._folding.lease_survives(lease, slot) for lease in leases)
 
     def _at_leader(self, call: Call, forward: bool) -> None:
-        if self._standing.leads:
+        if self._leader_state.leads:
             self._serve_call(call)
         else:
-            self._pass_on(call, forward)
+            self._forward_call(call, forward)
 
     # -- offers ---------------------------------------------------------------------
 
-    def judge_by(self, judge: Judge) -> None:
+    def judge_by(self, judge: Authorizer) -> None:
         """Set the authorization hook that runs before offers are admitted."""
         self._arrivals.judge = judge
 
@@ -272,8 +272,8 @@ class Node(Turns):
         ``Overloaded`` or ``SpaceFull`` if nothing was admitted. If validation is deferred, ``reply`` gets
         that error instead.
         """
-        if not self._standing.leads or self._stopping:
-            self._pass_on(
+        if not self._leader_state.leads or self._stopping:
+            self._forward_call(
                 Call(Kind.SUBMIT_COMPARED if compare else Kind.SUBMIT, data, reply, caller), forward
             )
             return
@@ -286,16 +286,16 @@ class Node(Turns):
 
     def _admit(self, batch: RawBatch, reply: Reply) -> None:
         """Admit a validated batch. Raises as ``submit`` does."""
-        if not self._standing.leads or self._stopping:
-            raise self._standing.leader_error()
-        if (refusal := self._room.refusal(batch, self._clock.now())) is not None:
+        if not self._leader_state.leads or self._stopping:
+            raise self._leader_state.leader_error()
+        if (refusal := self._disk_space.refusal(batch, self._clock.now())) is not None:
             raise refusal
         if batch.base > self.space.revision:
-            self._submit_once_there(batch, reply)
+            self._submit_after_barrier(batch, reply)
         else:
-            self._take_in(batch, reply)
+            self._enqueue(batch, reply)
 
-    def _submit_once_there(self, batch: RawBatch, reply: Reply) -> None:
+    def _submit_after_barrier(self, batch: RawBatch, reply: Reply) -> None:
         """Admit a batch whose base is ahead of this node's revision, after a read barrier.
 
         If the base is still ahead then, it comes from another history, and an offer made there must not be
@@ -307,17 +307,17 @@ class Node(Turns):
                 reply(revision)
             elif batch.base > revision:
                 reply(RevisionInFuture(Revision(batch.base), revision))
-            elif not self._standing.leads or self._stopping:
-                reply(self._standing.leader_error())
+            elif not self._leader_state.leads or self._stopping:
+                reply(self._leader_state.leader_error())
             else:
                 try:
-                    self._take_in(batch, reply)
+                    self._enqueue(batch, reply)
                 except JournalError as error:
                     reply(error)
 
         self.read_barrier(folded)
 
-    def _take_in(self, batch: RawBatch, reply: Reply) -> None:
+    def _enqueue(self, batch: RawBatch, reply: Reply) -> None:
         self._admission.submit(batch, reply, is_from_client=True)
         wait_s = self._wait_s(self._clock.now())
         if wait_s == 0:
@@ -357,7 +357,7 @@ class Node(Turns):
         self.check_following()
         at_least = at_least or Revision(0)
         if linearizable and self._identities.disowned:
-            raise self._standing.leader_error()
+            raise self._leader_state.leader_error()
         if not linearizable and self.space.revision >= at_least:
             reply(self.space.revision)
             return
@@ -434,10 +434,10 @@ class Node(Turns):
 
         Revisions that the workload has not read are kept, except with ``force`` or if full disks stop writes.
         """
-        if self._standing.leads:
+        if self._leader_state.leads:
             self._compact(revision, reply, force=force)
         else:
-            self._pass_on(Call(Kind.COMPACT, (revision, force), reply, caller), forward)
+            self._forward_call(Call(Kind.COMPACT, (revision, force), reply, caller), forward)
 
     # -- leadership and members -------------------------------------------------------
 
@@ -454,8 +454,8 @@ class Node(Turns):
         ``reply`` gets the new leader, or ``Unavailable`` on timeout.
         Raises ``NotLeader``, or ``Unavailable`` with the reason if ``to`` cannot lead.
         """
-        if not self._standing.leads:
-            self._pass_on(Call(Kind.TRANSFER, to, reply, caller), forward)
+        if not self._leader_state.leads:
+            self._forward_call(Call(Kind.TRANSFER, to, reply, caller), forward)
             return
         self._members.transfer(to, reply)
         self.wake()
@@ -476,8 +476,8 @@ class Node(Turns):
         Raises ``NotLeader``, ``InvalidRequest`` (the change is invalid) or ``Unavailable`` (another change is
         in progress).
         """
-        if not self._standing.leads or self._stopping:
-            self._pass_on(Call(Kind.CHANGE_MEMBERS, change, reply, caller), forward)
+        if not self._leader_state.leads or self._stopping:
+            self._forward_call(Call(Kind.CHANGE_MEMBERS, change, reply, caller), forward)
             return
         if self._writer.is_holding_back:  # the change could not become durable, and would block later ones
             raise ChangeRefused("the leader's disk is full: run `synod compact` first")
@@ -497,7 +497,7 @@ class Node(Turns):
 
     @property
     def leader_endpoint(self) -> tuple[NodeId | None, str | None]:
-        return self._standing.leader_endpoint
+        return self._leader_state.leader_endpoint
 
     @property
     def ballot(self) -> Ballot:
@@ -542,7 +542,7 @@ class Node(Turns):
     @property
     def is_compacting(self) -> bool:
         """True while compacted history or unneeded log entries are still being deleted."""
-        return self._upkeep.is_compacting
+        return self._maintenance.is_compacting
 
     @property
     def is_fetching_snapshot(self) -> bool:

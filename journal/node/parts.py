@@ -6,34 +6,34 @@ from collections.abc import Callable
 from typing import Protocol
 
 from journal.intake.admission import Admission
-from journal.intake.entry_check import Checked
-from journal.intake.pace import Pace
+from journal.intake.entry_check import EntryValidator
+from journal.intake.pace import BatchingPolicy
 from journal.intake.read_barriers import ReadBarriers
 from journal.lazy import dataclass
-from journal.node import snapshots, writer
-from journal.node.commands import CommandReply, Commands
 from journal.node.config import Environment
-from journal.node.floor import FloorKeeper
-from journal.node.folding import Folding
-from journal.node.forwarding import Forwarder, Receiver
-from journal.node.history import History
-from journal.node.identities import Identities
-from journal.node.leases import LeaseKeeper
-from journal.node.members import Members
-from journal.node.on_trio import TrioDriver
-from journal.node.recovery import recover
-from journal.node.renewals import Renewals
-from journal.node.room import Room
-from journal.node.snapshots import SnapshotHost
-from journal.node.standing import Standing
-from journal.node.tails import TailHub
-from journal.node.upkeep import Upkeep
-from journal.node.writer import Writer
+from journal.node.disk import snapshots, writer
+from journal.node.disk.capacity import DiskSpace
+from journal.node.disk.maintenance import Maintenance
+from journal.node.disk.recovery import recover
+from journal.node.disk.snapshots import SnapshotHost
+from journal.node.disk.writer import Writer
+from journal.node.fold.compaction import AutoCompactor
+from journal.node.fold.folding import Folding
+from journal.node.fold.tails import TailHub
+from journal.node.lease.keeper import LeaseKeeper
+from journal.node.lease.renewals import Renewals
+from journal.node.membership.incarnations import Identities
+from journal.node.membership.leader_state import LeaderState
+from journal.node.membership.manager import MembershipManager
+from journal.node.requests.commands import CommandQueue, CommandReply
+from journal.node.requests.floor import FloorKeeper
+from journal.node.requests.forwarding import Forwarder, ForwardReceiver
+from journal.node.trio_driver import TrioDriver
 from journal.paxos.core import Paxos
 from journal.paxos.membership import Membership
 from journal.ports import Driver
-from journal.repair.care import DiskCare
-from journal.repair.old_copies import Course
+from journal.repair.disk_repair import DiskRepair
+from journal.repair.old_copies import StoragePositions
 from journal.snapshots.catchup import CatchUp
 from journal.space import Space
 from journal.storage.log import LogStore
@@ -48,32 +48,32 @@ class Parts:
     space: Space
     core: Paxos
     """The Multi-Paxos state machine."""
-    checked: Checked
+    checked: EntryValidator
     identities: Identities
-    course: Course
+    course: StoragePositions
     """The members' storage positions, to detect a directory restored from an old copy."""
-    standing: Standing
-    commands: Commands
+    leader_state: LeaderState
+    commands: CommandQueue
     reads: ReadBarriers
     driver: Driver
     """Schedules the node's turns."""
     writer: Writer
     tails: TailHub
     admission: Admission
-    pace: Pace
+    pace: BatchingPolicy
     folding: Folding
     leases: LeaseKeeper
     floor: FloorKeeper
-    members: Members
+    members: MembershipManager
     forwarder: Forwarder
     renewals: Renewals
-    receiver: Receiver
+    receiver: ForwardReceiver
     """Serves the calls that other nodes forward."""
-    care: DiskCare
+    care: DiskRepair
     snapshots: SnapshotHost
-    history: History
-    room: Room
-    upkeep: Upkeep
+    history: AutoCompactor
+    disk_space: DiskSpace
+    maintenance: Maintenance
 
     @property
     def catch_up(self) -> CatchUp:
@@ -104,22 +104,22 @@ def build(
     """
     config, storage, clock = env.config, env.storage, env.clock
     limits = config.limits
-    checked = Checked()
+    checked = EntryValidator()
     start = recover(config, storage, membership, checked, rng=env.rng, now=clock.now())
     log, space, core = start.log, start.space, start.core
     identities = Identities(storage, config.node, incarnation, env.log)
     run = env.rng.getrandbits(64)
-    course = Course(storage, config.node, run, env.log)
+    course = StoragePositions(storage, config.node, run, env.log)
     core.reached = course.reached
-    standing = Standing(config, core, identities)
+    leader_state = LeaderState(config, core, identities)
     driver = driver or TrioDriver(clock)
     writes = Writer(env, driver, node, space.applied)
-    writes.log_writes.extend(start.mended)
+    writes.log_writes.extend(start.repair_writes)
     tails = TailHub(space, log, limits)
     admission = Admission(space, limits, tails.label_of)
-    commands = Commands()
+    commands = CommandQueue()
     folding = Folding(env, space, checked, writes, tails, admission, commands)
-    care = DiskCare(
+    care = DiskRepair(
         config.node,
         storage,
         log,
@@ -129,8 +129,8 @@ def build(
         log=env.log,
     )
     host = SnapshotHost(env, start, membership, tails, writes, folding, node)
-    history = History(env, space, admission)
-    room = Room(env, care, core, space, standing, writes, history, host.catch_up, disk_free)
+    history = AutoCompactor(env, space, admission)
+    disk_space = DiskSpace(env, care, core, space, leader_state, writes, history, host.catch_up, disk_free)
     return Parts(
         env=env,
         log_store=log,
@@ -139,24 +139,24 @@ def build(
         checked=checked,
         identities=identities,
         course=course,
-        standing=standing,
+        leader_state=leader_state,
         commands=commands,
         reads=ReadBarriers(limits.reads_inflight_max, config.read_timeout_s, limits.turn_answers_max),
         driver=driver,
         writer=writes,
         tails=tails,
         admission=admission,
-        pace=Pace(slots_max=config.pipeline_slots_max, full_bytes=limits.batch_bytes_max // 2),
+        pace=BatchingPolicy(slots_max=config.pipeline_slots_max, full_bytes=limits.batch_bytes_max // 2),
         folding=folding,
-        leases=LeaseKeeper(env, core, space, standing, admission),
-        floor=FloorKeeper(space, standing, admission, limits),
-        members=Members(env, core, standing, node.command),
-        forwarder=Forwarder(env, core, space, standing, run),
+        leases=LeaseKeeper(env, core, space, leader_state, admission),
+        floor=FloorKeeper(space, leader_state, admission, limits),
+        members=MembershipManager(env, core, leader_state, node.command),
+        forwarder=Forwarder(env, core, space, leader_state, run),
         renewals=Renewals(core, space, folding, clock.now),
-        receiver=Receiver(env, core, space, standing),
+        receiver=ForwardReceiver(env, core, space, leader_state),
         care=care,
         snapshots=host,
         history=history,
-        room=room,
-        upkeep=Upkeep(env, care, core, space, standing, writes, host, history, room),
+        disk_space=disk_space,
+        maintenance=Maintenance(env, care, core, space, leader_state, writes, host, history, disk_space),
     )

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
+from journal.node.membership.connectivity import diagnose_connectivity
 from journal.node.parts import Parts
-from journal.node.unreached import why_unreached
 from journal.paxos.membership import Membership
-from journal.security.life import Life
+from journal.security.lifetime import Lifetime
 from journal.status import Alarm, LinkStatus, NodeMember, NodeStatus, PeerStatus, alarms_of, health_of
 from journal.types import NodeId, Slot
 
@@ -24,7 +24,7 @@ class Report:
         self,
         parts: Parts,
         links: Callable[[], Mapping[NodeId, LinkStatus]],
-        certificate: Callable[[], Life | None],
+        certificate: Callable[[], Lifetime | None],
     ) -> None:
         """``links`` returns the state of the peer streams, ``certificate`` the certificate's validity."""
         self._parts = parts
@@ -46,7 +46,7 @@ class Report:
             refusals = sorted(self._parts.identities.refused.items())
             refused = "; ".join(f"refused by node {by}: {why}" for by, why in refusals)
             joining = "" if node in core.endpoints else " and not a member: add it with `synod member add`"
-            unreached = why_unreached(node, core.endpoints, self._peers()) if not refused else ""
+            unreached = diagnose_connectivity(node, core.endpoints, self._peers()) if not refused else ""
             leaderless = f"no leader{joining}{unreached and f'; {unreached}'}"
         elif (to_leader := self._links().get(core.leader)) is not None and to_leader.is_refused:
             refused = to_leader.why
@@ -58,7 +58,7 @@ class Report:
             lag=0 if core.rests else self.lag,
             lag_max=self._config.limits.window_slots_max,
             snapshot="" if self._parts.catch_up.is_paused else self._parts.catch_up.described,
-            disk_free_bytes=self._parts.room.free_bytes,
+            disk_free_bytes=self._parts.disk_space.free_bytes,
             disk_full=self._disk_full_text(),
             damaged=self._damage_text(),
             disk_free_bytes_min=self._config.disk_free_bytes_min,
@@ -66,7 +66,7 @@ class Report:
             identity=self._identity_text(),
             refused=refused,
             stalled_s=core.stalled_s,
-            unbounded=self._parts.room.unbounded_text(),
+            unbounded=self._parts.disk_space.unbounded_text(),
         )
 
     def _identity_text(self) -> str:
@@ -75,19 +75,19 @@ class Report:
         return life.alarm(f"node/{self._config.node}", now) if life is not None else ""
 
     def _disk_full_text(self) -> str:
-        room, now = self._parts.room, self._parts.env.clock.now()
-        full = room.full(now)
+        disk_space, now = self._parts.disk_space, self._parts.env.clock.now()
+        full = disk_space.full(now)
         if self._parts.core.rests:
             return RESTS
         if full is None:
             nodes = ", ".join(
-                map(str, sorted(self._parts.core.membership.voter_ids & {*room.plan(now).excused}))
+                map(str, sorted(self._parts.core.membership.voter_ids & {*disk_space.plan(now).excused}))
             )
             return nodes and f"disk of node {nodes} full: the others go on, but fault tolerance is reduced"
-        if room.resting.is_excused(now):
+        if disk_space.resting.is_excused(now):
             return "disk full: fault tolerance is reduced"
         advice = "" if self._parts.history.retention.disk_percent else " (`synod compact` frees the history)"
-        if full.node == self._config.node and not self._parts.standing.leads:
+        if full.node == self._config.node and not self._parts.leader_state.leads:
             return f"disk full: the leader refuses offers that add data{advice}"
         return f"disk of node {full.node} full: offers that add data are refused{advice}"
 
@@ -124,7 +124,7 @@ class Report:
         return NodeStatus(
             node=node,
             cluster=self._config.cluster,
-            endpoint=self._parts.standing.endpoint_of(node) or self._config.endpoint,
+            endpoint=self._parts.leader_state.endpoint_of(node) or self._config.endpoint,
             role="follower" if disowned else core.role.name.lower(),
             leader=None if disowned else core.leader,
             ballot=str(core.ballot),
@@ -134,7 +134,7 @@ class Report:
             lag=self.lag,
             chain=space.chain.hex(),
             compacted=space.compacted,
-            disk_bytes=self._parts.room.size_bytes,
+            disk_bytes=self._parts.disk_space.size_bytes,
             offers_inflight=self._parts.admission.offers,
             tails=self._parts.tails.open,
             quiet_tails=self._parts.tails.quiet,
@@ -143,10 +143,10 @@ class Report:
             members=members_of(core.membership),
             health=health_of(self.alarms(stopping=stopping)),
             peers=self._peers(),
-            disk_free_bytes=self._parts.room.free_bytes,
+            disk_free_bytes=self._parts.disk_space.free_bytes,
             http_port=self._config.http_port,
             retention=self._parts.history.retention,
-            history_bytes=self._parts.room.surveyed.history_bytes,
+            history_bytes=self._parts.disk_space.surveyed.history_bytes,
             identity_ends_s=int(certificate.ends_at) if certificate is not None else 0,
         )
 

@@ -13,7 +13,7 @@ from typing import Final
 from journal.paxos.messages import AcceptedValue
 from journal.paxos.timeouts import Timeouts
 
-LATELY: Final = 10
+SLOW_COMMIT_MEMORY: Final = 10
 """Time for which a slow commit is remembered, as a multiple of the slow-commit threshold."""
 
 
@@ -36,7 +36,7 @@ class CommitWatch:
 
     def is_slow(self, now: float) -> bool:
         """Return whether two recent slots were slow. A single slow slot is ignored."""
-        memory_s = LATELY * self._timeouts.slow_commit_s(0)
+        memory_s = SLOW_COMMIT_MEMORY * self._timeouts.slow_commit_s(0)
         return self._timeouts.tolerates_slowness_until <= now < self._slow_at[0] + memory_s
 
     def end_term(self, now: float, *, was_stalled: bool) -> None:

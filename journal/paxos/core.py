@@ -36,7 +36,7 @@ from journal.paxos.acceptor import Acceptor
 from journal.paxos.commit_watch import CommitWatch
 from journal.paxos.config import FAR_BYTES_MAX, FAR_SLOTS_MAX, PaxosConfig, PeerProgress, Recovered, Role
 from journal.paxos.effects import Effects
-from journal.paxos.election import Phase1, PreVoteRound, Silence
+from journal.paxos.election import ElectionTimer, Phase1, PreVoteRound
 from journal.paxos.leader import Leadership
 from journal.paxos.learner import Learner
 from journal.paxos.membership import Membership, membership_of
@@ -99,7 +99,7 @@ class Paxos:
             config, recovered.applied, self._acceptor, self._memberships, self._outbox, self._timeouts, now
         )
         self._acceptor.check_value = check_value
-        self._silence = Silence(config.election_timeout_s, self._timeouts, rng, now)
+        self._election_timer = ElectionTimer(config.election_timeout_s, self._timeouts, rng, now)
         self._commit_watch = CommitWatch(self._timeouts)
         self._reads = FollowerReads(
             self._outbox, rng, now, timeout_s=config.election_timeout_s, retry_s=config.retry_interval_s
@@ -154,8 +154,8 @@ class Paxos:
             ReadIndexReply: self.on_read_index_reply,
             TakeOver: self.on_take_over,
         }
-        if self._is_alone:
-            self._silence.patience_s = 0.0  # the only voter elects itself on the first tick
+        if self._is_only_voter:
+            self._election_timer.drawn_timeout_s = 0.0  # the only voter elects itself on the first tick
 
     # -- status, read by the shell ------------------------------------------------------
 
@@ -389,34 +389,38 @@ class Paxos:
             self._step_down("it installs a snapshot")
         self._learner.install(chosen, memberships)
         self._learner.match()
-        self._ask()
+        self._request_missing()
 
     def tick(self, now: float) -> None:
         """Fire the timers that are due. Call at least every half ``heartbeat_interval_s``."""
         self._now = now
         if self._lead is not None:
             self._tick_leader(self._lead, now)
-        elif now >= self._silence.ends_at:
-            self._end_silence()
+        elif now >= self._election_timer.ends_at:
+            self._on_election_timeout()
         elif self._phase1 is not None:
             self._send_prepares(self._phase1)
-        elif now >= self._silence.challenge_at:
+        elif now >= self._election_timer.challenge_at:
             self._challenge()
         elif self._pre_vote is not None and now >= self._pre_vote.retry_at:
             self._send_pre_votes(self._pre_vote)
-        self._ask()
+        self._request_missing()
         self._reads.tick(self.leader, now)
 
     def next_deadline(self) -> float:
         """Return the time at which ``tick`` next has work to do, unless a message arrives first."""
         if self._lead is not None:
             return min(self._lead.next_deadline(), self._reads.next_deadline())
-        deadlines = [self._silence.ends_at, self._silence.challenge_at, self._reads.next_deadline()]
+        deadlines = [
+            self._election_timer.ends_at,
+            self._election_timer.challenge_at,
+            self._reads.next_deadline(),
+        ]
         if self._phase1 is not None:
             deadlines.append(self._phase1.retry_at)
         if self._pre_vote is not None:
             deadlines.append(self._pre_vote.retry_at)
-        if (self.leader is None or self._learner.is_lacking) and not self.rests:
+        if (self.leader is None or self._learner.is_behind) and not self.rests:
             deadlines.append(self._learner.retry_at)
         return min(deadlines)
 
@@ -438,11 +442,11 @@ class Paxos:
         return self._node in self.membership.voter_ids
 
     @property
-    def _is_alone(self) -> bool:
+    def _is_only_voter(self) -> bool:
         return self.membership.voter_ids == {self._node}
 
     @property
-    def _can_stand(self) -> bool:
+    def _can_campaign(self) -> bool:
         return self._is_voter and not (self.abstains or self.rests or self._timeouts.disk_hangs)
 
     @property
@@ -455,8 +459,8 @@ class Paxos:
     def _promise(self, ballot: Ballot) -> None:
         """Promise ``ballot``, ending any leadership or candidacy at a lower one."""
         self._acceptor.promise(ballot)
-        self._learner.promised_anew()
-        self._commit_watch.end_term(self._now, was_stalled=self._silence.challenge_at < inf)
+        self._learner.on_new_promise()
+        self._commit_watch.end_term(self._now, was_stalled=self._election_timer.challenge_at < inf)
         self._timeouts.ballots_without_progress += 1
         self._step_down(f"node {ballot.node} has the higher ballot {ballot}")
 
@@ -468,9 +472,9 @@ class Paxos:
         self._phase1 = None
         self._pre_vote = None
         self.leader = None
-        self._silence.challenge_at = inf
-        self._silence.draw()
-        self._silence.restart(self._now)
+        self._election_timer.challenge_at = inf
+        self._election_timer.draw()
+        self._election_timer.restart(self._now)
 
     def _follow(self, leader: NodeId) -> None:
         """Follow ``leader``, which sent an Accept or Heartbeat at the promised ballot. Resets the timer."""
@@ -478,18 +482,18 @@ class Paxos:
         if self.leader != leader:
             self.leader = leader
             self._learner.prefer(leader)
-            self._silence.draw()
+            self._election_timer.draw()
             self._reads.leader_changed(self._now)
-        if self._silence.challenge_at == inf:
+        if self._election_timer.challenge_at == inf:
             self._pre_vote = None
-        self._silence.restart(self._now)
+        self._election_timer.restart(self._now)
 
     def _tick_leader(self, lead: Leadership, now: float) -> None:
         if lead.is_removed:
             self._step_down("it is no longer a voter")
-        elif not lead.hears_quorum(now):
+        elif not lead.has_quorum_contact(now):
             self._step_down(f"no majority has responded for {lead.quorum_timeout_s:.1f} s")
-            self._silence.let_others_go_first()
+            self._election_timer.delay_next_election()
         elif lead.is_stuck(now):
             self._step_down(f"no peer sends the chosen slot {self.chosen + 1}")
             self._start_pre_vote()
@@ -503,25 +507,25 @@ class Paxos:
         This affects only timing. If ``node`` is the leader or candidate, this node requests and grants
         pre-votes sooner. Voters that are still in contact with the leader refuse them as usual.
         """
-        if node in (self.leader, self._silence.candidate) and self._lead is None:
-            self._silence.hung_up(now, self.config.hang_up_grace_s)
+        if node in (self.leader, self._election_timer.candidate) and self._lead is None:
+            self._election_timer.hung_up(now, self.config.hang_up_grace_s)
 
     # -- pre-vote -----------------------------------------------------------------------
 
-    def _end_silence(self) -> None:
+    def _on_election_timeout(self) -> None:
         """Handle an election timeout: there was no leader contact, or this node's own phase 1 is overdue."""
-        if self._phase1 is not None and self._silence.candidate == self._node:
-            self._silence.sit_out(self._now)
+        if self._phase1 is not None and self._election_timer.candidate == self._node:
+            self._election_timer.extend_overdue_phase1(self._now)
             return
         self._step_down("")
-        if self._can_stand:
+        if self._can_campaign:
             self._start_pre_vote()
 
     def _challenge(self) -> None:
         """Request pre-votes to replace a stalled leader, while continuing to follow it."""
-        self._silence.plan_challenge(self._now)
+        self._election_timer.plan_challenge(self._now)
         self._pre_vote = None
-        if self._can_stand and self._is_healthy:
+        if self._can_campaign and self._is_healthy:
             self._start_pre_vote()
 
     def _start_pre_vote(self) -> None:
@@ -539,15 +543,15 @@ class Paxos:
     def _count_pre_votes(self) -> None:
         assert self._pre_vote is not None
         if is_quorum(self._pre_vote.granted, self.membership.voter_ids):
-            self._stand()
+            self._start_phase1()
 
     def on_pre_vote(self, sender: NodeId, message: PreVote) -> None:
         self._learner.heard(sender, message.chosen)
-        granted = self._would_promise(sender, message.chosen)
+        granted = self._grants_pre_vote(sender, message.chosen)
         reply = PreVoteReply(message.ballot, granted, max(self._acceptor.promised, self._seen), self.chosen)
         self._outbox.send(sender, reply)
 
-    def _would_promise(self, asker: NodeId, chosen: Slot) -> bool:
+    def _grants_pre_vote(self, asker: NodeId, chosen: Slot) -> bool:
         """Return whether to grant a pre-vote to ``asker``, whose chosen prefix ends at ``chosen``.
 
         Refuse if this node has a live leader other than ``asker`` (which may request pre-votes after a Nack),
@@ -556,7 +560,7 @@ class Paxos:
         target of a transfer. The requested ballot is irrelevant: the reply names the ballot to exceed."""
         if self._lead is not None:
             return self._lead.transfer is not None and self._lead.transfer.to == asker
-        timer = self._silence
+        timer = self._election_timer
         if self._timeouts.disk_hangs or timer.must_wait(asker, self._now):
             return False
         has_live_leader = (
@@ -577,18 +581,18 @@ class Paxos:
             pre_vote.granted.add(sender)
             self._count_pre_votes()
         else:
-            self._ask()  # the refusal may mean that this node must catch up first
+            self._request_missing()  # the refusal may mean that this node must catch up first
 
     # -- phase 1 ------------------------------------------------------------------------
 
-    def _stand(self) -> None:
+    def _start_phase1(self) -> None:
         """Become a candidate: start phase 1 with a ballot above every ballot seen so far."""
         ballot = max(self._acceptor.promised, self._seen).next_for(self._node)
         self._promise(ballot)
         self._phase1 = Phase1(ballot, Slot(self.chosen + 1), self._timeouts)
         # The candidate's own promise is sent to itself, so that it too counts only once it is durable.
         self._phase1.page_bytes = self._send_promise(self._node, self._phase1.first)
-        self._silence.await_election(self._node, self._phase1.page_bytes, self._now)
+        self._election_timer.await_election(self._node, self._phase1.page_bytes, self._now)
         self._send_prepares(self._phase1)
         assert self.role is Role.CANDIDATE
 
@@ -610,7 +614,7 @@ class Paxos:
         # A retransmission does not reset the election timer: that candidate may be unable to receive replies.
         if self.leader is None and (message.ballot, message.first) > self._prepared:
             self._prepared, self._pre_vote = (message.ballot, message.first), None
-            self._silence.await_election(sender, page_bytes, self._now)
+            self._election_timer.await_election(sender, page_bytes, self._now)
 
     def _send_promise(self, to: NodeId, first: Slot, *, paged: bool = False) -> int:
         """Send the Promise once all pending writes are fsynced, and return the size of its first page.
@@ -633,7 +637,7 @@ class Paxos:
         elif self._phase1 is not None:
             self._learner.heard(sender, message.chosen)
             if self._phase1.take_page(sender, message, self._now):
-                self._silence.await_election(self._node, self._phase1.page_bytes, self._now)
+                self._election_timer.await_election(self._node, self._phase1.page_bytes, self._now)
                 self._send_prepares(self._phase1)
             if self._phase1.is_quorum(self.membership):
                 self._become_leader(self._phase1)
@@ -654,7 +658,7 @@ class Paxos:
         )
         for read in self._reads.take_all():
             self._lead.reads.add(self._node, read)
-        self._ask()
+        self._request_missing()
 
     def on_nack(self, sender: NodeId, message: Nack) -> None:
         self._seen = max(self._seen, message.promised)
@@ -666,7 +670,7 @@ class Paxos:
         # distinguishes the two: a quorum refuses it in the first case and grants it in the second, and then
         # this node leads again with a ballot high enough for the node that sent the Nack.
         lead = self._lead
-        may_stay = lead is not None and lead.transfer is None and not lead.gives_way
+        may_stay = lead is not None and lead.transfer is None and not lead.invites_replacement
         self._step_down(f"node {sender} has promised the higher ballot {message.promised}")
         if may_stay and self._is_voter:
             self._start_pre_vote()
@@ -686,18 +690,18 @@ class Paxos:
             self._promise(ballot)
         self._follow(sender)
         if len(message.value) >= BULK_BYTES:
-            self._silence.bulk_at = self._now
+            self._election_timer.bulk_at = self._now
         if slot <= learner.chosen:
             # The slot was chosen at a ballot <= this one (by ``Learner``'s invariant, and because learned
             # ballots are promised), so this is the chosen value. It is already durable on a quorum.
             self._outbox.ack(ballot, slot)
-        elif self._has_room_for(message):
+        elif self._is_within_accept_limit(message):
             if held is None or held.ballot < ballot:
                 acceptor.accept(record)  # queues the disk write
             self._outbox.ack(ballot, slot)  # sent only after that write is fsynced
         self._on_announced(sender, message.chosen)
 
-    def _has_room_for(self, message: Accept) -> bool:
+    def _is_within_accept_limit(self, message: Accept) -> bool:
         """Limit the accepted values, which stay in memory until they are known to be chosen. A lagging node
         still accepts inherited slots: reads and lease renewals may be waiting for the leader's fence."""
         if self.rests:
@@ -721,11 +725,11 @@ class Paxos:
         if ballot > self._acceptor.promised:
             self._promise(ballot)
         if message.overtook:
-            self._silence.bulk_at = self._now
+            self._election_timer.bulk_at = self._now
         if not message.stalled:
-            self._silence.challenge_at = inf
-        elif self._silence.challenge_at == inf:
-            self._silence.plan_challenge(self._now)
+            self._election_timer.challenge_at = inf
+        elif self._election_timer.challenge_at == inf:
+            self._election_timer.plan_challenge(self._now)
         self._follow(sender)
         self._on_announced(sender, message.chosen, is_on_its_way=message.overtook)
         self._commit_watch.note(self.held(Slot(message.chosen + 1)), len(self.membership.nodes), self._now)
@@ -752,7 +756,7 @@ class Paxos:
             if self._lead.waits_for is not None:
                 # Any node that knows the blocked slot is chosen can unblock it, even a non-voting learner.
                 self._learner.heard(sender, message.chosen)
-                self._ask()
+                self._request_missing()
 
     def _on_announced(self, leader: NodeId, chosen: Slot, *, is_on_its_way: bool = False) -> None:
         """Handle the current leader's announcement that every slot up to ``chosen`` is chosen."""
@@ -762,7 +766,7 @@ class Paxos:
         learner.match()
         if chosen > learner.chosen and not is_on_its_way:
             learner.heard(leader, chosen)
-            self._ask()
+            self._request_missing()
 
     def _check_ballot(self, sender: NodeId, ballot: Ballot) -> None:
         if ballot.node != sender:
@@ -781,12 +785,12 @@ class Paxos:
 
     # -- learning -----------------------------------------------------------------------
 
-    def _ask(self) -> None:
+    def _request_missing(self) -> None:
         """Request missing chosen values from a peer, if a request is due."""
         if self.is_backlogged or self.rests:
             return
         anybody = self.leader is None or (self._lead is not None and self._lead.must_learn)
-        if anybody or self._learner.is_lacking:
+        if anybody or self._learner.is_behind:
             peers = self._memberships.nodes_since(self.chosen + 1)
             self._learner.ask(self._now, peers, self.leader, anybody=anybody)
 
@@ -821,7 +825,7 @@ class Paxos:
             self._lead.advance(self._now)
         self._learner.answered(sender, message_bytes(message), progress=progress, now=self._now)
         if progress:
-            self._ask()
+            self._request_missing()
 
     # -- reads --------------------------------------------------------------------------
 
@@ -843,5 +847,5 @@ class Paxos:
             return  # from an earlier leader, or delayed
         if self.chosen < message.chosen:
             self._on_announced(sender, message.chosen)
-        if self.chosen >= message.chosen and self._can_stand:
-            self._stand()
+        if self.chosen >= message.chosen and self._can_campaign:
+            self._start_phase1()

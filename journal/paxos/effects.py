@@ -17,7 +17,7 @@
 
 If the writes cannot be made durable, the node must stop without sending any of ``send_durable``.
 
-In production, ``Turns.drain`` and ``journal.node.writer`` implement this contract.
+In production, ``NodeLoop.drain`` and ``journal.node.disk.writer`` implement this contract.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """Leader election: the election timer, pre-vote and phase 1. PURE.
 
-``Silence`` measures the time since the last contact with a leader or candidate. ``PreVoteRound`` checks that
-a quorum would promise before a new ballot is used, so that a node partitioned from the cluster, or only from
-the leader, cannot disrupt it (Ongaro, "Consensus: bridging theory and practice", 9.6). ``Phase1`` collects
-the promises for a ballot.
+``ElectionTimer`` measures the time since the last contact with a leader or candidate. ``PreVoteRound`` checks
+that a quorum would promise before a new ballot is used, so that a node partitioned from the cluster, or only
+from the leader, cannot disrupt it (Ongaro, "Consensus: bridging theory and practice", 9.6). ``Phase1``
+collects the promises for a ballot.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ BULK_PAUSE_TIMEOUTS = 10
 """Bulk data arrives in bursts. A transfer counts as ongoing for this many election timeouts after one."""
 
 
-class Silence:
+class ElectionTimer:
     """The election timer: the time of the last leader or candidate contact, and a randomized timeout."""
 
     def __init__(self, timeout_s: float, timeouts: Timeouts, rng: random.Random, now: float) -> None:
@@ -31,7 +31,7 @@ class Silence:
         self._timeout_s = timeout_s
         self._rng = rng
         self.since = now
-        self.patience_s = 0.0
+        self.drawn_timeout_s = 0.0
         self.candidate: NodeId | None = None
         """The candidate whose phase 1 is in progress, possibly this node."""
         self._page_bytes = 0
@@ -43,7 +43,7 @@ class Silence:
 
     def draw(self) -> None:
         """Pick a random timeout of 1 to 2 election timeouts, so that candidates rarely collide."""
-        self.patience_s = self._timeout_s * (1.0 + self._rng.random())
+        self.drawn_timeout_s = self._timeout_s * (1.0 + self._rng.random())
 
     def restart(self, now: float) -> None:
         """Reset the timer, after leader contact or a change of role."""
@@ -61,18 +61,18 @@ class Silence:
         shortest_s = self._timeouts.step_s(self._timeout_s, self._page_bytes)
         return self.candidate is not None and now < self.since + shortest_s
 
-    def sit_out(self, now: float) -> None:
+    def extend_overdue_phase1(self, now: float) -> None:
         """Extend this node's overdue phase 1 by one more timeout, since its voters may have slower disks, but
         grant other nodes' pre-votes meanwhile. Otherwise a node that wins pre-votes but never receives
         promises would block elections forever."""
         self.draw()
         self.restart(now)
         # A peer's first Promise page may be large even if this node's own was small.
-        self.patience_s = self._timeouts.step_s(self.patience_s, max(self._page_bytes, BULK_BYTES))
+        self.drawn_timeout_s = self._timeouts.step_s(self.drawn_timeout_s, max(self._page_bytes, BULK_BYTES))
 
-    def let_others_go_first(self) -> None:
+    def delay_next_election(self) -> None:
         """Lengthen the timeout of a leader that lost its quorum, as it would probably lose it again."""
-        self.patience_s += self._timeout_s + self._timeouts.tcp_stall_s
+        self.drawn_timeout_s += self._timeout_s + self._timeouts.tcp_stall_s
 
     def plan_challenge(self, now: float) -> None:
         self.challenge_at = now + self._timeout_s * (0.5 + self._rng.random())
@@ -82,14 +82,14 @@ class Silence:
         self.candidate, self.bulk_at = None, -inf
         self.since = min(self.since, now - self._timeout_s)
         grace_ends = now + grace_s * (1.0 + self._rng.random())
-        self.patience_s = min(self.patience_s, grace_ends - self.since)
+        self.drawn_timeout_s = min(self.drawn_timeout_s, grace_ends - self.since)
 
     @property
     def ends_at(self) -> float:
         if self.candidate is not None:
-            return self.since + self._timeouts.step_s(self.patience_s, self._page_bytes)
+            return self.since + self._timeouts.step_s(self.drawn_timeout_s, self._page_bytes)
         is_bulk = self.since < self.bulk_at + BULK_PAUSE_TIMEOUTS * self._timeout_s
-        return self.since + self.patience_s + (self._timeouts.tcp_stall_s if is_bulk else 0.0)
+        return self.since + self.drawn_timeout_s + (self._timeouts.tcp_stall_s if is_bulk else 0.0)
 
 
 class PreVoteRound:
@@ -104,9 +104,10 @@ class PreVoteRound:
 class Phase1:
     """The promises collected for ``ballot``, covering all slots from ``first`` on.
 
-    A promise arrives in pages (``Acceptor.promises``). ``spoken`` holds the first slot that each node has not
-    yet reported. A page that would leave a gap is dropped and requested again. A node is ``complete`` once it
-    has reported every slot. It stays complete, because after promising it accepts nothing at lower ballots.
+    A promise arrives in pages (``Acceptor.promises``). ``next_unreported`` holds the first slot that each
+    node has not yet reported. A page that would leave a gap is dropped and requested again. A node is
+    ``complete`` once it has reported every slot. It stays complete, because after promising it accepts
+    nothing at lower ballots.
 
     A leader keeps this object. A membership that takes effect during its term may include voters that have
     not promised, and its slots may be proposed only after a quorum of *that* membership has promised.
@@ -140,9 +141,9 @@ class Phase1:
         self.page_bytes = 0
         """The size of the largest Promise page so far, as an estimate for the next."""
         self._timeouts = timeouts
-        self._asked: dict[NodeId, tuple[float, int]] = {}
+        self._prepare_retries: dict[NodeId, tuple[float, int]] = {}
         """Per voter: the time to resend its Prepare, and the number of unanswered ones."""
-        self.spoken: dict[NodeId, Slot] = {}
+        self.next_unreported: dict[NodeId, Slot] = {}
         self.complete: set[NodeId] = set()
         self.chosen_max = Slot(first - 1)
         """The longest chosen prefix in any promise. Slots up to here must be learned, not proposed."""
@@ -157,17 +158,18 @@ class Phase1:
         """Return the Prepares to send now, to those of ``voters`` whose promise is incomplete."""
         prepares = []
         for voter in voters:
-            due_at, repeats = self._asked.get(voter, (now, 0))
+            due_at, repeats = self._prepare_retries.get(voter, (now, 0))
             if voter not in self.complete and now >= due_at:
                 wait_s = self._timeouts.repeat_s(repeats, self.page_bytes, syncs=2)
-                self._asked[voter] = now + wait_s, repeats + 1
+                self._prepare_retries[voter] = now + wait_s, repeats + 1
                 prepares.append((voter, Prepare(self.ballot, self.first_missing(voter), paged=True)))
         return prepares
 
     @property
     def retry_at(self) -> float:
         return min(
-            (due for voter, (due, _) in self._asked.items() if voter not in self.complete), default=inf
+            (due for voter, (due, _) in self._prepare_retries.items() if voter not in self.complete),
+            default=inf,
         )
 
     def take_page(self, sender: NodeId, promise: Promise, now: float) -> bool:
@@ -177,7 +179,10 @@ class Phase1:
         if promise.last is None or self.first_missing(sender) == missing:
             return False
         self.page_bytes = max(self.page_bytes, message_bytes(promise))
-        self._asked[sender] = now + (0.0 if promise.more else self._timeouts.repeat_s(0, self.page_bytes)), 0
+        self._prepare_retries[sender] = (
+            now + (0.0 if promise.more else self._timeouts.repeat_s(0, self.page_bytes)),
+            0,
+        )
         return True
 
     def on_promise(self, sender: NodeId, promise: Promise) -> None:
@@ -186,8 +191,8 @@ class Phase1:
         self._check(promise)
         self.chosen_max = max(self.chosen_max, promise.chosen)
         # The acceptor does not report its chosen prefix: those slots will be learned.
-        next_slot = max(self.spoken.get(sender, self.first), Slot(promise.chosen + 1))
-        self.spoken[sender] = next_slot
+        next_slot = max(self.next_unreported.get(sender, self.first), Slot(promise.chosen + 1))
+        self.next_unreported[sender] = next_slot
         if promise.first > next_slot:
             return  # an earlier page was lost
         for record in promise.accepted:
@@ -198,7 +203,7 @@ class Phase1:
             self.lost.setdefault(slot, {})[sender] = ballot
         last = promise.last
         if last is not None:
-            self.spoken[sender] = max(next_slot, Slot(last + 1))
+            self.next_unreported[sender] = max(next_slot, Slot(last + 1))
             self.open_max = max(self.open_max, last)
         else:
             self.complete.add(sender)
@@ -237,7 +242,7 @@ class Phase1:
 
     def first_missing(self, node: NodeId) -> Slot:
         """Return the first slot that ``node`` has not yet reported."""
-        return self.spoken.get(node, self.first)
+        return self.next_unreported.get(node, self.first)
 
     def is_quorum(self, membership: Membership) -> bool:
         return is_quorum(self.complete, membership.voter_ids)

@@ -139,9 +139,9 @@ class Leadership:
         """The last slot of the fence. None until recovery reaches the first slot without a value."""
         self._lost_before = -inf
         """The time of the last Accept timeout. Earlier Accepts still unacknowledged are presumed lost too."""
-        self._covered: Membership | None = None
+        self._promised_membership: Membership | None = None
         """Cache: the last membership found to have a quorum of promises."""
-        self._told_chosen = Slot(0)
+        self._announced_chosen = Slot(0)
         """The chosen prefix last broadcast to all peers, in an Accept or a Heartbeat."""
         self._peers = {node: _Peer(now) for node in memberships.nodes_since(self.next_slot)}
         self._peer_nodes: tuple[NodeId, ...] = ()
@@ -151,8 +151,8 @@ class Leadership:
         self._commit_s = 0.0
         """Commit latency of the last slot. Unlike the local fsync time, it reflects the followers' disks."""
         self._slow_until = -inf
-        self.gives_way = False
-        """The ``stalled`` flag of the last heartbeat: see ``should_give_way``."""
+        self.invites_replacement = False
+        """The ``stalled`` flag of the last heartbeat: see ``should_be_replaced``."""
         self.is_full = False
         """True if this node's own disk is full."""
         self._last_chosen = learner.chosen
@@ -176,7 +176,7 @@ class Leadership:
     def is_recovered(self) -> bool:
         """True once every inherited slot is chosen. The leader serves no request before that."""
         slot = self._learner.chosen + 1
-        return not self._is_inherited(slot) and self._is_covered(self._memberships.at(slot))
+        return not self._is_inherited(slot) and self._has_promise_quorum(self._memberships.at(slot))
 
     @property
     def can_propose(self) -> bool:
@@ -193,14 +193,14 @@ class Leadership:
         return (
             slot <= chosen + self._config.window_slots_max
             and chosen >= self._phase1.chosen_max
-            and self._is_covered(self._memberships.at(slot))
+            and self._has_promise_quorum(self._memberships.at(slot))
         )
 
-    def _is_covered(self, membership: Membership) -> bool:
-        if membership is self._covered:
+    def _has_promise_quorum(self, membership: Membership) -> bool:
+        if membership is self._promised_membership:
             return True
         if self._phase1.is_quorum(membership):
-            self._covered = membership
+            self._promised_membership = membership
             return True
         return False
 
@@ -216,9 +216,9 @@ class Leadership:
 
     def propose(self, value: bytes, now: float) -> Slot | None:
         self._now = now
-        return self._put(value) if self.can_propose else None
+        return self._start_phase2(value) if self.can_propose else None
 
-    def _put(self, value: bytes) -> Slot:
+    def _start_phase2(self, value: bytes) -> Slot:
         """Phase 2a: propose ``value`` for the next slot. Every proposal starts here."""
         slot = self.next_slot
         assert self._may_propose(slot)
@@ -236,7 +236,7 @@ class Leadership:
         self._acceptor.accept(record)
         self._outbox.ack(self.ballot, slot)
         self._outbox.send_all(self._peers_of(membership), self._accept_for(record))
-        self._told_chosen = self._learner.chosen
+        self._announced_chosen = self._learner.chosen
         return slot
 
     def _accept_for(self, record: AcceptedValue) -> Accept:
@@ -279,10 +279,10 @@ class Leadership:
         if learner.chosen != self._last_chosen:
             self._last_chosen = learner.chosen
             self._progress_at = self._now
-            if self._memberships.latest is not self._covered:
-                self._prepare_newcomers()
+            if self._memberships.latest is not self._promised_membership:
+                self._request_missing_promises()
             if self.transfer is not None:
-                self._hand_over()
+                self._send_take_over()
         self._recover()
 
     def _recover(self) -> None:
@@ -295,7 +295,7 @@ class Leadership:
             if best is None and self._fence_end is None:
                 self._fence_end = Slot(slot - 1 + self._fence_slots)
             else:
-                self._put(NOOP if best is None else best.value)
+                self._start_phase2(NOOP if best is None else best.value)
         if self._phase1.best and self.next_slot > self.open_max:
             self._phase1.best.clear()  # every value is proposed or learned: free the memory
 
@@ -319,21 +319,23 @@ class Leadership:
         """Handle a promise that arrives after the election. It is used only if a membership still lacks a
         quorum of promises, or a slot has corrupt copies. Otherwise it could only revive unchosen values."""
         self._now = now
-        if self._uncovered() or self.waits_for is not None:
+        if self._memberships_lacking_promises() or self.waits_for is not None:
             had_to_learn = self.must_learn
             if self._phase1.take_page(sender, promise, now) or (self.must_learn and not had_to_learn):
                 self._progress_at = now
-                self._prepare_newcomers()
+                self._request_missing_promises()
             self._recover()
 
-    def _uncovered(self) -> list[Membership]:
+    def _memberships_lacking_promises(self) -> list[Membership]:
         """Return the current and pending memberships that still lack a quorum of promises."""
-        return [m for m in self._memberships.since(self._learner.chosen + 1) if not self._is_covered(m)]
+        return [
+            m for m in self._memberships.since(self._learner.chosen + 1) if not self._has_promise_quorum(m)
+        ]
 
-    def _prepare_newcomers(self) -> None:
+    def _request_missing_promises(self) -> None:
         """Send Prepare to the voters of any membership that lacks a quorum of promises, and to those of a
         slot that is blocked by corrupt copies."""
-        lacking = self._uncovered()
+        lacking = self._memberships_lacking_promises()
         if self.waits_for is not None:
             lacking.append(self._memberships.at(self.next_slot))
         voters = sorted({voter for membership in lacking for voter in membership.voter_ids})
@@ -357,7 +359,7 @@ class Leadership:
         if self.reads.is_confirming:
             self._confirm_reads()
         if self.transfer is not None:
-            self._hand_over()
+            self._send_take_over()
 
     def _confirm_reads(self) -> None:
         answered = {node: peer.probe for node, peer in self._peers.items()}
@@ -373,7 +375,7 @@ class Leadership:
         delay_s = max(self._timeouts.transfer_s(buffered_bytes), self._timeouts.tcp_stall_s)
         return self._config.election_timeout_s + delay_s
 
-    def hears_quorum(self, now: float) -> bool:
+    def has_quorum_contact(self, now: float) -> bool:
         """Check-quorum: return whether a quorum has responded within ``quorum_timeout_s``."""
         membership = self._memberships.at(self._learner.chosen + 1)
         for node in membership.nodes:
@@ -404,7 +406,7 @@ class Leadership:
         limit_s = self._timeouts.step_s(STALL_TIMEOUTS * self._config.election_timeout_s, size_bytes)
         return now - self._progress_at if now >= self._progress_at + limit_s else 0.0
 
-    def should_give_way(self, now: float) -> bool:
+    def should_be_replaced(self, now: float) -> bool:
         """Return whether to invite a majority of healthy voters to replace this leader.
 
         The leader flags its heartbeats rather than stepping down, since there may be no such majority (all
@@ -484,19 +486,19 @@ class Leadership:
         if now >= self._heartbeat_at:
             self._heartbeat_at = now + self._config.heartbeat_interval_s
             self._check_speed(now)
-            self.gives_way = self.should_give_way(now)
+            self.invites_replacement = self.should_be_replaced(now)
             self._heartbeat(self.reads.probe, reached)
         if self.transfer is not None:
             if now >= self.transfer.fails_at:
                 self.transfer = None
             else:
-                self._hand_over()
-        self._prepare_newcomers()
+                self._send_take_over()
+        self._request_missing_promises()
         self._retry_accepts()
 
     def _heartbeat(self, probe: int, reached: tuple[Reached, ...] = ()) -> None:
         """Broadcast a heartbeat with the chosen prefix. Probe 0 requests no reply."""
-        self._told_chosen = chosen = self._learner.chosen
+        self._announced_chosen = chosen = self._learner.chosen
         heartbeat = Heartbeat(
             self.ballot,
             chosen,
@@ -504,7 +506,7 @@ class Leadership:
             reached,
             self.excused,
             self.snapshot_bytes,
-            stalled=self.gives_way,
+            stalled=self.invites_replacement,
         )
         self._outbox.send_all(self._memberships.nodes_since(chosen + 1), heartbeat)
 
@@ -546,7 +548,7 @@ class Leadership:
             voters = self._memberships.at(chosen + 1).voter_ids
             self._heartbeat(self.reads.start_round(chosen, voters))
             self._confirm_reads()
-        elif self._learner.chosen > self._told_chosen and not self._in_flight:
+        elif self._learner.chosen > self._announced_chosen and not self._in_flight:
             self._heartbeat(0)
 
     def next_deadline(self) -> float:
@@ -586,9 +588,9 @@ class Leadership:
             self.transfer = _Transfer(to, now + self.transfer_timeout_s, now)
         self._now = now
         self._heartbeat(self.reads.probe)  # the reply reports the target's current chosen prefix
-        self._hand_over()
+        self._send_take_over()
 
-    def _hand_over(self) -> None:
+    def _send_take_over(self) -> None:
         """Send TakeOver once nothing is in flight and the target has the whole chosen prefix."""
         transfer = self.transfer
         assert transfer is not None
@@ -596,7 +598,7 @@ class Leadership:
             return
         chosen = self._learner.chosen
         if self._peers[transfer.to].chosen < chosen:
-            if self._told_chosen < chosen:
+            if self._announced_chosen < chosen:
                 self._heartbeat(self.reads.probe)
         elif self._now >= transfer.retry_at:
             transfer.retry_at = self._now + self._config.retry_interval_s

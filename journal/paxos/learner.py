@@ -63,7 +63,7 @@ class Learner:
         self._unanswered = 0
         self.response_bytes = 0
         """The size of the last response while still catching up, as an estimate for the next."""
-        self._blind = False
+        self._is_speculative = False
         """True if the last Learn was speculative: no peer was known to be ahead."""
 
     # -- advancing the chosen prefix -------------------------------------------
@@ -121,10 +121,12 @@ class Learner:
         self._source, self._attempt, self.retry_at = None, 0, float("-inf")
         self._unanswered = 0
 
-    def promised_anew(self) -> None:
+    def on_new_promise(self) -> None:
         """Discard the old leader's announcement after a new promise: it is valid only for the old ballot."""
         self.announced = Slot(0)
-        if self._unanswered and not self._blind:  # the pending request may have gone to a dead leader
+        if (
+            self._unanswered and not self._is_speculative
+        ):  # the pending request may have gone to a dead leader
             self.retry_at = float("-inf")
         self._unanswered = 0
 
@@ -138,17 +140,17 @@ class Learner:
         self.known[node] = chosen
 
     @property
-    def is_lacking(self) -> bool:
+    def is_behind(self) -> bool:
         """True if some peer has reported a longer chosen prefix."""
         return any(chosen > self.chosen for chosen in self.known.values())
 
     def answered(self, node: NodeId, size_bytes: int, *, progress: bool, now: float) -> None:
         """Note ``node``'s response to a Learn. After progress, the next request goes to it immediately."""
-        if progress or self._blind:
+        if progress or self._is_speculative:
             self._unanswered = 0
         if progress:
             self._source, self._attempt = node, 0
-            self.response_bytes = size_bytes if self.is_lacking else 0
+            self.response_bytes = size_bytes if self.is_behind else 0
             self.retry_at = now
 
     def ask(self, now: float, peers: Iterable[NodeId], leader: NodeId | None, *, anybody: bool) -> None:
@@ -160,11 +162,11 @@ class Learner:
         and lacks slots that a promise reported as chosen. Such a speculative request does not delay a
         request to a peer that turns out to be ahead.
         """
-        if self._asked_after != self.chosen and not self._blind:  # a new gap: reset the retry state
+        if self._asked_after != self.chosen and not self._is_speculative:  # a new gap: reset the retry state
             self._attempt = self._unanswered = 0
         self._asked_after = self.chosen
         peers_ahead = sorted(node for node, chosen in self.known.items() if chosen > self.chosen)
-        if self._blind and peers_ahead:
+        if self._is_speculative and peers_ahead:
             self._attempt = self._unanswered = 0
         elif now < self.retry_at:
             return
@@ -178,7 +180,7 @@ class Learner:
         start = sources.index(first_choices[0]) if first_choices else 0
         to = sources[(start + self._attempt) % len(sources)]
         self._attempt += 1
-        self._blind = not peers_ahead
+        self._is_speculative = not peers_ahead
         first = Slot(self.chosen + 1)
         self._outbox.send(to, Learn(first, Slot(self.chosen + self._config.learn_slots_max)))
         # Try every peer once before backing off.

@@ -136,7 +136,7 @@ class Heartbeat:
     reached: tuple[Reached, ...] = ()
     """The known storage position of each member. Included only periodically."""
     excused: tuple[NodeId, ...] = ()
-    """Members with full disks that need not store entries (``journal.node.full_disks``)."""
+    """Members with full disks that need not store entries (``journal.node.disk.full_disks``)."""
     snapshot_bytes: int = 0
     """The approximate size of a snapshot, for the excused members."""
     takes_forwards: bool = True
@@ -239,7 +239,7 @@ class SnapshotChunk:
     after: bytes
     records: bytes
     end: bytes
-    """In the last chunk, the trailer that verifies the whole snapshot (``snapshots.End``); else empty."""
+    """In the last chunk, the trailer that verifies the whole snapshot (``snapshots.Trailer``); else empty."""
     checksum: int
 
 
@@ -272,12 +272,13 @@ class Shown:
     entries: tuple[AcceptedValue, ...]
 
 
-# -- forwarding: handled by the shell (``journal.node.forwarding``) -------------------------------
+# -- forwarding: handled by the shell (``journal.node.requests.forwarding``) -------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class Forward:
-    """A client request, to be served if the receiver leads at ``ballot`` (``journal.node.leader_calls``).
+    """A client request, to be served if the receiver leads at ``ballot``
+    (``journal.node.requests.leader_calls``).
 
     ``start`` is the random id of the sender's process run, and ``number`` increases within that run.
     """

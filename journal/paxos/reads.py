@@ -99,7 +99,7 @@ class LeaderReads:
 
 
 @dataclass(slots=True)
-class _Question:
+class _ReadIndexRequest:
     """The local reads that share one ReadIndex request."""
 
     reads: list[int] = field(default_factory=list)
@@ -123,7 +123,7 @@ class FollowerReads:
         # The time is added for simulations that restart a node with the seed it had before.
         self._next = (rng.getrandbits(62) + int(now * 1e9)) % 2**62
         self._new: list[int] = []
-        self._asked: dict[int, _Question] = {}
+        self._pending: dict[int, _ReadIndexRequest] = {}
 
     def add(self, read: int) -> None:
         self._new.append(read)
@@ -132,31 +132,31 @@ class FollowerReads:
         """Batch the reads received since the last drain into one ReadIndex request."""
         if not self._new:
             return
-        request = _Question(self._new, now + self._timeout_s, now + self._retry_s)
+        request = _ReadIndexRequest(self._new, now + self._timeout_s, now + self._retry_s)
         self._new = []
-        self._asked[self._next] = request
+        self._pending[self._next] = request
         if leader is not None:
             self._outbox.send(leader, ReadIndex(self._next))
         self._next += 1
 
     def leader_changed(self, now: float) -> None:
         """Resend all pending requests to the new leader at the next tick."""
-        for request in self._asked.values():
+        for request in self._pending.values():
             request.retry_at = now
 
     def on_reply(self, number: int, slot: Slot | None) -> None:
         if slot is None:
             return  # the responder is not the leader: the next retry goes to its successor
-        request = self._asked.pop(number, None)
+        request = self._pending.pop(number, None)
         if request is not None:
             for read in request.reads:
                 self._outbox.read_ready(read, slot)
 
     def tick(self, leader: NodeId | None, now: float) -> None:
         """Retry or fail the requests whose reply is overdue."""
-        for number, request in list(self._asked.items()):
+        for number, request in list(self._pending.items()):
             if now >= request.fails_at:
-                del self._asked[number]
+                del self._pending[number]
                 for read in request.reads:
                     self._outbox.read_ready(read, None)
             elif now >= request.retry_at:
@@ -166,11 +166,11 @@ class FollowerReads:
 
     def next_deadline(self) -> float:
         return min(
-            (min(request.fails_at, request.retry_at) for request in self._asked.values()), default=1e300
+            (min(request.fails_at, request.retry_at) for request in self._pending.values()), default=1e300
         )
 
     def take_all(self) -> list[int]:
         """Remove and return all pending reads. This node has become leader and confirms them itself."""
-        reads = self._new + [read for request in self._asked.values() for read in request.reads]
-        self._new, self._asked = [], {}
+        reads = self._new + [read for request in self._pending.values() for read in request.reads]
+        self._new, self._pending = [], {}
         return reads

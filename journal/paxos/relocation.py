@@ -3,7 +3,8 @@
 Member addresses are stored in the journal, and changing the journal needs a connected majority. So the
 operator records the new addresses on each stopped node, where they override the journal's. The first leader
 then proposes the same members with the new addresses as an ordinary membership change
-(``journal.node.members``), which ends the override. Quorums are unchanged, so it needs no consensus.
+(``journal.node.membership.manager``), which ends the override. Quorums are unchanged, so it needs no
+consensus.
 
 Rejected alternative: overwriting the addresses in the journal. Chosen entries are immutable: every node would
 have to rewrite the same entries identically, and a node that missed this would bring the old addresses back.

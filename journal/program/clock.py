@@ -131,7 +131,7 @@ class Clock:
             try:
                 status = await journal.heartbeat(endpoint, heartbeat, timeout_s=self._timeout_s)
             except JournalError:
-                return  # ``Reach`` reports a journal that does not answer
+                return  # ``ReachabilityMonitor`` reports a journal that does not answer
             ended = _uptime()
             if ended - began > 2 * self._timeout_s:
                 return  # this process was paused, and the answer is stale

@@ -37,7 +37,7 @@ LEADER_POLL_S = 0.1
 RETRY_S_MAX = 60.0
 
 
-async def list_issued(node: Node, access: Access, origin: Origin | None, log: FilteringBoundLogger) -> None:
+async def record_issued(node: Node, access: Access, origin: Origin | None, log: FilteringBoundLogger) -> None:
     """Record pending certificates in the journal. Runs alongside a node until cancelled."""
     folder = access.credentials.folder
     registrar = Registrar(folder)

@@ -45,20 +45,27 @@ from journal.errors import (
 from journal.http import Door, HttpServer, by_path, listeners
 from journal.limits import Limits
 from journal.node import Node, TrioClock
-from journal.node.reclaim import make_room_to_install
+from journal.node.disk.reclaim import make_room_to_install
 from journal.open_files import raise_limit
 from journal.paxos.membership import Membership
 from journal.program import logs
 from journal.program.compiled import check_compiled
-from journal.program.issued import list_issued
+from journal.program.issued import record_issued
+from journal.program.node_tls import GIVE_IDENTITY, OPEN_TO_ALL, find_identity, keeper_of, life_of
 from journal.program.options import NodeOptions as NodeOptions
 from journal.program.options import membership_of
 from journal.program.process import free_cycles
-from journal.program.rejoin import Others, ask_for_vote, finish, is_under_way, others_lead, rejoin
+from journal.program.rejoin import (
+    OtherNodes,
+    finish,
+    is_under_way,
+    rejoin,
+    request_promotion,
+    wait_for_quorum,
+)
 from journal.program.rejoin_plan import VOTER, Plan
 from journal.program.retired import sweep_retired
-from journal.program.secure import GIVE_IDENTITY, OPEN_TO_ALL, find_identity, keeper_of, life_of
-from journal.repair.rebuild import check_space, is_of_space, mark, needs_rebuild, rebuild
+from journal.repair.rebuild import check_space, is_key_space_damage, mark, needs_rebuild, rebuild
 from journal.rpc import bridge
 from journal.rpc.driver import HostDriver
 from journal.rpc.etcd.gateway import Etcd
@@ -66,7 +73,7 @@ from journal.rpc.peers.transport import GrpcTransport
 from journal.rpc.server.guard import Guard
 from journal.rpc.server.server import ListenFailed, Server
 from journal.security.access import Access
-from journal.security.audit import PLACE, Audit
+from journal.security.audit import AUDIT_LOG_PATH, Audit
 from journal.security.credentials import CredentialsUnusable, Tls
 from journal.snapshots.origin import read_origin
 from journal.storage import Storage
@@ -75,7 +82,7 @@ from journal.storage.identity import Identity, identity_write, is_blank, open_fo
 from journal.storage.leveldb import LevelDBStorage
 from journal.storage.records import TRANSFER
 from journal.storage.relocation import read_relocation
-from journal.storage.sizing import fitted, manifest_bytes_max
+from journal.storage.sizing import manifest_bytes_max, scaled_limits
 from journal.types import NodeId
 
 EXIT_STOPPED = 0
@@ -87,8 +94,8 @@ REBUILDS_MAX = 3
 
 REJOINS_MAX = 3
 """Limit on successive automatic rejoins."""
-DISOWNED_LOOK_S = 0.5
-WAITING_LOOK_S = 5.0
+DISOWNED_POLL_S = 0.5
+LEADERLESS_POLL_S = 5.0
 MANIFEST_LOOK_S = 10.0
 NO_SPACE_RETRY_S = 0.5
 NO_SPACE_BACKOFF = 1.25
@@ -188,7 +195,9 @@ async def _run_and_rejoin(options: NodeOptions, log: FilteringBoundLogger) -> No
             await _run_and_rebuild(options, log)
             return
         except (DataLost, FolderDamaged, RecordDamaged, Disowned) as lost:
-            again = isinstance(lost, RecordDamaged) and is_of_space(lost)  # rebuilds failed: the disk is bad
+            again = isinstance(lost, RecordDamaged) and is_key_space_damage(
+                lost
+            )  # rebuilds failed: the disk is bad
             if not options.rejoin or again or rejoins == REJOINS_MAX:
                 raise
             if not await _rejoin(options, str(lost), log):
@@ -199,7 +208,7 @@ async def _rejoin(options: NodeOptions, reason: str, log: FilteringBoundLogger) 
     """Rejoin under a new id and create the new data directory. Return False if a signal interrupted it."""
     config, contacts = options.config(), options.contacts()
     plan = Plan(NodeId(options.node), config.endpoint, reason=reason)
-    others = Others(list(contacts.values()), config.cluster, options.access(config.node))
+    others = OtherNodes(list(contacts.values()), config.cluster, options.access(config.node))
     done = await rejoin(plan, options.dir, others, log)
     if done is None:
         return False
@@ -243,11 +252,11 @@ async def _open(options: NodeOptions) -> LevelDBStorage:
     )
 
 
-async def _take_mark(storage: Storage, identity: Identity, options: NodeOptions) -> Identity:
+async def _fetch_mark(storage: Storage, identity: Identity, options: NodeOptions) -> Identity:
     """Fetch the history mark for a joining node. Retried at each start while its storage is blank."""
     if not identity.joined or identity.mark or not is_blank(storage):
         return identity
-    others = Others(list(options.contacts().values()), options.cluster, options.access(identity.node))
+    others = OtherNodes(list(options.contacts().values()), options.cluster, options.access(identity.node))
     identity = replace(identity, mark=await others.mark())
     if identity.mark:
         await storage.write([identity_write(identity)], sync=True)
@@ -256,7 +265,7 @@ async def _take_mark(storage: Storage, identity: Identity, options: NodeOptions)
 
 async def _mark_damage(options: NodeOptions, damage: RecordDamaged, log: FilteringBoundLogger) -> None:
     """Mark the key space for a rebuild at the next run. Re-raises ``damage`` if it is elsewhere."""
-    if not is_of_space(damage):
+    if not is_key_space_damage(damage):
         raise damage
     storage = await _open(replace(options, create=False, join=False))
     try:
@@ -284,11 +293,11 @@ async def _run_node(options: NodeOptions, log: FilteringBoundLogger) -> None:
     try:
         identity = read_identity(storage, str(options.dir))
         assert identity is not None
-        identity = await _take_mark(storage, identity, options)
+        identity = await _fetch_mark(storage, identity, options)
         if identity.node != config.node:  # it rejoined
             log = logs.get_logger(node=identity.node, place=config.node)
             config = replace(config, node=identity.node, paxos=replace(config.paxos, node=identity.node))
-        limits = fitted(config.limits, storage.capacity_bytes())
+        limits = scaled_limits(config.limits, storage.capacity_bytes())
         config = replace(config, limits=limits, relocation=read_relocation(options.dir), mark=identity.mark)
         membership = _first_membership(identity, options, log)
         await _rebuild(storage, config.limits, log)
@@ -332,20 +341,22 @@ async def _run_node(options: NodeOptions, log: FilteringBoundLogger) -> None:
             certificate_life=options.certificate_life,
             restored_from=origin.cluster if origin else "",
         )
-        audit = Audit(options.audit_log or options.dir / PLACE)
+        audit = Audit(options.audit_log or options.dir / AUDIT_LOG_PATH)
         Guard(server.edge, options.policy, audit, is_strict=options.roles == "enforce")
-        watched = await _watched(node, options.http_listen, access, log) if options.http_listen else None
-        tasks = [server.speak(Etcd(server.edge)), *([] if watched is None else [watched])]
-        others = Others(list(options.contacts().values()), config.cluster, access)
+        watched = (
+            await _open_monitoring(node, options.http_listen, access, log) if options.http_listen else None
+        )
+        tasks = [server.add_dialect(Etcd(server.edge)), *([] if watched is None else [watched])]
+        others = OtherNodes(list(options.contacts().values()), config.cluster, access)
         if options.rejoin == VOTER and identity.to_vote:
-            tasks.append(partial(ask_for_vote, node, others, log))
+            tasks.append(partial(request_promotion, node, others, log))
         is_replaceable = trio.Event()
         if options.rejoin:
             tasks.append(partial(_stop_when_replaceable, node, others, log, is_replaceable))
-        tasks.append(partial(_say_why_it_waits, node, log))
+        tasks.append(partial(_log_why_leaderless, node, log))
         if access is not None:
             tasks.append(keeper_of(node, access, log).run)
-            tasks.append(partial(list_issued, node, access, origin, log))
+            tasks.append(partial(record_issued, node, access, origin, log))
             tasks.append(partial(sweep_retired, node, access, log))
         calm_the_collector()
         tasks.append(free_cycles)
@@ -389,11 +400,11 @@ async def _stop_to_shorten_manifest(
     node.stop()
 
 
-async def _say_why_it_waits(node: Node, log: FilteringBoundLogger) -> None:
+async def _log_why_leaderless(node: Node, log: FilteringBoundLogger) -> None:
     """Log once why the node has no leader, if that lasts longer than an election."""
     logged = previous = ""
     while True:
-        await trio.sleep(WAITING_LOOK_S)
+        await trio.sleep(LEADERLESS_POLL_S)
         reason = next((alarm.text for alarm in node.alarms() if alarm.name == "no_leader"), "")
         if reason and reason == previous and reason != logged:
             log.warning("node.waits", reason=reason)
@@ -405,12 +416,12 @@ async def _say_why_it_waits(node: Node, log: FilteringBoundLogger) -> None:
 
 
 async def _stop_when_replaceable(
-    node: Node, others: Others, log: FilteringBoundLogger, is_replaceable: trio.Event
+    node: Node, others: OtherNodes, log: FilteringBoundLogger, is_replaceable: trio.Event
 ) -> None:
     """Stop the node so that it can rejoin, once it is disowned and the others have a leader without it."""
     while not node.disowned:  # noqa: ASYNC110  # there is no trio event for it, and it is not urgent
-        await trio.sleep(DISOWNED_LOOK_S)
-    await others_lead(others, log)
+        await trio.sleep(DISOWNED_POLL_S)
+    await wait_for_quorum(others, log)
     is_replaceable.set()
     node.stop()
 
@@ -441,7 +452,7 @@ def _known(first: Membership | None, options: NodeOptions) -> Membership:
     return first
 
 
-async def _watched(
+async def _open_monitoring(
     node: Node, listen: str, access: Access | None, log: FilteringBoundLogger
 ) -> Callable[[], Awaitable[None]]:
     """Open the HTTP monitoring listener; return the task that serves it. Raises ``ListenFailed``."""
@@ -461,7 +472,7 @@ async def run_served(
     server: Server,
     log: FilteringBoundLogger,
     beside: Iterable[Callable[[], Awaitable[None]]],
-    is_told_to_stop: trio.Event,
+    stop_requested: trio.Event,
 ) -> None:
     """Run a node and its server until the node stops, along with the background tasks in ``beside``.
 
@@ -475,7 +486,7 @@ async def run_served(
             async def stop_on_signal() -> None:
                 async for number in signals:
                     log.info("node.signal", signal=signal.Signals(number).name)
-                    is_told_to_stop.set()
+                    stop_requested.set()
                     node.stop()
 
             nursery.start_soon(stop_on_signal)

@@ -15,7 +15,16 @@ from typing import TYPE_CHECKING
 from prometheus_client.core import GaugeMetricFamily, HistogramMetricFamily, Metric
 
 from journal.http import Page, Reply, Request, text
-from journal.program.families import add, counter, counter_by, gauge, gauge_by, gauge_table, histogram, page
+from journal.program.metric_families import (
+    add,
+    counter,
+    counter_by,
+    gauge,
+    gauge_by,
+    gauge_table,
+    histogram,
+    page,
+)
 from journal.status import ALARMS, WRITE_STUCK_S, NodeStatus
 
 if TYPE_CHECKING:

@@ -13,8 +13,8 @@ from journal.limits import Limits
 from journal.node import NodeConfig
 from journal.paxos.config import PaxosConfig
 from journal.paxos.membership import Member, Membership
-from journal.program.rejoin_plan import WAYS
-from journal.program.secure import find_identity, node_access
+from journal.program.node_tls import find_identity, node_access
+from journal.program.rejoin_plan import REJOIN_MODES
 from journal.rpc.server.edge import EdgeLimits
 from journal.security.access import Access
 from journal.security.authority import LIFE
@@ -44,8 +44,8 @@ class NodeOptions:
     join: bool = False
     """Create the data directory for a node that joins a running cluster."""
     rejoin: str = ""
-    """Role in which to rejoin automatically after data loss: one of ``rejoin_plan.WAYS``. Empty: do not
-    rejoin, but log instructions for the operator."""
+    """Role in which to rejoin automatically after data loss: one of ``rejoin_plan.REJOIN_MODES``. Empty: do
+    not rejoin, but log instructions for the operator."""
     limits: Limits = field(default_factory=Limits)
     edge_limits: EdgeLimits = field(default_factory=EdgeLimits)
     election_timeout_s: float = 1.0
@@ -85,8 +85,8 @@ class NodeOptions:
             raise ValueError("a node either creates a new cluster or joins one, not both")
         if self.rejoin and (self.create or self.join):
             raise ValueError("a node can rejoin only on a later start, not when it is created or joins")
-        if self.rejoin and self.rejoin not in WAYS:
-            raise ValueError(f"a node rejoins as {' or '.join(WAYS)}, not {self.rejoin!r}")
+        if self.rejoin and self.rejoin not in REJOIN_MODES:
+            raise ValueError(f"a node rejoins as {' or '.join(REJOIN_MODES)}, not {self.rejoin!r}")
         if self.roles not in ROLES_MODES:
             raise ValueError(f"roles are {' or '.join(ROLES_MODES)}, not {self.roles!r}")
         if self.rejoin and not self.contacts():

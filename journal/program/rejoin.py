@@ -15,16 +15,16 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from journal.client import ClientConfig, Journal, connect
-from journal.client.members import is_made
+from journal.client.members import is_change_applied
 from journal.errors import DataFolderError, InvalidRequest, JournalError, StorageFailed
 from journal.files import sync_path, write_synced
 from journal.node import Node
 from journal.paxos.changes import AddLearner, MemberChange, Promote
+from journal.program.node_tls import IDENTITY
 from journal.program.process import unless_signalled
-from journal.program.rejoin_plan import NotExpected, Plan, begin, next_step, taken
-from journal.program.secure import IDENTITY
+from journal.program.rejoin_plan import Plan, RejoinRefused, begin, next_step, taken
 from journal.security.access import Access, terms
-from journal.security.audit import PLACE
+from journal.security.audit import AUDIT_LOG_PATH
 from journal.types import NodeId
 from journal.witness import mark_of
 
@@ -33,12 +33,12 @@ LOST = "lost"
 """Subdirectory to which the old files are moved. They are kept for inspection and never read again."""
 RETRY_S = 1.0
 SETTLE_S = 4.0
-LOOK_S = 0.2
+POLL_S = 0.2
 CALL_TIMEOUT_S = 4.0
 MARK_S = 2.0
 
 
-class Others(NamedTuple):
+class OtherNodes(NamedTuple):
     """The other nodes' endpoints, and the credentials to connect to them."""
 
     endpoints: Sequence[str]
@@ -69,7 +69,7 @@ def is_under_way(folder: Path) -> bool:
     return (folder / NOTE).exists()
 
 
-async def rejoin(plan: Plan, folder: Path, others: Others, log: FilteringBoundLogger) -> Plan | None:
+async def rejoin(plan: Plan, folder: Path, others: OtherNodes, log: FilteringBoundLogger) -> Plan | None:
     """Join the cluster under a new id; return the completed plan, or None if a signal interrupted it.
     Retries, logging the reason, while the cluster is unavailable.
 
@@ -78,7 +78,7 @@ async def rejoin(plan: Plan, folder: Path, others: Others, log: FilteringBoundLo
     return await unless_signalled("node.signal", partial(_rejoin, plan, folder, others, log), log)
 
 
-async def others_lead(others: Others, log: FilteringBoundLogger) -> None:
+async def wait_for_quorum(others: OtherNodes, log: FilteringBoundLogger) -> None:
     """Wait until the cluster serves a linearizable read without this node.
 
     Then a majority works without it, and its old files are not needed. Until then they may be the only data
@@ -97,8 +97,8 @@ async def others_lead(others: Others, log: FilteringBoundLogger) -> None:
                 await trio.sleep(RETRY_S)
 
 
-async def _rejoin(plan: Plan, folder: Path, others: Others, log: FilteringBoundLogger) -> Plan:
-    plan = await trio.to_thread.run_sync(_take_up, plan, folder)
+async def _rejoin(plan: Plan, folder: Path, others: OtherNodes, log: FilteringBoundLogger) -> Plan:
+    plan = await trio.to_thread.run_sync(_start_or_resume, plan, folder)
     log.error("node.rejoins", reason=plan.reason, place=plan.node, number=plan.number)
     logged = ""
     step: Plan | None = plan
@@ -107,7 +107,7 @@ async def _rejoin(plan: Plan, folder: Path, others: Others, log: FilteringBoundL
             plan = step
             try:
                 step = await _step(journal, plan, folder, log)
-            except NotExpected as refused:
+            except RejoinRefused as refused:
                 raise DataFolderError(str(refused)) from None
             except StorageFailed:
                 raise
@@ -124,7 +124,7 @@ async def _step(journal: Journal, plan: Plan, folder: Path, log: FilteringBoundL
     members = await journal.members()
     if plan.number is None:
         plan = begin(plan, members)
-        await _require_nobody(journal, plan)
+        await _require_address_unused(journal, plan)
         await trio.to_thread.run_sync(_write_note, plan, folder)
         return plan
     step = next_step(plan, members)
@@ -133,34 +133,36 @@ async def _step(journal: Journal, plan: Plan, folder: Path, log: FilteringBoundL
     try:
         await journal.change_members(step)
     except InvalidRequest:
-        if not await _rules(journal, step):  # nor applied by an earlier attempt whose response was lost
+        if not await _takes_effect(
+            journal, step
+        ):  # nor applied by an earlier attempt whose response was lost
             if not isinstance(step, AddLearner):
                 raise
             plan = taken(plan)
             await trio.to_thread.run_sync(_write_note, plan, folder)
     else:
         log.warning("node.rejoin_step", step=type(step).__name__, number=step.node)
-        await _rules(journal, step)
+        await _takes_effect(journal, step)
     return plan
 
 
-async def _rules(journal: Journal, change: MemberChange) -> bool:
+async def _takes_effect(journal: Journal, change: MemberChange) -> bool:
     """Return whether ``change`` is in effect within ``SETTLE_S``; a committed one takes a moment to apply."""
     with trio.move_on_after(SETTLE_S):
         while True:
-            if is_made(change, await journal.members()):
+            if is_change_applied(change, await journal.members()):
                 return True
-            await trio.sleep(LOOK_S)
+            await trio.sleep(POLL_S)
     return False
 
 
-async def _require_nobody(journal: Journal, plan: Plan) -> None:
-    """Raise ``NotExpected`` if a live node responds at this node's address: it must not be replaced."""
+async def _require_address_unused(journal: Journal, plan: Plan) -> None:
+    """Raise ``RejoinRefused`` if a live node responds at this node's address: it must not be replaced."""
     try:
         status = await journal.status(plan.endpoint, timeout_s=RETRY_S)
     except JournalError:
         return
-    raise NotExpected(f"node {status.node} is running at {plan.endpoint}: this node will not replace it")
+    raise RejoinRefused(f"node {status.node} is running at {plan.endpoint}: this node will not replace it")
 
 
 def finish(folder: Path) -> None:
@@ -172,7 +174,7 @@ def finish(folder: Path) -> None:
         raise StorageFailed(f"{folder}: {error}") from error
 
 
-def _take_up(plan: Plan, folder: Path) -> Plan:
+def _start_or_resume(plan: Plan, folder: Path) -> Plan:
     """Save a new plan or load an unfinished one, and move the old files aside. Raises ``StorageFailed``."""
     try:
         folder.mkdir(parents=True, exist_ok=True)
@@ -191,7 +193,7 @@ def _take_up(plan: Plan, folder: Path) -> Plan:
         lost = folder / LOST
         lost.mkdir(exist_ok=True)
         for path in sorted(folder.iterdir()):
-            if path.name not in (NOTE, LOST, IDENTITY, PLACE.parts[0]):
+            if path.name not in (NOTE, LOST, IDENTITY, AUDIT_LOG_PATH.parts[0]):
                 path.rename(lost / path.name)
         sync_path(folder)
     except (KeyError, TypeError, ValueError) as error:
@@ -209,12 +211,12 @@ def _write_note(plan: Plan, folder: Path) -> None:
         raise StorageFailed(f"{folder}: {error}") from error
 
 
-async def ask_for_vote(node: Node, others: Others, log: FilteringBoundLogger) -> None:
+async def request_promotion(node: Node, others: OtherNodes, log: FilteringBoundLogger) -> None:
     """Request promotion once the node has caught up. Returns when it is a voter."""
     number = node.config.node
     async with others.connect() as journal:
         while True:
-            await trio.sleep(LOOK_S)
+            await trio.sleep(POLL_S)
             status = node.status()
             own = next((member for member in status.members if member.node == number), None)
             if own is not None and own.voter:

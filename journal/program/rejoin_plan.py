@@ -25,12 +25,12 @@ from journal.types import NodeId
 
 LEARNER = "learner"
 VOTER = "voter"
-WAYS = (LEARNER, VOTER)
+REJOIN_MODES = (LEARNER, VOTER)
 """Rejoin modes: as a learner that the operator promotes, or as one that requests promotion once it has
 caught up, if it was a voter before."""
 
 
-class NotExpected(Exception):
+class RejoinRefused(Exception):
     """The node must not rejoin: it is no longer a member, or it would replace another node."""
 
 
@@ -63,21 +63,21 @@ class Plan:
 def begin(plan: Plan, members: Iterable[NodeMember]) -> Plan:
     """Return the plan with a new id, above those of all current members.
 
-    Raises ``NotExpected`` if no member has the node's address (it was removed, so the operator must decide),
-    or if its id belongs to a member at another address, which must not be replaced.
+    Raises ``RejoinRefused`` if no member has the node's address (it was removed, so the operator must
+    decide), or if its id belongs to a member at another address, which must not be replaced.
     """
     current = list(members)
     elsewhere = [
         member for member in current if member.node == plan.node and member.endpoint != plan.endpoint
     ]
     if elsewhere:
-        raise NotExpected(
+        raise RejoinRefused(
             f"node {plan.node} of the cluster is at {elsewhere[0].endpoint}, but this one is at"
             f" {plan.endpoint}: it will not replace that node"
         )
     ours = [member for member in current if member.endpoint == plan.endpoint]
     if not ours:
-        raise NotExpected(
+        raise RejoinRefused(
             f"node {plan.node} at {plan.endpoint} is no longer a member of the cluster, so it does not"
             " rejoin: to add it again, `synod member add NEW=HOST:PORT`"
         )

@@ -18,7 +18,7 @@ from journal.client import Journal, connect
 from journal.errors import InvalidRequest, JournalError
 from journal.offers import Delete, Offer, prefix_range
 from journal.security.access import Access, terms
-from journal.security.records import BINDINGS, FOR_GOOD, ISSUED, REVOKED, read_issued, revoked_below
+from journal.security.records import BINDINGS, ISSUED, PERMANENT_SERIAL, REVOKED, read_issued, revoked_below
 from journal.versions import Record
 
 if TYPE_CHECKING:
@@ -67,7 +67,7 @@ def deletions(
         identity = key.removeprefix(REVOKED)
         last = issued.get(ISSUED + identity)
         with suppress(InvalidRequest):
-            is_retired = revoked_below(revocation.value) == FOR_GOOD and revocation.mod <= settled
+            is_retired = revoked_below(revocation.value) == PERMANENT_SERIAL and revocation.mod <= settled
             if is_retired and (last is None or _is_void(last.value, now_s)):
                 deletes = tuple(Delete(prefix + identity) for prefix in (REVOKED, ISSUED, BINDINGS))
                 unchanged = (key, revocation.mod), (ISSUED + identity, last.mod if last else 0)
@@ -77,4 +77,6 @@ def deletions(
 
 def _is_void(value: bytes, now_s: float) -> bool:
     issued = read_issued(value)
-    return issued.serial < FOR_GOOD and issued.all_expire_s + MARGIN_S < now_s  # else it was readmitted
+    return (
+        issued.serial < PERMANENT_SERIAL and issued.all_expire_s + MARGIN_S < now_s
+    )  # else it was readmitted

@@ -25,8 +25,8 @@ from journal.http import Door
 from journal.lazy import dataclass
 from journal.open_files import raise_limit
 from journal.program.logs import configure, get_logger
+from journal.program.monitoring import Monitoring
 from journal.program.process import leaves, on_signal
-from journal.program.watched import Watched
 from journal.security.access import Access, find_access, terms
 
 EXIT_OK, EXIT_FAILED = 0, 1
@@ -109,7 +109,7 @@ class Program:
     options: ProgramOptions
     access: Access | None
     log: FilteringBoundLogger
-    watched: Watched
+    watched: Monitoring
     on_stop: Callable[[], None]
     """Called at SIGTERM and SIGINT. It cancels the whole program; replace it to stop in an orderly way."""
     was_signalled: bool = False
@@ -144,7 +144,7 @@ async def open_program(name: str, options: ProgramOptions, *, instance: str = ""
     access = options.access()
     async with trio.open_nursery() as nursery:
         program = Program(
-            options, access, log, Watched(name, log, name=instance), nursery.cancel_scope.cancel
+            options, access, log, Monitoring(name, log, name=instance), nursery.cancel_scope.cancel
         )
         await nursery.start(on_signal, f"{name}.stopping", program.stop, log)
         if options.http_listen:

@@ -15,16 +15,16 @@
 ``wait_for``           wait until a key meets a condition
 =====================  ===================================================================
 
-All are built on the journal's leases, conditional offers and tails; see ``locks``, ``meetings`` and ``work``
+All are built on the journal's leases, conditional offers and tails; see ``locks``, ``barriers`` and ``work``
 to write your own. Waiters are served in FIFO order. Each watches only the keys that it waits for, so there is
 no thundering herd. A dead process's claims are released when its lease expires. A holder that has lost its
 lease without noticing can do no harm, provided that its offers are ``fenced``.
 """
 
 from journal.client import LeaseLost
+from journal.recipes.barriers import barrier, double_barrier, exists, is_absent, wait_for
 from journal.recipes.locks import election, leader, lock, semaphore
-from journal.recipes.meetings import barrier, double_barrier, exists, is_absent, wait_for
-from journal.recipes.places import Held, NotInTime
+from journal.recipes.waiting_lines import Held, NotInTime
 from journal.recipes.work import Taken, count, enqueue, take
 
 __all__ = [

@@ -9,8 +9,8 @@ from journal.client import Journal, Lease, OfferRejected
 from journal.client.transactions import RETRIED
 from journal.errors import InvalidRequest
 from journal.offers import Offer, Put, prefix_range
-from journal.recipes.alike import block, call
-from journal.recipes.places import (
+from journal.recipes.decorators import block, call
+from journal.recipes.waiting_lines import (
     Held,
     Line,
     bind,
@@ -18,12 +18,12 @@ from journal.recipes.places import (
     claim,
     entries,
     holding,
-    in_time,
+    join_line,
     line,
-    line_up,
     lost,
     place_key,
-    reach_front,
+    wait_limit,
+    wait_until_first,
 )
 
 if TYPE_CHECKING:
@@ -51,9 +51,9 @@ async def lock(
     can read ``value``. ``timeout_s`` limits the wait (0: try without waiting); raises ``NotInTime``.
     """
     async with journal.lease(ttl_s) as lease:
-        with in_time(timeout_s, f"{name!r} was not free"):
-            held = await line_up(journal, name, Line.LOCK, lease, value)
-            await reach_front(journal, name, Line.LOCK, held)
+        with wait_limit(timeout_s, f"{name!r} was not free"):
+            held = await join_line(journal, name, Line.LOCK, lease, value)
+            await wait_until_first(journal, name, Line.LOCK, held)
             await lease.hold_surely()
         async with holding(journal, held):
             yield held
@@ -69,7 +69,7 @@ async def leader(journal: Journal, name: bytes, *, after: int = 0, timeout_s: fl
 
     Waits until there is one. With a token as ``after``, waits for a later holder. Raises ``NotInTime``.
     """
-    with in_time(timeout_s, f"nobody else held {name!r}"):
+    with wait_limit(timeout_s, f"nobody else held {name!r}"):
         while True:
             revision, places = await line(journal, name)
             if places and places[0][1].create > after:
@@ -101,9 +101,9 @@ async def semaphore(
         return None in (await journal.get_many(keys, timeout_s=None)).records
 
     async with journal.lease(ttl_s) as lease:
-        with in_time(timeout_s, f"no permit of {name!r} was free"):
+        with wait_limit(timeout_s, f"no permit of {name!r} was free"):
             place = await _line_up_agreeing(journal, name, permits, lease)
-            await reach_front(journal, name, Line.SEMAPHORE, place, is_any_free)
+            await wait_until_first(journal, name, Line.SEMAPHORE, place, is_any_free)
             while True:
                 reply = await journal.get_many([*keys, place.key], timeout_s=None)
                 if None in reply.records:

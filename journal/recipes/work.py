@@ -13,19 +13,19 @@ import msgpack
 from journal.client import Journal, OfferRejected
 from journal.lazy import dataclass
 from journal.offers import Adjust, Delete, Mutation, Offer, Put, Reason
-from journal.recipes.alike import block, call
+from journal.recipes.decorators import block, call
 from journal.recipes.locks import TTL_S
-from journal.recipes.places import (
+from journal.recipes.waiting_lines import (
     Held,
     Line,
     changed,
     claim,
     entries,
     holding,
-    in_time,
-    line_up,
+    join_line,
     lost,
-    reach_front,
+    wait_limit,
+    wait_until_first,
 )
 from journal.types import Revision
 
@@ -74,9 +74,9 @@ async def take(
         return (await _free_item(journal, name))[1] is not None
 
     async with journal.lease(ttl_s) as lease:
-        with in_time(timeout_s, f"there was nothing in {name!r}"):
-            place = await line_up(journal, name, Line.QUEUE, lease)
-            await reach_front(journal, name, Line.QUEUE, place, is_any_free)
+        with wait_limit(timeout_s, f"there was nothing in {name!r}"):
+            place = await join_line(journal, name, Line.QUEUE, lease)
+            await wait_until_first(journal, name, Line.QUEUE, place, is_any_free)
             number, record = await _first_free(journal, name, place)
             item, key = b"%s/item/%s" % (name, number), b"%s/taken/%s" % (name, number)
             held = await claim(journal, place, key, b"", (item, record.mod))

@@ -24,8 +24,9 @@ from journal.types import Ballot, NodeId, Slot
 REPAIR_SLOTS_MAX = 64
 """The limit on slots per request."""
 
-Vouch = Callable[[Slot, bytes], bool | None]
-"""Returns whether an entry is the one that was folded in a slot, or None if unknown (``Slots.vouches``)."""
+VerifyEntry = Callable[[Slot, bytes], bool | None]
+"""Returns whether an entry is the one that was folded in a slot, or None if unknown
+(``Slots.matches_chain``)."""
 
 
 class LogRepair:
@@ -71,7 +72,7 @@ class LogRepair:
             last = Slot(last + 1)
         return [Envelope(self._node, to, Show(first, last))]
 
-    def take(self, shown: Shown, vouch: Vouch) -> list[Write]:
+    def take(self, shown: Shown, vouch: VerifyEntry) -> list[Write]:
         """Verify the values in ``shown``, and return the writes that repair their slots."""
         records = []
         for slot, ballot, value in shown.entries:

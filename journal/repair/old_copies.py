@@ -1,9 +1,9 @@
 """Rollback detection: notices that a data directory was restored from an old copy. PURE.
 
 A node restored from a VM snapshot or a disk backup has forgotten its later promises and accepted values, but
-still has the incarnation that its peers expect (``node.identities``). So nodes exchange *storage positions*.
-The invariant: no peer can know a later position of a node than the node's own storage has. A node that
-receives a position of its own that it never reached is an old copy, and stops participating permanently.
+still has the incarnation that its peers expect (``node.membership.incarnations``). So nodes exchange *storage
+positions*. The invariant: no peer can know a later position of a node than the node's own storage has. A node
+that receives a position of its own that it never reached is an old copy, and stops participating permanently.
 
 * **The position** is the number of batches fsynced since the directory was created. It only increases,
   regardless of log trimming, snapshot installation or key space rebuilds. It is reported only once it is
@@ -28,7 +28,7 @@ from journal.errors import RecordDamaged
 from journal.paxos.messages import Reached
 from journal.ports import Log
 from journal.storage import Storage, Write
-from journal.storage.course import (
+from journal.storage.positions import (
     Entries,
     forgotten_write,
     known_write,
@@ -75,7 +75,7 @@ def old_copies(folders: Mapping[NodeId, tuple[Storage, int]]) -> dict[NodeId, No
     return stale
 
 
-class Course:
+class StoragePositions:
     """One node's record of storage positions: its own, and those of the other members.
 
     It returns writes instead of applying them, because the node has a single writer.
@@ -116,7 +116,7 @@ class Course:
         if self._is_begun and (own is None or own.batches != synced):
             self.reached[self._node] = Reached(self._node, self._start, synced)
 
-    def lacks(self, told: Iterable[Reached]) -> Reached | None:
+    def rollback_evidence(self, told: Iterable[Reached]) -> Reached | None:
         """Return a position in ``told`` that proves this storage to be an old copy, or None."""
         synced = self._storage.synced
         for reached in told:

@@ -22,8 +22,8 @@ from journal.errors import DataFolderError, RecordDamaged
 from journal.limits import Limits
 from journal.space import Space
 from journal.storage import Storage, Write
-from journal.storage.course import maintenance_writes
 from journal.storage.log import LogStore
+from journal.storage.positions import maintenance_writes
 from journal.storage.records import (
     CURRENT,
     OUTCOME,
@@ -32,8 +32,8 @@ from journal.storage.records import (
     STATE,
     family_end,
     number_of,
-    seal,
-    unseal,
+    verify_checksum,
+    with_checksum,
 )
 from journal.storage.state import read_state
 from journal.types import Slot
@@ -41,7 +41,7 @@ from journal.types import Slot
 RECORDS_PER_BATCH = 2_000
 
 
-def is_of_space(error: RecordDamaged) -> bool:
+def is_key_space_damage(error: RecordDamaged) -> bool:
     """Return whether ``error`` concerns a record that replaying the log would restore."""
     return error.key[:1] in SPACE_FAMILIES
 
@@ -67,7 +67,7 @@ async def mark(storage: Storage) -> None:
     if needs_rebuild(storage):
         return
     packed: bytes = msgpack.packb([_folded(storage)])
-    await storage.write([(REBUILD, seal(REBUILD, packed)), *maintenance_writes(storage)], sync=True)
+    await storage.write([(REBUILD, with_checksum(REBUILD, packed)), *maintenance_writes(storage)], sync=True)
 
 
 def _folded(storage: Storage) -> Slot:
@@ -81,7 +81,7 @@ def _folded(storage: Storage) -> Slot:
     # An outcome is written in the same batch as the state record that marks its slot as folded.
     for key, sealed in storage.iterate(OUTCOME, family_end(OUTCOME), reverse=True):
         try:
-            unseal(key, sealed)
+            verify_checksum(key, sealed)
         except RecordDamaged:
             continue
         return number_of(key)
@@ -95,7 +95,7 @@ async def rebuild(storage: Storage, limits: Limits) -> tuple[Slot, Slot]:
     """
     sealed = storage.get(REBUILD)
     assert sealed is not None
-    [folded] = msgpack.unpackb(unseal(REBUILD, sealed))
+    [folded] = msgpack.unpackb(verify_checksum(REBUILD, sealed))
     if maintenance := maintenance_writes(storage):  # version 1.0.0 wrote the mark without them
         await storage.write(maintenance, sync=False)
     for family in SPACE_FAMILIES:

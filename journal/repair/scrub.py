@@ -49,7 +49,7 @@ from journal.storage.records import (
     STATE,
     number_key,
     number_of,
-    unseal,
+    verify_checksum,
 )
 from journal.storage.state import read_state, unpack_state
 from journal.types import Slot
@@ -72,11 +72,11 @@ class Scrub:
         """Verify the next records, and return the errors found."""
         view = self._storage.view()
         try:
-            return self.look_at(view, records_max)
+            return self.verify_next(view, records_max)
         finally:
             view.close()
 
-    def look_at(self, view: View, records_max: int) -> list[RecordDamaged]:
+    def verify_next(self, view: View, records_max: int) -> list[RecordDamaged]:
         """Like ``step``, on the caller's view. May run in another thread."""
         errors: list[RecordDamaged] = []
         size = count = 0
@@ -88,8 +88,8 @@ class Scrub:
                 self._cursor = bytes([STAGED[0] + 1])
                 break
             try:
-                payload = unseal(key, value)
-                errors.extend(gone(view, key, value, payload))
+                payload = verify_checksum(key, value)
+                errors.extend(missing_records(view, key, value, payload))
             except RecordDamaged as error:
                 if error.key == key:  # any other corrupt record is reported when the scan reaches it
                     errors.append(error)
@@ -103,7 +103,7 @@ class Scrub:
         return errors
 
 
-def gone(view: View, key: bytes, sealed: bytes, payload: bytes) -> Iterator[RecordDamaged]:
+def missing_records(view: View, key: bytes, sealed: bytes, payload: bytes) -> Iterator[RecordDamaged]:
     """Yield an error for each record that the intact record ``key`` implies, but that is missing.
 
     Raises ``RecordDamaged`` if a record cannot be decoded.
@@ -165,4 +165,4 @@ def _is_after_compaction(view: View, slot: Slot) -> bool:
     have left no record."""
     key = number_key(OUTCOME, slot)
     sealed = view.get(key)
-    return sealed is not None and outcome_head(unseal(key, sealed)).before >= _compacted(view)
+    return sealed is not None and outcome_head(verify_checksum(key, sealed)).before >= _compacted(view)

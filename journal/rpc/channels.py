@@ -48,7 +48,7 @@ def channel_options() -> Options:
     ]
 
 
-def notice_silence(connected: socket.socket) -> None:
+def enable_keepalive(connected: socket.socket) -> None:
     """Enable TCP keepalive, so that the kernel detects a dead remote host as quickly as grpcio would."""
     connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for option, value in (

@@ -15,12 +15,12 @@ from pathlib import Path
 VERBOSITY = "GRPC_VERBOSITY"
 EXPERIMENTS = "GRPC_EXPERIMENTS"
 
-POLLERS_OWN_IO = "-event_engine_client,-event_engine_listener"
+NO_EVENT_ENGINE = "-event_engine_client,-event_engine_listener"
 """Turns off the event engine, so the polling thread does the socket I/O, as in gRPC up to 1.7x. The engine
 passes each readable socket to a thread pool: one message's round trip on a stream took 0.31 ms with it and
 0.15 ms without, and twice the CPU time (grpcio 1.85.1, docs/concepts/decisions.md)."""
 
-KNOWN_FROM, KNOWN_BELOW = (1, 80), (1, 86)
+TESTED_FROM, TESTED_BELOW = (1, 80), (1, 86)
 """The grpcio releases in which those experiment names were tested. The core warns about unknown names."""
 
 
@@ -32,8 +32,8 @@ def apply(environ: MutableMapping[str, str] = os.environ, release: str = "") -> 
     numbers = (release or _installed()).split(".")[:2]
     if not all(number.isdigit() for number in numbers):
         return
-    if KNOWN_FROM <= tuple(int(number) for number in numbers) < KNOWN_BELOW:
-        environ.setdefault(EXPERIMENTS, POLLERS_OWN_IO)
+    if TESTED_FROM <= tuple(int(number) for number in numbers) < TESTED_BELOW:
+        environ.setdefault(EXPERIMENTS, NO_EVENT_ENGINE)
 
 
 def _installed() -> str:

@@ -51,7 +51,7 @@ class HostDriver:
         self._is_timed = False
         self._take_turn()
 
-    def ring_in(self, delay_s: float, ring: Callable[[], None]) -> None:
+    def set_timer(self, delay_s: float, ring: Callable[[], None]) -> None:
         if self._alarm is not None:
             self._alarm.cancel()
         self._alarm = self._loop.call_later(delay_s, ring)

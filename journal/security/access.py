@@ -24,7 +24,7 @@ class Access(NamedTuple):
     credentials: Credentials
     tls: Tls
 
-    def may_be_plain(self, address: str) -> bool:
+    def allows_plaintext_with(self, address: str) -> bool:
         """Return whether plaintext is allowed with a peer at this IP address that does not use TLS."""
         if self.tls == "local":
             from ipaddress import ip_address
@@ -34,14 +34,14 @@ class Access(NamedTuple):
         return self.tls == "allow"
 
 
-class Terms(TypedDict):
+class ConnectArguments(TypedDict):
     """The security keyword arguments of ``journal.client.connect``."""
 
     identity: Credentials | None
     tls: str
 
 
-def terms(access: Access | None) -> Terms:
+def terms(access: Access | None) -> ConnectArguments:
     """Return ``connect`` arguments for ``access`` (None: plaintext) that override the environment."""
     if access is None:
         return {"identity": None, "tls": "off"}

@@ -10,7 +10,7 @@ from __future__ import annotations
 import ssl
 
 
-class Telling(ssl.SSLObject):
+class AlertSendingSSLObject(ssl.SSLObject):
     """An ``SSLContext.sslobject_class`` that delays a handshake error until the alert has been sent."""
 
     _failure: ssl.SSLError | None = None

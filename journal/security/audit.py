@@ -18,7 +18,7 @@ from journal.security.policy import Caller
 
 BYTES_MAX = 64 * 1024 * 1024
 """Maximum file size. The file is then rotated to ``NAME.1``, replacing the previous one."""
-PLACE = Path("audit") / "audit.log"
+AUDIT_LOG_PATH = Path("audit") / "audit.log"
 """The log's path within a process's directory. It is in a subdirectory, because LevelDB treats every
 ``*.log`` in a node's data directory as its own."""
 TEXT_MAX = 1_000

@@ -29,11 +29,11 @@ class Authority:
     """A CA's key and certificate. ``new`` creates one; ``pack`` and ``unpack`` serialize it for storage."""
 
     def __init__(
-        self, key: ec.EllipticCurvePrivateKey, certificate: x509.Certificate, endorsed: bytes = b""
+        self, key: ec.EllipticCurvePrivateKey, certificate: x509.Certificate, cross_signed: bytes = b""
     ) -> None:
         self._key = key
         self.certificate = certificate
-        self.endorsed = endorsed
+        self.cross_signed = cross_signed
         """This CA's certificate cross-signed by its predecessor (PEM), if any. It is sent in certificate
         chains, so that peers that trust only the old CA accept them."""
 
@@ -48,8 +48,8 @@ class Authority:
         certificate = _authority(name, name, key.public_key(), key, above)
         if before is None:
             return cls(key, certificate)
-        endorsed = _authority(name, before.certificate.subject, key.public_key(), before._key)
-        return cls(key, certificate, endorsed.public_bytes(serialization.Encoding.PEM))
+        cross_signed = _authority(name, before.certificate.subject, key.public_key(), before._key)
+        return cls(key, certificate, cross_signed.public_bytes(serialization.Encoding.PEM))
 
     @property
     def pem(self) -> bytes:
@@ -67,7 +67,7 @@ class Authority:
         return self.certificate.fingerprint(hashes.SHA256()).hex()
 
     def pack(self) -> bytes:
-        return _key_pem(self._key) + self.pem + self.endorsed
+        return _key_pem(self._key) + self.pem + self.cross_signed
 
     @classmethod
     def unpack(cls, data: bytes) -> Authority:
@@ -75,8 +75,8 @@ class Authority:
         key = serialization.load_pem_private_key(data, None)
         if not isinstance(key, ec.EllipticCurvePrivateKey):
             raise ValueError("a CA's key must be an elliptic-curve key")  # noqa: TRY004
-        own, *endorsed = x509.load_pem_x509_certificates(data)
-        return cls(key, own, b"".join(each.public_bytes(serialization.Encoding.PEM) for each in endorsed))
+        own, *cross_signed = x509.load_pem_x509_certificates(data)
+        return cls(key, own, b"".join(each.public_bytes(serialization.Encoding.PEM) for each in cross_signed))
 
     def sign(
         self,
@@ -129,11 +129,11 @@ def new_key() -> tuple[bytes, bytes]:
 def write_identity(folder: Path, private_key: bytes, certificate: bytes, trusted: Sequence[bytes]) -> None:
     """Write an identity's directory (see ``credentials``). Each file is replaced atomically."""
     folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-    write_whole(folder / TRUSTED, b"".join(trusted), 0o644)
-    write_whole(folder / OWN, private_key + certificate, 0o600)
+    write_atomically(folder / TRUSTED, b"".join(trusted), 0o644)
+    write_atomically(folder / OWN, private_key + certificate, 0o600)
 
 
-def write_whole(path: Path, data: bytes, mode: int) -> None:
+def write_atomically(path: Path, data: bytes, mode: int) -> None:
     """Replace a file atomically and durably. It has the permissions ``mode`` from its creation on."""
     fresh = path.with_name(f".{path.name}.{os.getpid()}")
     descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode)

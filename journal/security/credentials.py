@@ -20,7 +20,7 @@ from typing import Any
 from journal.endpoints import endpoint_of
 from journal.errors import JournalError
 from journal.security.identity import Identity, IdentityInvalid, Role, parse_identity
-from journal.security.life import Life, issued_at
+from journal.security.lifetime import Lifetime, issued_at
 from journal.security.policy import Caller
 
 OWN = "identity.pem"
@@ -69,7 +69,7 @@ class Credentials:
         return self._life.ends_at
 
     @property
-    def life(self) -> Life:
+    def life(self) -> Lifetime:
         self._refresh()
         return self._life
 
@@ -126,7 +126,7 @@ class Credentials:
             raise self._unusable(f"the certificate in {OWN} names no identity")
         self._seen = seen
         made_at = issued_at(int(certificate["serialNumber"], 16))
-        self._life = Life(made_at, ssl.cert_time_to_seconds(certificate["notAfter"]))
+        self._life = Lifetime(made_at, ssl.cert_time_to_seconds(certificate["notAfter"]))
         self._contexts.clear()
         return who
 

@@ -14,7 +14,7 @@ from functools import lru_cache
 from pathlib import Path
 
 from journal.errors import InvalidRequest
-from journal.security.authority import Authority, serial_of, write_whole
+from journal.security.authority import Authority, serial_of, write_atomically
 from journal.security.credentials import CredentialsUnusable
 from journal.security.records import Token, read_token
 
@@ -51,7 +51,7 @@ class Keyring:
         loaded.sort(key=lambda authority: authority.certificate.serial_number)
         return {authority.fingerprint: authority for authority in loaded}
 
-    def take_in(self, authorities: Iterable[bytes]) -> None:
+    def add_authorities(self, authorities: Iterable[bytes]) -> None:
         """Store packed CAs received from another node. Raises ``ValueError`` if one is malformed."""
         folder = self._folder / AUTHORITIES
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -59,9 +59,9 @@ class Keyring:
             authority = Authority.unpack(packed)
             file = folder / f"{authority.fingerprint}.pem"
             if not file.exists():
-                write_whole(file, authority.pack(), 0o600)
+                write_atomically(file, authority.pack(), 0o600)
 
-    def forget_before(self, oldest: bytes) -> None:
+    def delete_older_than(self, oldest: bytes) -> None:
         """Delete the CAs older than ``oldest`` (PEM). Newer ones are kept: the journal may be about to
         list them."""
         for fingerprint, authority in list(self.authorities().items())[:-1]:
@@ -72,7 +72,7 @@ class Keyring:
         """Store a certificate (PEM) that was signed offline, without the journal."""
         folder = self._folder / ISSUED
         folder.mkdir(exist_ok=True, mode=0o700)
-        write_whole(folder / f"{serial_of(certificate):x}.pem", certificate, 0o600)
+        write_atomically(folder / f"{serial_of(certificate):x}.pem", certificate, 0o600)
 
     def issued(self) -> list[Path]:
         """Return the files that ``note_issued`` wrote."""
@@ -90,4 +90,4 @@ class Keyring:
     def keep_token(self, digest: str, token: Token) -> None:
         folder = self._folder / TOKENS
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-        write_whole(folder / f"{digest}.json", token.pack(), 0o600)
+        write_atomically(folder / f"{digest}.json", token.pack(), 0o600)

@@ -23,7 +23,7 @@ class Caller(NamedTuple):
     """None: anonymous, because it used plaintext or presented no certificate."""
     address: str = ""
     """The remote address, ``host:port``."""
-    is_secret: bool = False
+    is_tls: bool = False
     """True if the connection uses TLS."""
     serial: int = 0
     """The serial of its certificate."""
@@ -69,7 +69,7 @@ def _client_prefix(who: Identity) -> bytes:
     return f"{who.short}:".encode()
 
 
-def may_be(caller: Caller, client: bytes) -> str:
+def may_use_client_id(caller: Caller, client: bytes) -> str:
     """Return why ``caller`` may not use this client id, or "" if it may. This check against impersonation
     applies to every role."""
     if caller.identity is None:

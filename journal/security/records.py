@@ -28,7 +28,7 @@ REVOKED: Final = b"identity/revoked/"
 TOKENS: Final = b"identity/token/"
 BINDINGS: Final = b"identity/clusters/"
 """Followed by ``ROLE/NAME``: the clusters that an identity is bound to. Only the policy reads it."""
-FOR_GOOD: Final = 1 << 150
+PERMANENT_SERIAL: Final = 1 << 150
 """The serial of a permanent revocation: it is above any that a renewal could get."""
 
 
@@ -41,7 +41,7 @@ class Authorities(NamedTuple):
     """The index of the CA that signs."""
 
     @property
-    def are_exchanged(self) -> bool:
+    def is_rotating(self) -> bool:
         return len(self.trusted) > 1
 
     def pack(self) -> bytes:

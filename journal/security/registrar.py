@@ -82,7 +82,7 @@ class Registrar:
         cert = x509.load_pem_x509_certificate(certificate)
         issued = Issued(cert.serial_number, authority.fingerprint, int(cert.not_valid_after_utc.timestamp()))
         is_rotating = len(self.trusted(authorities)) > 1
-        return certificate + (authority.endorsed if is_rotating else b""), issued
+        return certificate + (authority.cross_signed if is_rotating else b""), issued
 
     def write(self, who: Identity, hosts: Iterable[str], folder: Path) -> bytes:
         """Write a new identity to a directory, without the journal; return its certificate. A node's
@@ -90,7 +90,7 @@ class Registrar:
         if who.role is Role.NODE and folder != self._folder:
             authorities, sealing = self.node_keys()
             Vault.install(folder, sealing)
-            Keyring(folder).take_in(authorities)
+            Keyring(folder).add_authorities(authorities)
         private, public = new_key()
         certificate, _issued = self.grant(who, public, dict.fromkeys((*hosts, *LOOPBACK)))
         write_identity(folder, private, certificate, self.trusted(None))
@@ -118,7 +118,7 @@ class Registrar:
             if parsed.serial_number != serial:
                 raise InvalidRequest("certificate", "is not the one that this connection uses")
             for fingerprint, authority in self.keyring.authorities().items():
-                if _is_by(parsed, authority):
+                if _is_issued_by(parsed, authority):
                     return hosts_in(certificate), fingerprint
             raise InvalidRequest("certificate", "was not issued by a CA that this node knows")
         except (ValueError, x509.ExtensionNotFound) as error:
@@ -129,7 +129,7 @@ class Registrar:
         return [ca.pack() for ca in self.keyring.authorities().values()], Vault(self._folder).pack()
 
 
-def _is_by(certificate: x509.Certificate, authority: Authority) -> bool:
+def _is_issued_by(certificate: x509.Certificate, authority: Authority) -> bool:
     try:
         certificate.verify_directly_issued_by(authority.certificate)
     except (ValueError, TypeError, InvalidSignature):

@@ -23,7 +23,7 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from journal.errors import InvalidRequest, VaultClosed
-from journal.security.authority import write_whole
+from journal.security.authority import write_atomically
 
 SEALING = "sealing.keys"
 """The name of the file."""
@@ -31,7 +31,7 @@ SEALING = "sealing.keys"
 KEYS_MAX: Final = 10_000
 """Each rotation adds one."""
 
-_FORM: Final = 1
+_FORMAT_VERSION: Final = 1
 _KEY_BYTES: Final = 32
 _NONCE_BYTES: Final = 12
 _TAG_BYTES: Final = 16
@@ -112,7 +112,7 @@ class Vault:
         """Encrypt with a stored key from now on. Raises ``InvalidRequest`` if there is no such key."""
         if key not in self.key_ids:
             raise InvalidRequest("use", f"this node has no sealing key {key[:32]!r}")
-        _change(self._path, lambda keys: _sealing_with(keys, key))
+        _change(self._path, lambda keys: _with_active_key(keys, key))
 
     def add_key(self) -> str:
         """Add a key and use it at once; return its id. Only for a vault that no other node shares."""
@@ -135,7 +135,7 @@ class Vault:
         this node lacks its key, which another node may have.
         """
         self._refresh()
-        if len(sealed) < 2 or sealed[0] != _FORM:
+        if len(sealed) < 2 or sealed[0] != _FORMAT_VERSION:
             raise InvalidRequest("sealed", "is not valid ciphertext")
         end = 2 + sealed[1]
         key = sealed[2:end].decode("ascii", "replace")
@@ -166,7 +166,11 @@ def new_key() -> tuple[str, bytes]:
 
 def key_id_of(sealed: bytes) -> str | None:
     """Return the id of the key that encrypted a value, or None if it is not in the ciphertext format."""
-    if len(sealed) < 2 or sealed[0] != _FORM or len(sealed) < 2 + sealed[1] + _NONCE_BYTES + _TAG_BYTES:
+    if (
+        len(sealed) < 2
+        or sealed[0] != _FORMAT_VERSION
+        or len(sealed) < 2 + sealed[1] + _NONCE_BYTES + _TAG_BYTES
+    ):
         return None
     key = sealed[2 : 2 + sealed[1]].decode("ascii", "replace")
     return key if _ID.fullmatch(key) else None
@@ -179,10 +183,10 @@ def merged(own: Keys, theirs: Keys) -> Keys:
     rotation. Otherwise the other node may be the one that is behind.
     """
     newest = next(reversed(theirs))
-    return _sealing_with(theirs | own, next(reversed(own)) if newest in own else newest)
+    return _with_active_key(theirs | own, next(reversed(own)) if newest in own else newest)
 
 
-def _sealing_with(keys: Keys, key: str) -> Keys:
+def _with_active_key(keys: Keys, key: str) -> Keys:
     return {other: secret for other, secret in keys.items() if other != key} | {key: keys[key]}
 
 
@@ -195,7 +199,7 @@ def _change(path: Path, change: Callable[[Keys], Keys]) -> None:
         after = change(before)
         if list(after.items()) != list(before.items()):
             lines = (f"{key} {secret.hex()}\n" for key, secret in after.items())
-            write_whole(path, "".join(lines).encode(), 0o600)
+            write_atomically(path, "".join(lines).encode(), 0o600)
     finally:
         os.close(folder)
 
@@ -216,4 +220,4 @@ def _read(data: bytes, where: str) -> Keys:
 
 
 def _head(key: str) -> bytes:
-    return bytes((_FORM, len(key))) + key.encode()
+    return bytes((_FORMAT_VERSION, len(key))) + key.encode()

@@ -25,9 +25,9 @@ from journal.limits import Limits
 from journal.paxos.messages import Message, SnapshotChunk, SnapshotRefused, Trimmed
 from journal.paxos.timeouts import backoff
 from journal.ports import Log
-from journal.snapshots.fetch import Check, Fetch, Phase, Transfer, last_staged
+from journal.snapshots.fetch import Fetch, Phase, StagedVerifier, Transfer, last_staged
 from journal.snapshots.install import clearing, installation
-from journal.snapshots.records import End
+from journal.snapshots.records import Trailer
 from journal.snapshots.serve import IN_USE_SHARE
 from journal.storage import Storage, Write
 from journal.storage.records import TRANSFER
@@ -63,16 +63,16 @@ class Host(Protocol):
         """Store a batch after all previously queued ones, then call ``written``."""
         ...
 
-    def begin_install(self, end: End, marker: Write, written: Callable[[], None]) -> None:
+    def begin_install(self, end: Trailer, marker: Write, written: Callable[[], None]) -> None:
         """Queue ``marker`` for fsync after the core's pending writes. In the same turn, stop folding and
         advance the core to ``end.slot``, so that it stores no more values at or below that slot."""
         ...
 
-    def keep_reading(self) -> None:
+    def pin_read_view(self) -> None:
         """Serve reads from a view taken now, until the key space is reloaded. The marker is durable."""
         ...
 
-    def installed(self, end: End) -> None:
+    def installed(self, end: Trailer) -> None:
         """Reload the key space and resume folding. The snapshot is installed and durable."""
         ...
 
@@ -108,8 +108,8 @@ class CatchUp:
         self._held: Fetch | None = None
         """The transfer being installed. Its last request is repeated as a keep-alive, so that the source
         retains the log after the snapshot, which this node learns next."""
-        self._end: End | None = found.end if found is not None else None
-        self._check: Check | None = None
+        self._end: Trailer | None = found.end if found is not None else None
+        self._check: StagedVerifier | None = None
         self._steps: Iterator[list[Write]] = iter(())
         self._clearing = False
         self._avoided: tuple[NodeId, float] | None = None
@@ -197,7 +197,7 @@ class CatchUp:
         elif self._fetch is not None and self._should_switch(self._fetch, sender):
             self._slow_sources.add(self._fetch.source)
             self._log.warning("snapshot.stalled", source=self._fetch.source, next=sender)
-            self._throw_away(lambda: self._begin(sender))
+            self._discard_staged(lambda: self._begin(sender))
 
     def _should_switch(self, fetch: Fetch, other: NodeId) -> bool:
         trial_bytes = min(TRIAL_BYTES, 2 * self._limits.snapshot_chunk_bytes_max)
@@ -241,7 +241,7 @@ class CatchUp:
                 return
             if end is not None:
                 self._end = end
-                self._check = Check(self._storage, end)
+                self._check = StagedVerifier(self._storage, end)
             elif fetch.ask_at == float("inf"):
                 self._ask_next()
 
@@ -328,7 +328,7 @@ class CatchUp:
     # -- installing ---------------------------------------------------------------------
 
     def _marked(self) -> None:
-        self._host.keep_reading()
+        self._host.pin_read_view()
         self._install()
 
     def _install(self) -> None:
@@ -359,9 +359,9 @@ class CatchUp:
     def _discard(self, avoid: NodeId | None) -> None:
         if avoid is not None:
             self._avoided = avoid, self._now + STALL_RETRIES * self._retry_s
-        self._throw_away(lambda: None)
+        self._discard_staged(lambda: None)
 
-    def _throw_away(self, then: Callable[[], None]) -> None:
+    def _discard_staged(self, then: Callable[[], None]) -> None:
         self._fetch, self._check, self._end = None, None, None
         self._clearing = True
         self._host.write([Transfer(Phase.CLEARING).write()], sync=False, written=lambda: self._clear(then))

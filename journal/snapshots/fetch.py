@@ -24,9 +24,9 @@ import msgpack
 from journal.errors import ProtocolViolation, RecordDamaged
 from journal.lazy import dataclass
 from journal.paxos.messages import SnapshotAsk, SnapshotChunk
-from journal.snapshots.records import Digest, End, Record, check_chunk, pack_record
+from journal.snapshots.records import Digest, Record, Trailer, check_chunk, pack_record
 from journal.storage import Reader, Storage, Write
-from journal.storage.records import STAGED, STATE, TRANSFER, family_end, seal, unseal
+from journal.storage.records import STAGED, STATE, TRANSFER, family_end, verify_checksum, with_checksum
 from journal.storage.state import unpack_state
 from journal.types import NodeId
 
@@ -43,12 +43,12 @@ class Transfer(NamedTuple):
     phase: Phase
     source: NodeId = NodeId(0)
     view: int = 0
-    end: End | None = None
+    end: Trailer | None = None
     """The snapshot's trailer, set in phase ``INSTALLING``."""
 
     def write(self) -> Write:
         end = b"" if self.end is None else self.end.pack()
-        return TRANSFER, seal(TRANSFER, msgpack.packb([self.phase, self.source, self.view, end]))
+        return TRANSFER, with_checksum(TRANSFER, msgpack.packb([self.phase, self.source, self.view, end]))
 
 
 def read_transfer(reader: Reader) -> Transfer | None:
@@ -57,8 +57,8 @@ def read_transfer(reader: Reader) -> Transfer | None:
     if sealed is None:
         return None
     try:
-        phase, source, view, end = msgpack.unpackb(unseal(TRANSFER, sealed))
-        return Transfer(Phase(phase), NodeId(source), view, End.unpack(end) if end else None)
+        phase, source, view, end = msgpack.unpackb(verify_checksum(TRANSFER, sealed))
+        return Transfer(Phase(phase), NodeId(source), view, Trailer.unpack(end) if end else None)
     except (ValueError, TypeError, ProtocolViolation) as error:
         raise RecordDamaged(TRANSFER, f"it does not decode: {error}") from error
 
@@ -87,7 +87,7 @@ class Fetch:
         self.ask_at = now + retry_s
         return SnapshotAsk(self.view, self.after)
 
-    def take(self, chunk: SnapshotChunk, now: float) -> tuple[list[Write], End | None] | None:
+    def take(self, chunk: SnapshotChunk, now: float) -> tuple[list[Write], Trailer | None] | None:
         """Process a chunk. Return (the writes that stage it, the trailer if it is the last chunk).
 
         Return None if it does not answer the current request. Raises ``ProtocolViolation`` for a corrupt
@@ -96,7 +96,7 @@ class Fetch:
         if chunk.view != self.view or chunk.after != self.after or self.ask_at == float("inf"):
             return None
         records = check_chunk(chunk)
-        end = End.unpack(chunk.end) if chunk.end else None
+        end = Trailer.unpack(chunk.end) if chunk.end else None
         self.heard_at, self.ask_at = now, float("inf")
         self.unanswered = 0
         self.records += len(records)
@@ -119,10 +119,10 @@ def staged(reader: Reader) -> Iterator[Record]:
         yield key[len(STAGED) :], value
 
 
-class Check:
+class StagedVerifier:
     """Incrementally reads back the staged records and verifies them against the snapshot's trailer."""
 
-    def __init__(self, storage: Storage, end: End) -> None:
+    def __init__(self, storage: Storage, end: Trailer) -> None:
         self._records = staged(storage)
         self._digest = Digest()
         self._end = end
@@ -135,7 +135,7 @@ class Check:
         """
         count = 0
         for key, value in islice(self._records, records_max):
-            unseal(key, value)
+            verify_checksum(key, value)
             self._digest.add(key, pack_record(key, value))
             if key == STATE:
                 self._state = value

@@ -5,7 +5,7 @@
     "SYNODSNP"
     block header:  the cluster, slot and revision (``Header``)
     block records  (any number)
-    block end:     the trailer, with the record count and digest (``records.End``)
+    block end:     the trailer, with the record count and digest (``records.Trailer``)
 
 A block is the payload length (4 bytes), the CRC-32 of kind and payload (4), the kind (1), and the payload.
 """
@@ -19,7 +19,7 @@ from typing import BinaryIO, Final, NamedTuple
 import msgpack
 
 from journal.errors import ProtocolViolation, SnapshotDamaged
-from journal.snapshots.records import Digest, End, Record, pack_record, unpack_records
+from journal.snapshots.records import Digest, Record, Trailer, pack_record, unpack_records
 from journal.storage.checksum import crc32
 from journal.types import Revision, Slot
 
@@ -71,7 +71,7 @@ def pack_block(kind: int, payload: bytes) -> bytes:
     return _BLOCK.pack(len(payload), crc32(payload, crc32(kind_byte)), kind) + payload
 
 
-def read_end(file: BinaryIO) -> End:
+def read_end(file: BinaryIO) -> Trailer:
     """Return a snapshot's trailer, skipping its records. Raises ``SnapshotDamaged``."""
     Reader(file.read)  # validates the magic number and the header
     while True:
@@ -87,7 +87,7 @@ def read_end(file: BinaryIO) -> End:
         if crc32(payload, crc32(bytes([kind]))) != checksum:
             raise SnapshotDamaged(offset, "its trailer's checksum is wrong")
         try:
-            return End.unpack(payload)
+            return Trailer.unpack(payload)
         except ProtocolViolation as error:
             raise SnapshotDamaged(offset, str(error)) from error
 
@@ -104,7 +104,7 @@ class Reader:
         self._read = read
         self._position = 0
         self.count = 0
-        self.end: End | None = None
+        self.end: Trailer | None = None
         """The trailer, set once all records have been read."""
         if self._take(len(MAGIC), "the magic number") != MAGIC:
             raise SnapshotDamaged(0, "it is not a Synod snapshot")
@@ -128,14 +128,14 @@ class Reader:
                         digest.add(key, pack_record(key, value))
                         yield key, value
                 elif kind == KIND_END:
-                    self._conclude(End.unpack(payload), digest)
+                    self._conclude(Trailer.unpack(payload), digest)
                     return
                 else:
                     raise ProtocolViolation(f"a block has the unknown kind {kind}")
             except ProtocolViolation as error:
                 raise SnapshotDamaged(offset, str(error)) from error
 
-    def _conclude(self, end: End, digest: Digest) -> None:
+    def _conclude(self, end: Trailer, digest: Digest) -> None:
         self.count = digest.count
         if digest.count != end.records:
             raise ProtocolViolation(f"it should hold {end.records} records, but holds {digest.count}")

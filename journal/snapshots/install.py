@@ -18,7 +18,7 @@ from itertools import islice
 
 from journal.limits import Limits
 from journal.snapshots.fetch import Phase, Transfer, staged
-from journal.snapshots.records import FAMILIES, End
+from journal.snapshots.records import FAMILIES, Trailer
 from journal.storage import Storage, Write
 from journal.storage.log import trimmed_write
 from journal.storage.records import ENDED, LOG_FAMILIES, STAGED, STATE, family_end, number_key
@@ -28,7 +28,7 @@ STEP_BYTES = 4 * 1024 * 1024
 """The size limit of a step. LevelDB holds a batch in memory, and twice on disk."""
 
 
-def installation(storage: Storage, end: End, records_max: int) -> Iterator[list[Write]]:
+def installation(storage: Storage, end: Trailer, records_max: int) -> Iterator[list[Write]]:
     """Yield the installation's batches. Store each one before requesting the next.
 
     The last must be fsynced: it completes the new key space, and moves the marker to ``CLEARING``.
@@ -37,7 +37,7 @@ def installation(storage: Storage, end: End, records_max: int) -> Iterator[list[
         yield from removals(storage, start, stop, records_max)
     state: bytes | None = None
     records = staged(storage)
-    while batch := _some(records, records_max):
+    while batch := _next_batch(records, records_max):
         if batch[-1][0] == STATE:  # its key sorts last
             state = batch.pop()[1]
         yield list(batch)
@@ -51,13 +51,13 @@ def has_room_to_install(storage: Storage, disk: Sized, limits: Limits) -> bool:
     return free is None or free > disk.bytes_in(STAGED, family_end(STAGED)) + limits.disk_reserve_bytes
 
 
-def replaced_ranges(end: End) -> list[tuple[bytes, bytes]]:
+def replaced_ranges(end: Trailer) -> list[tuple[bytes, bytes]]:
     """Return the key ranges that an installation deletes first."""
     whole = [(family, family_end(family)) for family in (*FAMILIES, ENDED)]
     return whole + [(family, number_key(family, end.slot + 1)) for family in LOG_FAMILIES]
 
 
-def _some(records: Iterator[tuple[bytes, bytes]], records_max: int) -> list[tuple[bytes, bytes]]:
+def _next_batch(records: Iterator[tuple[bytes, bytes]], records_max: int) -> list[tuple[bytes, bytes]]:
     batch, size = [], 0
     for record in islice(records, records_max):
         batch.append(record)

@@ -24,12 +24,12 @@ from journal.limits import Limits
 from journal.paxos.effects import Effects
 from journal.paxos.membership import Membership
 from journal.repair.old_copies import old_copies
-from journal.repair.rebuild import check_space, is_of_space, mark, needs_rebuild, rebuild
+from journal.repair.rebuild import check_space, is_key_space_damage, mark, needs_rebuild, rebuild
 from journal.snapshots.file import SnapshotWriter
 from journal.snapshots.format import FORMAT, Header
-from journal.snapshots.records import End, unpack_records
+from journal.snapshots.records import Trailer, unpack_records
 from journal.snapshots.serve import Source
-from journal.snapshots.survivors import Survivor, could_agree_without, furthest, rest
+from journal.snapshots.survivors import Survivor, could_agree_without, furthest, recover_suffix
 from journal.space import Space
 from journal.storage.identity import Identity, read_identity
 from journal.storage.leveldb import LevelDBStorage
@@ -46,7 +46,7 @@ OnProgress = Callable[[str], None]
 
 
 @dataclass(frozen=True, slots=True)
-class FolderFacts:
+class DirectorySummary:
     """The node, applied slot and revision found in one data directory."""
 
     path: Path
@@ -62,7 +62,7 @@ class Salvage:
     header: Header
     records: int
     bytes: int
-    folders: tuple[FolderFacts, ...]
+    folders: tuple[DirectorySummary, ...]
     undecided: int
     """The number of final revisions that come from entries accepted but not known to be chosen."""
     others: tuple[NodeId, ...]
@@ -102,7 +102,7 @@ async def save_folders(
         for number, folder in enumerate(folders):
             on_progress(str(folder))
             copy = scratch / str(number)
-            await trio.to_thread.run_sync(_borrow, folder, copy)
+            await trio.to_thread.run_sync(_copy_directory, folder, copy)
             opened.append(await _open(folder, copy))
             _require_one_cluster(opened)
         return await _save(opened, file, on_progress)
@@ -112,7 +112,7 @@ async def save_folders(
         shutil.rmtree(scratch, ignore_errors=True)
 
 
-def _borrow(folder: Path, copy: Path) -> None:
+def _copy_directory(folder: Path, copy: Path) -> None:
     """Copy ``folder`` to ``copy``. Raises ``DataFolderError`` if it is not a data directory, or is in use."""
     if not (folder / "CURRENT").exists():
         nodes = sorted(path.parent.name for path in folder.glob("*/CURRENT")) if folder.is_dir() else []
@@ -208,17 +208,17 @@ async def _save(opened: Sequence[_Opened], file: Path, on_progress: OnProgress) 
     storage = best.storage
     try:
         try:
-            last_ms = await _go_on(best, survivors)
+            last_ms = await _fold_accepted(best, survivors)
             header, records, size = await _write(storage, best.identity, first, file, on_progress)
         except RecordDamaged as error:
-            if not is_of_space(error):
+            if not is_key_space_damage(error):
                 raise
             on_progress(f"{best.path}: the space is damaged, and is rebuilt from the log")
             await mark(storage)
             folded, previously_applied = await rebuild(storage, Limits())
             if folded < previously_applied:  # the log does not reach back far enough
                 raise
-            last_ms = await _go_on(best, survivors)
+            last_ms = await _fold_accepted(best, survivors)
             header, records, size = await _write(storage, best.identity, first, file, on_progress)
     except RecordDamaged as error:
         why = str(error).removeprefix(f"record {error.key!r} is damaged: ")
@@ -228,22 +228,22 @@ async def _save(opened: Sequence[_Opened], file: Path, on_progress: OnProgress) 
     current = [member.identity.node for member in opened if member.identity.node not in old]
     others = could_agree_without(current, memberships, Slot(header.slot + 1))
     facts = [
-        FolderFacts(member.path, member.identity.node, member.survivor.applied, member.revision)
+        DirectorySummary(member.path, member.identity.node, member.survivor.applied, member.revision)
         for member in opened
     ]
-    damaged = rest(survivors).damaged
+    damaged = recover_suffix(survivors).damaged
     undecided = header.revision - best.revision
     return Salvage(header, records, size, tuple(facts), undecided, others, old, last_ms, damaged)
 
 
-async def _go_on(best: _Opened, survivors: Sequence[Survivor]) -> int:
+async def _fold_accepted(best: _Opened, survivors: Sequence[Survivor]) -> int:
     """Fold the accepted entries after the applied slot. Return the time of the last entry."""
     storage, limits = best.storage, Limits()
     check_space(storage)
     space = Space.load(storage, log_reach_bytes=limits.log_reach_bytes)
     log = LogStore(storage, limits)
     last_ms = 0
-    for entry in rest(survivors).entries:
+    for entry in recover_suffix(survivors).entries:
         if entry.slot <= space.applied:
             continue
         folded = space.fold(entry.slot, entry.value)
@@ -293,6 +293,6 @@ async def _write(
                 on_progress(f"{writer.bytes >> 20} MiB")
                 await trio.lowlevel.checkpoint()
             writer.end(end)
-            return header, End.unpack(end).records, writer.bytes
+            return header, Trailer.unpack(end).records, writer.bytes
     finally:
         source.close()

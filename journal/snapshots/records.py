@@ -32,7 +32,7 @@ from journal.storage.records import (
     STATE,
     SWEPT,
     family_end,
-    unseal,
+    verify_checksum,
 )
 from journal.storage.state import read_state
 from journal.types import Ballot, NodeId, Revision, Slot
@@ -59,7 +59,7 @@ def walk(view: Reader, after: bytes = b"", families: Iterable[bytes] = FAMILIES)
     for family in sorted(families):
         start, stop = max(family, begin), family_end(family)
         if family == HISTORY and (swept := view.get(SWEPT)) is not None:
-            start = max(start, unseal(SWEPT, swept))
+            start = max(start, verify_checksum(SWEPT, swept))
         if start < stop:
             yield from _family(view, family, start, stop)
 
@@ -70,7 +70,7 @@ def _family(view: Reader, family: bytes, start: bytes, stop: bytes) -> Iterator[
     if family == CURRENT:
         return present(view, start)
     if family == STATE and (state := read_state(view)) is not None:
-        return iter([(STATE, settled_state(state).seal())])
+        return iter([(STATE, settled_state(state).with_checksum())])
     return view.iterate(start, stop)
 
 
@@ -124,7 +124,7 @@ class Digest:
         return self._hash.digest()
 
 
-class End(NamedTuple):
+class Trailer(NamedTuple):
     """A snapshot's trailer, sent with the last chunk: its record count, digest and position in the log."""
 
     records: int
@@ -158,11 +158,11 @@ class End(NamedTuple):
         return packed
 
     @staticmethod
-    def unpack(data: bytes) -> End:
+    def unpack(data: bytes) -> Trailer:
         """Decode the output of ``pack``. Raises ``ProtocolViolation`` if ``data`` is malformed."""
         try:
             count, digest, slot, revision, chain, (round_, node), memberships = msgpack.unpackb(data)
-            return End(
+            return Trailer(
                 count,
                 digest,
                 Slot(slot),

@@ -52,12 +52,12 @@ from journal.storage.records import (
     CURRENT,
     LEASE,
     MEMBERSHIP,
-    MEMBERSHIP_AGAIN,
+    MEMBERSHIP_COPY,
     NUMBER,
     STATE,
     number_key,
-    seal,
-    unseal,
+    verify_checksum,
+    with_checksum,
 )
 from journal.storage.state import State, read_state
 from journal.types import NodeId, Revision
@@ -131,7 +131,7 @@ async def restore(
                     await _copy(file, storage)
                 else:
                     scratch = partial.with_name(f".{path.name}.scratch")
-                    await _copy_past(file, storage, revision, raise_by, scratch)
+                    await _copy_at_revision(file, storage, revision, raise_by, scratch)
                     await _put(storage, puts or {}, Revision(revision + raise_by))
                 if is_presence is not None:
                     await _expire(storage, is_presence)
@@ -169,7 +169,7 @@ async def _put(storage: Storage, puts: Mapping[bytes, bytes], revision: Revision
     """Create keys at the first revision, replacing any existing ones (which must have no lease)."""
     for key, value in puts.items():
         stored = succeed(ABSENT, revision, revision, 1, 0, value, revision)
-        await storage.write([(CURRENT + key, seal(CURRENT + key, stored[4]))], sync=True)
+        await storage.write([(CURRENT + key, with_checksum(CURRENT + key, stored[4]))], sync=True)
 
 
 async def _copy(file: Path, storage: Storage) -> None:
@@ -178,7 +178,7 @@ async def _copy(file: Path, storage: Storage) -> None:
         records = (record for record in reader.records() if record[0][:1] not in _DROPPED)
         while batch := list(islice(records, BATCH_RECORDS)):
             for key, value in batch:
-                unseal(key, value)
+                verify_checksum(key, value)
             await storage.write(batch, sync=False)
         state = read_state(storage)
         if state is None or (state.applied, state.chain) != (reader.header.slot, reader.header.chain):
@@ -192,12 +192,14 @@ async def _expire(storage: Storage, selects: Callable[[bytes], bool]) -> None:
     for lease, lease_state in Space.load(storage).leases.items():
         if any(map(selects, lease_state.keys)):
             key = number_key(LEASE, lease)
-            writes.append((key, seal(key, NUMBER.pack(1) + NUMBER.pack(lease_state.granted_revision))))
+            writes.append(
+                (key, with_checksum(key, NUMBER.pack(1) + NUMBER.pack(lease_state.granted_revision)))
+            )
     if writes:
         await storage.write(writes, sync=True)
 
 
-def comes_back(file: Path, endpoints: Iterable[str]) -> bool:
+def reuses_address(file: Path, endpoints: Iterable[str]) -> bool:
     """Return whether ``endpoints`` reuse an address of the snapshot's cluster, whose clients would connect.
 
     Raises ``SnapshotDamaged`` or ``OSError``.
@@ -208,10 +210,10 @@ def comes_back(file: Path, endpoints: Iterable[str]) -> bool:
     return not old.isdisjoint(endpoints)
 
 
-_DROPPED = (MEMBERSHIP, MEMBERSHIP_AGAIN)
+_DROPPED = (MEMBERSHIP, MEMBERSHIP_COPY)
 
 
-async def _copy_past(file: Path, storage: Storage, at: Revision, raise_by: int, scratch: Path) -> None:
+async def _copy_at_revision(file: Path, storage: Storage, at: Revision, raise_by: int, scratch: Path) -> None:
     """Store the key space as of revision ``at``, using a full copy of the snapshot in ``scratch``."""
     shutil.rmtree(scratch, ignore_errors=True)
     await trio.Path(scratch).mkdir(mode=0o700)
@@ -243,18 +245,18 @@ def past(whole: Storage, at: Revision, raise_by: int = 0) -> Iterator[Write]:
             stored = succeed(
                 ABSENT, record.create, record.mod, record.version, record.lease, record.value, at
             )
-            yield CURRENT + key, seal(CURRENT + key, stored[4])
+            yield CURRENT + key, with_checksum(CURRENT + key, stored[4])
             if record.lease:
                 bound[record.lease] = None
                 binding = number_key(BINDING, record.lease) + key
-                yield binding, seal(binding, b"")
+                yield binding, with_checksum(binding, b"")
     living = {lease for lease, lease_state in space.leases.items() if lease_state.granted_revision <= at}
     for lease in sorted(living | bound.keys()):
         lease_state = space.leases.get(lease)
         ttl_ms = RESTORED_LEASE_TTL_MS if lease_state is None else lease_state.ttl_ms
         granted = at if lease_state is None else min(at, lease_state.granted_revision)
         key = number_key(LEASE, lease)
-        yield key, seal(key, NUMBER.pack(ttl_ms) + NUMBER.pack(granted))
+        yield key, with_checksum(key, NUMBER.pack(ttl_ms) + NUMBER.pack(granted))
     chain = sha256(b"synod restore" + space.chain + NUMBER.pack(at)).digest()
     # Every offer decided at or before ``at`` had a lower base revision, so the floor expires its retries.
     begin = Revision(at + raise_by)
@@ -268,4 +270,4 @@ def past(whole: Storage, at: Revision, raise_by: int = 0) -> Iterator[Write]:
         settled=space.applied,
         pages=0,
     )
-    yield STATE, state.seal()
+    yield STATE, state.with_checksum()

@@ -17,9 +17,9 @@ from journal.paxos.membership import Membership
 from journal.paxos.membership_history import MembershipHistory
 from journal.paxos.messages import SnapshotAsk, SnapshotChunk, SnapshotRefused
 from journal.snapshots.format import Header
-from journal.snapshots.records import Digest, End, Record, make_chunk, pack_record, walk
+from journal.snapshots.records import Digest, Record, Trailer, make_chunk, pack_record, walk
 from journal.storage import Storage, View
-from journal.storage.records import MEMBERSHIP, PROMISED, family_end, number_of, unseal
+from journal.storage.records import MEMBERSHIP, PROMISED, family_end, number_of, verify_checksum
 from journal.storage.state import State, read_state
 from journal.types import Ballot, NodeId, Slot
 
@@ -36,7 +36,7 @@ class SnapshotPart(NamedTuple):
     header: Header
     records: bytes
     """Packed records."""
-    end: End | None
+    end: Trailer | None
     """The trailer, in the last part only."""
 
 
@@ -57,7 +57,7 @@ class Source:
         self._is_closed = False
 
     def chunk(self, after: bytes, bytes_max: int) -> tuple[bytes, bytes]:
-        """Return (packed records that follow ``after``, the packed ``End`` if they are the last).
+        """Return (packed records that follow ``after``, the packed ``Trailer`` if they are the last).
 
         Raises ``RecordDamaged`` rather than serving a corrupt record.
         """
@@ -74,7 +74,7 @@ class Source:
             record = pack_record(key, value)
             if packed and size + len(record) > bytes_max:
                 break
-            unseal(key, value)
+            verify_checksum(key, value)
             packed.append(record)
             size += len(record)
             last = key
@@ -88,7 +88,7 @@ class Source:
         """Return whether ``key`` is at or before the last record read."""
         return key <= self._digest.last
 
-    def _end(self) -> End:
+    def _end(self) -> Trailer:
         history = MembershipHistory([(Slot(1), self._first), *self._memberships()])
         next_slot = Slot(self.state.applied + 1)
         memberships: list[tuple[Slot, Membership]] = []
@@ -96,7 +96,7 @@ class Source:
             if first <= next_slot:
                 memberships = []
             memberships.append((first, membership))
-        return End(
+        return Trailer(
             self._digest.count,
             self._digest.digest(),
             self.state.applied,
@@ -108,13 +108,13 @@ class Source:
 
     def _memberships(self) -> Iterator[tuple[Slot, Membership]]:
         for key, sealed in self._view.iterate(MEMBERSHIP, family_end(MEMBERSHIP)):
-            yield Slot(number_of(key) + self._window), Membership.unpack(unseal(key, sealed))
+            yield Slot(number_of(key) + self._window), Membership.unpack(verify_checksum(key, sealed))
 
     def _promised(self) -> Ballot:
         sealed = self._view.get(PROMISED)
         if sealed is None:
             return Ballot.ZERO
-        round_, node = _BALLOT.unpack(unseal(PROMISED, sealed))
+        round_, node = _BALLOT.unpack(verify_checksum(PROMISED, sealed))
         return Ballot(round_, NodeId(node))
 
     @contextmanager

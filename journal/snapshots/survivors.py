@@ -38,7 +38,7 @@ class Survivor:
 
 
 @dataclass(frozen=True, slots=True)
-class Rest:
+class RecoveredSuffix:
     """The recovered entries after the highest applied slot."""
 
     entries: tuple[AcceptedValue, ...]
@@ -52,7 +52,7 @@ def furthest(survivors: Sequence[Survivor]) -> Survivor:
     return max(survivors, key=lambda survivor: survivor.applied)
 
 
-def rest(survivors: Sequence[Survivor]) -> Rest:
+def recover_suffix(survivors: Sequence[Survivor]) -> RecoveredSuffix:
     """Return the recoverable entries after the highest slot that any survivor has applied."""
     best: dict[Slot, AcceptedValue] = {}
     bounds: dict[Slot, LostValue] = {}
@@ -68,9 +68,9 @@ def rest(survivors: Sequence[Survivor]) -> Rest:
     while True:
         value, bound = best.get(slot), bounds.get(slot)
         if bound is not None and (value is None or value.ballot < bound.ballot):
-            return Rest(tuple(entries), slot)
+            return RecoveredSuffix(tuple(entries), slot)
         if value is None:
-            return Rest(tuple(entries), None)
+            return RecoveredSuffix(tuple(entries), None)
         entries.append(value)
         slot = Slot(slot + 1)
 

@@ -38,7 +38,7 @@ from journal.space.unstored import present, settled_state
 from journal.storage import Storage, records
 from journal.storage.identity import read_identity
 from journal.storage.leveldb import LevelDBStorage
-from journal.storage.records import family_end, number_key, number_of, unseal
+from journal.storage.records import family_end, number_key, number_of, verify_checksum
 from journal.storage.state import State, read_state
 from journal.types import Slot
 
@@ -52,11 +52,11 @@ NAMES = {
     records.STARTS: "starts",
     records.KNOWN: "storage position of a member",
     records.PROMISED: "promise",
-    records.PROMISED_AGAIN: "promise (copy)",
+    records.PROMISED_COPY: "promise (copy)",
     records.ACCEPTED: "log",
     records.IDENTIFIER: "log identifier",
     records.MEMBERSHIP: "membership",
-    records.MEMBERSHIP_AGAIN: "membership (copy)",
+    records.MEMBERSHIP_COPY: "membership (copy)",
     records.REBUILD: "rebuild",
     records.STATE: "state",
     records.CURRENT: "key",
@@ -202,7 +202,7 @@ async def verify_folder(
 # -- records -----------------------------------------------------------------------------------
 
 
-def _shown(key: bytes) -> str:
+def _describe_key(key: bytes) -> str:
     name = NAMES.get(key[:1], "unknown")
     rest = key[1:]
     by_slot = (
@@ -211,7 +211,7 @@ def _shown(key: bytes) -> str:
         records.OUTCOME,
         records.RECENT,
         records.MEMBERSHIP,
-        records.MEMBERSHIP_AGAIN,
+        records.MEMBERSHIP_COPY,
     )
     if key[:1] in by_slot and len(rest) == 8:
         return f"{name} of slot {number_of(key)}"
@@ -228,13 +228,13 @@ def _verify_records(storage: Storage, report: Report, known: set[bytes]) -> Stat
     for key, sealed in storage.iterate(b"", None):
         report.records += 1
         if key[:1] not in known:
-            report.find(f"{_shown(key)}: no record of this kind belongs here ({key[:40]!r})")
+            report.find(f"{_describe_key(key)}: no record of this kind belongs here ({key[:40]!r})")
             continue
         try:
-            unseal(key[1:] if key[:1] == records.STAGED else key, sealed)
+            verify_checksum(key[1:] if key[:1] == records.STAGED else key, sealed)
         except RecordDamaged as error:
             damaged += 1
-            report.find(f"{_shown(key)}: {str(error).partition(': ')[2]}")
+            report.find(f"{_describe_key(key)}: {str(error).partition(': ')[2]}")
     report.checked.append(f"the checksums of {report.records} records")
     try:
         state = read_state(storage)
@@ -266,7 +266,7 @@ def _payload(storage: Storage, key: bytes) -> bytes | None:
     """Return a record's payload, or None if it is missing or corrupt (which is already reported)."""
     sealed = storage.get(key)
     try:
-        return None if sealed is None else unseal(key, sealed)
+        return None if sealed is None else verify_checksum(key, sealed)
     except RecordDamaged:
         return None
 
@@ -285,10 +285,10 @@ def _verify_chain(storage: Storage, report: Report, state: State | None) -> bool
     for key, _sealed in storage.iterate(
         number_key(records.OUTCOME, applied + 1), family_end(records.OUTCOME)
     ):
-        report.find(f"{_shown(key)}: it is above the applied slot {applied}")
+        report.find(f"{_describe_key(key)}: it is above the applied slot {applied}")
     for family in (records.ACCEPTED, records.IDENTIFIER):
         for key, _sealed in storage.iterate(family, number_key(family, first)):
-            report.find(f"{_shown(key)}: it is below the first outcome, of slot {first}")
+            report.find(f"{_describe_key(key)}: it is below the first outcome, of slot {first}")
     before: Outcome | None = Outcome(CHAIN_START, 0, 0, b"") if first == 1 else None  # type: ignore[arg-type]
     is_whole = first == 1
     checked = 0
@@ -314,10 +314,10 @@ def _outcome(storage: Storage, report: Report, slot: int) -> Outcome | None:
         if payload is not None:
             return outcome_head(payload)
     except ProtocolViolation as error:
-        report.find(f"{_shown(key)}: {error}")
+        report.find(f"{_describe_key(key)}: {error}")
         return None
     if storage.get(key) is None:
-        report.find(f"{_shown(key)}: it is missing")
+        report.find(f"{_describe_key(key)}: it is missing")
     return None
 
 
@@ -327,7 +327,7 @@ def _entry(storage: Storage, report: Report, slot: int) -> bytes | None:
     if payload is not None:
         return payload[_BALLOT_BYTES:]
     if storage.get(key) is None:
-        report.find(f"{_shown(key)}: it is missing, though the slot is folded")
+        report.find(f"{_describe_key(key)}: it is missing, though the slot is folded")
     return None
 
 
@@ -349,7 +349,7 @@ def _verify_link(report: Report, slot: Slot, before: Outcome, outcome: Outcome, 
 def _verify_references(storage: Storage, report: Report, state: State | None) -> None:
     if state is None:
         for key, _sealed in walk(storage, families=FAMILIES):
-            report.find(f"{_shown(key)}: it exists without a state record")
+            report.find(f"{_describe_key(key)}: it exists without a state record")
         return
     referenced: dict[tuple[bytes, int], int] = {}  # (key, end revision) -> the expected ordinal
     bound: dict[bytes, int] = {}
@@ -357,9 +357,11 @@ def _verify_references(storage: Storage, report: Report, state: State | None) ->
         record = _decoded(report, key, sealed)
         if record is None:
             continue
-        _lead(referenced, key[1:], record, state)
+        _note_predecessor(referenced, key[1:], record, state)
         if record[MODIFIED] > state.revision:
-            report.find(f"{_shown(key)}: it was modified at revision {record[MODIFIED]}, after the state's")
+            report.find(
+                f"{_describe_key(key)}: it was modified at revision {record[MODIFIED]}, after the state's"
+            )
         if record[BOUND_TO]:
             bound[key[1:]] = record[BOUND_TO]
     history: dict[tuple[bytes, int], int] = {}
@@ -367,7 +369,7 @@ def _verify_references(storage: Storage, report: Report, state: State | None) ->
         record = _decoded(report, key, sealed)
         end = int(number_of(key[:9]))
         if record is not None:
-            _lead(referenced, key[9:], record, state)
+            _note_predecessor(referenced, key[9:], record, state)
             history[key[9:], end] = record[ORDINAL]
         else:
             history[key[9:], end] = -1
@@ -395,7 +397,8 @@ def _present(storage: Storage, report: Report) -> Iterator[tuple[bytes, bytes]]:
         yield from present(storage)
     except RecordDamaged as error:
         report.find(
-            f"{_shown(error.key)}: current versions are read from it, and {str(error).partition(': ')[2]}"
+            f"{_describe_key(error.key)}: current versions are read from it,"
+            f" and {str(error).partition(': ')[2]}"
         )
 
 
@@ -415,29 +418,32 @@ def _verify_pages(
             for name, end, head in zip(page.keys, page.ends, page.heads, strict=True):
                 record = parse(head)
                 if end > state.compacted:
-                    _lead(referenced, name, record, state)
+                    _note_predecessor(referenced, name, record, state)
                     history[name, end] = record[ORDINAL]
         for _record in whole_history(storage):
             pass
     except RecordDamaged as error:
         report.find(
-            f"{_shown(error.key)}: an older version is read from it, and {str(error).partition(': ')[2]}"
+            f"{_describe_key(error.key)}: an older version is read from it,"
+            f" and {str(error).partition(': ')[2]}"
         )
 
 
 def _decoded(report: Report, key: bytes, sealed: bytes) -> Stored | None:
     try:
-        unseal(key, sealed)
+        verify_checksum(key, sealed)
     except RecordDamaged:
         return None  # already reported
     try:
         return decode(key, sealed)
     except RecordDamaged as error:
-        report.find(f"{_shown(key)}: {error}")
+        report.find(f"{_describe_key(key)}: {error}")
         return None
 
 
-def _lead(referenced: dict[tuple[bytes, int], int], key: bytes, record: Stored, state: State) -> None:
+def _note_predecessor(
+    referenced: dict[tuple[bytes, int], int], key: bytes, record: Stored, state: State
+) -> None:
     """Note the older version that ``record`` replaced, which must exist unless it is compacted."""
     if record[ORDINAL] > 1 and record[MODIFIED] > state.compacted:
         referenced[key, record[MODIFIED]] = record[ORDINAL] - 1
@@ -490,15 +496,15 @@ def _compare(storage: Storage, replayed: Storage, report: Report, state: State) 
     while actual_record is not None or expected_record is not None:
         if expected_record is None or (actual_record is not None and actual_record[0] < expected_record[0]):
             assert actual_record is not None
-            report.find(f"{_shown(actual_record[0])}: the log does not produce it")
+            report.find(f"{_describe_key(actual_record[0])}: the log does not produce it")
             actual_record = next(stored, None)
         elif actual_record is None or expected_record[0] < actual_record[0]:
-            if storage.get(expected_record[0]) is None and not _is_forgotten(*expected_record, state):
-                report.find(f"{_shown(expected_record[0])}: it is missing, though the log produces it")
+            if storage.get(expected_record[0]) is None and not _may_be_compacted(*expected_record, state):
+                report.find(f"{_describe_key(expected_record[0])}: it is missing, though the log produces it")
             expected_record = next(expected, None)
         else:
             if actual_record[1] != expected_record[1]:
-                report.find(f"{_shown(actual_record[0])}: it differs from what the log produces")
+                report.find(f"{_describe_key(actual_record[0])}: it differs from what the log produces")
             actual_record, expected_record = next(stored, None), next(expected, None)
     if read_state(replayed) != settled_state(state):
         report.find("state: it differs from what the log produces")
@@ -507,13 +513,13 @@ def _compare(storage: Storage, replayed: Storage, report: Report, state: State) 
 def _intact(stored: Iterator[tuple[bytes, bytes]], report: Report) -> Iterator[tuple[bytes, bytes]]:
     for key, sealed in stored:
         try:
-            unseal(key, sealed)
+            verify_checksum(key, sealed)
         except RecordDamaged:
             continue  # already reported
         yield key, sealed
 
 
-def _is_forgotten(key: bytes, sealed: bytes, state: State) -> bool:
+def _may_be_compacted(key: bytes, sealed: bytes, state: State) -> bool:
     """Return whether compaction may have deleted this record: an old enough version or tombstone."""
     if key[:1] == records.HISTORY:
         return int(number_of(key[:9])) <= state.compacted

@@ -11,15 +11,15 @@ from typing import Any, Final
 
 from journal.limits import FOLD_BINDINGS_MAX, FOLD_LEASE_KEYS_MAX, FOLD_LEASES_MAX
 from journal.offers import ADJUST, DELETE, DELETE_RANGE, LEASE_GRANT, PUT, SET_ADD, Reason, Rejected
-from journal.space.ground import Ground
 from journal.space.mutations import Fields, Refused, adjust, set_add, set_remove
-from journal.space.reached import Reached
+from journal.space.reached import RangeIndex
 from journal.space.record import ABSENT, BOUND_TO, MODIFIED, VERSION, Stored, succeed, value_of
 from journal.space.versions import Superseded
-from journal.space.work import OPERATION, SEARCHING, VALUE_BYTES, Steps
+from journal.space.view import StateView
+from journal.space.work import OPERATION, STATE_DEPENDENT, VALUE_BYTES, Steps
 from journal.storage import Write
 
-TOGETHER: Final = 256
+KEYS_PER_STEP: Final = 256
 """Keys deleted or committed per step."""
 
 
@@ -28,17 +28,17 @@ class Attempt:
 
     __slots__ = (
         "_bound",
-        "_computed_on",
+        "_decoded",
         "_leased",
         "_leases",
-        "_reached",
+        "_range_index",
         "_space",
         "_staged",
         "computed",
         "revision",
     )
 
-    def __init__(self, space: Ground, revision: int) -> None:
+    def __init__(self, space: StateView, revision: int) -> None:
         self.revision = revision
         self.computed: list[list[Any]] = []
         """[mutation index, result], as in ``commits``."""
@@ -47,17 +47,17 @@ class Attempt:
         self._leases: dict[int, int] = {}  # lease -> ttl in ms; 0: revoked
         self._bound: dict[int, int] = {}  # lease -> how many keys this offer binds to it
         self._leased: dict[int, list[bytes]] = {}  # lease -> those keys
-        self._reached: Reached | None = None
-        self._computed_on: dict[bytes, tuple[Stored, Fields]] = {}
+        self._range_index: RangeIndex | None = None
+        self._decoded: dict[bytes, tuple[Stored, Fields]] = {}
         """By key: (the record that the last computed mutation staged, its decoded value)."""
 
     def apply(self, mutations: Sequence[Sequence[Any]]) -> Steps[Rejected | None]:
         """Stage all mutations in order; return the rejection for the first that fails, or None."""
         for index, mutation in enumerate(mutations):
             try:
-                if mutation[0] in SEARCHING:
+                if mutation[0] in STATE_DEPENDENT:
                     yield OPERATION
-                    yield from self._search(index, mutation)
+                    yield from self._apply_in_steps(index, mutation)
                 else:
                     self._apply(index, mutation)
             except Refused as refused:
@@ -85,24 +85,24 @@ class Attempt:
             self._put(mutation[1], mutation[2], mutation[3])
         elif kind == DELETE:
             if self._current(mutation[1])[VERSION]:
-                self._bury(mutation[1])
-                if self._reached is not None:
-                    self._reached.staged(mutation[1], self._staged[mutation[1]])
+                self._stage_tombstone(mutation[1])
+                if self._range_index is not None:
+                    self._range_index.staged(mutation[1], self._staged[mutation[1]])
             else:
                 self.computed.append([index, None])
         else:
             self._grant(mutation[1], mutation[2])
 
-    def _search(self, index: int, mutation: Sequence[Any]) -> Steps[None]:
+    def _apply_in_steps(self, index: int, mutation: Sequence[Any]) -> Steps[None]:
         """Stage a mutation whose cost depends on the state and may be high (``journal.space.work``)."""
         kind = mutation[0]
         if kind == DELETE_RANGE:
             start, end = mutation[1:]
-            if self._reached is None:
-                self._reached = Reached(self._space, self._staged)
-            keys = yield from self._reached.keys_in(start, end)
+            if self._range_index is None:
+                self._range_index = RangeIndex(self._space, self._staged)
+            keys = yield from self._range_index.keys_in(start, end)
             yield from self._delete(index, keys)
-            self._reached.deleted(start, end, keys)
+            self._range_index.deleted(start, end, keys)
         elif kind > LEASE_GRANT:
             yield from self._revoke(index, mutation[1])
         else:
@@ -116,8 +116,8 @@ class Attempt:
             if ttl_ms and lease not in leases.leases:
                 leases.grant(lease, ttl_ms, revision, writes)
         for count, (key, record) in enumerate(self._staged.items(), 1):
-            if count % TOGETHER == 0:
-                yield TOGETHER
+            if count % KEYS_PER_STEP == 0:
+                yield KEYS_PER_STEP
             old = versions.current(key)
             if record[MODIFIED] != revision:
                 continue  # created and deleted within this offer
@@ -145,10 +145,10 @@ class Attempt:
             version += 1
         compacted = self._space.compacted
         self._staged[key] = succeed(old, create, self.revision, version, lease, value, compacted)
-        if self._reached is not None:
-            self._reached.staged(key, self._staged[key])
+        if self._range_index is not None:
+            self._range_index.staged(key, self._staged[key])
 
-    def _bury(self, key: bytes) -> None:
+    def _stage_tombstone(self, key: bytes) -> None:
         """Stage a tombstone for ``key``. A key that this same offer created needs none."""
         old = self._space.versions.current(key)
         if old[VERSION]:
@@ -167,7 +167,7 @@ class Attempt:
         record = self._current(key)
         if not record[VERSION]:
             raise Refused(Reason.ABSENT)
-        cached = self._computed_on.get(key)
+        cached = self._decoded.get(key)
         fields = cached[1] if cached is not None and cached[0] is record else Fields(value_of(record))
         if kind == ADJUST:
             value = adjust(fields, mutation[2], mutation[3], mutation[4])
@@ -177,14 +177,14 @@ class Attempt:
             value = set_remove(fields, mutation[2], mutation[3])
         self._stage(key, value, record[BOUND_TO])
         self.computed.append([index, [value, record[BOUND_TO]]])
-        self._computed_on[key] = self._staged[key], fields
+        self._decoded[key] = self._staged[key], fields
         return len(value) // VALUE_BYTES
 
     def _delete(self, index: int, keys: list[bytes]) -> Steps[None]:
         for count, key in enumerate(keys, 1):
-            self._bury(key)
-            if count % TOGETHER == 0:
-                yield TOGETHER
+            self._stage_tombstone(key)
+            if count % KEYS_PER_STEP == 0:
+                yield KEYS_PER_STEP
         self.computed.append([index, keys])
 
     # -- leases ---------------------------------------------------------------------
@@ -219,7 +219,7 @@ class Attempt:
         keys = {key for key in (existing.keys if existing else ()) if self._current(key)[BOUND_TO] == lease}
         keys.update(key for key in self._leased.get(lease, ()) if self._staged[key][BOUND_TO] == lease)
         yield from self._delete(index, sorted(keys))
-        if self._reached is not None:
+        if self._range_index is not None:
             for key in keys:
-                self._reached.staged(key, self._staged[key])
+                self._range_index.staged(key, self._staged[key])
         self._leases[lease] = 0

@@ -15,7 +15,7 @@ from typing import Any, Final, Protocol
 from journal.limits import FOLD_SCAN_RECORDS_MAX
 from journal.offers import Reason, Rejected
 from journal.space import plain
-from journal.space.looked import Looked, between
+from journal.space.range_set import RangeSet, between
 from journal.space.recent import RecentKeys
 from journal.space.record import MODIFIED, VERSION, Stored
 from journal.space.work import ROWS_TOGETHER, Steps
@@ -24,7 +24,7 @@ EARLY_WORK_MAX: Final = 1_024
 """Budget of the leader's early range check, per offer, in the units of ``journal.space.work``."""
 
 
-class Changed:
+class ChangedKeys:
     """The keys that the slot being folded has changed so far."""
 
     __slots__ = ("_sorted", "records")
@@ -50,7 +50,7 @@ class Changed:
         return between(keys, start, end, keys_max)
 
 
-class Present(Protocol):
+class CurrentVersions(Protocol):
     """Read access to the current version of each key."""
 
     @property
@@ -73,12 +73,14 @@ class Present(Protocol):
 class Conditions:
     """Checks preconditions against the current versions of keys and the index of recent changes."""
 
-    def __init__(self, versions: Present, recent: RecentKeys, changed: Changed | None = None) -> None:
+    def __init__(
+        self, versions: CurrentVersions, recent: RecentKeys, changed: ChangedKeys | None = None
+    ) -> None:
         self._versions = versions
         self._recent = recent
-        self._changed = changed or Changed()
+        self._changed = changed or ChangedKeys()
 
-    def begin_slot(self, changed: Changed) -> None:
+    def begin_slot(self, changed: ChangedKeys) -> None:
         """Start a new slot, whose changes will be collected in ``changed``."""
         self._changed = changed
 
@@ -87,7 +89,7 @@ class Conditions:
         _sequence, _label, at, reads, ranges, expect, _mutations = offer
         if reads:
             if not compacted <= at <= revision:
-                return bad_at(at, compacted, revision)
+                return reject_revision(at, compacted, revision)
             rejected = self._check_reads(at, reads)
             if rejected is not None:
                 return rejected
@@ -105,9 +107,9 @@ class Conditions:
         self, at: int, ranges: Sequence[Sequence[bytes]], compacted: int, revision: int
     ) -> Steps[Rejected | None]:
         if not compacted <= at <= revision:
-            return bad_at(at, compacted, revision)
+            return reject_revision(at, compacted, revision)
         is_recent = at >= self._recent.floor
-        looked = Looked()  # ranges already checked: no key in them was modified after ``at``
+        looked = RangeSet()  # ranges already checked: no key in them was modified after ``at``
         counted: list[bytes] = []  # their keys that count towards FOLD_SCAN_RECORDS_MAX
         for index, (start, end) in enumerate(ranges):
             count = 0
@@ -115,7 +117,7 @@ class Conditions:
                 key: bytes | None = None
                 if is_recent:
                     if not is_known:
-                        key = yield from self._changed_lately(at, low, high)
+                        key = yield from self._changed_recently(at, low, high)
                 elif is_known:
                     count += bisect_left(counted, high) - bisect_left(counted, low)
                 else:
@@ -131,7 +133,7 @@ class Conditions:
             looked.add(start, end)
         return None
 
-    def _changed_lately(self, at: int, start: bytes, end: bytes) -> Steps[bytes | None]:
+    def _changed_recently(self, at: int, start: bytes, end: bytes) -> Steps[bytes | None]:
         """Return the lowest key of the range that was modified after ``at``, which must be recent."""
         changed = self._changed.within(start, end)
         key: bytes | None = None
@@ -194,7 +196,7 @@ class Conditions:
         at, reads, ranges, expect = offer[2:6]
         if reads or ranges:
             if at < compacted:
-                return bad_at(at, compacted, revision)
+                return reject_revision(at, compacted, revision)
             rejected = self._check_reads(at, reads)
             if rejected is not None:
                 return rejected
@@ -239,7 +241,7 @@ class Conditions:
                 return
 
 
-def bad_at(at: int, compacted: int, revision: int) -> Rejected:
+def reject_revision(at: int, compacted: int, revision: int) -> Rejected:
     if at < compacted:
         return Rejected(Reason.COMPACTED, "at", revision=compacted)
     return Rejected(Reason.FUTURE, "at", revision=revision)

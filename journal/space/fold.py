@@ -42,22 +42,31 @@ from journal.offers import DELETE_RANGE, EXPIRED, LEASE_REVOKE, RawBatch, Reject
 from journal.pages import Page
 from journal.space import plain
 from journal.space.attempt import Attempt
-from journal.space.conditions import Changed, Conditions
-from journal.space.ground import Aside
+from journal.space.conditions import ChangedKeys, Conditions
 from journal.space.leases import Lease, LeaseTable
 from journal.space.recent import RecentKeys
 from journal.space.record import PAYLOAD, VERSION
 from journal.space.scan import read_page
 from journal.space.sessions import Session, Sessions
 from journal.space.slots import CHAIN_START, Slots, chain_link, chain_link_in_steps, packed
-from journal.space.versions import SlotChanges, Superseded, Versions, shown
-from journal.space.work import OFFER, OPERATION, SEARCHING, UNKNOWN, VALUE_BYTES, Steps, at_once, work_of
+from journal.space.versions import SlotChanges, Superseded, Versions, public_record
+from journal.space.view import Overlay
+from journal.space.work import (
+    OFFER,
+    OPERATION,
+    STATE_DEPENDENT,
+    UNKNOWN,
+    VALUE_BYTES,
+    Steps,
+    run_to_completion,
+    work_of,
+)
 from journal.storage import Reader, Write
 from journal.storage.records import (
     BINDING,
     LEASE,
     MEMBERSHIP,
-    MEMBERSHIP_AGAIN,
+    MEMBERSHIP_COPY,
     OUTCOME,
     RECENT,
     SESSION,
@@ -65,8 +74,8 @@ from journal.storage.records import (
     family_end,
     number_key,
     number_of,
-    seal,
-    unseal,
+    verify_checksum,
+    with_checksum,
 )
 from journal.storage.state import State, read_state
 from journal.types import Revision, Slot
@@ -109,7 +118,7 @@ class Folded:
         return Revision(self.before + 1)
 
 
-class _Missing:
+class _EmptyReader:
     """A reader with no records."""
 
     def get(self, _key: bytes) -> bytes | None:
@@ -121,7 +130,7 @@ class _Missing:
         return iter(())
 
 
-MISSING: Final[Reader] = _Missing()
+MISSING: Final[Reader] = _EmptyReader()
 """Placeholder reader for a space that has no storage yet. ``Space.reload`` replaces it."""
 
 
@@ -164,7 +173,7 @@ class Space:
         self._recent = RecentKeys()
         self._is_broken = False
         self.conditions = Conditions(self.versions, self._recent)
-        self.changed = Changed()
+        self.changed = ChangedKeys()
 
     @classmethod
     def load(
@@ -236,9 +245,9 @@ class Space:
         Raises ``RecordDamaged``, ``StorageFailed`` or ``ProtocolViolation``; after that the state is
         undefined and the space must be loaded again before the next fold.
         """
-        self.changed = Changed()
+        self.changed = ChangedKeys()
         self.conditions.begin_slot(self.changed)
-        return at_once(self._fold(self, slot, entry, batches))
+        return run_to_completion(self._fold(self, slot, entry, batches))
 
     def fold_in_steps(self, slot: Slot, entry: bytes, batches: Sequence[Any] | None = None) -> Steps[Folded]:
         """Like ``fold``, but incrementally, because a single offer can take seconds.
@@ -247,7 +256,7 @@ class Space:
         checks and compaction are not allowed. A caller that abandons the generator must load the space again
         before the next fold.
         """
-        overlay = Aside(self.versions, self._recent, self.lease_table, self.compacted)
+        overlay = Overlay(self.versions, self._recent, self.lease_table, self.compacted)
         steps = self._fold(overlay, slot, entry, batches)
         try:
             while True:
@@ -258,7 +267,7 @@ class Space:
             return folded
 
     def _fold(
-        self, view: Space | Aside, slot: Slot, entry: bytes, batches: Sequence[Any] | None
+        self, view: Space | Overlay, slot: Slot, entry: bytes, batches: Sequence[Any] | None
     ) -> Steps[Folded]:
         assert slot == self.applied + 1, (slot, self.applied)
         assert not self._is_broken, "an earlier fold failed: load the space again"
@@ -287,8 +296,8 @@ class Space:
             self.compacted = max(self.compacted, min(unpack_compaction(entry), before))
             self._recent.free_up_to(self.compacted)
         elif kind == KIND_MEMBERSHIP:
-            copies = (number_key(MEMBERSHIP, slot), number_key(MEMBERSHIP_AGAIN, slot))
-            writes.extend((key, seal(key, entry[1:])) for key in copies)
+            copies = (number_key(MEMBERSHIP, slot), number_key(MEMBERSHIP_COPY, slot))
+            writes.extend((key, with_checksum(key, entry[1:])) for key in copies)
         elif kind != 0:
             raise ProtocolViolation(f"slot {slot} holds an entry of unknown kind {kind}")
 
@@ -304,9 +313,9 @@ class Space:
         if changed:
             key = number_key(RECENT, slot)
             payload = msgpack.packb([revision, *changed])
-            writes.append((key, seal(key, payload)))
+            writes.append((key, with_checksum(key, payload)))
         key = number_key(OUTCOME, slot)
-        writes.append((key, seal(key, outcome)))
+        writes.append((key, with_checksum(key, outcome)))
         if view is not self:
             yield len(body) // (8 * VALUE_BYTES)
         floor = self.slots.floor(self._log_reach_bytes)
@@ -316,13 +325,13 @@ class Space:
             writes,
             floor=floor,
             entry_bytes=len(entry),
-            is_aside=view is not self,
+            is_overlay=view is not self,
         )
         # No yield from here on: the slot's changes become visible together.
         if changed:
             dropped = self._recent.add(slot, revision, list(changed), len(payload))
             writes.extend((number_key(RECENT, old), None) for old in dropped)
-        if isinstance(view, Aside):
+        if isinstance(view, Overlay):
             view.lease_table.finish()
             self.changed = view.changed
         self.revision = revision
@@ -346,7 +355,7 @@ class Space:
 
     def _fold_batch(
         self,
-        view: Space | Aside,
+        view: Space | Overlay,
         place: tuple[Slot, int],
         batch: Sequence[Any],
         before: Revision,
@@ -429,7 +438,7 @@ class Space:
             unstored.settled,
             unstored.pages,
         )
-        return STATE, state.seal()
+        return STATE, state.with_checksum()
 
     # -- the early check ------------------------------------------------------------
 
@@ -498,7 +507,7 @@ class Space:
             elif mutation[0] == DELETE_RANGE:
                 rows, _rest = self.versions.rows(mutation[1], mutation[2], work_max // OPERATION)
                 work += OPERATION * len(rows)
-            elif mutation[0] in SEARCHING:
+            elif mutation[0] in STATE_DEPENDENT:
                 work += len(self.versions.current(mutation[1])[PAYLOAD]) // VALUE_BYTES
             if work > work_max:
                 break
@@ -564,7 +573,7 @@ class Space:
         revision = self._readable(at)
         self.versions.trim()
         record = self.versions.at(key, self.versions.current(key), revision)
-        return shown(record) if record[VERSION] else None
+        return public_record(record) if record[VERSION] else None
 
     def scan(
         self, start: bytes, end: bytes, at: int | None, limit_keys: int, limit_bytes: int
@@ -608,7 +617,7 @@ class Space:
         Store it after the writes of every slot folded so far and before those of later slots.
         """
         assert not self._is_broken, "a slot is being folded"
-        if settles and self.versions.unstored.is_behind(self.compacted):
+        if settles and self.versions.unstored.has_unsettled(self.compacted):
             return [*self.versions.settle_step(self.compacted, max_records), self._state()]
         return self.versions.compact_step(self.compacted, max_records)
 
@@ -624,7 +633,7 @@ def _without(repeated: set[int], decided: list[T]) -> list[T]:
 
 
 def _family(reader: Reader, family: bytes) -> list[tuple[bytes, bytes]]:
-    return [(key, unseal(key, sealed)) for key, sealed in reader.iterate(family, family_end(family))]
+    return [(key, verify_checksum(key, sealed)) for key, sealed in reader.iterate(family, family_end(family))]
 
 
 __all__ = [

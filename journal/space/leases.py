@@ -7,7 +7,7 @@ a TTL has expired and proposes the revocation; the fold determines which keys ar
 from __future__ import annotations
 
 from journal.storage import Write
-from journal.storage.records import BINDING, LEASE, NUMBER, number_key, seal
+from journal.storage.records import BINDING, LEASE, NUMBER, number_key, with_checksum
 
 
 class Lease:
@@ -38,7 +38,7 @@ class LeaseTable:
     def grant(self, lease: int, ttl_ms: int, revision: int, writes: list[Write]) -> None:
         self.leases[lease] = Lease(ttl_ms, revision)
         key = number_key(LEASE, lease)
-        writes.append((key, seal(key, NUMBER.pack(ttl_ms) + NUMBER.pack(revision))))
+        writes.append((key, with_checksum(key, NUMBER.pack(ttl_ms) + NUMBER.pack(revision))))
 
     def revoke(self, lease: int, writes: list[Write]) -> None:
         """Delete a lease. Its keys must already be unbound."""
@@ -56,7 +56,7 @@ class LeaseTable:
             self.leases[new].keys.add(key)
             self.bindings += 1
             record = binding_key(new, key)
-            writes.append((record, seal(record, b"")))
+            writes.append((record, with_checksum(record, b"")))
 
     def restore_lease(self, lease: int, payload: bytes) -> None:
         self.leases[lease] = Lease(NUMBER.unpack_from(payload)[0], NUMBER.unpack_from(payload, 8)[0])
@@ -67,7 +67,7 @@ class LeaseTable:
         self.bindings += 1
 
 
-class LeaseDraft(LeaseTable):
+class LeaseOverlay(LeaseTable):
     """A copy-on-write view of ``table`` for a slot that is folded in steps. ``finish`` publishes it."""
 
     def __init__(self, table: LeaseTable) -> None:

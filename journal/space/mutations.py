@@ -19,7 +19,7 @@ import msgpack
 from journal.limits import FOLD_VALUE_BYTES_MAX
 from journal.offers import INT64_MAX, INT64_MIN, Member, Number, Reason
 
-FIELDS_APART_MAX: Final = 64
+SEPARATE_FIELDS_MAX: Final = 64
 """Maximum number of fields that are packed separately. A larger map is repacked in full each time."""
 
 
@@ -58,7 +58,7 @@ class Fields:
         """Return the packed value. ``changed``: the fields modified since the last call. ``added``: if given,
         the only modification was to append these members. Raises ``Refused``."""
         fields, parts = self.map, self._parts
-        if not self._is_packed or len(fields) > FIELDS_APART_MAX:
+        if not self._is_packed or len(fields) > SEPARATE_FIELDS_MAX:
             self._is_packed = True  # once this has succeeded, every field is known to be packable
             return _pack_map(fields)
         for name, content in fields.items():

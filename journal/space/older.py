@@ -28,7 +28,7 @@ import msgpack
 from journal.commits import commits
 from journal.errors import RecordDamaged, RevisionCompacted
 from journal.lazy import dataclass
-from journal.space.stretch import stretch_of
+from journal.space.slot_index import read_slot_index
 from journal.storage import Reader
 from journal.storage.log import read_value
 from journal.storage.records import (
@@ -39,17 +39,17 @@ from journal.storage.records import (
     family_end,
     number_key,
     number_of,
-    seal,
-    unseal,
+    verify_checksum,
+    with_checksum,
 )
 from journal.types import Revision, Slot
 
 PlaceOf = Callable[[Revision], tuple[Slot, Revision]]
 """Maps a revision within the retained log to (its slot, that slot's last revision)."""
 
-KEPT_BYTES_MAX: Final = 16 * 1024 * 1024
+CACHE_BYTES_MAX: Final = 16 * 1024 * 1024
 """Size limit of the cache of decoded entries and pages. The newest item is kept regardless of its size."""
-TOGETHER_BYTES_MAX: Final = 4 * 1024 * 1024
+BATCH_BYTES_MAX: Final = 4 * 1024 * 1024
 """Bytes of versions that ``history`` rebuilds per batch, so that one decoded entry serves many of them."""
 
 
@@ -69,7 +69,9 @@ class Page:
     def record(self, last: int) -> tuple[bytes, bytes]:
         """Return the page's storage record; ``last`` is the slot's last revision."""
         key = number_key(ENDED, last)
-        return key, seal(key, msgpack.packb([self.floor, self.size, self.keys, self.ends, self.heads]))
+        return key, with_checksum(
+            key, msgpack.packb([self.floor, self.size, self.keys, self.ends, self.heads])
+        )
 
     def by_end(self) -> dict[tuple[bytes, int], bytes]:
         """Return the heads, indexed by (key, superseding revision)."""
@@ -79,7 +81,7 @@ class Page:
 def unpack_page(key: bytes, sealed: bytes) -> Page:
     """Decode a stored page. Raises ``RecordDamaged``."""
     try:
-        page = Page(*msgpack.unpackb(unseal(key, sealed)))
+        page = Page(*msgpack.unpackb(verify_checksum(key, sealed)))
         if not len(page.keys) == len(page.ends) == len(page.heads):
             raise ValueError("its columns differ in length")
     except (ValueError, TypeError) as error:
@@ -100,8 +102,8 @@ class OlderVersions:
     def __init__(self, reader: Reader, place_of: PlaceOf) -> None:
         self._reader = reader
         self._place_of = place_of
-        self._kept: OrderedDict[bytes, tuple[int, dict[tuple[bytes, int], bytes]]] = OrderedDict()
-        self._kept_bytes = 0
+        self._cache: OrderedDict[bytes, tuple[int, dict[tuple[bytes, int], bytes]]] = OrderedDict()
+        self._cache_bytes = 0
 
     def head(self, key: bytes, end: int) -> bytes | None:
         """Return the head of the version of ``key`` superseded at revision ``end``; None if no page has it.
@@ -119,7 +121,7 @@ class OlderVersions:
             if sealed is None:
                 return None
             heads = unpack_page(stored_key, sealed).by_end()
-            self._keep(stored_key, len(sealed), heads)
+            self._add_to_cache(stored_key, len(sealed), heads)
         return heads.get((key, end))
 
     def value(self, key: bytes, revision: int) -> bytes:
@@ -134,29 +136,29 @@ class OlderVersions:
                 raise RecordDamaged(outcome_key, "it is missing, though the log reaches back to its slot")
             values = {
                 (change.key, commit.revision): change.value
-                for commit in commits(slot, entry, unseal(outcome_key, outcome))
+                for commit in commits(slot, entry, verify_checksum(outcome_key, outcome))
                 for change in commit.changes
                 if change.value is not None
             }
-            self._keep(outcome_key, len(entry), values)
+            self._add_to_cache(outcome_key, len(entry), values)
         value = values.get((key, revision))
         if value is None:
             raise RecordDamaged(outcome_key, f"according to it, revision {revision} did not write {key!r}")
         return value
 
     def _find(self, stored_key: bytes) -> dict[tuple[bytes, int], bytes] | None:
-        cached = self._kept.get(stored_key)
+        cached = self._cache.get(stored_key)
         if cached is None:
             return None
-        self._kept.move_to_end(stored_key)
+        self._cache.move_to_end(stored_key)
         return cached[1]
 
-    def _keep(self, stored_key: bytes, size: int, decoded: dict[tuple[bytes, int], bytes]) -> None:
-        self._kept[stored_key] = size, decoded
-        self._kept_bytes += size
-        while self._kept_bytes > KEPT_BYTES_MAX and len(self._kept) > 1:
-            _key, (dropped, _decoded) = self._kept.popitem(last=False)
-            self._kept_bytes -= dropped
+    def _add_to_cache(self, stored_key: bytes, size: int, decoded: dict[tuple[bytes, int], bytes]) -> None:
+        self._cache[stored_key] = size, decoded
+        self._cache_bytes += size
+        while self._cache_bytes > CACHE_BYTES_MAX and len(self._cache) > 1:
+            _key, (dropped, _decoded) = self._cache.popitem(last=False)
+            self._cache_bytes -= dropped
 
 
 def history(view: Reader, start: bytes, compacted: int) -> Iterator[tuple[bytes, bytes]]:
@@ -170,20 +172,20 @@ def history(view: Reader, start: bytes, compacted: int) -> Iterator[tuple[bytes,
 
 def _from_pages(view: Reader, start: bytes, compacted: int) -> Iterator[tuple[bytes, bytes]]:
     first = max(compacted + 1, int(number_of(start[:9])) if len(start) >= 9 else 0)
-    older = OlderVersions(view, stretch_of(view).place_of)
+    older = OlderVersions(view, read_slot_index(view).place_of)
     pages: list[Page] = []
     size = 0
     for key, sealed in view.iterate(number_key(ENDED, first), family_end(ENDED)):
         page = unpack_page(key, sealed)
         pages.append(page)
         size += page.size
-        if size >= TOGETHER_BYTES_MAX:
-            yield from _completed(pages, start, compacted, older)
+        if size >= BATCH_BYTES_MAX:
+            yield from _with_values(pages, start, compacted, older)
             pages, size = [], 0
-    yield from _completed(pages, start, compacted, older)
+    yield from _with_values(pages, start, compacted, older)
 
 
-def _completed(
+def _with_values(
     pages: list[Page], start: bytes, compacted: int, older: OlderVersions
 ) -> Iterator[tuple[bytes, bytes]]:
     versions = [
@@ -199,6 +201,6 @@ def _completed(
             continue
         is_live = NUMBER.unpack_from(head, 16)[0]
         payload = head + older.value(stored_key[9:], modified) if is_live else head
-        records.append((stored_key, seal(stored_key, payload)))
+        records.append((stored_key, with_checksum(stored_key, payload)))
     records.sort()
     yield from records

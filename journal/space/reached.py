@@ -11,48 +11,48 @@ from itertools import islice
 
 from journal.limits import FOLD_DELETE_RANGE_KEYS_MAX, FOLD_SCAN_RECORDS_MAX
 from journal.offers import Reason
-from journal.space.ground import Ground
-from journal.space.looked import Looked, between
 from journal.space.mutations import Refused
+from journal.space.range_set import RangeSet, between
 from journal.space.record import MODIFIED, VERSION, Stored
+from journal.space.view import StateView
 from journal.space.work import ROWS_TOGETHER, Steps
 
 
-class Reached:
+class RangeIndex:
     """The live keys and tombstones in the ranges scanned so far."""
 
-    __slots__ = ("_dead", "_gathered", "_live", "_looked", "_others", "_space", "_staged")
+    __slots__ = ("_dead", "_live", "_merged_count", "_others", "_scanned", "_space", "_staged")
 
-    def __init__(self, space: Ground, staged: dict[bytes, Stored]) -> None:
+    def __init__(self, space: StateView, staged: dict[bytes, Stored]) -> None:
         """``staged`` holds the offer's changes so far. Keys are only ever added to it."""
         self._space = space
         self._staged = staged
-        self._looked = Looked()
+        self._scanned = RangeSet()
         self._live: list[bytes] = []
         """Live keys in the scanned ranges, sorted."""
         self._dead: list[bytes] = []
         """Tombstones in the scanned ranges that count towards FOLD_SCAN_RECORDS_MAX, sorted."""
         self._others: list[bytes] = []
         """Keys that the offer has changed other than by a range deletion, sorted."""
-        self._gathered = 0
+        self._merged_count = 0
 
     def keys_in(self, start: bytes, end: bytes) -> Steps[list[bytes]]:
         """Return the live keys of the range, sorted. Raises ``Refused`` if the range exceeds a limit."""
         live = dead = 0
-        self._gather()
-        for low, high, is_known in self._looked.parts(start, end):
+        self._merge_staged()
+        for low, high, is_known in self._scanned.parts(start, end):
             if not is_known:
-                yield from self._look(low, high, live, dead)
+                yield from self._scan(low, high, live, dead)
             live += len(between(self._live, low, high))
             dead += bisect_left(self._dead, high) - bisect_left(self._dead, low)
             if live > FOLD_DELETE_RANGE_KEYS_MAX or dead > FOLD_SCAN_RECORDS_MAX:
                 raise self._too_many(start)
-        self._looked.add(start, end)
+        self._scanned.add(start, end)
         return between(self._live, start, end)
 
     def deleted(self, start: bytes, end: bytes, keys: list[bytes]) -> None:
         """Record that the offer deleted ``keys``, which were all the live keys of the range."""
-        self._gathered = len(self._staged)
+        self._merged_count = len(self._staged)
         if keys:
             low = bisect_left(self._live, start)
             del self._live[low : low + len(keys)]
@@ -65,7 +65,7 @@ class Reached:
 
     def staged(self, key: bytes, record: Stored) -> None:
         """Record that the offer staged a new ``record`` for ``key``."""
-        if not self._looked.has(key):
+        if not self._scanned.has(key):
             return
         for keys, belongs in (
             (self._live, record[VERSION] > 0),
@@ -78,15 +78,15 @@ class Reached:
             elif belongs and not is_listed:
                 insort(keys, key)
 
-    def _gather(self) -> None:
+    def _merge_staged(self) -> None:
         """Merge the keys staged since the last call into ``_others``."""
-        new = len(self._staged) - self._gathered
+        new = len(self._staged) - self._merged_count
         if new:
             self._others += islice(reversed(self._staged), new)
             self._others.sort()
-            self._gathered = len(self._staged)
+            self._merged_count = len(self._staged)
 
-    def _look(self, start: bytes, end: bytes, live: int, dead: int) -> Steps[None]:
+    def _scan(self, start: bytes, end: bytes, live: int, dead: int) -> Steps[None]:
         """Scan one part of a range; ``live`` and ``dead`` are the counts in the preceding parts.
 
         The scan stops early once a limit is exceeded."""

@@ -29,7 +29,7 @@ SLOT_BYTES = 64
 RUNS_UNMERGED = 24
 """Runs are merged once a check would have to search this many."""
 
-KEYS_TOGETHER = 1_024
+LOOKUPS_PER_STEP = 1_024
 """Keys whose revision is looked up per step."""
 
 
@@ -117,8 +117,8 @@ class RecentKeys:
                     lowest = key
                     break
                 examined += 1
-                if examined % KEYS_TOGETHER == 0:
-                    yield KEYS_TOGETHER // OPERATION
+                if examined % LOOKUPS_PER_STEP == 0:
+                    yield LOOKUPS_PER_STEP // OPERATION
         return lowest
 
     def _merge(self) -> None:

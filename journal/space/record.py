@@ -9,7 +9,7 @@ from struct import Struct, unpack_from
 from typing import Final
 
 from journal.errors import RecordDamaged
-from journal.storage.records import NUMBER, unseal
+from journal.storage.records import NUMBER, verify_checksum
 
 Stored = tuple[int, int, int, int, bytes, int]
 """A record in memory. A plain tuple, because the fold creates one per mutation. Its indexes follow."""
@@ -33,7 +33,7 @@ ABSENT: Final[Stored] = (0, 0, 0, 0, b"", 0)
 
 def decode(stored_key: bytes, sealed: bytes) -> Stored:
     """Verify the checksum of a stored value and return its record. Raises ``RecordDamaged``."""
-    payload = unseal(stored_key, sealed)
+    payload = verify_checksum(stored_key, sealed)
     if len(payload) >= HEAD_BYTES:
         record = parse(payload)
         if record[ORDINAL] and len(payload) >= HEAD_BYTES - 8 + 8 * record[ORDINAL].bit_count():

@@ -16,16 +16,16 @@ from journal.storage.checksum import crc32
 from journal.storage.records import CHECKSUM_BYTES, CURRENT
 
 HEAD_NUMBERS: Final = HEAD_BYTES // 8
-SEALED_WORDS: Final = (CHECKSUM_BYTES + HEAD_BYTES) // 4
+PREFIX_WORDS: Final = (CHECKSUM_BYTES + HEAD_BYTES) // 4
 """Size of a stored record's prefix (checksum and ``HEAD``), in 4-byte words."""
-NOTHING: Final = bytes(HEAD_BYTES)
+ABSENT_PAYLOAD: Final = bytes(HEAD_BYTES)
 """Placeholder payload for a key without a record."""
-SEALED_BYTES: Final = len(CURRENT) + CHECKSUM_BYTES + HEAD_BYTES
+OVERHEAD_BYTES: Final = len(CURRENT) + CHECKSUM_BYTES + HEAD_BYTES
 """Storage overhead of a record, in addition to its key, trail and value."""
 VALUE_START: Final = [0, *(HEAD_BYTES + 8 * count for count in range(64))]
 """Offset of the value in a payload, indexed by the number of one bits in the ordinal."""
 
-ROWS_TOGETHER_MAX: Final = 64
+BATCH_ROWS_MAX: Final = 64
 """Maximum records per read from storage. It bounds the over-read when large records follow small ones."""
 
 _without_checksum = itemgetter(slice(CHECKSUM_BYTES, None))
@@ -51,7 +51,7 @@ def read_page(
             fitting = more.fitting(limit_bytes + more.size())
             following = more.cut(fitting if page or fitting else 1) or following
         page.extend(more)
-        if limit_bytes < 0 or (rows.are_heavy and page):
+        if limit_bytes < 0 or (rows.hit_byte_limit and page):
             break
         rows_max, rows_min = max(limit_keys - len(page), rows_min), 2 * rows_min  # grows to skip tombstones
     return page, page.cut(limit_keys) or following
@@ -60,7 +60,7 @@ def read_page(
 class _Rows:
     """Rows of the key space in key order, including tombstones."""
 
-    __slots__ = ("are_heavy", "following", "heads", "keys", "payloads")
+    __slots__ = ("following", "heads", "hit_byte_limit", "keys", "payloads")
 
     def __init__(self, keys: list[bytes], payloads: list[bytes], heads: bytes) -> None:
         self.keys, self.payloads = keys, payloads
@@ -68,18 +68,18 @@ class _Rows:
         """The numbers of ``HEAD``, row after row."""
         self.following: bytes | None = None
         """The next key of the range, if there are more."""
-        self.are_heavy = False
+        self.hit_byte_limit = False
         """True if the rows were cut off by the byte limit."""
 
-    def cut(self, count: int, *, are_heavy: bool) -> None:
+    def cut(self, count: int, *, hit_byte_limit: bool) -> None:
         """Truncate to the first ``count`` rows. There must be more than that."""
-        self.are_heavy = are_heavy
+        self.hit_byte_limit = hit_byte_limit
         self.following = self.keys[count]
         del self.keys[count:], self.payloads[count:], self.heads[HEAD_NUMBERS * count :]
 
     def replace(self, index: int, record: Stored) -> None:
         """Replace the record of row ``index``."""
-        self.payloads[index] = record[PAYLOAD] or NOTHING
+        self.payloads[index] = record[PAYLOAD] or ABSENT_PAYLOAD
         self.heads[HEAD_NUMBERS * index : HEAD_NUMBERS * (index + 1)] = array(
             "Q", HEAD.unpack_from(self.payloads[index])
         )
@@ -106,12 +106,12 @@ def _heads(payloads: list[bytes]) -> bytes:
 
 def _current_rows(versions: Versions, start: bytes, end: bytes, rows_max: int, bytes_max: int) -> _Rows:
     """Return current rows of the range: at most ``rows_max`` and ``bytes_max``, but at least one row."""
-    stored_keys, values, is_heavy = _stored_rows(versions.stored(start, end), rows_max, bytes_max)
+    stored_keys, values, over_byte_limit = _stored_rows(versions.stored(start, end), rows_max, bytes_max)
     rows = _decoded(stored_keys, values)
-    if is_heavy or len(values) > rows_max:
+    if over_byte_limit or len(values) > rows_max:
         # The extra row was verified too, because the scan continues from its key.
-        rows.cut(len(values) - 1, are_heavy=is_heavy)
-    changed = versions.news(start, end if rows.following is None else rows.following, rows.keys)
+        rows.cut(len(values) - 1, hit_byte_limit=over_byte_limit)
+    changed = versions.outdated_keys(start, end if rows.following is None else rows.following, rows.keys)
     return _overlaid(versions, rows, changed, rows_max) if changed else rows
 
 
@@ -128,17 +128,17 @@ def _stored_rows(
     bytes_left, batch_size = bytes_max, 1
     while batch := tuple(zip(*islice(records, min(batch_size, rows_max + 1 - len(values))), strict=True)):
         keys, more = batch
-        size = max(0, sum(map(len, keys)) + sum(map(len, more)) - SEALED_BYTES * len(keys))
+        size = max(0, sum(map(len, keys)) + sum(map(len, more)) - OVERHEAD_BYTES * len(keys))
         if size <= bytes_left:
             stored_keys += keys
             values += more
             bytes_left -= size
-            batch_size = min(ROWS_TOGETHER_MAX, 1 + bytes_left * len(values) // (bytes_max - bytes_left + 1))
+            batch_size = min(BATCH_ROWS_MAX, 1 + bytes_left * len(values) // (bytes_max - bytes_left + 1))
             continue
         for stored_key, value in zip(keys, more, strict=True):
             stored_keys.append(stored_key)
             values.append(value)
-            bytes_left -= len(stored_key) + len(value) - SEALED_BYTES
+            bytes_left -= len(stored_key) + len(value) - OVERHEAD_BYTES
             if bytes_left < 0 and len(values) > 1:
                 return stored_keys, values, True
         batch_size = 1
@@ -155,8 +155,8 @@ def _decoded(stored_keys: list[bytes], values: list[bytes]) -> _Rows:
     if len(heads) == (CHECKSUM_BYTES + HEAD_BYTES) * len(values):  # so each of them is long enough
         words = array("I", heads)
         computed = map(crc32, payloads, map(crc32, stored_keys))
-        if words[::SEALED_WORDS].tobytes() == pack(f">{len(values)}I", *computed):
-            del words[::SEALED_WORDS]
+        if words[::PREFIX_WORDS].tobytes() == pack(f">{len(values)}I", *computed):
+            del words[::PREFIX_WORDS]
             return _Rows(list(map(_without_family, stored_keys)), payloads, words.tobytes())
     for stored_key, value in zip(stored_keys, values, strict=True):
         decode(stored_key, value)
@@ -172,10 +172,10 @@ def _overlaid(versions: Versions, stored: _Rows, changed: set[bytes], rows_max: 
         following = keys[rows_max]
         del keys[rows_max:]
     for key in changed.intersection(keys):
-        by_key[key] = versions.current(key)[PAYLOAD] or NOTHING
+        by_key[key] = versions.current(key)[PAYLOAD] or ABSENT_PAYLOAD
     payloads = [by_key[key] for key in keys]
     rows = _Rows(keys, payloads, _heads(payloads))
-    rows.following, rows.are_heavy = following, stored.are_heavy
+    rows.following, rows.hit_byte_limit = following, stored.hit_byte_limit
     return rows
 
 
@@ -189,5 +189,5 @@ def _step_back(versions: Versions, rows: _Rows, at: int, bytes_max: int) -> None
             rows.replace(index, versions.at(rows.keys[index], parse(rows.payloads[index]), at))
             bytes_max -= len(rows.payloads[index])
             if bytes_max < 0 and index + 1 < len(rows.keys):
-                rows.cut(index + 1, are_heavy=True)  # older versions can be larger than current ones
+                rows.cut(index + 1, hit_byte_limit=True)  # older versions can be larger than current ones
                 return

@@ -24,7 +24,7 @@ decided the offer, so it is refused as ``Expired`` and never applied a second ti
     abandons an offer sends a withdrawal under its id. The withdrawal is rejected, which guarantees to the
     client that the offer is not in the history and never will be. Once the session is evicted, only the floor
     prevents a delayed copy of the original offer from being applied. So the floor stays, and the leader
-    advances the revision up to it (``journal.node.floor``).
+    advances the revision up to it (``journal.node.requests.floor``).
 
 Each batch has one record, under (client, slot, batch), with its verdicts and the session's state after it.
 Records are deleted as the session's floor passes them; the newest is kept.
@@ -44,7 +44,7 @@ from journal.errors import RecordDamaged
 from journal.limits import FOLD_SESSION_BYTES_MAX, FOLD_SESSION_IDLE_REVISIONS_MAX, FOLD_SESSIONS_MAX
 from journal.offers import EXPIRED, Verdict, verdict_from_raw, verdict_to_raw
 from journal.storage import Write
-from journal.storage.records import SESSION, seal
+from journal.storage.records import SESSION, with_checksum
 
 _PLACE = Struct(">QI")  # slot, batch
 
@@ -213,7 +213,7 @@ class Sessions:
             ]
         )
         record = b"%c%c%b%b" % (SESSION, len(client), client, _PLACE.pack(*place))
-        writes.append((record, seal(record, payload)))
+        writes.append((record, with_checksum(record, payload)))
         kept: Sequence[Verdict] = verdicts
         if first_revision:
             kept = range(first_revision, first_revision + len(verdicts))

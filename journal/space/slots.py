@@ -16,19 +16,27 @@ import msgpack
 
 from journal.commits import OUTCOME_HEAD, outcome_head
 from journal.errors import RecordDamaged, RevisionCompacted, RevisionInFuture
-from journal.space.stretch import Stretch
+from journal.space.slot_index import SlotIndex
 from journal.space.versions import Versions
 from journal.space.work import PLAIN, VALUE_BYTES, Steps
 from journal.storage import Reader, Write
 from journal.storage.log import trimmed_slot, trimmed_write
-from journal.storage.records import ENDED, LOG_FAMILIES, OUTCOME, family_end, number_key, number_of, unseal
+from journal.storage.records import (
+    ENDED,
+    LOG_FAMILIES,
+    OUTCOME,
+    family_end,
+    number_key,
+    number_of,
+    verify_checksum,
+)
 from journal.types import Revision, Slot
 
 CHAIN_START: Final = bytes(32)
 SLOTS_IN_MEMORY: Final = 65_536
 """Minimum number of recent slots, folded since startup, whose revisions are indexed in memory."""
 
-HASHED_TOGETHER_BYTES: Final = 1024 * 1024
+HASH_STEP_BYTES: Final = 1024 * 1024
 
 _SLOT_AND_LENGTH = Struct(">QQ")
 
@@ -50,13 +58,13 @@ def chain_link_in_steps(
     link = sha256(OUTCOME_HEAD.pack(before, *revisions))
     link.update(_SLOT_AND_LENGTH.pack(slot, len(entry)))
     link.update(entry)
-    for start in range(0, len(decided), HASHED_TOGETHER_BYTES):
-        link.update(memoryview(decided)[start : start + HASHED_TOGETHER_BYTES])
-        yield HASHED_TOGETHER_BYTES // (8 * VALUE_BYTES)
+    for start in range(0, len(decided), HASH_STEP_BYTES):
+        link.update(memoryview(decided)[start : start + HASH_STEP_BYTES])
+        yield HASH_STEP_BYTES // (8 * VALUE_BYTES)
     return link.digest()
 
 
-class Folded(Protocol):
+class SpaceState(Protocol):
     """The part of ``Space`` that ``Slots`` needs: its position and its storage."""
 
     @property
@@ -81,14 +89,14 @@ class Folded(Protocol):
 class Slots:
     """The folded slots of one space."""
 
-    def __init__(self, space: Folded) -> None:
+    def __init__(self, space: SpaceState) -> None:
         self.first = Slot(1)
         """The first slot whose log entry and outcome record are retained."""
         self.base = Revision(0)
         """The journal's revision before it."""
-        self._let_go = Revision(0)
+        self._trimming_to = Revision(0)
         """The log up to this revision is being trimmed incrementally."""
-        self._lately = Stretch(Slot(1), Revision(0))
+        self._recent_slots = SlotIndex(Slot(1), Revision(0))
         self._space = space
         self._trim_before: tuple[Revision, Slot] | None = None
 
@@ -98,31 +106,31 @@ class Slots:
         self.first = Slot(self._space.applied + 1)
         begin = number_key(OUTCOME, trimmed_slot(reader) + 1)  # avoids scanning LevelDB's deletion markers
         self.base = self._space.revision
-        self._lately = Stretch(self.first, self.base)
+        self._recent_slots = SlotIndex(self.first, self.base)
         for key, sealed in reader.iterate(begin, family_end(OUTCOME)):
             if number_of(key) < self.first:
-                self.first, self.base = number_of(key), outcome_head(unseal(key, sealed)).before
+                self.first, self.base = number_of(key), outcome_head(verify_checksum(key, sealed)).before
             break
 
     def folded(self, revision: Revision, entry_bytes: int) -> None:
         """Record the next slot, just before its fold completes. It ends at ``revision``."""
-        self._lately.append(revision, entry_bytes)
-        if len(self._lately) >= 2 * SLOTS_IN_MEMORY:
-            self._lately.forget(SLOTS_IN_MEMORY)
+        self._recent_slots.append(revision, entry_bytes)
+        if len(self._recent_slots) >= 2 * SLOTS_IN_MEMORY:
+            self._recent_slots.forget(SLOTS_IN_MEMORY)
 
     def floor(self, bytes_max: int) -> Revision:
         """Return a revision after which the log is currently retained and totals at most ``bytes_max``.
 
         The result never decreases. Entries folded before startup count as exceeding the limit.
         """
-        return max(self.base, self._let_go, self._lately.floor(bytes_max))
+        return max(self.base, self._trimming_to, self._recent_slots.floor(bytes_max))
 
     def retained_from(self, slots: int, bytes_max: int) -> Slot:
         """Return the first slot to retain in order to keep at most ``slots`` slots and ``bytes_max`` bytes.
 
         Entries folded before startup count as zero bytes.
         """
-        return Slot(max(self._space.applied - slots + 1, self._lately.within(bytes_max)))
+        return Slot(max(self._space.applied - slots + 1, self._recent_slots.within(bytes_max)))
 
     def outcome(self, slot: Slot) -> bytes | None:
         """Return the outcome record of ``slot``; None if it is trimmed or not yet folded."""
@@ -130,7 +138,7 @@ class Slots:
         if outcome is None and 0 < slot <= self._space.applied:
             key = number_key(OUTCOME, slot)
             sealed = self._space.reader.get(key)
-            outcome = None if sealed is None else unseal(key, sealed)
+            outcome = None if sealed is None else verify_checksum(key, sealed)
         return outcome
 
     def chain_at(self, slot: Slot) -> bytes | None:
@@ -142,7 +150,7 @@ class Slots:
         record = self.outcome(slot)
         return None if record is None else outcome_head(record).chain
 
-    def vouches(self, slot: Slot, entry: bytes) -> bool | None:
+    def matches_chain(self, slot: Slot, entry: bytes) -> bool | None:
         """Return whether the chain confirms that ``entry`` was folded in ``slot``; None if unknown."""
         before = self.chain_at(Slot(slot - 1))
         outcome = self.outcome(slot)
@@ -165,7 +173,7 @@ class Slots:
             raise RevisionInFuture(revision, self._space.revision)
         if revision <= self.base:
             raise RevisionCompacted(revision, Revision(self.base + 1))
-        lately = self._lately
+        lately = self._recent_slots
         if revision > lately.base:
             return lately.place_of(revision)
         low, high = int(self.first), lately.first - 1
@@ -192,8 +200,8 @@ class Slots:
         """
         if self._trim_before is None or self._trim_before[0] != self._space.compacted:
             compacted = self._space.compacted
-            self._let_go = Revision(self._space.versions.log_needed_after(compacted))
-            needed = Revision(self._let_go + 1)
+            self._trimming_to = Revision(self._space.versions.log_needed_after(compacted))
+            needed = Revision(self._trimming_to + 1)
             try:
                 exists = needed <= self._space.revision
                 before = self.of_revision(needed) if exists else Slot(self._space.applied + 1)
@@ -210,7 +218,7 @@ class Slots:
         ]
         outcomes = self._space.reader.iterate(number_key(OUTCOME, first), number_key(OUTCOME, last))
         for key, sealed in outcomes:
-            head = outcome_head(unseal(key, sealed))
+            head = outcome_head(verify_checksum(key, sealed))
             if head.after > head.before:
                 removed.append((number_key(ENDED, head.after), None))
             self.base = head.after

@@ -34,21 +34,30 @@ from journal.space.older import unpack_page
 from journal.space.record import ABSENT, CREATED, MODIFIED, PAYLOAD, VERSION, Stored, parse, succeed
 from journal.storage import Reader
 from journal.storage.log import read_value
-from journal.storage.records import CURRENT, ENDED, OUTCOME, family_end, number_key, number_of, seal, unseal
+from journal.storage.records import (
+    CURRENT,
+    ENDED,
+    OUTCOME,
+    family_end,
+    number_key,
+    number_of,
+    verify_checksum,
+    with_checksum,
+)
 from journal.storage.state import State, read_state
 from journal.types import Slot
 
 SLOT_BYTES: Final = 1024
 VERSION_BYTES: Final = 128
 """Bytes charged per slot and per unstored version on top of the entry, for their equivalent read time."""
-SETTLED_TOGETHER_MAX: Final = 4_096
+SETTLED_PER_SLOT_MAX: Final = 4_096
 """Limit on the deferred records written with one slot. The records of a single slot are never split."""
 
 Records = list[tuple[bytes, Stored]]
 """Current versions to be stored, with their keys."""
 
 
-class Unsettled(NamedTuple):
+class UnsettledSlot(NamedTuple):
     """A slot after the settled one."""
 
     slot: Slot
@@ -65,7 +74,7 @@ class Unsettled(NamedTuple):
         return SLOT_BYTES + VERSION_BYTES * len(self.keys) + self.size
 
 
-class Unstored:
+class DeferredWrites:
     """The unstored versions, and the queue of unsettled slots that wrote them."""
 
     def __init__(self, bytes_max: int) -> None:
@@ -76,7 +85,7 @@ class Unstored:
         self.pages = 0
         """The number of unsettled slots that have a page."""
         self._bytes_max = bytes_max
-        self._slots: deque[Unsettled] = deque()
+        self._slots: deque[UnsettledSlot] = deque()
         self._bytes = 0
         self._unflushed: deque[tuple[int, Records]] = deque()
         """Pairs of (slot, settled records that are in storage once that slot is flushed)."""
@@ -88,7 +97,7 @@ class Unstored:
         for slot in slots:
             self._append(slot)
 
-    def folded(self, slot: Unsettled, unstored: dict[bytes, Stored], replaced: list[bytes]) -> Records:
+    def folded(self, slot: UnsettledSlot, unstored: dict[bytes, Stored], replaced: list[bytes]) -> Records:
         """Add the slot that was just folded, and return the deferred records that must be stored with it.
         ``unstored``: its versions that may be deferred. ``replaced``: keys whose unstored version it
         supersedes with one that is stored immediately."""
@@ -101,7 +110,7 @@ class Unstored:
         records.update(unstored)
         self._append(slot)
         settled: Records = []
-        while self._bytes > self._bytes_max and len(settled) < SETTLED_TOGETHER_MAX:
+        while self._bytes > self._bytes_max and len(settled) < SETTLED_PER_SLOT_MAX:
             self._settle_next(settled)
         self._unflushed.append((slot.slot, settled))
         return settled
@@ -111,12 +120,12 @@ class Unstored:
         be stored before any write of the next slot."""
         settled: Records = []
         following = self._slots[-1].slot + 1 if self._slots else 0
-        while self.is_behind(revision) and len(settled) < records_max:
+        while self.has_unsettled(revision) and len(settled) < records_max:
             self._settle_next(settled)
         self._unflushed.append((following, settled))
         return settled
 
-    def is_behind(self, revision: int) -> bool:
+    def has_unsettled(self, revision: int) -> bool:
         """Return whether any slot that ends at or before ``revision`` is unsettled."""
         return bool(self._slots) and self._slots[0].revision <= revision
 
@@ -128,7 +137,7 @@ class Unstored:
                 if records.get(key) is record:
                     del records[key]
 
-    def _append(self, slot: Unsettled) -> None:
+    def _append(self, slot: UnsettledSlot) -> None:
         self._slots.append(slot)
         self._bytes += slot.cost
         self.pages += slot.has_page
@@ -144,20 +153,20 @@ class Unstored:
         ]
 
 
-def read_unstored(view: Reader, state: State) -> tuple[list[Unsettled], dict[bytes, Stored]]:
+def read_unstored(view: Reader, state: State) -> tuple[list[UnsettledSlot], dict[bytes, Stored]]:
     """Return the unsettled slots and the unstored versions, rebuilt from storage.
 
     Raises ``RecordDamaged`` with the key of a key space record, even if the damage is in the log.
     """
     for damage in missing_pages(view, state):
         raise damage
-    slots: list[Unsettled] = []
+    slots: list[UnsettledSlot] = []
     unstored: dict[bytes, Stored] = {}
     following = state.settled + 1
     for key, sealed in view.iterate(number_key(OUTCOME, following), number_key(OUTCOME, state.applied + 1)):
         if number_of(key) != following:
             break
-        slots.append(_replay(view, Slot(following), unseal(key, sealed), unstored))
+        slots.append(_replay(view, Slot(following), verify_checksum(key, sealed), unstored))
         following += 1
     if following <= state.applied:
         raise RecordDamaged(number_key(OUTCOME, following), "it is missing, though its slot is not settled")
@@ -169,14 +178,14 @@ def missing_pages(view: Reader, state: State) -> Iterator[RecordDamaged]:
     key = number_key(OUTCOME, state.settled + 1)
     sealed = view.get(key)
     if sealed is not None:
-        first = number_key(ENDED, outcome_head(unseal(key, sealed)).before + 1)
+        first = number_key(ENDED, outcome_head(verify_checksum(key, sealed)).before + 1)
         pages = sum(1 for _page in view.iterate(first, family_end(ENDED)))
         if pages != state.pages:
             why = f"after slot {state.settled} there are {pages} pages, expected {state.pages}"
             yield RecordDamaged(number_key(ENDED, state.revision), why)
 
 
-def _replay(view: Reader, slot: Slot, outcome: bytes, unstored: dict[bytes, Stored]) -> Unsettled:
+def _replay(view: Reader, slot: Slot, outcome: bytes, unstored: dict[bytes, Stored]) -> UnsettledSlot:
     """Replay the changes of ``slot`` onto ``unstored``."""
     head = outcome_head(outcome)
     page_key = number_key(ENDED, head.after)
@@ -201,7 +210,7 @@ def _replay(view: Reader, slot: Slot, outcome: bytes, unstored: dict[bytes, Stor
         raise RecordDamaged(number_key(OUTCOME, slot), f"its log entry is unreadable: {error}") from error
     if heads:
         raise RecordDamaged(page_key, "it has versions that no commit of its slot ended")
-    return Unsettled(slot, head.after, len(entry), list(keys), sealed is not None)
+    return UnsettledSlot(slot, head.after, len(entry), list(keys), sealed is not None)
 
 
 def present(view: Reader, start: bytes = CURRENT) -> Iterator[tuple[bytes, bytes]]:
@@ -214,7 +223,7 @@ def present(view: Reader, start: bytes = CURRENT) -> Iterator[tuple[bytes, bytes
         key = stored_key[1:]
         if key in left:
             left.discard(key)
-            yield stored_key, seal(stored_key, unstored[key][PAYLOAD])
+            yield stored_key, with_checksum(stored_key, unstored[key][PAYLOAD])
         else:
             yield stored_key, sealed
     for key in left:

@@ -33,8 +33,8 @@ from typing import Final
 
 from journal.errors import RecordDamaged
 from journal.space import plain
-from journal.space.looked import between
 from journal.space.older import OlderVersions, Page, PlaceOf, first_page
+from journal.space.range_set import between
 from journal.space.record import (
     ABSENT,
     BOUND_TO,
@@ -50,16 +50,25 @@ from journal.space.record import (
     unpack_trail,
     value_of,
 )
-from journal.space.unstored import Unsettled, Unstored
+from journal.space.unstored import DeferredWrites, UnsettledSlot
 from journal.space.work import ROWS_TOGETHER, Steps
 from journal.storage import Reader, Write
 from journal.storage.checksum import crc32
-from journal.storage.records import CHECKSUM, CURRENT, HISTORY, NUMBER, SWEPT, family_end, seal, unseal
+from journal.storage.records import (
+    CHECKSUM,
+    CURRENT,
+    HISTORY,
+    NUMBER,
+    SWEPT,
+    family_end,
+    verify_checksum,
+    with_checksum,
+)
 from journal.storage.state import State
 from journal.types import Revision, Slot
 from journal.versions import Record as Record
 
-TAKEN_IN_MAX: Final = 16_384
+CACHED_PER_SLOT_MAX: Final = 16_384
 """Most records of a slot folded in steps that are copied into the cache; the copy is not incremental."""
 
 Superseded = tuple[bytes, int, Stored]
@@ -142,7 +151,7 @@ class Versions:
         self._old_bytes = 0
         self._unflushed: deque[SlotChanges] = deque()
         self._uncached: deque[SlotChanges] = deque()  # the oldest of those; their records may be uncached
-        self.unstored = Unstored(late_bytes)
+        self.unstored = DeferredWrites(late_bytes)
         self._flushed_revision = 0
         self._cursor = HISTORY  # compaction has removed all history before it
 
@@ -152,7 +161,7 @@ class Versions:
         self.unstored.restore(self._reader, state)
         sealed = self._reader.get(SWEPT)
         if sealed is not None:
-            self._cursor = unseal(SWEPT, sealed)
+            self._cursor = verify_checksum(SWEPT, sealed)
 
     def read_from(self, reader: Reader) -> None:
         """Switch to ``reader``, which must hold the same records."""
@@ -225,16 +234,16 @@ class Versions:
             changed = _next_after(overlay, changed)
 
     def stored(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the range's raw (storage key, checksummed record) pairs. ``news`` lists the keys for which
-        they may be outdated."""
+        """Yield the range's raw (storage key, checksummed record) pairs. ``outdated_keys`` lists the keys for
+        which they may be outdated."""
         return self._reader.iterate(CURRENT + start, CURRENT + end if end else family_end(CURRENT))
 
-    def news(self, start: bytes, end: bytes, stored: Iterable[bytes]) -> set[bytes]:
+    def outdated_keys(self, start: bytes, end: bytes, stored: Iterable[bytes]) -> set[bytes]:
         """Return the keys of the range whose record in storage may be outdated or missing. ``stored`` lists
         the keys of the range that storage has."""
-        news = {key for slot in self._unflushed for key in slot.keys_in(start, end)}
+        outdated_keys = {key for slot in self._unflushed for key in slot.keys_in(start, end)}
         unstored = self.unstored.records
-        return news.union(unstored.keys() & stored) if unstored else news
+        return outdated_keys.union(unstored.keys() & stored) if unstored else outdated_keys
 
     # -- older versions ---------------------------------------------------------
 
@@ -302,12 +311,12 @@ class Versions:
         *,
         floor: int,
         entry_bytes: int,
-        is_aside: bool = False,
+        is_overlay: bool = False,
     ) -> Steps[None]:
         """Publish a slot's key changes, and append their storage records to ``writes``.
 
-        The fold has already replaced the changed records in ``young``, unless ``is_aside``: then the changes
-        become visible only after the last step.
+        The fold has already replaced the changed records in ``young``, unless ``is_overlay``: then the
+        changes become visible only after the last step.
         ``floor``: the log has, and will retain, the values written after this revision (``older``).
         ``entry_bytes``: the size of the slot's entry.
         """
@@ -326,16 +335,16 @@ class Versions:
                 writes += _records(stored)
                 replaced += [key for key, _record in stored if key in waiting]
                 yield ROWS_TOGETHER
-        slot = Unsettled(changes.slot, changes.revision, entry_bytes, list(unstored), bool(page.keys))
+        slot = UnsettledSlot(changes.slot, changes.revision, entry_bytes, list(unstored), bool(page.keys))
         settled = self.unstored.folded(slot, unstored, replaced)
         if settled:
             writes += _records(settled)
         self._unflushed.append(changes)
-        if is_aside and len(changed) > TAKEN_IN_MAX:
+        if is_overlay and len(changed) > CACHED_PER_SLOT_MAX:
             self._empty_cache()
             return
-        if is_aside:
-            cached_bytes = self._take_in(changed)
+        if is_overlay:
+            cached_bytes = self._add_to_cache(changed)
         self._young_bytes += sum([len(record[PAYLOAD]) for record in changed.values()]) - cached_bytes
         self.trim()
 
@@ -360,18 +369,18 @@ class Versions:
             size = len(record[PAYLOAD])
             if record[MODIFIED] <= before:
                 cached_bytes += size
-            if record[MODIFIED] > page.floor and _is_put_over(record, end, changed[key]):
+            if record[MODIFIED] > page.floor and _is_overwritten(record, end, changed[key]):
                 page.keys.append(key)
                 page.ends.append(end)
                 page.heads.append(head_of(record))
                 page.size += size
             else:  # the log will not retain the value long enough, or the key was deleted or re-created
                 stored_key = HISTORY + NUMBER.pack(end) + key
-                writes.append((stored_key, seal(stored_key, record[PAYLOAD])))
+                writes.append((stored_key, with_checksum(stored_key, record[PAYLOAD])))
                 changes.older_bytes += size
         return cached_bytes
 
-    def _take_in(self, changed: dict[bytes, Stored]) -> int:
+    def _add_to_cache(self, changed: dict[bytes, Stored]) -> int:
         """Put ``changed`` into the cache; return the bytes of the young records that this replaces."""
         for key in changed.keys() & self._old.keys():
             self._old_bytes -= len(self._old.pop(key)[PAYLOAD])
@@ -453,7 +462,7 @@ class Versions:
     def settle_step(self, compacted: int, max_records: int) -> list[Write]:
         """Return writes for about ``max_records`` unstored versions of slots up to revision ``compacted``."""
         settled = self.unstored.settle(compacted, max_records)
-        return [(CURRENT + key, seal(CURRENT + key, record[PAYLOAD])) for key, record in settled]
+        return [(CURRENT + key, with_checksum(CURRENT + key, record[PAYLOAD])) for key, record in settled]
 
     def compact_step(self, compacted: int, max_records: int) -> list[Write]:
         """Return deletions of records that no read can see any more, examining up to ``max_records``.
@@ -473,7 +482,7 @@ class Versions:
                 writes.append((CURRENT + key, None))
                 self._uncache(key)
         self._cursor = rows[-1][0] + b"\0" if len(rows) == max_records else stop
-        writes.append((SWEPT, seal(SWEPT, self._cursor)))
+        writes.append((SWEPT, with_checksum(SWEPT, self._cursor)))
         return writes
 
     def _uncache(self, key: bytes) -> None:
@@ -500,14 +509,14 @@ def without_history(writes: list[Write], compacted: int) -> tuple[list[Write], i
     for key, sealed in writes:
         if sealed is not None and key[:1] == HISTORY:
             if NUMBER.unpack_from(key, 1)[0] <= compacted:
-                sealed = seal(key, head_of(decode(key, sealed)))
+                sealed = with_checksum(key, head_of(decode(key, sealed)))
             else:
                 left += len(sealed) - CHECKSUM.size
         kept.append((key, sealed))
     return kept, left
 
 
-def _is_put_over(record: Stored, end: int, present: Stored) -> bool:
+def _is_overwritten(record: Stored, end: int, present: Stored) -> bool:
     """Return whether revision ``end`` overwrote ``record``, rather than deleting or re-creating the key, as
     far as the key's current record (``present``) shows."""
     return present[MODIFIED] != end or present[CREATED] == record[CREATED]
@@ -521,7 +530,7 @@ def _without_low_bits(ordinal: int, count: int) -> int:
 
 
 def _records(versions: Iterable[tuple[bytes, Stored]]) -> list[Write]:
-    """Return the storage records of current versions. Inlines ``seal`` to save a call per record."""
+    """Return the storage records of current versions. Inlines ``with_checksum`` to save a call per record."""
     pack_checksum = CHECKSUM.pack
     writes: list[Write] = []
     for key, record in versions:
@@ -531,7 +540,7 @@ def _records(versions: Iterable[tuple[bytes, Stored]]) -> list[Write]:
     return writes
 
 
-def shown(record: Stored) -> Record:
+def public_record(record: Stored) -> Record:
     """Convert a live record to the public ``Record`` type."""
     return Record(
         Revision(record[CREATED]),

@@ -30,7 +30,7 @@ VALUE_BYTES: Final = 256
 ROWS_TOGETHER: Final = 512
 """Keys that one step of a fold reads or changes."""
 
-SEARCHING: Final = frozenset((DELETE_RANGE, LEASE_REVOKE, ADJUST, SET_ADD, SET_REMOVE))
+STATE_DEPENDENT: Final = frozenset((DELETE_RANGE, LEASE_REVOKE, ADJUST, SET_ADD, SET_REMOVE))
 """Mutations whose cost depends on the state."""
 
 
@@ -45,12 +45,12 @@ def work_of(offer: Sequence[Any]) -> int:
     if ranges:
         return UNKNOWN + work
     for mutation in mutations:
-        if mutation[0] in SEARCHING:
+        if mutation[0] in STATE_DEPENDENT:
             return UNKNOWN + work
     return work
 
 
-def at_once(steps: Steps[T]) -> T:
+def run_to_completion(steps: Steps[T]) -> T:
     """Run all steps and return the result."""
     try:
         while True:

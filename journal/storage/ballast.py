@@ -76,7 +76,7 @@ class Ballast:
             finally:
                 os.close(file)
 
-    def give_half(self) -> bool:
+    def release_half(self) -> bool:
         """Release half of the ballast, or all of it if it is small. Return the result of ``release``."""
         old_size = self.size
         return self.release(old_size // 2 if old_size > PIECE_BYTES else old_size)

@@ -3,7 +3,8 @@
 * **Cluster, node and format.** A directory that does not match is always rejected.
 * **Incarnation**: a random id unique to this directory. A node that starts on an empty directory has lost
   its promises, and would vote as if it had made none. So an empty directory is rejected unless the caller
-  declares the node new. If that is wrong, peers detect the new incarnation (``journal.node.identities``).
+  declares the node new. If that is wrong, peers detect the new incarnation
+  (``journal.node.membership.incarnations``).
 * **History mark**, if the history began with a restore that kept the cluster id (``journal.witness``).
 * **First membership**: the voters of the slots before any membership entry. It is part of the history, so
   a member list given at a later start does not change it.
@@ -27,7 +28,7 @@ from journal.paxos.membership import Membership
 from journal.storage import Storage, Write
 from journal.storage.leveldb import LevelDBStorage
 from journal.storage.peers import INCARNATION_BYTES
-from journal.storage.records import IDENTITY, STARTS, SWEPT, seal, unseal
+from journal.storage.records import IDENTITY, STARTS, SWEPT, verify_checksum, with_checksum
 from journal.types import NodeId
 
 FORMAT = 1
@@ -152,7 +153,7 @@ def read_identity(storage: Storage, name: str) -> Identity | None:
     if sealed is None:
         return None
     try:
-        fields: dict[str, Any] = msgpack.unpackb(unseal(IDENTITY, sealed))
+        fields: dict[str, Any] = msgpack.unpackb(verify_checksum(IDENTITY, sealed))
         version = fields["format"]
         if version not in (FORMAT, FORMAT_MARKED):
             raise DataFolderError(f"{name} has format {version}; this version reads up to {FORMAT_MARKED}")
@@ -196,7 +197,7 @@ def identity_write(identity: Identity) -> Write:
         fields |= {"format": FORMAT_MARKED, "mark": identity.mark}
     if identity.first is not None:
         fields["first"] = identity.first.pack()
-    return IDENTITY, seal(IDENTITY, msgpack.packb(fields))
+    return IDENTITY, with_checksum(IDENTITY, msgpack.packb(fields))
 
 
 def _make_folder(path: Path) -> None:

@@ -17,7 +17,7 @@ This module closes four gaps in LevelDB's durability:
   ``tests/synod/fuse`` and "All File Systems Are Not Created Equal" (Pillai et al., 2014).
 * When its write buffer is full, LevelDB starts a new log file without syncing the old one. A power loss could
   then drop the old file's last batches but keep later ones. So the last batch of a log file is always synced
-  (``_ends_its_log``).
+  (``_is_last_batch_of_log``).
 * LevelDB treats a truncated log as the normal result of a crash. ``mark`` detects the loss of synced batches.
 * LevelDB skips zeros in its log. ``holes`` detects them.
 
@@ -107,7 +107,7 @@ class LevelDBStorage(_Reads):
         self._failed: str | None = None
         self._write_lock = threading.Lock()
         self._is_full = self._is_merging = self._is_writer_waiting = False
-        self._live_bytes_when_tidy = -1
+        self._live_bytes_without_obsolete = -1
         self._ballast = Ballast(self._path)
         buffer_bytes_max = sizing.write_buffer_bytes_max(capacity_bytes(self._path))
         self._buffer_bytes = _drawn_write_buffer_bytes() * buffer_bytes_max // sizing.WRITE_BUFFER_BYTES_MAX
@@ -138,7 +138,7 @@ class LevelDBStorage(_Reads):
             self.close()
             raise _failed(self._path, error) from error
         self._folder = os.open(self._path, os.O_RDONLY | os.O_DIRECTORY)
-        self._names_at_ns = 0
+        self._synced_mtime_ns = 0
         """The directory's modification time as of its last fsync."""
 
     def _open(self, *, create: bool) -> plyvel.DB:
@@ -158,7 +158,7 @@ class LevelDBStorage(_Reads):
             except plyvel.Error as error:
                 if not _lacks_space(error):
                     raise
-                if not self._ballast.give_half():
+                if not self._ballast.release_half():
                     raise
 
     def view(self) -> LevelDBView:
@@ -191,11 +191,11 @@ class LevelDBStorage(_Reads):
                 put(_SYNCED, synced.to_bytes(8, "big"))
             batch.write()
             if sync:
-                self._sync_names()
+                self._sync_directory()
                 assert self._mark is not None
                 self._mark.note(synced)
                 self.synced = synced  # updated last, because other threads read it
-            elif self._is_merging or self._ends_its_log():
+            elif self._is_merging or self._is_last_batch_of_log():
                 self._sync_logs()
 
     @contextmanager
@@ -236,7 +236,7 @@ class LevelDBStorage(_Reads):
     def _failure(self, text: str) -> StorageFailed:
         return DiskFull(text) if self._is_full else StorageFailed(text)
 
-    def _ends_its_log(self) -> bool:
+    def _is_last_batch_of_log(self) -> bool:
         """Return whether the next batch may go into a new log file, which LevelDB starts when its write
         buffer is over capacity. The reported usage includes other memory, so there are occasional false
         positives but no false negatives."""
@@ -254,17 +254,17 @@ class LevelDBStorage(_Reads):
                 os.fdatasync(log)
             finally:
                 os.close(log)
-        self._sync_names()
+        self._sync_directory()
 
-    def _sync_names(self) -> None:
+    def _sync_directory(self) -> None:
         """Fsync the directory if its entries have changed. Raises ``OSError``."""
         now_ns = time.clock_gettime_ns(_FILE_CLOCK)
         changed_ns = os.fstat(self._folder).st_mtime_ns
-        if changed_ns == self._names_at_ns:
+        if changed_ns == self._synced_mtime_ns:
             return
         os.fsync(self._folder)
         if changed_ns < now_ns:  # otherwise a second change in the same clock tick would be missed
-            self._names_at_ns = changed_ns
+            self._synced_mtime_ns = changed_ns
 
     async def aside(self, job: Callable[[], T]) -> T:
         return await trio.to_thread.run_sync(job, limiter=self._aside)
@@ -302,7 +302,7 @@ class LevelDBStorage(_Reads):
         size: int = self._db.approximate_size(start, stop)
         return size
 
-    def tend_ballast(self, reserve_bytes: int) -> int | None:
+    def adjust_ballast(self, reserve_bytes: int) -> int | None:
         self._ballast.target_bytes = 0
         old_size, free = self._ballast.size, self.free_bytes()  # this order never counts a new piece twice
         if free is None:
@@ -335,7 +335,7 @@ class LevelDBStorage(_Reads):
 
     @contextmanager
     def _merging(self) -> Iterator[None]:
-        self._is_merging = True  # a merge immediately starts a new log file: see ``_ends_its_log``
+        self._is_merging = True  # a merge immediately starts a new log file: see ``_is_last_batch_of_log``
         try:
             with self._writing():
                 self._sync_logs()
@@ -348,10 +348,10 @@ class LevelDBStorage(_Reads):
         """If a merge ends while an iterator is open, LevelDB keeps its input tables until the next flush of
         the write buffer. Merging an empty range forces that flush."""
         live_bytes = self.bytes_in(b"", _AFTER_ALL_KEYS)
-        if live_bytes == self._live_bytes_when_tidy:
+        if live_bytes == self._live_bytes_without_obsolete:
             return
         if (obsolete := self._bytes_of("*.ldb") - live_bytes) < sizing.MIB:
-            self._live_bytes_when_tidy = live_bytes
+            self._live_bytes_without_obsolete = live_bytes
             return
         with self._merging():
             self._merge(_AFTER_ALL_KEYS, _AFTER_ALL_KEYS, obsolete)
@@ -392,7 +392,7 @@ class LevelDBStorage(_Reads):
 
     def close(self) -> None:
         if self._is_full and not self._db.closed:
-            self._ballast.give_half()  # otherwise the same write could fail again after reopening
+            self._ballast.release_half()  # otherwise the same write could fail again after reopening
         self._db.close()
         if self._mark is not None:
             self._mark.close()

@@ -40,16 +40,16 @@ from journal.storage.records import (
     CHECKSUM,
     IDENTIFIER,
     MEMBERSHIP,
-    MEMBERSHIP_AGAIN,
+    MEMBERSHIP_COPY,
     NUMBER,
     PROMISED,
-    PROMISED_AGAIN,
+    PROMISED_COPY,
     TRIMMED,
     family_end,
     number_key,
     number_of,
-    seal,
-    unseal,
+    verify_checksum,
+    with_checksum,
 )
 from journal.types import Ballot, NodeId, Slot
 
@@ -78,7 +78,7 @@ class Recovery(NamedTuple):
     """(first slot it governs, membership), oldest first; never empty."""
     lost: tuple[LostValue, ...] = ()
     """The slots above the applied slot whose value is corrupt."""
-    mended: tuple[Write, ...] = ()
+    repair_writes: tuple[Write, ...] = ()
     """Writes that restore corrupt or missing redundant records. The caller must apply them."""
 
 
@@ -108,7 +108,7 @@ class LogStore:
         for slot, sealed_value, sealed_identifier in _joined(values, identifiers):
             value = _readable_value(slot, sealed_value)
             identifier = _readable_identifier(slot, sealed_identifier)
-            if value is not None and not _is_denied(value, identifier):
+            if value is not None and not _is_superseded(value, identifier):
                 accepted.append(value)
                 if identifier is None or identifier.ballot != value.ballot:
                     repairs.append(_identifier_write(slot, value.ballot, value.value))
@@ -130,7 +130,7 @@ class LogStore:
         memberships = self._memberships([])
         return memberships[-1][1] if memberships else first
 
-    def mended_memberships(self) -> list[Write]:
+    def membership_repairs(self) -> list[Write]:
         """Return the writes that restore corrupt copies of memberships. Raises ``RecordDamaged``."""
         repairs: list[Write] = []
         self._memberships(repairs)
@@ -140,11 +140,11 @@ class LogStore:
         """Return the promise, from either copy. Raises ``VoteLost``."""
         ballots: list[Ballot] = []
         damage: RecordDamaged | None = None
-        for key in (PROMISED, PROMISED_AGAIN):
+        for key in (PROMISED, PROMISED_COPY):
             sealed = self._storage.get(key)
             try:
                 if sealed is not None:
-                    ballots.append(_ballot(key, unseal(key, sealed)))
+                    ballots.append(_ballot(key, verify_checksum(key, sealed)))
             except RecordDamaged as error:
                 damage = error
         if not ballots:
@@ -159,16 +159,16 @@ class LogStore:
     def _memberships(self, repairs: list[Write]) -> list[tuple[Slot, Membership]]:
         """Return the memberships with the slots in which they were chosen, oldest first."""
         memberships: list[tuple[Slot, Membership]] = []
-        copies = self._storage.iterate(MEMBERSHIP_AGAIN, family_end(MEMBERSHIP_AGAIN))
+        copies = self._storage.iterate(MEMBERSHIP_COPY, family_end(MEMBERSHIP_COPY))
         first = self._storage.iterate(MEMBERSHIP, family_end(MEMBERSHIP))
         for chosen, *sealed in _joined(first, copies):
             packed = None
             intact_copies = 0
-            for family, copy in zip((MEMBERSHIP, MEMBERSHIP_AGAIN), sealed, strict=True):
+            for family, copy in zip((MEMBERSHIP, MEMBERSHIP_COPY), sealed, strict=True):
                 key = number_key(family, chosen)
                 try:
                     if copy is not None:
-                        packed = unseal(key, copy)
+                        packed = verify_checksum(key, copy)
                         intact_copies += 1
                 except RecordDamaged:
                     continue
@@ -196,7 +196,7 @@ class LogStore:
         for slot, ballot, value in effects.accepted:
             key = number_key(ACCEPTED, slot)
             head = _BALLOT.pack(*ballot)
-            # Checksummed inline: a value may be megabytes, and ``seal`` would make an extra copy.
+            # Checksummed inline: a value may be megabytes, and ``with_checksum`` would make an extra copy.
             checksum = CHECKSUM.pack(crc32(value, crc32(head, crc32(key))))
             writes.append((key, b"".join((checksum, head, value))))
             writes.append(_identifier_write(slot, ballot, value))
@@ -264,34 +264,34 @@ def trimmed_write(slot: Slot) -> Write:
     would have forgotten its accepted values without knowing that the slots are chosen, and its Promise could
     let a leader propose a different value.
     """
-    return TRIMMED, seal(TRIMMED, NUMBER.pack(slot))
+    return TRIMMED, with_checksum(TRIMMED, NUMBER.pack(slot))
 
 
 def trimmed_slot(storage: Reader) -> Slot:
     """Return the last trimmed slot, or 0 if none was trimmed. Raises ``RecordDamaged``."""
     sealed = storage.get(TRIMMED)
-    return Slot(0) if sealed is None else Slot(NUMBER.unpack(unseal(TRIMMED, sealed))[0])
+    return Slot(0) if sealed is None else Slot(NUMBER.unpack(verify_checksum(TRIMMED, sealed))[0])
 
 
 def membership_writes(chosen: Slot, packed: bytes) -> list[Write]:
     """Return the records of a membership that was chosen in slot ``chosen``."""
-    keys = (number_key(MEMBERSHIP, chosen), number_key(MEMBERSHIP_AGAIN, chosen))
-    return [(key, seal(key, packed)) for key in keys]
+    keys = (number_key(MEMBERSHIP, chosen), number_key(MEMBERSHIP_COPY, chosen))
+    return [(key, with_checksum(key, packed)) for key in keys]
 
 
 def _promise_writes(promised: Ballot) -> list[Write]:
     packed = _BALLOT.pack(*promised)
-    return [(key, seal(key, packed)) for key in (PROMISED, PROMISED_AGAIN)]
+    return [(key, with_checksum(key, packed)) for key in (PROMISED, PROMISED_COPY)]
 
 
 def _identifier_write(slot: Slot, ballot: Ballot, value: bytes) -> Write:
     key = number_key(IDENTIFIER, slot)
-    return key, seal(key, _IDENTIFIER.pack(*ballot, 0, crc32(value)))
+    return key, with_checksum(key, _IDENTIFIER.pack(*ballot, 0, crc32(value)))
 
 
 def _bound_write(slot: Slot, ballot: Ballot) -> Write:
     key = number_key(IDENTIFIER, slot)
-    return key, seal(key, _IDENTIFIER.pack(*ballot, _BOUND, 0))
+    return key, with_checksum(key, _IDENTIFIER.pack(*ballot, _BOUND, 0))
 
 
 def _ballot(key: bytes, payload: bytes) -> Ballot:
@@ -302,7 +302,7 @@ def _ballot(key: bytes, payload: bytes) -> Ballot:
 
 
 def _accepted(key: bytes, sealed: bytes) -> AcceptedValue:
-    payload = unseal(key, sealed)
+    payload = verify_checksum(key, sealed)
     return AcceptedValue(number_of(key), _ballot(key, payload), payload[_BALLOT.size :])
 
 
@@ -318,7 +318,7 @@ def _readable_identifier(slot: Slot, sealed: bytes | None) -> Identifier | None:
         return None
     key = number_key(IDENTIFIER, slot)
     try:
-        payload = unseal(key, sealed)
+        payload = verify_checksum(key, sealed)
     except RecordDamaged:
         return None
     if len(payload) != _IDENTIFIER.size:
@@ -327,7 +327,7 @@ def _readable_identifier(slot: Slot, sealed: bytes | None) -> Identifier | None:
     return Identifier(Ballot(round_, NodeId(node)), None if form == _BOUND else checksum)
 
 
-def _is_denied(value: AcceptedValue, identifier: Identifier | None) -> bool:
+def _is_superseded(value: AcceptedValue, identifier: Identifier | None) -> bool:
     """Return whether the identifier shows that an intact ``value`` is not the last one accepted."""
     if identifier is None or identifier.ballot < value.ballot:
         return False

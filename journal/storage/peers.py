@@ -9,7 +9,16 @@ from __future__ import annotations
 
 from journal.errors import RecordDamaged
 from journal.storage import Storage, Write
-from journal.storage.records import DISOWNED, NUMBER, PEER, family_end, number_key, number_of, seal, unseal
+from journal.storage.records import (
+    DISOWNED,
+    NUMBER,
+    PEER,
+    family_end,
+    number_key,
+    number_of,
+    verify_checksum,
+    with_checksum,
+)
 from journal.types import NodeId
 
 INCARNATION_BYTES = 8
@@ -19,7 +28,7 @@ def load_peers(storage: Storage) -> dict[NodeId, bytes]:
     """Return the recorded incarnation of every peer. Raises ``RecordDamaged``."""
     incarnations: dict[NodeId, bytes] = {}
     for key, sealed in storage.iterate(PEER, family_end(PEER)):
-        incarnation = unseal(key, sealed)
+        incarnation = verify_checksum(key, sealed)
         if len(key) != 1 + NUMBER.size or len(incarnation) != INCARNATION_BYTES:
             raise RecordDamaged(key, "it is not the incarnation of a peer")
         incarnations[NodeId(number_of(key))] = incarnation
@@ -29,15 +38,15 @@ def load_peers(storage: Storage) -> dict[NodeId, bytes]:
 def peer_write(peer: NodeId, incarnation: bytes) -> Write:
     """Return the write that records a peer's incarnation at first contact."""
     key = number_key(PEER, peer)
-    return key, seal(key, incarnation)
+    return key, with_checksum(key, incarnation)
 
 
 def load_disowned(storage: Storage) -> str:
     """Return the reason why peers rejected this node's data directory; empty if they have not."""
     sealed = storage.get(DISOWNED)
-    return "" if sealed is None else unseal(DISOWNED, sealed).decode()
+    return "" if sealed is None else verify_checksum(DISOWNED, sealed).decode()
 
 
 def disowned_write(reason: str) -> Write:
     """Return the write that permanently stops this node from voting, even with other peers after restart."""
-    return DISOWNED, seal(DISOWNED, reason.encode())
+    return DISOWNED, with_checksum(DISOWNED, reason.encode())

@@ -9,7 +9,7 @@ family     rest of the key             contents
 ``i``                                  identity of the data directory (``identity``)
 ``n``      node                        a peer's incarnation at first contact (``peers``)
 ``d``                                  the reason why peers rejected this node (``peers``)
-``j``                                  this node's recent starts and storage positions (``course``)
+``j``                                  this node's recent starts and storage positions (``positions``)
 ``u``      node                        the known storage positions of a member
 ``p``                                  the acceptor's promised ballot (``log``)
 ``q``                                  copy of ``p``: if both are lost, the node must not vote
@@ -60,11 +60,11 @@ DISOWNED: Final = b"d"
 STARTS: Final = b"j"
 KNOWN: Final = b"u"
 PROMISED: Final = b"p"
-PROMISED_AGAIN: Final = b"q"
+PROMISED_COPY: Final = b"q"
 ACCEPTED: Final = b"a"
 IDENTIFIER: Final = b"g"
 MEMBERSHIP: Final = b"c"
-MEMBERSHIP_AGAIN: Final = b"e"
+MEMBERSHIP_COPY: Final = b"e"
 REBUILD: Final = b"f"
 STATE: Final = b"z"
 CURRENT: Final = b"k"
@@ -106,12 +106,12 @@ def family_end(family: bytes) -> bytes:
     return bytes([family[0] + 1])
 
 
-def seal(key: bytes, payload: bytes) -> bytes:
+def with_checksum(key: bytes, payload: bytes) -> bytes:
     """Return ``payload`` prefixed with the checksum of ``key`` and ``payload``."""
     return CHECKSUM.pack(crc32(payload, crc32(key))) + payload
 
 
-def unseal(key: bytes, value: bytes) -> bytes:
+def verify_checksum(key: bytes, value: bytes) -> bytes:
     """Verify a stored value's checksum and return its payload. Raises ``RecordDamaged``."""
     if len(value) < CHECKSUM_BYTES:
         raise RecordDamaged(key, f"{len(value)} bytes are too few to hold a checksum")

@@ -26,7 +26,7 @@ NAME: Final = "moved.json"
 """LevelDB does not use this file name, and ignores the file."""
 
 
-class Noted(NamedTuple):
+class RelocationResult(NamedTuple):
     """The result of recording a relocation: the node, and the old and new member addresses."""
 
     node: NodeId
@@ -49,7 +49,9 @@ def read_relocation(folder: Path) -> Relocation | None:
         ) from None
 
 
-async def note_relocation(folder: Path, *, cluster: str, node: NodeId, now: Mapping[NodeId, str]) -> Noted:
+async def note_relocation(
+    folder: Path, *, cluster: str, node: NodeId, now: Mapping[NodeId, str]
+) -> RelocationResult:
     """Record the new member addresses ``now`` in the data directory of the stopped ``node``.
 
     Raises ``DataFolderError`` if the directory is in use or another node's, or ``now`` lists other members.
@@ -78,7 +80,7 @@ async def note_relocation(folder: Path, *, cluster: str, node: NodeId, now: Mapp
         raise DataFolderError(f"node {number} is missing: list every member, moved or not: {members}")
     was = newest.endpoints()
     await trio.to_thread.run_sync(_write, folder, Relocation(since, was, now) if now != was else None)
-    return Noted(identity.node, was, now)
+    return RelocationResult(identity.node, was, now)
 
 
 def _write(folder: Path, relocation: Relocation | None) -> None:

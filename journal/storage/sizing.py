@@ -91,10 +91,10 @@ def free_bytes_needed(capacity: int, limits: Limits | None = None) -> int:
 
     With less, the node compacts its history. With less than two thirds of it, the node is full.
     """
-    return low_bytes(fitted(limits or Limits(), capacity).disk_reserve_bytes)
+    return low_bytes(scaled_limits(limits or Limits(), capacity).disk_reserve_bytes)
 
 
-def fitted(limits: Limits, capacity: int) -> Limits:
+def scaled_limits(limits: Limits, capacity: int) -> Limits:
     """Return ``limits`` scaled to a disk of ``capacity`` bytes."""
     return replace(
         limits,

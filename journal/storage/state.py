@@ -10,7 +10,7 @@ from typing import Final, NamedTuple, Protocol
 import msgpack
 
 from journal.errors import DataFolderError, RecordDamaged
-from journal.storage.records import STATE, seal, unseal
+from journal.storage.records import STATE, verify_checksum, with_checksum
 from journal.types import Revision, Slot
 
 FORMATS: Final = (1, 2)
@@ -37,16 +37,16 @@ class State(NamedTuple):
     pages: int
     """The number of slots after ``settled`` that have a page of older versions (``journal.space.older``)."""
 
-    def seal(self) -> bytes:
+    def with_checksum(self) -> bytes:
         """Return the value to store under ``STATE``."""
         packed = [1, *self[:6]] if self.settled == self.applied else [2, *self]
-        return seal(STATE, msgpack.packb(packed))
+        return with_checksum(STATE, msgpack.packb(packed))
 
 
 def unpack_state(sealed: bytes) -> State:
     """Decode the record. Raises ``RecordDamaged``, or ``DataFolderError`` for an unknown format."""
     try:
-        form, *fields = msgpack.unpackb(unseal(STATE, sealed))
+        form, *fields = msgpack.unpackb(verify_checksum(STATE, sealed))
         if form not in FORMATS:
             raise DataFolderError(f"the key space has format {form}; this version reads formats 1 and 2")
         return State._make(fields if form == 2 else [*fields, fields[0], 0])

@@ -23,7 +23,7 @@ from journal.storage.records import (
     SWEPT,
     family_end,
     number_key,
-    unseal,
+    verify_checksum,
 )
 from journal.storage.state import State
 
@@ -47,7 +47,7 @@ class Disk(Sized, Protocol):
         """Return the size of the file system."""
         ...
 
-    def tend_ballast(self, reserve_bytes: int) -> int | None:
+    def adjust_ballast(self, reserve_bytes: int) -> int | None:
         """Adjust the ballast's size. Return the free bytes that a full-size ballast leaves, if known."""
         ...
 
@@ -92,7 +92,7 @@ def revision_after(view: Reader, slot: int) -> int:
     sealed = view.get(key)
     if sealed is None:
         raise RecordDamaged(key, "it is missing between others")
-    return outcome_head(unseal(key, sealed)).after
+    return outcome_head(verify_checksum(key, sealed)).after
 
 
 class Usage:
@@ -108,7 +108,7 @@ class Usage:
         """Return the key ranges in which every record is permanently deleted."""
         ranges = [(family, number_key(family, self._slots.start)) for family in LOG_FAMILIES]
         swept = self._view.get(SWEPT)
-        return ranges if swept is None else [*ranges, (HISTORY, unseal(SWEPT, swept))]
+        return ranges if swept is None else [*ranges, (HISTORY, verify_checksum(SWEPT, swept))]
 
     def history_bytes(self) -> int:
         """Return the size of the uncompacted history."""

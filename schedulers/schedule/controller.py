@@ -13,7 +13,7 @@ from cluster.messages.offers import is_full
 from cluster.messages.records import QUEUES, Queue
 from cluster.records.events import BUSES, DEFAULT_BUS, bus_key, readable
 from cluster.state import ScheduleView
-from journal.clocks import Repairs
+from journal.clocks import RepairSchedule
 from schedulers.schedule import stored
 from schedulers.schedule.decide import decide, repair
 from schedulers.schedule.messages import Queues
@@ -33,7 +33,7 @@ class ScheduleController(Controller):
     prefixes = (QUEUES, BUSES)
 
     def __init__(self) -> None:
-        self._repairs = Repairs()
+        self._repairs = RepairSchedule()
         self._open: dict[Key, list[Key]] = {}
         """The jobs, or stored runs and their tasks, of each schedule's open runs, as (cluster, name)..."""
         self._owners: dict[Key, Key] = {}

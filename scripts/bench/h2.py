@@ -15,6 +15,7 @@ from typing import cast
 from journal.rpc.http2.frames import (
     ACK,
     DATA,
+    DEFAULT_WINDOW_BYTES,
     END_HEADERS,
     END_STREAM,
     HEADER,
@@ -26,7 +27,6 @@ from journal.rpc.http2.frames import (
     PREFACE,
     RST_STREAM,
     SETTINGS,
-    WINDOW_AT_FIRST,
     WINDOW_MAX,
     frame,
     message_prefix,
@@ -83,7 +83,7 @@ class Connection(asyncio.Protocol):
         self._transport.write(
             PREFACE
             + settings({INITIAL_WINDOW_SIZE: WINDOW_MAX})
-            + window_update(0, WINDOW_MAX - WINDOW_AT_FIRST)
+            + window_update(0, WINDOW_MAX - DEFAULT_WINDOW_BYTES)
         )
 
     def connection_lost(self, _error: Exception | None) -> None:

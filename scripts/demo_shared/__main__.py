@@ -125,7 +125,7 @@ def share(site: Site, say: Callable[[str], None]) -> Iterator[Finding]:
         site.synod("job", "wait", "batch-sum", team="batch")
         total = int(site.synod("job", "logs", "batch-sum", "add", team="batch").split()[-1])
         yield "the job's sum of squares is right", str(total), total == sum(n**2 for n in range(SQUARES))
-    failed = sum(bool(one.failure or one.is_astray) for one in load.outcomes)
+    failed = sum(bool(one.failure or one.is_misrouted) for one in load.outcomes)
     yield "no request failed", f"{failed} of {len(load.outcomes)}", bool(load.outcomes) and not failed
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from uuid import uuid4
 
 from synod.chaos.mesos.framework import PATH
-from synod.chaos.mesos.messages import ENDS, Json, scalars, value
+from synod.chaos.mesos.messages import TERMINAL_STATES, Json, scalars, value
 from synod.chaos.mesos.wire import Peer
 
 SIZE = {"cpus": 1.0, "mem": 64.0}
@@ -48,7 +48,7 @@ def sum_of_cubes(master: str, role: str, folder: Path, count: int, seconds: floa
     def hear(status: Json) -> None:
         if "uuid" in status:
             call("ACKNOWLEDGE", **{name: status[name] for name in ("agent_id", "task_id", "uuid")})
-        if status["state"] in ENDS:
+        if status["state"] in TERMINAL_STATES:
             number = int(status["task_id"]["value"].partition("-")[0])
             (finished if status["state"] == "TASK_FINISHED" else waiting).add(number)
 

@@ -62,9 +62,9 @@ PARTS = (
         "Recipes",
         (
             ("journal/recipes/locks.py", ("lock", "leader", "semaphore")),
-            ("journal/recipes/meetings.py", ("wait_for", "barrier", "double_barrier")),
+            ("journal/recipes/barriers.py", ("wait_for", "barrier", "double_barrier")),
             ("journal/recipes/work.py", ("enqueue", "take", "Taken", "count")),
-            ("journal/recipes/places.py", ("Held", "NotInTime")),
+            ("journal/recipes/waiting_lines.py", ("Held", "NotInTime")),
         ),
     ),
     Part(

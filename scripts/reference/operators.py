@@ -32,7 +32,7 @@ SHARED_MIN = 4
 """An option that so many commands have, in the same words, is described once."""
 
 PROGRAMS = (
-    ("all", "journal/program/watched.py"),
+    ("all", "journal/program/monitoring.py"),
     ("scheduler, api", "cluster/reports/metrics.py"),
     ("scheduler, api", "cluster/controller/metrics.py"),
     ("scheduler", "schedulers/metrics.py"),

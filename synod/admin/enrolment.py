@@ -80,7 +80,7 @@ def make_authority(
     person = identity(cluster, Role.OPERATOR, operator)
     authority = Authority.new(cluster)
     ring = Keyring(home)
-    ring.take_in([authority.pack()])
+    ring.add_authorities([authority.pack()])
     Vault.make(home)
     registrar = Registrar(home, life)
     ring.note_issued(registrar.write(person, (), operator_home))

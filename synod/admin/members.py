@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 import trio
 
 from journal.client import Journal
-from journal.client.members import is_made
+from journal.client.members import is_change_applied
 from journal.errors import ChangeRefused, InvalidRequest, JournalError, Unavailable, WrongCluster
 from journal.paxos.changes import AddLearner, MemberChange, Move, Promote, Remove
 from journal.status import NodeMember, NodeStatus
@@ -37,7 +37,7 @@ class NotCaughtUp(Unavailable):
 async def ensure(journal: Journal, change: MemberChange) -> bool:
     """Make ``change`` unless it is made already; return whether it was made now. Errors as
     ``Journal.change_members``."""
-    if not isinstance(change, Remove) and is_made(change, await journal.members()):
+    if not isinstance(change, Remove) and is_change_applied(change, await journal.members()):
         return False
     try:
         await journal.change_members(change)
@@ -46,7 +46,7 @@ async def ensure(journal: Journal, change: MemberChange) -> bool:
         if isinstance(change, Remove):
             made = REMOVED_BEFORE in str(error)
         else:
-            made = is_made(change, await journal.members())
+            made = is_change_applied(change, await journal.members())
         if not made:
             raise
         return False
@@ -134,7 +134,7 @@ async def settled(journal: Journal, change: MemberChange) -> tuple[NodeMember, .
     with trio.move_on_after(STEP_TIMEOUT_S):
         while True:
             members = await journal.members()
-            if is_made(change, members):
+            if is_change_applied(change, members):
                 return members
             await trio.sleep(LOOK_INTERVAL_S / 4)
     raise Unavailable("the change is committed, but the new membership is not in effect yet")

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from api.auth.policy.principals import KEY_PREFIX
-from journal.security.authority import write_whole
+from journal.security.authority import write_atomically
 from journal.security.credentials import TRUSTED, Credentials
 from journal.security.keyring import Keyring
 
@@ -62,7 +62,7 @@ def update_bundle(credentials: Credentials, *, create: bool = False) -> None:
     bundle, own = bundle_of(credentials), credentials.folder.absolute() / TRUSTED
     if bundle != own and (create or bundle.exists()):
         bundle.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-        write_whole(bundle, own.read_bytes(), 0o644)
+        write_atomically(bundle, own.read_bytes(), 0o644)
 
 
 def with_values(text: str, section: str, values: Mapping[str, str]) -> str:
@@ -99,4 +99,6 @@ def _read(path: Path, section: str) -> dict[str, str]:
 
 def _update(path: Path, section: str, values: Mapping[str, str]) -> None:
     path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-    write_whole(path, with_values(_text(path), section, values).encode("utf-8", "surrogateescape"), 0o600)
+    write_atomically(
+        path, with_values(_text(path), section, values).encode("utf-8", "surrogateescape"), 0o600
+    )

@@ -58,24 +58,7 @@ from journal.commits import Commit
 from journal.errors import JournalError
 from journal.lazy import dataclass
 from synod.chaos import engines, network
-from synod.chaos.jobs import JobLoad, problems, unplanned_ends
-from synod.chaos.kills import (
-    AGENTS,
-    BALANCERS,
-    FAULT_WEIGHTS,
-    MASTER_PAUSED,
-    NODES,
-    SCHEDULERS,
-    VICTIM_EVERY_S,
-    Kills,
-)
-from synod.chaos.machines import probes
-from synod.chaos.machines.cluster import MachineCluster
-from synod.chaos.machines.faults import MachineFaults
-from synod.chaos.machines.outages import GRACE_S, Outage, is_casualty, lost_requests
-from synod.chaos.mesos import judge as mesos
-from synod.chaos.mesos.load import VICTIMS, FrameworkLoad
-from synod.chaos.promises import (
+from synod.chaos.invariants import (
     DAEMON,
     REASONS,
     SETTLED,
@@ -93,6 +76,23 @@ from synod.chaos.promises import (
     steady,
     unfinished_jobs,
 )
+from synod.chaos.jobs import JobLoad, problems, unexplained_failures
+from synod.chaos.kills import (
+    AGENTS,
+    BALANCERS,
+    FAULT_WEIGHTS,
+    MASTER_PAUSED,
+    NODES,
+    SCHEDULERS,
+    VICTIM_EVERY_S,
+    ProcessNemesis,
+)
+from synod.chaos.machines import probes
+from synod.chaos.machines.cluster import MachineCluster
+from synod.chaos.machines.faults import MachineNemesis
+from synod.chaos.machines.outages import GRACE_S, Outage, is_casualty, lost_requests
+from synod.chaos.mesos import judge as mesos
+from synod.chaos.mesos.load import VICTIMS, FrameworkLoad
 from synod.chaos.recording import Recording
 from synod.chaos.traffic import Load, Outcome, Route, expose, wait_served, web_command
 from synod.chaos.zones import ZONE
@@ -233,7 +233,9 @@ class ControlChaos:
         self._victims = itertools.cycle(VICTIMS)
         self._machines = self.cluster if isinstance(self.cluster, MachineCluster) else None
         can_lose = self._machines.can_lose if self._machines else lambda _name: True
-        self._kills = Kills(self.cluster, self._frameworks, self.rng, self.report.harm, tell, can_lose)
+        self._kills = ProcessNemesis(
+            self.cluster, self._frameworks, self.rng, self.report.harm, tell, can_lose
+        )
         self._recording: Recording | None = None
         self._outages: list[Outage] = []
         self._services = {WEB: WEB_TASKS, WORKER: 3, DAEMON: None} | ({SETTLED: 6} if machines else {})
@@ -282,7 +284,7 @@ class ControlChaos:
                 with futures.ThreadPoolExecutor(1) as thread:
                     call = thread.submit(getattr(self.ecs, operation), **parameters)
                     while futures.wait([call], 0.1).not_done:  # a slow call must not prolong faults
-                        self._kills.bring_back(time.monotonic())
+                        self._kills.recover(time.monotonic())
                 return call.result()
             except (BotoCoreError, ClientError) as error:
                 if (
@@ -293,7 +295,7 @@ class ControlChaos:
                 self.report.calls_failed += 1
                 if time.monotonic() > deadline:
                     raise
-                self._kills.bring_back(time.monotonic())
+                self._kills.recover(time.monotonic())
                 time.sleep(0.1)
 
     def define(self, service: str) -> str:
@@ -339,20 +341,20 @@ class ControlChaos:
         faults = None
         if self._machines:
             seed = self.rng.getrandbits(32)
-            faults = MachineFaults(self._machines, self._kills, self._jobs_file, seed, self._outages)
+            faults = MachineNemesis(self._machines, self._kills, self._jobs_file, seed, self._outages)
         while (now := time.monotonic()) < end and (faults is None or faults.is_working):
-            self._kills.bring_back(now)
+            self._kills.recover(now)
             if now >= next_harm:
                 self._kills.harm()
                 next_harm = now + self.rng.uniform(0.3, 1.5)
             if now >= next_victim:
-                self._kills.harm_mesos(next(self._victims))
+                self._kills.inject_mesos_fault(next(self._victims))
                 next_victim = now + self.rng.uniform(*VICTIM_EVERY_S)
             if now >= next_update:
                 self.update()
                 next_update = now + self.rng.uniform(2.0, 5.0)
             time.sleep(0.05)
-        self._kills.bring_back(float("inf"))
+        self._kills.recover(float("inf"))
         if faults:
             faults.stop()
         self.cluster.start()
@@ -430,7 +432,7 @@ class ControlChaos:
             *history.violations,
             *probes.problems(history, self._outages),
             *problems(history, self._jobs_file.read_text().splitlines(), greedy),
-            *unplanned_ends(history, {task.id for task in casualties}, greedy),
+            *unexplained_failures(history, {task.id for task in casualties}, greedy),
         ]:
             raise Broken(violations[0])
 
@@ -505,7 +507,7 @@ def _obstacle_to_machines() -> str:
         return "they need root"
     try:
         network.require()
-    except network.ChaosImpossible as error:
+    except network.ChaosUnsupported as error:
         return str(error)
     return ""
 
@@ -556,7 +558,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except Broken as broken:
         print(f"BROKEN: {broken}\nagain: --seed {seed} --tls {options.tls}; logs: {folder}")
         return 1
-    except (LocalClusterError, network.ChaosImpossible) as error:
+    except (LocalClusterError, network.ChaosUnsupported) as error:
         print(f"cannot run the test: {error}")
         return 2
     print(f"all checks passed: {report}")

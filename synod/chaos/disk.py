@@ -34,21 +34,24 @@ class SmallDisk:
         with self._image.open("wb") as file:
             file.truncate(self.size_bytes)
         feature = "has_journal" if self._has_journal else "^has_journal"
-        if _works(["mkfs.ext4", "-q", "-m", "0", "-O", feature, str(self._image)]) and self._mount_image():
+        if (
+            _try_command(["mkfs.ext4", "-q", "-m", "0", "-O", feature, str(self._image)])
+            and self._mount_image()
+        ):
             self.kind = EXT4
             return
         self._image.unlink()
         size = f"size={self.size_bytes}"
-        if not _works(["mount", "-t", "tmpfs", "-o", size, "none", str(self.folder)]):
+        if not _try_command(["mount", "-t", "tmpfs", "-o", size, "none", str(self.folder)]):
             raise OSError(f"no small disk could be mounted at {self.folder}")
         self.kind = "tmpfs"
 
     def unmount(self) -> None:
         """Unmount the disk. A loop device's image file is kept for inspection."""
-        _works(["umount", "--lazy", str(self.folder)])
+        _try_command(["umount", "--lazy", str(self.folder)])
 
     def sync(self) -> None:
-        _works(["sync", "--file-system", str(self.folder)])
+        _try_command(["sync", "--file-system", str(self.folder)])
 
     def lose_power(self) -> None:
         """Drop unsynced writes (a no-op on tmpfs). Requires ``has_journal``, and that no file is open."""
@@ -62,11 +65,11 @@ class SmallDisk:
             fcntl.ioctl(descriptor, _EXT4_IOC_SHUTDOWN, struct.pack("I", _NOLOGFLUSH))
         finally:
             os.close(descriptor)
-        if not (_works(["umount", str(self.folder)]) and self._mount_image()):
+        if not (_try_command(["umount", str(self.folder)]) and self._mount_image()):
             raise OSError(f"the disk at {self.folder} could not be mounted again")
 
     def _mount_image(self) -> bool:
-        return _works(["mount", "-o", "loop", str(self._image), str(self.folder)])
+        return _try_command(["mount", "-o", "loop", str(self._image), str(self.folder)])
 
     def fill(self, left_bytes: int = 0) -> int:
         """Fill the disk until only ``left_bytes`` are free; return the number of bytes added."""
@@ -93,7 +96,7 @@ class SmallDisk:
         self._ballast.unlink(missing_ok=True)
 
 
-def _works(command: list[str]) -> bool:
+def _try_command(command: list[str]) -> bool:
     try:
         done = subprocess.run(command, capture_output=True, timeout=COMMAND_TIMEOUT_S, check=False)
     except FileNotFoundError:

@@ -20,8 +20,8 @@ from typing import Any
 import psutil
 
 from synod.chaos.dockerd import BUSYBOX, IMAGE, Dockerd
-from synod.chaos.network import ChaosImpossible, output
-from synod.chaos.promises import WEB, Broken, shown, steady
+from synod.chaos.invariants import WEB, Broken, shown, steady
+from synod.chaos.network import ChaosUnsupported, output
 from synod.local import LocalCluster, aws
 from synod.local.api import wait_api
 from synod.local.state import free_ports
@@ -41,7 +41,7 @@ REPLACED_S_MAX = 70.0
 WATCH_S = 15.0
 """The time to watch for containers that a recovered engine or its agent might wrongly restart."""
 WAIT_S_MAX = 120.0
-LOOK_EVERY_S = 0.5
+POLL_INTERVAL_S = 0.5
 
 
 def obstacle() -> str:
@@ -69,14 +69,14 @@ def run(folder: Path, tell: Callable[[str], None], tls: str) -> None:
         cluster.wait_ready(WAIT_S_MAX)
         cluster.start_api(free_ports(1)[0])
         wait_api(cluster, WAIT_S_MAX)
-        site = _Site(cluster, first, second, tell)
+        site = _Scenario(cluster, first, second, tell)
         site.start_service()
         site.hang_under_bad_release()
         site.kill_under_good_tasks()
-        site.bring_back()
+        site.recover()
 
 
-class _Site:
+class _Scenario:
     """The scenario: one service, which starts on the first of two engines."""
 
     def __init__(
@@ -113,9 +113,9 @@ class _Site:
         self._wait("the release has not started", lambda: self._service()["runningCount"] == 2 * TASKS, check)
         with self._second.paused():
             if len(_running(BAD, self._second)) != TASKS:
-                raise ChaosImpossible("the bad release exited before its engine hung: is the machine busy?")
+                raise ChaosUnsupported("the bad release exited before its engine hung: is the machine busy?")
             self._tell(f"hang Docker for {HANG_S:g} s under a bad release")
-            for _ in _looks(HANG_S):
+            for _ in _polls(HANG_S):
                 check()
         self._wait("the bad release is not rolled back", self._is_settled, check)
         self._tell("the bad release is rolled back, and no good task was stopped")
@@ -127,7 +127,7 @@ class _Site:
         _, survivors = psutil.wait_procs(tasks, WAIT_S_MAX)
         assert not survivors, "without their shims, they would run and not be counted"
         steady_s = 0.0
-        for dead_s in _looks(REPLACED_S_MAX):
+        for dead_s in _polls(REPLACED_S_MAX):
             is_called_steady = self._is_called_steady()
             count = len(_running(GOOD, self._second))
             if count >= TASKS:
@@ -140,7 +140,7 @@ class _Site:
                 raise Broken(f"steady with {count} of {TASKS} containers, {dead_s:.0f} s after Docker died")
         raise Broken(f"tasks are not replaced {REPLACED_S_MAX:g} s after Docker died")
 
-    def bring_back(self) -> None:
+    def recover(self) -> None:
         def check() -> None:
             if (count := len(_running(GOOD, self._first, self._second))) != TASKS:
                 raise Broken(f"{count} containers run after Docker has returned, and {TASKS} are desired")
@@ -148,7 +148,7 @@ class _Site:
         self._first.start()
         self._wait("a machine is not ready", self._are_machines_ready, check)
         self._wait("the service is not steady again", self._is_settled, check)
-        for _ in _looks(WATCH_S):
+        for _ in _polls(WATCH_S):
             check()
         self._tell(f"Docker is back, and exactly {TASKS} containers run")
 
@@ -185,7 +185,7 @@ class _Site:
     def _wait(
         self, failure: str, is_done: Callable[[], bool], check: Callable[[], None] = lambda: None
     ) -> None:
-        for _ in _looks(WAIT_S_MAX):
+        for _ in _polls(WAIT_S_MAX):
             was_done = is_done()
             check()
             if was_done:
@@ -208,7 +208,7 @@ def _engine(folder: Path) -> Iterator[Dockerd]:
         try:
             engine.start()
         except RuntimeError as error:
-            raise ChaosImpossible(str(error)) from error
+            raise ChaosUnsupported(str(error)) from error
         engine.import_image()
         try:
             yield engine
@@ -228,9 +228,9 @@ def _running(command: list[str], *engines: Dockerd) -> set[psutil.Process]:
     return processes
 
 
-def _looks(seconds: float) -> Iterator[float]:
+def _polls(seconds: float) -> Iterator[float]:
     """Yield the elapsed time once per poll interval, for ``seconds``."""
     began = time.monotonic()
     while (passed_s := time.monotonic() - began) < seconds:
         yield passed_s
-        time.sleep(LOOK_EVERY_S)
+        time.sleep(POLL_INTERVAL_S)

@@ -1,4 +1,4 @@
-"""The nemesis. Each injector starts a fault, holds it and heals it; ``Arena.heal`` cleans up the rest."""
+"""The nemesis. Each injector starts a fault, holds it and heals it; ``Harness.heal`` cleans up the rest."""
 
 from __future__ import annotations
 
@@ -9,20 +9,20 @@ from itertools import product
 
 import trio
 
-from synod.chaos.arena import PROGRESS_TIMEOUT_S, SAMPLE_INTERVAL_S, Arena, ChaosCluster, NoProgress
 from synod.chaos.clients import ClientFailed
 from synod.chaos.fuse.disk import LOG_FILES, forbidden_operations
-from synod.chaos.idle import idle_spell
+from synod.chaos.harness import PROGRESS_TIMEOUT_S, SAMPLE_INTERVAL_S, ChaosCluster, Harness, NoProgress
+from synod.chaos.idle import idle_period
 from synod.chaos.network import CLIENTS, Cuts, between
 from synod.chaos.schedule import Fault, Round
 from synod.chaos.small_buffer import BUFFER_BYTES_MAX
 from synod.local.cluster import LocalClusterError
 
 FLAPS_MAX = 40
-END_TIMEOUT_S = 5.0
+EXIT_TIMEOUT_S = 5.0
 """A node must exit within this time after its disk fails."""
-END_LOOK_S = 0.05
-LASTING_STEPS, STEP_OFFERS = 20, 30
+POLL_INTERVAL_S = 0.05
+PROGRESS_STEPS, STEP_OFFERS = 20, 30
 """The progress required during a fault, in steps and offers per step. The total exceeds the window of open
 slots, within which a node that has stopped learning still accepts."""
 MESSAGE_LOSS_S = 0.2
@@ -31,28 +31,28 @@ IMPORT_LEAD_S = 0.5
 """The delay between the start of a bulk import and the kill of the leader."""
 
 
-async def round_of(arena: Arena, each: Round) -> float:
+async def run_round(harness: Harness, each: Round) -> float:
     """Inject and heal one round's faults. Return the seconds from healing until progress resumed."""
     failures: list[Exception] = []
 
     async def attempt(fault: Fault) -> None:
         await trio.sleep(fault.after_s)
         try:
-            if nodes := arena.by_rank(fault.ranks):
-                await INJECTORS[fault.kind](arena, fault, nodes)
+            if nodes := harness.by_rank(fault.ranks):
+                await INJECTORS[fault.kind](harness, fault, nodes)
         except (NoProgress, ClientFailed, LocalClusterError) as error:
             failures.append(error)
 
     async with trio.open_nursery() as nursery:
         for fault in each.faults:
             nursery.start_soon(attempt, fault)
-    await arena.heal()
+    await harness.heal()
     # A stall is legitimate while another fault is active. Progress is required once all are healed.
     if not all(isinstance(failure, NoProgress) for failure in failures):
         raise failures[0]
-    after_s = await arena.progress()
-    await arena.all_vote_again()
-    arena.recorder.note(f"round {each.number} is over", recovery_s=round(after_s, 3))
+    after_s = await harness.progress()
+    await harness.wait_for_rejoins()
+    harness.recorder.note(f"round {each.number} is over", recovery_s=round(after_s, 3))
     await trio.sleep(each.calm_s)
     return after_s
 
@@ -62,190 +62,192 @@ def _names(nodes: Sequence[int]) -> str:
     return f"node {words}" if len(nodes) == 1 else f"nodes {words}"
 
 
-async def _cut_for(arena: Arena, fault: Fault, text: str, nodes: Sequence[int], cuts: Cuts) -> None:
-    with arena.fault(fault.kind, text, nodes) as number:
-        await arena.cut(number, cuts)
+async def _cut_for(harness: Harness, fault: Fault, text: str, nodes: Sequence[int], cuts: Cuts) -> None:
+    with harness.fault(fault.kind, text, nodes) as number:
+        await harness.cut(number, cuts)
         await trio.sleep(fault.for_s)
-        await arena.cut(number, {})
+        await harness.cut(number, {})
 
 
-async def _split(arena: Arena, fault: Fault, nodes: list[int]) -> None:
+async def _split(harness: Harness, fault: Fault, nodes: list[int]) -> None:
     """Partition the nodes into a minority and a majority. Clients reach both sides or only one."""
-    others = [node for node in arena.nodes if node not in nodes]
+    others = [node for node in harness.nodes if node not in nodes]
     cuts = between(nodes, others)
     side = fault.facts["clients"]
     if side != "both":
         cuts |= between(nodes if side == "majority" else others, [CLIENTS])
     text = f"split: {_names(nodes)} from {_names(others)}; clients reach {side}"
-    await _cut_for(arena, fault, text, nodes, cuts)
+    await _cut_for(harness, fault, text, nodes, cuts)
 
 
-async def _isolate(arena: Arena, fault: Fault, nodes: list[int]) -> None:
-    cuts = between(nodes, [CLIENTS, *(node for node in arena.nodes if node not in nodes)])
-    await _cut_for(arena, fault, f"{_names(nodes)} isolated", nodes, cuts)
+async def _isolate(harness: Harness, fault: Fault, nodes: list[int]) -> None:
+    cuts = between(nodes, [CLIENTS, *(node for node in harness.nodes if node not in nodes)])
+    await _cut_for(harness, fault, f"{_names(nodes)} isolated", nodes, cuts)
 
 
-async def _one_way(arena: Arena, fault: Fault, nodes: list[int]) -> None:
-    node, others = nodes[0], nodes[1:] or [node for node in arena.nodes if node != nodes[0]]
+async def _one_way(harness: Harness, fault: Fault, nodes: list[int]) -> None:
+    node, others = nodes[0], nodes[1:] or [node for node in harness.nodes if node != nodes[0]]
     if fault.facts["way"] == "in":
         cuts = {(other, node): 1.0 for other in others}
         text = f"one way: node {node} receives nothing from {_names(others)}"
     else:
         cuts = {(node, other): 1.0 for other in others}
         text = f"one way: {_names(others)} receive nothing from node {node}"
-    await _cut_for(arena, fault, text, nodes, cuts)
+    await _cut_for(harness, fault, text, nodes, cuts)
 
 
-async def _broken_link(arena: Arena, fault: Fault, nodes: list[int]) -> None:
+async def _broken_link(harness: Harness, fault: Fault, nodes: list[int]) -> None:
     text = f"no link between nodes {nodes[0]} and {nodes[1]}"
-    await _cut_for(arena, fault, text, nodes, between(nodes[:1], nodes[1:]))
+    await _cut_for(harness, fault, text, nodes, between(nodes[:1], nodes[1:]))
 
 
-async def _flapping(arena: Arena, fault: Fault, nodes: list[int]) -> None:
+async def _flapping(harness: Harness, fault: Fault, nodes: list[int]) -> None:
     """Repeatedly cut and restore one node's links to all other nodes."""
     node, period_s = nodes[0], fault.facts["period_s"]
-    cuts = between([node], arena.nodes)
-    with arena.fault(fault.kind, f"node {node} flaps every {period_s} s", nodes[:1]) as number:
+    cuts = between([node], harness.nodes)
+    with harness.fault(fault.kind, f"node {node} flaps every {period_s} s", nodes[:1]) as number:
         with trio.move_on_after(fault.for_s):
             for turn in range(FLAPS_MAX):
-                await arena.cut(number, cuts if turn % 2 == 0 else {})
+                await harness.cut(number, cuts if turn % 2 == 0 else {})
                 await trio.sleep(period_s)
-        await arena.cut(number, {})
+        await harness.cut(number, {})
 
 
-async def _lossy(arena: Arena, fault: Fault, nodes: list[int]) -> None:
+async def _lossy(harness: Harness, fault: Fault, nodes: list[int]) -> None:
     part = fault.facts["part"]
-    cuts = {way: part for way in product(arena.nodes, arena.nodes) if way[0] != way[1]}
-    await _cut_for(arena, fault, f"links between nodes lose {part:.0%} of packets", nodes, cuts)
+    cuts = {way: part for way in product(harness.nodes, harness.nodes) if way[0] != way[1]}
+    await _cut_for(harness, fault, f"links between nodes lose {part:.0%} of packets", nodes, cuts)
 
 
-async def _kill(arena: Arena, fault: Fault, nodes: list[int]) -> None:
-    with arena.fault(fault.kind, f"SIGKILL to {_names(nodes)}", nodes):
+async def _kill(harness: Harness, fault: Fault, nodes: list[int]) -> None:
+    with harness.fault(fault.kind, f"SIGKILL to {_names(nodes)}", nodes):
         for node in nodes:
-            await arena.kill(node)
+            await harness.kill(node)
         await trio.sleep(fault.for_s)
         for node in nodes:
-            await arena.start(node)
+            await harness.start(node)
 
 
-async def _pause(arena: Arena, fault: Fault, nodes: list[int]) -> None:
-    with arena.fault(fault.kind, f"SIGSTOP to {_names(nodes)}", nodes):
+async def _pause(harness: Harness, fault: Fault, nodes: list[int]) -> None:
+    with harness.fault(fault.kind, f"SIGSTOP to {_names(nodes)}", nodes):
         for node in nodes:
-            await arena.pause(node)
+            await harness.pause(node)
         await trio.sleep(fault.for_s)
         for node in nodes:
-            await arena.resume(node)
+            await harness.resume(node)
 
 
-async def _rolling_restart(arena: Arena, fault: Fault, nodes: list[int]) -> None:
+async def _rolling_restart(harness: Harness, fault: Fault, nodes: list[int]) -> None:
     """Restart the nodes one at a time, waiting for the journal to make progress after each."""
     sig = signal.Signals[fault.facts["signal"]]
-    with arena.fault(fault.kind, f"rolling restart of {_names(nodes)} by {sig.name}", nodes):
+    with harness.fault(fault.kind, f"rolling restart of {_names(nodes)} by {sig.name}", nodes):
         for node in nodes:
-            await arena.kill(node, sig)
+            await harness.kill(node, sig)
             await trio.sleep(fault.for_s / 4)
-            await arena.start(node)
-            await arena.progress(3)
+            await harness.start(node)
+            await harness.progress(3)
             await trio.sleep(fault.for_s / 4)
 
 
-async def _clock_jump(arena: Arena, fault: Fault, nodes: list[int]) -> None:
-    assert isinstance(arena.cluster, ChaosCluster)
+async def _clock_jump(harness: Harness, fault: Fault, nodes: list[int]) -> None:
+    assert isinstance(harness.cluster, ChaosCluster)
     by_s, node = fault.facts["by_s"], nodes[0]
-    with arena.fault(fault.kind, f"the wall clock of node {node} jumps by {by_s:+g} s", nodes):
-        arena.cluster.set_clock(node, by_s)
+    with harness.fault(fault.kind, f"the wall clock of node {node} jumps by {by_s:+g} s", nodes):
+        harness.cluster.set_clock(node, by_s)
         await trio.sleep(fault.for_s)
-        arena.cluster.set_clock(node, 0.0)
+        harness.cluster.set_clock(node, 0.0)
 
 
-async def _transfer(arena: Arena, fault: Fault, nodes: list[int]) -> None:
+async def _transfer(harness: Harness, fault: Fault, nodes: list[int]) -> None:
     target = nodes[0]
-    with arena.fault(fault.kind, f"leadership transfer to node {target}", nodes):
-        arena.say(f"  {await arena.transfer(target)}")
+    with harness.fault(fault.kind, f"leadership transfer to node {target}", nodes):
+        harness.say(f"  {await harness.transfer(target)}")
         await trio.sleep(fault.for_s)
 
 
-async def _compact(arena: Arena, fault: Fault, nodes: list[int]) -> None:
-    with arena.fault(fault.kind, "compaction", ()):
-        await arena.compact()
+async def _compact(harness: Harness, fault: Fault, nodes: list[int]) -> None:
+    with harness.fault(fault.kind, "compaction", ()):
+        await harness.compact()
         await trio.sleep(fault.for_s)
 
 
-async def _disk_full(arena: Arena, fault: Fault, nodes: list[int]) -> None:
+async def _disk_full(harness: Harness, fault: Fault, nodes: list[int]) -> None:
     """Fill the small disk. Its node must stay up while some space is left; with none left it may exit, but
     must stay correct. In both cases the others must make progress, and it must catch up unaided."""
     left_bytes = fault.facts["left_bytes"]
-    for node, disk in arena.disks.items():
-        if node not in arena.nodes:  # it was removed
+    for node, disk in harness.disks.items():
+        if node not in harness.nodes:  # it was removed
             continue
         left = f"{left_bytes >> 20} MiB are left" if left_bytes else "nothing is left"
         text = f"the disk of node {node} ({disk.kind}) is full: {left}"
-        with arena.fault(fault.kind, text, [node]):
+        with harness.fault(fault.kind, text, [node]):
             if not left_bytes:
-                arena.may_end.add(node)
+                harness.may_exit.add(node)
             taken = await trio.to_thread.run_sync(disk.fill, left_bytes)
             await trio.sleep(fault.for_s)
-            await _must_go_on(arena, node)
+            await _require_progress_without(harness, node)
             await trio.to_thread.run_sync(disk.empty)
-            arena.recorder.note(f"{taken >> 20} MiB are free again")
-            if f"node-{node}" not in arena.cluster.running():
-                arena.say(f"  node {node} had exited")
-                await arena.start(node)
-            arena.may_end.discard(node)
+            harness.recorder.note(f"{taken >> 20} MiB are free again")
+            if f"node-{node}" not in harness.cluster.running():
+                harness.say(f"  node {node} had exited")
+                await harness.start(node)
+            harness.may_exit.discard(node)
 
 
-async def _must_go_on(arena: Arena, node: int) -> None:
+async def _require_progress_without(harness: Harness, node: int) -> None:
     """With the disk of ``node`` full and no other fault active, require an alarm and a successful put."""
     with trio.move_on_after(PROGRESS_TIMEOUT_S):
-        while len(arena.active) > 1 or not _is_done_without(arena, node):  # noqa: ASYNC110  # sampled
-            await trio.sleep(END_LOOK_S)
-        while (refusal := await arena.put(b"full-disk")) is not None:
-            arena.say(f"  {refusal}")
+        while len(harness.active) > 1 or not _has_failed_over(harness, node):  # noqa: ASYNC110  # sampled
+            await trio.sleep(POLL_INTERVAL_S)
+        while (refusal := await harness.put(b"full-disk")) is not None:
+            harness.say(f"  {refusal}")
             await trio.sleep(SAMPLE_INTERVAL_S)
-        arena.say(f"  the others go on without node {node}")
+        harness.say(f"  the others go on without node {node}")
         return
-    states = {number: f"{status.role} {status.health}" for number, status in sorted(arena.said.items())}
-    arena.late(f"the others do not go on while the disk of node {node} is full; the nodes report {states}")
+    states = {number: f"{status.role} {status.health}" for number, status in sorted(harness.statuses.items())}
+    harness.late(f"the others do not go on while the disk of node {node} is full; the nodes report {states}")
 
 
-def _is_done_without(arena: Arena, node: int) -> bool:
-    leader = arena.leader()
+def _has_failed_over(harness: Harness, node: int) -> bool:
+    leader = harness.leader()
     if leader is None or leader == node:
         return False
-    return node not in arena.said or "fault tolerance is reduced" in arena.said[leader].health
+    return node not in harness.statuses or "fault tolerance is reduced" in harness.statuses[leader].health
 
 
-async def _power_loss(arena: Arena, fault: Fault, nodes: list[int]) -> None:
+async def _power_loss(harness: Harness, fault: Fault, nodes: list[int]) -> None:
     """Cut the power of these nodes together. Those on a FUSE disk lose their unsynced writes."""
     keep = fault.facts["keep"]
     left = "the last write to each file is torn" if keep == "torn" else "all that was not synced is lost"
-    with arena.fault(fault.kind, f"power loss on {_names(nodes)}: {left}", nodes):
+    with harness.fault(fault.kind, f"power loss on {_names(nodes)}: {left}", nodes):
         for node in nodes:
-            await arena.kill(node)
+            await harness.kill(node)
         for node in nodes:
-            if node in arena.fuse:
+            if node in harness.fuse:
                 seed = fault.facts["seed"] + node
-                await trio.to_thread.run_sync(arena.fuse[node].lose_power, keep, seed)
+                await trio.to_thread.run_sync(harness.fuse[node].lose_power, keep, seed)
         await trio.sleep(fault.for_s)
         for node in nodes:
-            await arena.start(node)
+            await harness.start(node)
 
 
-def _on_fuse(arena: Arena, nodes: list[int]) -> int | None:
+def _on_fuse(harness: Harness, nodes: list[int]) -> int | None:
     """Return the first of ``nodes`` that has a FUSE disk, or else any other node that has one."""
-    return next((node for node in [*nodes, *arena.nodes] if node in arena.fuse and node in arena.nodes), None)
+    return next(
+        (node for node in [*nodes, *harness.nodes] if node in harness.fuse and node in harness.nodes), None
+    )
 
 
-async def _disk_error(arena: Arena, fault: Fault, nodes: list[int]) -> None:
+async def _disk_error(harness: Harness, fault: Fault, nodes: list[int]) -> None:
     """Fail one fsync or write. The node must exit promptly with ``STORAGE_FAILED``, and must not retry. It
     is restarted once its disk is healed."""
-    node, operation = _on_fuse(arena, nodes), fault.facts["operation"]
-    if node is None or node in arena.down:
+    node, operation = _on_fuse(harness, nodes), fault.facts["operation"]
+    if node is None or node in harness.down:
         return
-    disk, pid = arena.fuse[node], arena.cluster.pid(node)
+    disk, pid = harness.fuse[node], harness.cluster.pid(node)
     before = (await trio.to_thread.run_sync(disk.look))["counts"]
-    with arena.fault(fault.kind, f"a {operation} to the disk of node {node} fails (EIO)", [node]):
-        arena.may_end.add(node)
+    with harness.fault(fault.kind, f"a {operation} to the disk of node {node} fails (EIO)", [node]):
+        harness.may_exit.add(node)
         # The kernel splits a write that starts in the middle of a page in two. If the second part fails, the
         # node sees a short write and writes the remainder, so that write must fail too.
         times = 2 if operation == "write" else 1
@@ -254,181 +256,188 @@ async def _disk_error(arena: Arena, fault: Fault, nodes: list[int]) -> None:
         report = await trio.to_thread.run_sync(disk.look)
         failed = f"failed {operation}"
         if report["counts"].get(failed, 0) > before.get(failed, 0):
-            await _must_end(arena, node, pid)
-        await _must_not_retry(arena, node)
+            await _require_exit(harness, node, pid)
+        await _require_no_retry(harness, node)
         await trio.to_thread.run_sync(disk.heal)
-        if f"node-{node}" not in arena.cluster.running():
-            await arena.start(node)
-        arena.may_end.discard(node)
+        if f"node-{node}" not in harness.cluster.running():
+            await harness.start(node)
+        harness.may_exit.discard(node)
 
 
-async def _sync_error(arena: Arena, fault: Fault, nodes: list[int]) -> None:
+async def _sync_error(harness: Harness, fault: Fault, nodes: list[int]) -> None:
     """Fail the fsync of a LevelDB table, the manifest or the directory, then cut the power."""
-    node, target = _on_fuse(arena, nodes), fault.facts["target"]
-    if node is None or not await _must_respond(arena, node):
+    node, target = _on_fuse(harness, nodes), fault.facts["target"]
+    if node is None or not await _require_response(harness, node):
         return
-    disk, pid, member = arena.fuse[node], arena.cluster.pid(node), arena.numbers[node]
-    with arena.fault(fault.kind, f"a {target} sync of node {node} fails (EIO); then it loses power", [node]):
-        arena.may_end.add(node)
-        await trio.to_thread.run_sync(disk.fail_sync_of, target, arena.cluster.node_folder(node).name)
+    disk, pid, member = harness.fuse[node], harness.cluster.pid(node), harness.numbers[node]
+    with harness.fault(
+        fault.kind, f"a {target} sync of node {node} fails (EIO); then it loses power", [node]
+    ):
+        harness.may_exit.add(node)
+        await trio.to_thread.run_sync(disk.fail_sync_of, target, harness.cluster.node_folder(node).name)
         deadline = trio.current_time() + PROGRESS_TIMEOUT_S
         while not (await trio.to_thread.run_sync(disk.look))["failed_syncs"]:
             if trio.current_time() > deadline:
-                arena.late(f"node {node} synced no {target} in {PROGRESS_TIMEOUT_S:g} s of bulk writes")
+                harness.late(f"node {node} synced no {target} in {PROGRESS_TIMEOUT_S:g} s of bulk writes")
                 return
-            await arena.write_bulk(BUFFER_BYTES_MAX // 8)
+            await harness.write_bulk(BUFFER_BYTES_MAX // 8)
             await trio.sleep(SAMPLE_INTERVAL_S)
-        await _must_end(arena, node, pid)
-        await _must_not_retry(arena, node)
+        await _require_exit(harness, node, pid)
+        await _require_no_retry(harness, node)
         await trio.sleep(2 * SAMPLE_INTERVAL_S + fault.for_s)  # the next sample checks its exit code
-        await arena.kill(node)
+        await harness.kill(node)
         await trio.to_thread.run_sync(disk.lose_power, fault.facts["keep"], fault.facts["seed"])
         await trio.to_thread.run_sync(disk.heal)
-        await arena.start(node)
-        arena.may_end.discard(node)
-        if await _must_respond(arena, node) and arena.numbers[node] != member:
-            arena.problem(f"node {node} lost its data to a failed {target} sync, and had to rejoin")
+        await harness.start(node)
+        harness.may_exit.discard(node)
+        if await _require_response(harness, node) and harness.numbers[node] != member:
+            harness.problem(f"node {node} lost its data to a failed {target} sync, and had to rejoin")
 
 
-async def _must_respond(arena: Arena, node: int) -> bool:
+async def _require_response(harness: Harness, node: int) -> bool:
     with trio.move_on_after(PROGRESS_TIMEOUT_S):
-        while node not in arena.said:  # noqa: ASYNC110  # sampled
-            await trio.sleep(END_LOOK_S)
+        while node not in harness.statuses:  # noqa: ASYNC110  # sampled
+            await trio.sleep(POLL_INTERVAL_S)
         return True
-    arena.late(f"node {node} has not responded for {PROGRESS_TIMEOUT_S:g} s")
+    harness.late(f"node {node} has not responded for {PROGRESS_TIMEOUT_S:g} s")
     return False
 
 
-async def _must_not_retry(arena: Arena, node: int) -> None:
-    report = await trio.to_thread.run_sync(arena.fuse[node].look)
-    if operations := forbidden_operations(report, arena.cluster.node_folder(node).name):
-        arena.problem(f"node {node} went on after a sync of {report['failed_file']} failed: {operations[:5]}")
+async def _require_no_retry(harness: Harness, node: int) -> None:
+    report = await trio.to_thread.run_sync(harness.fuse[node].look)
+    if operations := forbidden_operations(report, harness.cluster.node_folder(node).name):
+        harness.problem(
+            f"node {node} went on after a sync of {report['failed_file']} failed: {operations[:5]}"
+        )
 
 
-async def _must_end(arena: Arena, node: int, pid: int | None) -> None:
-    for _ in range(int(END_TIMEOUT_S / END_LOOK_S)):
-        if arena.cluster.pid(node) != pid or node in arena.paused:
+async def _require_exit(harness: Harness, node: int, pid: int | None) -> None:
+    for _ in range(int(EXIT_TIMEOUT_S / POLL_INTERVAL_S)):
+        if harness.cluster.pid(node) != pid or node in harness.paused:
             return
-        await trio.sleep(END_LOOK_S)
-    arena.problem(f"node {node} goes on, {END_TIMEOUT_S:g} s after its disk has failed")
+        await trio.sleep(POLL_INTERVAL_S)
+    harness.problem(f"node {node} goes on, {EXIT_TIMEOUT_S:g} s after its disk has failed")
 
 
-async def _slow_disk(arena: Arena, fault: Fault, nodes: list[int]) -> None:
-    node, slow_s = _on_fuse(arena, nodes), fault.facts["slow_s"]
+async def _slow_disk(harness: Harness, fault: Fault, nodes: list[int]) -> None:
+    node, slow_s = _on_fuse(harness, nodes), fault.facts["slow_s"]
     if node is None:
         return
-    with arena.fault(fault.kind, f"each sync of node {node} takes {slow_s:g} s more", [node]):
-        await trio.to_thread.run_sync(arena.fuse[node].slow, "sync", slow_s)
+    with harness.fault(fault.kind, f"each sync of node {node} takes {slow_s:g} s more", [node]):
+        await trio.to_thread.run_sync(harness.fuse[node].slow, "sync", slow_s)
         await trio.sleep(fault.for_s)
-        await trio.to_thread.run_sync(arena.fuse[node].heal)
+        await trio.to_thread.run_sync(harness.fuse[node].heal)
 
 
-async def _hung_disk(arena: Arena, fault: Fault, nodes: list[int]) -> None:
+async def _hung_disk(harness: Harness, fault: Fault, nodes: list[int]) -> None:
     """Hang the fsyncs of a minority, while a healthy follower misses some messages."""
-    hung = sorted({node for target in nodes if (node := _on_fuse(arena, [target])) is not None})
+    hung = sorted({node for target in nodes if (node := _on_fuse(harness, [target])) is not None})
     if not hung:
         return
-    follower = next(node for node in arena.nodes if node not in (*hung, arena.leader()))
+    follower = next(node for node in harness.nodes if node not in (*hung, harness.leader()))
     text = f"the syncs of {_names(hung)} hang"
-    with arena.fault(fault.kind, f"{text}; node {follower} loses its connections", hung):
-        assert arena.network is not None
+    with harness.fault(fault.kind, f"{text}; node {follower} loses its connections", hung):
+        assert harness.network is not None
         try:
-            with arena.network.resetting(follower):  # briefly, so that it keeps its leader
+            with harness.network.resetting(follower):  # briefly, so that it keeps its leader
                 await trio.sleep(MESSAGE_LOSS_S)
                 for node in hung:
-                    arena.fuse[node].hang()
+                    harness.fuse[node].hang()
             await trio.sleep(fault.for_s)
-            await _must_commit(arena, f"while {text}")
+            await _require_commits(harness, f"while {text}")
         finally:  # also if the run is interrupted: a node stuck in fsync cannot be killed
             for node in hung:
-                arena.fuse[node].heal()
+                harness.fuse[node].heal()
 
 
-async def _thin_links(arena: Arena, fault: Fault, nodes: list[int]) -> None:
+async def _thin_links(harness: Harness, fault: Fault, nodes: list[int]) -> None:
     """Throttle every node's bandwidth during a bulk import, and possibly kill the leader midway."""
-    assert arena.network is not None
+    assert harness.network is not None
     rate = fault.facts["mbit_per_s"]
-    with arena.fault(fault.kind, f"an import while each node sends {rate} Mbit/s at most", nodes):
-        await trio.to_thread.run_sync(arena.network.throttle, rate)
+    with harness.fault(fault.kind, f"an import while each node sends {rate} Mbit/s at most", nodes):
+        await trio.to_thread.run_sync(harness.network.throttle, rate)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(arena.write_bulk, IMPORT_BYTES)
+            nursery.start_soon(harness.write_bulk, IMPORT_BYTES)
             await trio.sleep(IMPORT_LEAD_S)
-            if fault.facts["kills_leader"] and (leader := arena.leader()) is not None:
-                arena.say(f"  SIGKILL to node {leader}, the leader")
-                await arena.kill(leader)
+            if fault.facts["kills_leader"] and (leader := harness.leader()) is not None:
+                harness.say(f"  SIGKILL to node {leader}, the leader")
+                await harness.kill(leader)
             await trio.sleep(fault.for_s)
-        await _must_commit(arena, f"at {rate} Mbit/s")
+        await _require_commits(harness, f"at {rate} Mbit/s")
 
 
-async def _must_commit(arena: Arena, when: str) -> None:
+async def _require_commits(harness: Harness, when: str) -> None:
     """Require steady progress while a fault is active."""
     try:
-        for _ in range(LASTING_STEPS):
-            await arena.progress(STEP_OFFERS, when)
+        for _ in range(PROGRESS_STEPS):
+            await harness.progress(STEP_OFFERS, when)
     except NoProgress as stalled:
-        arena.late(str(stalled))
+        harness.late(str(stalled))
 
 
-async def _kill_client(arena: Arena, fault: Fault, nodes: list[int]) -> None:
+async def _kill_client(harness: Harness, fault: Fault, nodes: list[int]) -> None:
     """Kill a client process and start another with its workloads. The dead client must not block others."""
-    client = arena.kill_client(fault.facts["number"])
-    name = f"{client.name.partition('-')[0]}-{len(arena.clients)}"
-    with arena.fault(fault.kind, f"SIGKILL to client process {client.name}; {name} follows", ()):
+    client = harness.kill_client(fault.facts["number"])
+    name = f"{client.name.partition('-')[0]}-{len(harness.clients)}"
+    with harness.fault(fault.kind, f"SIGKILL to client process {client.name}; {name} follows", ()):
         await trio.sleep(fault.for_s)
-        arena.start_client(name, client.kinds, fault.facts["number"], late=True)
+        harness.start_client(name, client.kinds, fault.facts["number"], late=True)
 
 
-async def _pause_client(arena: Arena, fault: Fault, nodes: list[int]) -> None:
+async def _pause_client(harness: Harness, fault: Fault, nodes: list[int]) -> None:
     """Pause a client beyond its timeouts and lease TTLs. It must resume without causing an anomaly."""
-    client = arena.running_client(fault.facts["number"])
-    with arena.fault(fault.kind, f"SIGSTOP to client process {client.name}", ()), arena.client_paused(client):
+    client = harness.running_client(fault.facts["number"])
+    with (
+        harness.fault(fault.kind, f"SIGSTOP to client process {client.name}", ()),
+        harness.client_paused(client),
+    ):
         await trio.sleep(fault.for_s)
 
 
-async def _members(arena: Arena, fault: Fault, nodes: list[int]) -> None:
+async def _members(harness: Harness, fault: Fault, nodes: list[int]) -> None:
     """Repeatedly add or remove a member, possibly the leader. Keep at least the initial number of members,
     and at least two of the initial nodes, since clients know only those."""
     with (
-        arena.fault(fault.kind, "a storm of membership changes", nodes),
+        harness.fault(fault.kind, "a storm of membership changes", nodes),
         trio.move_on_after(fault.for_s + 20),
     ):
         end = trio.current_time() + fault.for_s
         while trio.current_time() < end:
-            if arena.joining is not None or len(arena.nodes) <= len(arena.originals):
-                result = await arena.grow()
+            if harness.joining is not None or len(harness.nodes) <= len(harness.initial_nodes):
+                result = await harness.grow()
             else:
-                [target] = arena.by_rank(fault.ranks)
-                initial = [node for node in arena.nodes if node in arena.originals]
+                [target] = harness.by_rank(fault.ranks)
+                initial = [node for node in harness.nodes if node in harness.initial_nodes]
                 if target in initial and len(initial) <= 2:
-                    target = next(node for node in arena.nodes if node not in initial)
-                result = await arena.shrink(target)
-            arena.recorder.note(result)
-            arena.say(f"  {result}")
+                    target = next(node for node in harness.nodes if node not in initial)
+                result = await harness.shrink(target)
+            harness.recorder.note(result)
+            harness.say(f"  {result}")
 
 
-async def _wipe(arena: Arena, fault: Fault, nodes: list[int]) -> None:
+async def _wipe(harness: Harness, fault: Fault, nodes: list[int]) -> None:
     """Delete a node's directory and restart it. It must rejoin automatically under a new member id."""
-    live = [node for node in [*nodes, *arena.nodes] if node in arena.said and node != arena.joining]
-    if not live or live[0] in arena.paused:
+    live = [node for node in [*nodes, *harness.nodes] if node in harness.statuses and node != harness.joining]
+    if not live or live[0] in harness.paused:
         return
-    with arena.fault(fault.kind, f"node {live[0]} loses its directory, and is restarted", live[:1]):
-        await arena.wipe(live[0])
+    with harness.fault(fault.kind, f"node {live[0]} loses its directory, and is restarted", live[:1]):
+        await harness.wipe(live[0])
         await trio.sleep(fault.for_s)
 
 
-async def _put_back(arena: Arena, fault: Fault, nodes: list[int]) -> None:
+async def _restore_stale_copy(harness: Harness, fault: Fault, nodes: list[int]) -> None:
     """Restore a node's directory from a copy a few seconds old. It must detect that and rejoin unaided."""
-    live = [node for node in [*nodes, *arena.nodes] if node in arena.said and node != arena.joining]
-    if not live or live[0] in arena.paused or live[0] in arena.down:
+    live = [node for node in [*nodes, *harness.nodes] if node in harness.statuses and node != harness.joining]
+    if not live or live[0] in harness.paused or live[0] in harness.down:
         return
-    with arena.fault(fault.kind, f"node {live[0]} is restored from a copy of its directory", live[:1]):
-        copy = await arena.copy(live[0])
+    with harness.fault(fault.kind, f"node {live[0]} is restored from a copy of its directory", live[:1]):
+        copy = await harness.copy(live[0])
         await trio.sleep(fault.for_s)
-        if live[0] in arena.said:
-            await arena.restore(live[0], copy)
+        if live[0] in harness.statuses:
+            await harness.restore(live[0], copy)
 
 
-INJECTORS: dict[str, Callable[[Arena, Fault, list[int]], Awaitable[None]]] = {
+INJECTORS: dict[str, Callable[[Harness, Fault, list[int]], Awaitable[None]]] = {
     "split": _split,
     "isolate": _isolate,
     "one-way": _one_way,
@@ -449,12 +458,12 @@ INJECTORS: dict[str, Callable[[Arena, Fault, list[int]], Awaitable[None]]] = {
     "disk-full": _disk_full,
     "members": _members,
     "wipe": _wipe,
-    "put-back": _put_back,
+    "put-back": _restore_stale_copy,
     "power-loss": _power_loss,
     "disk-error": _disk_error,
     "slow-disk": _slow_disk,
     "sync-error": _sync_error,
     "hung-disk": _hung_disk,
     "thin-links": _thin_links,
-    "idle": idle_spell,
+    "idle": idle_period,
 }

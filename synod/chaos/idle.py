@@ -12,11 +12,11 @@ from contextlib import ExitStack
 import trio
 
 from journal.offers import LeaseGrant, Offer, Put
-from synod.chaos.arena import PROGRESS_TIMEOUT_S, SAMPLE_INTERVAL_S, Arena
+from synod.chaos.harness import PROGRESS_TIMEOUT_S, SAMPLE_INTERVAL_S, Harness
 from synod.chaos.network import between
 from synod.chaos.schedule import Fault
 from synod.history.client import RecordingClient
-from synod.history.kinds import LEASE_TTL_MS
+from synod.history.workloads import LEASE_TTL_MS
 
 TTL_S = max(LEASE_TTL_MS) / 1000 + 2
 """The paused clients' leases expire well before this one."""
@@ -25,25 +25,25 @@ CUT_BEFORE_EXPIRY_S = 0.5
 RENEW_INTERVAL_S = 0.3
 
 
-async def idle_spell(arena: Arena, fault: Fault, _nodes: list[int]) -> None:
+async def idle_period(harness: Harness, fault: Fault, _nodes: list[int]) -> None:
     text = "idle: only leases are renewed, while the leader is cut off and then elected again"
-    with arena.fault(fault.kind, text, ()) as number, ExitStack() as pauses:
-        for process in arena.clients:
-            pauses.enter_context(arena.client_paused(process))
-        async with arena.recording_client() as client, trio.open_nursery() as nursery:
+    with harness.fault(fault.kind, text, ()) as number, ExitStack() as pauses:
+        for process in harness.clients:
+            pauses.enter_context(harness.client_paused(process))
+        async with harness.recording_client() as client, trio.open_nursery() as nursery:
             renewed, neglected = fault.facts["leases"]
             await _grant(client, renewed)
             nursery.start_soon(_renew, client, renewed)
             await _grant(client, neglected)
             nursery.start_soon(client.tail, client.journal.seen)  # timestamps any expiry for the checker
             await trio.sleep(TTL_S - CUT_BEFORE_EXPIRY_S)
-            leader = arena.leader() or arena.nodes[0]
-            await arena.cut(number, between([leader], arena.nodes))
-            await _await_successor(arena, leader)
+            leader = harness.leader() or harness.nodes[0]
+            await harness.cut(number, between([leader], harness.nodes))
+            await _await_successor(harness, leader)
             nursery.start_soon(_renew, client, neglected)
             await trio.sleep(fault.for_s)
-            await arena.cut(number, {})
-            await _elect(arena, leader)
+            await harness.cut(number, {})
+            await _elect(harness, leader)
             await trio.sleep(fault.for_s)
             nursery.cancel_scope.cancel()
 
@@ -57,18 +57,20 @@ async def _renew(client: RecordingClient, lease: int) -> None:
         await trio.sleep(RENEW_INTERVAL_S)
 
 
-async def _await_successor(arena: Arena, leader: int) -> None:
+async def _await_successor(harness: Harness, leader: int) -> None:
     with trio.move_on_after(PROGRESS_TIMEOUT_S):
-        while arena.leader() in (None, leader):  # noqa: ASYNC110  # sampled
+        while harness.leader() in (None, leader):  # noqa: ASYNC110  # sampled
             await trio.sleep(SAMPLE_INTERVAL_S)
         return
-    arena.late(f"an idle cluster has no new leader {PROGRESS_TIMEOUT_S:g} s after node {leader} was cut off")
+    harness.late(
+        f"an idle cluster has no new leader {PROGRESS_TIMEOUT_S:g} s after node {leader} was cut off"
+    )
 
 
-async def _elect(arena: Arena, node: int) -> None:
+async def _elect(harness: Harness, node: int) -> None:
     with trio.move_on_after(PROGRESS_TIMEOUT_S):
-        while arena.leader() != node:
-            await arena.transfer(node)
+        while harness.leader() != node:
+            await harness.transfer(node)
             await trio.sleep(2 * SAMPLE_INTERVAL_S)
         return
-    arena.late(f"an idle cluster did not transfer leadership to node {node} in {PROGRESS_TIMEOUT_S:g} s")
+    harness.late(f"an idle cluster did not transfer leadership to node {node} in {PROGRESS_TIMEOUT_S:g} s")

@@ -89,7 +89,9 @@ def _sharing(team: str, state: ClusterState) -> tuple[Offer, None]:
     return offers.set_share(state, DEFAULT_CLUSTER, team, SHARES[team]), None
 
 
-def unplanned_ends(history: JobHistory, casualties: Container[str], doomed: Container[str]) -> Iterator[str]:
+def unexplained_failures(
+    history: JobHistory, casualties: Container[str], doomed: Container[str]
+) -> Iterator[str]:
     """Report attempts that failed other than by ``SCRIPT`` or ``doomed``, or were lost but no casualty."""
     for (job, step, index, number), attempt in history.attempts.items():
         outcome, reason = attempt["outcome"], attempt.get("stoppedReason", "")

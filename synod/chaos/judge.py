@@ -22,7 +22,7 @@ INVARIANTS = (
 
 
 @dataclass(slots=True)
-class Verdict:
+class RunResult:
     """A run's result. ``ok`` is true only if there are no problems at all."""
 
     text: str
@@ -40,15 +40,15 @@ class Verdict:
         return "PASSED" if self.ok else "INCONCLUSIVE" if set(self.problems) <= set(excused) else "FAILED"
 
 
-def judge(files: Sequence[Path], problems: Sequence[str] = ()) -> Verdict:
+def judge(files: Sequence[Path], problems: Sequence[str] = ()) -> RunResult:
     """Check the history in these files. A history that cannot be checked is a failure, not a pass."""
     try:
         history = load(files)
         report = check(history)
     except (HistoryInvalid, OSError) as error:
         text = f"the history cannot be judged: {error}"
-        return Verdict(text, [*problems, text])
-    verdict = Verdict(str(report), list(problems), dict(report.counts))
+        return RunResult(text, [*problems, text])
+    verdict = RunResult(str(report), list(problems), dict(report.counts))
     violated = Counter(violation.rule for violation in report.violations)
     verdict.rules = {rule.value: violated[rule] for rule in Rule}
     if not report.ok:

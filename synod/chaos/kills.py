@@ -27,7 +27,7 @@ MASTER_PAUSED = 0.3
 """The fraction of a master's faults that are pauses. The longer pauses outlast its leases."""
 
 
-class Kills:
+class ProcessNemesis:
     """Injects process faults and tallies them by kind in ``counts``. Another thread may call ``spare``."""
 
     def __init__(
@@ -45,11 +45,11 @@ class Kills:
         self._order = itertools.count()
         self._down: set[str] = set()
         self._spared: frozenset[str] = frozenset()
-        self._harming = threading.Lock()
+        self._lock = threading.Lock()
 
     def spare(self, names: Iterable[str]) -> None:
         """Exempt exactly these processes from further faults."""
-        with self._harming:
+        with self._lock:
             self._spared = frozenset(names)
 
     def are_spared_up(self) -> bool:
@@ -59,16 +59,16 @@ class Kills:
         self._counts[kind] += 1
         self.tell(text)
 
-    def bring_back(self, now: float) -> None:
+    def recover(self, now: float) -> None:
         """Restart or resume the processes whose downtime is over."""
         while self._later and self._later[0][0] <= now:
             heapq.heappop(self._later)[2]()
 
     def harm(self) -> None:
-        with self._harming:
-            self._harm()
+        with self._lock:
+            self._inject()
 
-    def _harm(self) -> None:
+    def _inject(self) -> None:
         what = self._rng.choices(list(FAULT_WEIGHTS), list(FAULT_WEIGHTS.values()))[0]
         match what:
             case "agent":
@@ -95,37 +95,39 @@ class Kills:
             case "api":
                 self._kill(what, "api", self._cluster.start_api, 1.0)
 
-    def harm_mesos(self, name: str) -> None:
+    def inject_mesos_fault(self, name: str) -> None:
         if name in MASTERS and self._rng.random() < MASTER_PAUSED:
             self._pause("mesos pause", name, 14.0)
         elif name in MASTERS:
             self._kill("mesos", name, self._cluster.start_extras, 4.0)
         elif name not in self._down:
             self._frameworks.kill(name)
-            self._away("framework", name, lambda: self._frameworks.spawn(name), self._rng.uniform(0.2, 4.0))
+            self._schedule_recovery(
+                "framework", name, lambda: self._frameworks.spawn(name), self._rng.uniform(0.2, 4.0)
+            )
 
-    def _may_harm(self, name: str) -> bool:
+    def _may_target(self, name: str) -> bool:
         return name not in self._down and name not in self._spared and self._can_lose(name)
 
     def _kill(self, what: str, name: str, back: Callable[[], object], away_s: float) -> None:
-        if not self._may_harm(name):
+        if not self._may_target(name):
             return
         try:
             self._cluster.kill(name, signal.SIGKILL)
         except LocalClusterError:
             return  # the process is just starting, or has exited
-        self._away(what, name, back, self._rng.uniform(0.2, away_s))
+        self._schedule_recovery(what, name, back, self._rng.uniform(0.2, away_s))
 
     def _pause(self, what: str, name: str, away_s: float) -> None:
-        if not self._may_harm(name):
+        if not self._may_target(name):
             return
         with contextlib.suppress(LocalClusterError):
             self._cluster.kill(name, signal.SIGSTOP)
-            self._away(
+            self._schedule_recovery(
                 what, name, lambda: self._cluster.kill(name, signal.SIGCONT), self._rng.uniform(0.3, away_s)
             )
 
-    def _away(self, what: str, name: str, back: Callable[[], object], away_s: float) -> None:
+    def _schedule_recovery(self, what: str, name: str, back: Callable[[], object], away_s: float) -> None:
         self._down.add(name)
         self.note(what, f"{what} {name} down for {away_s:.1f} s")
 

@@ -29,8 +29,8 @@ from journal.lazy import dataclass
 from journal.offers import prefix_range
 from journal.program.process import leaves
 from synod.chaos import faults
-from synod.chaos.arena import FAILURES, Arena
-from synod.chaos.judge import Verdict, judge
+from synod.chaos.harness import FAILURES, Harness
+from synod.chaos.judge import RunResult, judge
 from synod.chaos.schedule import MILD, Round, rounds
 from synod.cli.terminal import screen as terminal
 from synod.history.client import record_json, text
@@ -61,26 +61,26 @@ class Live:
 
     began: float = field(default_factory=time.monotonic)
     seed: int = 0
-    arena: Arena | None = None
+    harness: Harness | None = None
     phase: str = "starting"
-    episodes: list[tuple[int, Verdict]] = field(default_factory=list)
+    episodes: list[tuple[int, RunResult]] = field(default_factory=list)
     acknowledged: int = 0
     """The number of offers acknowledged in finished episodes."""
 
     @property
     def offers(self) -> int:
-        return self.acknowledged + (self.arena.accepted() if self.arena else 0)
+        return self.acknowledged + (self.harness.accepted() if self.harness else 0)
 
 
-def harm(cluster: LocalCluster, seed: int, *, tell: Callable[[str], None], is_tty: bool) -> None:
+def run_episodes(cluster: LocalCluster, seed: int, *, tell: Callable[[str], None], is_tty: bool) -> None:
     """Run episodes until interrupted. Raise ``Violated`` if one fails its check."""
     try:
-        trio.run(_harm, cluster, seed, tell, is_tty)
+        trio.run(_run_episodes, cluster, seed, tell, is_tty)
     except BaseExceptionGroup as group:
         raise leaves(group)[0] from None
 
 
-async def _harm(cluster: LocalCluster, seed: int, tell: Callable[[str], None], is_tty: bool) -> None:
+async def _run_episodes(cluster: LocalCluster, seed: int, tell: Callable[[str], None], is_tty: bool) -> None:
     live = Live(seed=seed)
     folder = cluster.folder / "chaos"
     shutil.rmtree(folder, ignore_errors=True)
@@ -94,7 +94,7 @@ async def _harm(cluster: LocalCluster, seed: int, tell: Callable[[str], None], i
             verdict = await _episode(cluster, live, path, number, schedule, tell, is_tty)
             live.episodes.append((number, verdict))
             if not is_tty:
-                tell(f"episode {number}: {_words(verdict)}")
+                tell(f"episode {number}: {_summary(verdict)}")
             if not verdict.ok:
                 raise Violated(f"episode {number} (seed {seed}): {verdict.problems[0]}\n  history: {path}")
             shutil.rmtree(path, ignore_errors=True)
@@ -115,55 +115,55 @@ async def _episode(
     schedule: Iterator[Round],
     tell: Callable[[str], None],
     is_tty: bool,
-) -> Verdict:
+) -> RunResult:
     await trio.to_thread.run_sync(lambda: folder.mkdir(parents=True))
-    arena = Arena(folder, cluster, say=(lambda _text: None) if is_tty else tell)
-    live.arena = arena
+    harness = Harness(folder, cluster, say=(lambda _text: None) if is_tty else tell)
+    live.harness = harness
     try:
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(arena.watch)
+                nursery.start_soon(harness.watch)
                 live.phase = "reading the base"
-                arena.after = await _base(arena)
-                arena.first_op = number * EPISODE_OPS
+                harness.after = await _base(harness)
+                harness.first_op = number * EPISODE_OPS
                 for name, kinds in PROCESSES:
-                    arena.start_client(name, kinds, live.seed * 1000 + number, pause_s=PAUSE_S)
+                    harness.start_client(name, kinds, live.seed * 1000 + number, pause_s=PAUSE_S)
                 live.phase = "load"
-                await arena.progress()
+                await harness.progress()
                 for _ in range(EPISODE_ROUNDS):
                     live.phase = "faults"
-                    await faults.round_of(arena, next(schedule))
+                    await faults.run_round(harness, next(schedule))
                 live.phase = "collecting"
-                await arena.finish()
+                await harness.finish()
                 nursery.cancel_scope.cancel()
         except* FAILURES as group:
-            arena.failed(group)
+            harness.failed(group)
         live.phase = "judging"
-        return await trio.to_thread.run_sync(judge, arena.files(), arena.problems)
+        return await trio.to_thread.run_sync(judge, harness.files(), harness.problems)
     finally:
-        live.acknowledged += arena.accepted()
-        live.arena = None
-        arena.close()
+        live.acknowledged += harness.accepted()
+        live.harness = None
+        harness.close()
 
 
-async def _base(arena: Arena) -> int:
+async def _base(harness: Harness) -> int:
     """Record the keys under the workloads' prefixes as the history's base; return its revision."""
     items = []
-    async with arena.journal() as journal:
+    async with harness.journal() as journal:
         revision = await journal.revision()
         for prefix in PREFIXES:
             start, end = prefix_range(prefix)
             reply = await journal.scan(start, end, at=revision)
             items += [[text(key), record_json(record)] for key, record in reply.items]
     if revision:
-        arena.recorder.base(revision, items)
+        harness.recorder.base(revision, items)
     return revision
 
 
 # -- display --------------------------------------------------------------------------
 
 
-def _words(verdict: Verdict) -> str:
+def _summary(verdict: RunResult) -> str:
     if not verdict.ok:
         return f"VIOLATED: {verdict.problems[0]}"
     counts = verdict.counts
@@ -183,7 +183,7 @@ _STYLES = {"leader": "bold green", "paused": "yellow", "down": "red", "unreachab
 
 
 def _screen(live: Live) -> RenderableType:
-    arena = live.arena
+    harness = live.harness
     elapsed = time.monotonic() - live.began
     head = Text.assemble(
         ("chaos ", "bold"),
@@ -193,16 +193,16 @@ def _screen(live: Live) -> RenderableType:
     nodes = Table(box=None, pad_edge=False)
     for column in ("node", "state", "ballot", "revision"):
         nodes.add_column(column, justify="right" if column in ("node", "revision") else "left", min_width=8)
-    if arena is not None:
-        for node in arena.nodes:
-            status = arena.said.get(node)
-            state = "paused" if node in arena.paused else "down" if node in arena.down else ""
+    if harness is not None:
+        for node in harness.nodes:
+            status = harness.statuses.get(node)
+            state = "paused" if node in harness.paused else "down" if node in harness.down else ""
             state = state or (status.role if status else "unreachable")
             facts = (status.ballot, f"{status.revision:,}") if status else ("-", "-")
             nodes.add_row(str(node), Text(state, style=_STYLES.get(state, "")), *facts)
-    now = Text("now: " + ("; ".join(arena.active.values()) if arena and arena.active else "no fault"))
+    now = Text("now: " + ("; ".join(harness.active.values()) if harness and harness.active else "no fault"))
     verdicts = [
-        Text(f"episode {number}: {_words(verdict)}", style="green" if verdict.ok else "bold red")
+        Text(f"episode {number}: {_summary(verdict)}", style="green" if verdict.ok else "bold red")
         for number, verdict in live.episodes[-SHOWN_EPISODES:]
     ]
     passed = sum(verdict.ok for _, verdict in live.episodes)

@@ -33,7 +33,7 @@ COMMAND_TIMEOUT_S = 60.0
 PROBE = "mount -t tmpfs none /run && ip link add name probe type bridge && iptables -w -A INPUT -j ACCEPT"
 
 
-class ChaosImpossible(Exception):
+class ChaosUnsupported(Exception):
     """This machine cannot run the test; the message says what is missing."""
 
 
@@ -46,20 +46,20 @@ def enclosed(command: Sequence[str]) -> list[str]:
 
 
 def require() -> None:
-    """Raise ``ChaosImpossible``, with the reason, if the sandbox cannot be created on this machine."""
+    """Raise ``ChaosUnsupported``, with the reason, if the sandbox cannot be created on this machine."""
     if not sys.platform.startswith("linux"):
-        raise ChaosImpossible("chaos needs Linux: it puts nodes into network namespaces")
+        raise ChaosUnsupported("chaos needs Linux: it puts nodes into network namespaces")
     path = os.pathsep.join([os.environ.get("PATH", ""), "/usr/sbin", "/sbin"])
     os.environ["PATH"] = path
     missing = sorted({package for name, package in COMMANDS.items() if shutil.which(name) is None})
     if missing:
         names = " ".join(missing)
-        raise ChaosImpossible(f"chaos needs {names}; on Debian, as root: apt-get install {names}")
+        raise ChaosUnsupported(f"chaos needs {names}; on Debian, as root: apt-get install {names}")
     done = subprocess.run(
         enclosed(["sh", "-c", PROBE]), capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=False
     )
     if done.returncode:
-        raise ChaosImpossible(
+        raise ChaosUnsupported(
             "chaos cannot create its namespaces here: run it as root, with CAP_SYS_ADMIN and CAP_NET_ADMIN "
             "(docker run --privileged), or where the kernel allows user namespaces.\n"
             f"  tried: unshare, a bridge, an iptables rule; error: {done.stderr.strip()[-500:]}"
@@ -176,10 +176,10 @@ def _name(node: int) -> str:
 
 
 def output(*command: str, stdin: str = "") -> str:
-    """Run a command and return what it prints. Raises ``ChaosImpossible`` if it fails."""
+    """Run a command and return what it prints. Raises ``ChaosUnsupported`` if it fails."""
     done = subprocess.run(
         command, input=stdin, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=False
     )
     if done.returncode:
-        raise ChaosImpossible(f"`{' '.join(command)}` failed: {done.stderr.strip()[-500:]}")
+        raise ChaosUnsupported(f"`{' '.join(command)}` failed: {done.stderr.strip()[-500:]}")
     return done.stdout

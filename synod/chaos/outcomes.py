@@ -22,5 +22,5 @@ class Outcome(NamedTuple):
     failure: str
 
     @property
-    def is_astray(self) -> bool:
+    def is_misrouted(self) -> bool:
         return not self.failure and self.answer.partition(" ")[0] != self.route.service

@@ -104,13 +104,13 @@ def _facts(about: dict[str, Any], timeline: Timeline) -> str:
             (duration(percentile(latencies, 0.99)), "99 % latency"),
             (f"{timeline.longest_gap_s:.1f} s", "longest time without an acknowledgement"),
             (f"{max(timeline.recoveries_s, default=0.0):.1f} s", "slowest recovery"),
-            (f"{_most_mib(timeline):.0f} MiB", "most memory of a node"),
+            (f"{_peak_rss_mib(timeline):.0f} MiB", "most memory of a node"),
             (f"{elections}", "changes of the leader"),
         ]
     )
 
 
-def _most_mib(timeline: Timeline) -> float:
+def _peak_rss_mib(timeline: Timeline) -> float:
     return max((rss for samples in timeline.rss.values() for _, rss in samples), default=0) / 2**20
 
 
@@ -277,17 +277,17 @@ def _memory(chart: _Picture) -> None:
     colours = {name: NODE_COLOURS[number % len(NODE_COLOURS)] for number, name in enumerate(names)}
     chart.heading("Memory, MiB", [(f"node {name}", colours[name]) for name in names])
     chart.shade(height)
-    top = _nice(_most_mib(timeline))
+    top = _nice(_peak_rss_mib(timeline))
     bottom = chart.y + height
     chart.scale(height, top)
     for name in names:
-        for run in _unbroken(timeline.rss[name]):
+        for run in _segments(timeline.rss[name]):
             points = ((at, bottom - height * rss / 2**20 / top) for at, rss in run)
             chart.curve(points, colours[name], 1.4, f"node {name}")
     chart.y = bottom + 6
 
 
-def _unbroken(samples: Sequence[tuple[float, int]]) -> list[list[tuple[float, int]]]:
+def _segments(samples: Sequence[tuple[float, int]]) -> list[list[tuple[float, int]]]:
     """Split memory samples into segments at the gaps in which the process was not running."""
     runs: list[list[tuple[float, int]]] = []
     for at, rss in samples:

@@ -10,7 +10,7 @@ from journal.commits import Commit
 from synod.chaos.background import Background
 from synod.local import LocalCluster
 
-LOOK_S = 0.1
+POLL_INTERVAL_S = 0.1
 
 
 class Recording(Background):
@@ -28,7 +28,7 @@ class Recording(Background):
                 pass
             end = await journal.revision()
             while self._revision < end:  # noqa: ASYNC110  # once, at the end
-                await trio.sleep(LOOK_S)
+                await trio.sleep(POLL_INTERVAL_S)
             nursery.cancel_scope.cancel()
 
     async def _follow(self, journal: Journal) -> None:

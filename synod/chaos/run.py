@@ -25,11 +25,11 @@ import trio
 
 from journal.lazy import dataclass
 from synod.chaos import faults
-from synod.chaos.arena import FAILURES, Arena, ChaosCluster
 from synod.chaos.disk import SmallDisk
 from synod.chaos.fuse.disk import FuseDisk, FuseMissing, python
-from synod.chaos.judge import Verdict, judge
-from synod.chaos.network import INSIDE, ChaosImpossible, Network, enclosed, endpoint, require
+from synod.chaos.harness import FAILURES, ChaosCluster, Harness
+from synod.chaos.judge import RunResult, judge
+from synod.chaos.network import INSIDE, ChaosUnsupported, Network, enclosed, endpoint, require
 from synod.chaos.page import write_page
 from synod.chaos.schedule import BY_NAME, rounds
 
@@ -73,8 +73,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if os.environ.get(INSIDE) != "1":
         try:
             require()
-            options, without = with_or_without_fuse(options)
-        except (ChaosImpossible, FuseMissing) as impossible:
+            options, without = drop_unavailable_fuse_faults(options)
+        except (ChaosUnsupported, FuseMissing) as impossible:
             print(f"chaos: {impossible}", file=sys.stderr)
             return EXIT_IMPOSSIBLE
         if options.folder.exists() and any(options.folder.iterdir()):
@@ -94,7 +94,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     return _run_inside(options)
 
 
-def with_or_without_fuse(options: Options) -> tuple[Options, tuple[list[str], str] | None]:
+def drop_unavailable_fuse_faults(options: Options) -> tuple[Options, tuple[list[str], str] | None]:
     """Drop the FUSE faults if FUSE is unavailable and optional. Also return the dropped kinds and the reason.
 
     Raises ``FuseMissing``.
@@ -172,52 +172,52 @@ def _run_inside(options: Options) -> int:
             fuse[node] = FuseDisk(folder, log=options.folder / f"disk-{node}.log")
     cluster.disks = {node: options.folder / f"disk-{node}" for node in (*disks, *fuse)}
     cluster.small_buffers = set(fuse) if "sync-error" in options.kinds else set()
-    arena = Arena(
+    harness = Harness(
         options.folder, cluster, network=network, disks=disks, fuse=fuse, say=partial(print, flush=True)
     )
     try:
         with cluster.as_operator():
-            facts = trio.run(_run, arena, options)
+            facts = trio.run(_run, harness, options)
         print("chaos: judging", flush=True)
-        verdict = judge(arena.files(), arena.problems)
+        verdict = judge(harness.files(), harness.problems)
     finally:
         cluster.kill_all()
-        arena.close()
-    _leave(arena, options, verdict, facts)
+        harness.close()
+    _write_results(harness, options, verdict, facts)
     return {"PASSED": 0, "INCONCLUSIVE": EXIT_INCONCLUSIVE, "FAILED": EXIT_FAILED}[
-        verdict.word(arena.excused)
+        verdict.word(harness.excused)
     ]
 
 
-async def _run(arena: Arena, options: Options) -> dict[str, Any]:
+async def _run(harness: Harness, options: Options) -> dict[str, Any]:
     facts: dict[str, Any] = {"rounds": 0, "recovery_s": []}
     with trio.move_on_after(options.seconds + EXTRA_S) as bound:
         async with trio.open_nursery() as nursery:
             try:
-                await trio.to_thread.run_sync(arena.cluster.start)
-                await trio.to_thread.run_sync(arena.cluster.wait_ready, 60.0)
-                nursery.start_soon(arena.watch)
+                await trio.to_thread.run_sync(harness.cluster.start)
+                await trio.to_thread.run_sync(harness.cluster.wait_ready, 60.0)
+                nursery.start_soon(harness.watch)
                 for number, (name, kinds) in enumerate(PROCESSES):
-                    arena.start_client(name, kinds, options.seed * 100 + number)
-                await arena.progress(30)
+                    harness.start_client(name, kinds, options.seed * 100 + number)
+                await harness.progress(30)
                 end = trio.current_time() + options.seconds
                 for fault_round in rounds(options.seed, options.nodes, options.kinds):
-                    if trio.current_time() >= end or arena.problems:
+                    if trio.current_time() >= end or harness.problems:
                         break
                     facts["rounds"] = fault_round.number
-                    facts["recovery_s"].append(round(await faults.round_of(arena, fault_round), 2))
-                await arena.finish()
+                    facts["recovery_s"].append(round(await faults.run_round(harness, fault_round), 2))
+                await harness.finish()
             except* FAILURES as group:
-                arena.failed(group)
+                harness.failed(group)
             nursery.cancel_scope.cancel()
     if bound.cancelled_caught:
-        arena.late(f"the run was not over {EXTRA_S:g} s after its time")
+        harness.late(f"the run was not over {EXTRA_S:g} s after its time")
     return facts
 
 
-def _leave(arena: Arena, options: Options, verdict: Verdict, facts: dict[str, Any]) -> None:
+def _write_results(harness: Harness, options: Options, verdict: RunResult, facts: dict[str, Any]) -> None:
     """Write the run's output files and print the summary."""
-    _merge(arena.files(), options.folder / "history.jsonl")
+    _merge(harness.files(), options.folder / "history.jsonl")
     about = {
         "seed": options.seed,
         "nodes": options.nodes,
@@ -225,23 +225,23 @@ def _leave(arena: Arena, options: Options, verdict: Verdict, facts: dict[str, An
         "kinds": list(options.kinds),
         "again": options.command(),
         "ok": verdict.ok,
-        "result": verdict.word(arena.excused),
+        "result": verdict.word(harness.excused),
         "problems": verdict.problems,
         "verdict": verdict.text,
         "counts": verdict.counts,
         "rules": verdict.rules,
-        "clients": {name: kind for client in arena.clients for name, kind in client.names().items()},
-        "disks": {str(node): disk.kind for node, disk in arena.disks.items()}
-        | {str(node): "in userspace" for node in arena.fuse},
+        "clients": {name: kind for client in harness.clients for name, kind in client.names().items()},
+        "disks": {str(node): disk.kind for node, disk in harness.disks.items()}
+        | {str(node): "in userspace" for node in harness.fuse},
         **facts,
     }
     (options.folder / "run.json").write_text(json.dumps(about, indent=2) + "\n")
     write_page(options.folder)
     if verdict.ok:
-        for disk in arena.disks.values():
+        for disk in harness.disks.values():
             disk.folder.with_suffix(".img").unlink(missing_ok=True)
     print(verdict.text)
-    for problem in arena.problems:
+    for problem in harness.problems:
         print(f"PROBLEM: {problem}")
     slowest = max(facts["recovery_s"], default=0.0)
     print(f"chaos: {facts['rounds']} rounds; at most {slowest:.1f} s from the end of a fault to progress")

@@ -25,13 +25,13 @@ LEADER = 0
 
 
 @dataclass(frozen=True, slots=True)
-class Kind:
+class FaultKind:
     """The scheduling parameters of one kind of fault."""
 
     name: str
     seconds: tuple[float, float]
     """The minimum and maximum duration."""
-    beside: bool = False
+    can_overlap: bool = False
     """True if it is mild enough to be a round's second, concurrent fault."""
     network: bool = False
     """True if it needs each node in its own network namespace."""
@@ -42,39 +42,39 @@ class Kind:
 
 
 KINDS = (
-    Kind("split", (2.5, 7.0), network=True),
-    Kind("isolate", (2.5, 7.0), network=True),
-    Kind("one-way", (2.5, 7.0), network=True),
-    Kind("broken-link", (2.5, 7.0), beside=True, network=True),
-    Kind("flapping", (4.0, 8.0), network=True),
-    Kind("lossy", (3.0, 6.0), beside=True, network=True),
-    Kind("kill", (0.0, 4.0), beside=True),
-    Kind("kill-majority", (0.5, 3.0)),
-    Kind("kill-all", (0.0, 2.0)),
-    Kind("pause", (2.5, 7.0), beside=True),
-    Kind("pause-all", (2.0, 5.0)),
-    Kind("rolling-restart", (1.0, 3.0)),
-    Kind("clock-jump", (2.0, 5.0), beside=True, network=True),
-    Kind("kill-client", (0.2, 1.0), beside=True),
-    Kind("pause-client", (2.5, 7.0), beside=True),
-    Kind("transfer", (0.5, 1.5), beside=True),
-    Kind("compact", (0.2, 0.5), beside=True),
-    Kind("disk-full", (2.0, 5.0), network=True),
-    Kind("members", (2.0, 5.0), network=True),
-    Kind("wipe", (1.0, 4.0), network=True),
-    Kind("put-back", (1.0, 4.0), network=True),
-    Kind("power-loss", (0.0, 2.0), network=True, fuse=True),
-    Kind("disk-error", (1.0, 4.0), beside=True, network=True, fuse=True),
-    Kind("slow-disk", (3.0, 6.0), beside=True, network=True, fuse=True),
-    Kind("sync-error", (0.0, 1.0), network=True, fuse=True, alone=True),
-    Kind("hung-disk", (3.0, 6.0), network=True, fuse=True, alone=True),
-    Kind("thin-links", (3.0, 6.0), network=True, alone=True),
-    Kind("idle", (1.5, 3.0), network=True, alone=True),
+    FaultKind("split", (2.5, 7.0), network=True),
+    FaultKind("isolate", (2.5, 7.0), network=True),
+    FaultKind("one-way", (2.5, 7.0), network=True),
+    FaultKind("broken-link", (2.5, 7.0), can_overlap=True, network=True),
+    FaultKind("flapping", (4.0, 8.0), network=True),
+    FaultKind("lossy", (3.0, 6.0), can_overlap=True, network=True),
+    FaultKind("kill", (0.0, 4.0), can_overlap=True),
+    FaultKind("kill-majority", (0.5, 3.0)),
+    FaultKind("kill-all", (0.0, 2.0)),
+    FaultKind("pause", (2.5, 7.0), can_overlap=True),
+    FaultKind("pause-all", (2.0, 5.0)),
+    FaultKind("rolling-restart", (1.0, 3.0)),
+    FaultKind("clock-jump", (2.0, 5.0), can_overlap=True, network=True),
+    FaultKind("kill-client", (0.2, 1.0), can_overlap=True),
+    FaultKind("pause-client", (2.5, 7.0), can_overlap=True),
+    FaultKind("transfer", (0.5, 1.5), can_overlap=True),
+    FaultKind("compact", (0.2, 0.5), can_overlap=True),
+    FaultKind("disk-full", (2.0, 5.0), network=True),
+    FaultKind("members", (2.0, 5.0), network=True),
+    FaultKind("wipe", (1.0, 4.0), network=True),
+    FaultKind("put-back", (1.0, 4.0), network=True),
+    FaultKind("power-loss", (0.0, 2.0), network=True, fuse=True),
+    FaultKind("disk-error", (1.0, 4.0), can_overlap=True, network=True, fuse=True),
+    FaultKind("slow-disk", (3.0, 6.0), can_overlap=True, network=True, fuse=True),
+    FaultKind("sync-error", (0.0, 1.0), network=True, fuse=True, alone=True),
+    FaultKind("hung-disk", (3.0, 6.0), network=True, fuse=True, alone=True),
+    FaultKind("thin-links", (3.0, 6.0), network=True, alone=True),
+    FaultKind("idle", (1.5, 3.0), network=True, alone=True),
 )
-BY_NAME: Mapping[str, Kind] = {kind.name: kind for kind in KINDS}
+BY_NAME: Mapping[str, FaultKind] = {kind.name: kind for kind in KINDS}
 MILD = ("kill", "pause", "rolling-restart", "transfer")
 """The faults of ``synod up --chaos``. They need no network namespace and never take a majority down."""
-BESIDE_PROBABILITY = 0.4
+OVERLAP_PROBABILITY = 0.4
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,29 +102,31 @@ def rounds(seed: int, nodes: int, kinds: Collection[str]) -> Iterator[Round]:
     chosen = [kind for kind in KINDS if kind.name in kinds]
     if not chosen:
         raise ValueError("no kind of fault is left to draw from")
-    bag: list[Kind] = []
+    bag: list[FaultKind] = []
     for number in itertools.count(1):
         if not bag:
             bag = rng.sample(chosen, len(chosen))
         main = bag.pop()
         faults = [_draw(main, nodes, rng)]
-        besides = [kind for kind in chosen if kind.beside and kind is not main]
-        if besides and not main.alone and rng.random() < BESIDE_PROBABILITY:
+        besides = [kind for kind in chosen if kind.can_overlap and kind is not main]
+        if besides and not main.alone and rng.random() < OVERLAP_PROBABILITY:
             faults.append(_draw(rng.choice(besides), nodes, rng, after_s=rng.uniform(0.0, 1.5)))
         yield Round(number, tuple(faults), rng.uniform(0.3, 1.5))
 
 
-_OF_ONE = frozenset(("isolate", "kill", "pause", "clock-jump", "transfer", "disk-full", "members", "wipe"))
-_OF_ONE |= {"put-back", "disk-error", "slow-disk", "sync-error"}
+_SINGLE_NODE_KINDS = frozenset(
+    ("isolate", "kill", "pause", "clock-jump", "transfer", "disk-full", "members", "wipe")
+)
+_SINGLE_NODE_KINDS |= {"put-back", "disk-error", "slow-disk", "sync-error"}
 
 
-def _draw(kind: Kind, nodes: int, rng: random.Random, after_s: float = 0.0) -> Fault:
+def _draw(kind: FaultKind, nodes: int, rng: random.Random, after_s: float = 0.0) -> Fault:
     ranks = rng.sample(range(nodes), nodes)
     if rng.random() < 0.5:  # bias the faults toward the leader
         ranks.remove(LEADER)
         ranks.insert(0, LEADER)
     minority = (nodes - 1) // 2
-    count = 1 if kind.name in _OF_ONE else nodes
+    count = 1 if kind.name in _SINGLE_NODE_KINDS else nodes
     facts: dict[str, Any] = {}
     if kind.name == "split":
         count = rng.randint(1, minority)

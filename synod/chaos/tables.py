@@ -6,9 +6,9 @@ from collections.abc import Iterable, Mapping
 from html import escape
 from typing import Any
 
-from synod.chaos.timeline import Kind, Timeline, percentile
+from synod.chaos.timeline import Timeline, WorkloadStats, percentile
 
-WHAT = {
+WORKLOAD_DESCRIPTIONS = {
     "mixed": "every kind of condition and mutation on few keys",
     "register": "reads and conditional writes of single keys",
     "bank": "transfers between accounts",
@@ -43,23 +43,26 @@ def kinds_table(timeline: Timeline) -> str:
         return ""
     names = ["clients", "accepted", "rejected", "unknown", "refused", "reads, tails, …", "median", "99 %"]
     head = "<th>kind</th><th>what they do</th>" + "".join(f"<th class='n'>{name}</th>" for name in names)
-    rows = "".join(_kind(name, timeline.kinds[name]) for name in WHAT if name in timeline.kinds)
+    rows = "".join(
+        _kind(name, timeline.kinds[name]) for name in WORKLOAD_DESCRIPTIONS if name in timeline.kinds
+    )
     return f"<h2>Clients</h2><table><tr>{head}</tr>{rows}</table>"
 
 
-def _kind(name: str, kind: Kind) -> str:
+def _kind(name: str, kind: WorkloadStats) -> str:
     latencies = kind.latencies_s
     times = [duration(percentile(latencies, part)) if latencies else "" for part in (0.5, 0.99)]
     numbers = [f"{number:,}" for number in (len(kind.clients), *kind.outcomes.values(), kind.others)]
     cells = _cells([*numbers, *times])
-    return f"<tr><td>{escape(name)}</td><td>{escape(WHAT[name])}</td>{cells}</tr>"
+    return f"<tr><td>{escape(name)}</td><td>{escape(WORKLOAD_DESCRIPTIONS[name])}</td>{cells}</tr>"
 
 
 def faults_table(timeline: Timeline) -> str:
     rows = "".join(
         f"<tr>{_cells([f'{span.begin:.1f} s', f'{span.end - span.begin:.1f} s'])}"
         f"<td>{escape(span.what)}</td><td>{escape(span.text)}</td>"
-        f"{_cells([duration(span.silence_s), '' if span.back_s is None else duration(span.back_s)])}</tr>"
+        f"{_cells([duration(span.longest_stall_s)])}"
+        f"{_cells(['' if span.recovered_after_s is None else duration(span.recovered_after_s)])}</tr>"
         for span in timeline.faults
     )
     numbers = "<th class='n'>from</th><th class='n'>for</th>"

@@ -39,14 +39,14 @@ class Span:
     end: float
     what: str
     text: str
-    silence_s: float = 0.0
+    longest_stall_s: float = 0.0
     """The longest time within the interval without an acknowledged offer."""
-    back_s: float | None = None
+    recovered_after_s: float | None = None
     """The time from the interval's end to the next acknowledged offer, or None if there was none."""
 
 
 @dataclass(slots=True)
-class Kind(Bucket):
+class WorkloadStats(Bucket):
     """Statistics of one workload's clients."""
 
     clients: set[str] = field(default_factory=set)
@@ -66,7 +66,7 @@ class Timeline:
     recoveries_s: list[float] = field(default_factory=list)
     rss: dict[str, list[tuple[float, int]]] = field(default_factory=dict)
     """Each node's resident memory, as (time, bytes) samples."""
-    kinds: dict[str, Kind] = field(default_factory=dict)
+    kinds: dict[str, WorkloadStats] = field(default_factory=dict)
     acknowledged_s: list[float] = field(default_factory=list)
     longest_gap_s: float = 0.0
     """The longest time without any acknowledged offer."""
@@ -120,7 +120,11 @@ def _operations(
                 continue
             bucket = timeline.buckets[int((event["t"] - zero) / 1e9 / timeline.bucket_s)]
             name = PARTS.sub("", event["client"])
-            kind = timeline.kinds.setdefault(clients[name], Kind()) if name in clients else Kind()
+            kind = (
+                timeline.kinds.setdefault(clients[name], WorkloadStats())
+                if name in clients
+                else WorkloadStats()
+            )
             kind.clients.add(name)
             if invoked["kind"] != "offer":
                 kind.others += 1
@@ -149,23 +153,23 @@ def _notes(timeline: Timeline, events: Iterable[Mapping[str, Any]], zero: int) -
         if event.get("phase") == "begin":
             begun[event["number"]] = event
         elif event.get("phase") == "end" and event["number"] in begun:
-            timeline.faults.append(_harm(timeline, begun.pop(event["number"]), at, zero))
+            timeline.faults.append(_fault_span(timeline, begun.pop(event["number"]), at, zero))
         elif "problem" in event:
             timeline.problems.append(Span(at, at, "problem", event["problem"]))
         elif "recovery_s" in event:
             timeline.recoveries_s.append(event["recovery_s"])
-    timeline.faults += [_harm(timeline, first, timeline.seconds, zero) for first in begun.values()]
+    timeline.faults += [_fault_span(timeline, first, timeline.seconds, zero) for first in begun.values()]
     timeline.faults.sort(key=lambda span: span.begin)
 
 
-def _harm(timeline: Timeline, first: Mapping[str, Any], end: float, zero: int) -> Span:
+def _fault_span(timeline: Timeline, first: Mapping[str, Any], end: float, zero: int) -> Span:
     begin = (first["t"] - zero) / 1e9
     times = timeline.acknowledged_s
     inside = times[bisect_left(times, begin) : bisect_right(times, end)]
-    silence_s = max(later - earlier for earlier, later in pairwise([begin, *inside, end]))
+    longest_stall_s = max(later - earlier for earlier, later in pairwise([begin, *inside, end]))
     after = bisect_right(times, end)
-    back_s = times[after] - end if after < len(times) else None
-    return Span(begin, end, first["fault"], first["text"], silence_s, back_s)
+    recovered_after_s = times[after] - end if after < len(times) else None
+    return Span(begin, end, first["fault"], first["text"], longest_stall_s, recovered_after_s)
 
 
 def _states(timeline: Timeline, samples: Iterable[Mapping[str, Any]], zero: int) -> None:

@@ -19,7 +19,7 @@ from synod.chaos.outcomes import Route as Route
 from synod.local import LocalCluster
 from synod.local.processes import poll
 
-HANGS_S = 15.0
+REQUEST_TIMEOUT_S = 15.0
 EXPOSE_S = 120.0
 RATE_PER_CLIENT = 10
 
@@ -58,7 +58,9 @@ class Load:
         clients = max(len(routes), rate // RATE_PER_CLIENT)
         self._threads = [
             threading.Thread(
-                target=self._ask, args=(routes[n % len(routes)], n / rate, clients / rate), daemon=True
+                target=self._send_requests,
+                args=(routes[n % len(routes)], n / rate, clients / rate),
+                daemon=True,
             )
             for n in range(clients)
         ]
@@ -71,9 +73,11 @@ class Load:
             thread.join()
         return self.outcomes
 
-    def _ask(self, route: Route, first_s: float, every_s: float) -> None:
+    def _send_requests(self, route: Route, first_s: float, every_s: float) -> None:
         due = time.monotonic() + first_s
-        with closing(http.client.HTTPConnection(route.address, route.port, timeout=HANGS_S)) as connection:
+        with closing(
+            http.client.HTTPConnection(route.address, route.port, timeout=REQUEST_TIMEOUT_S)
+        ) as connection:
             while not self._over.wait(max(0.0, due - time.monotonic())):
                 due += every_s
                 began, answer, failure = time.monotonic(), "", ""

@@ -395,12 +395,12 @@ def _say_where(cluster: LocalCluster, quiet: bool) -> None:
 
 def _harm(cluster: LocalCluster, seed: int | None) -> None:
     """Harm the cluster until interrupted; fail where it breaks a promise."""
-    from synod.chaos.live import Violated, harm
+    from synod.chaos.live import Violated, run_episodes
 
     seed = random.SystemRandom().randrange(10**6) if seed is None else seed
     try:
         with cluster.as_operator():
-            harm(cluster, seed, tell=click.echo, is_tty=sys.stdout.isatty())
+            run_episodes(cluster, seed, tell=click.echo, is_tty=sys.stdout.isatty())
     except Violated as violated:
         raise CommandFailed(str(violated), hint=f"To repeat it: synod up --chaos --seed {seed}") from None
 

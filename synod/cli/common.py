@@ -170,7 +170,7 @@ def _keep_identity(target: Target) -> None:
         return
     from journal.errors import JournalError
     from journal.security.credentials import UNLISTED, Credentials, CredentialsUnusable
-    from journal.security.life import RENEWED_AT
+    from journal.security.lifetime import RENEWED_AT
 
     try:
         own = Credentials(target.identity)

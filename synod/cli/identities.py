@@ -11,7 +11,7 @@ from pathlib import Path
 
 import click
 
-from journal.client.keeper import LOOK_S_MAX
+from journal.client.cert_renewal import POLL_S_MAX
 from journal.errors import JournalError, Unavailable
 from journal.fleet import longest_backoff_s
 from journal.rpc import methods
@@ -318,11 +318,11 @@ class RenewalDeadline:
 
     def __init__(self, identities: int) -> None:
         self._at = self._fewest = math.inf
-        self._patience_s = LOOK_S_MAX / 4 + longest_backoff_s(identities)
+        self._patience_s = POLL_S_MAX / 4 + longest_backoff_s(identities)
 
     def is_over(self, awaited: int, now: float) -> bool:
         if self._at == math.inf:
-            self._at = now + 1.5 * LOOK_S_MAX
+            self._at = now + 1.5 * POLL_S_MAX
         if awaited < self._fewest:
             self._at, self._fewest = max(self._at, now + self._patience_s), awaited
         return now > self._at

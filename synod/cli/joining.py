@@ -78,7 +78,7 @@ def join(
     ``role``: of the process; empty: any. ``name``: what it is called already. ``cluster``: a node's. Raises
     ``NotJoined``, and what a node refuses it with.
     """
-    from journal.rpc.client.identity import PATIENCE_S, finish_with
+    from journal.rpc.client.identity import JOIN_TIMEOUT_S, mark_token_used
     from journal.rpc.client.identity import join as join_cluster
 
     if folder is None:
@@ -101,13 +101,13 @@ def join(
             click.echo(f"joining: {trouble}", err=True)
 
     try:
-        patience_s = 0 if is_restored else PATIENCE_S
-        has_joined = join_cluster(folder, parsed, endpoints, name=name, patience_s=patience_s, say=say)
+        timeout_s = 0 if is_restored else JOIN_TIMEOUT_S
+        has_joined = join_cluster(folder, parsed, endpoints, name=name, timeout_s=timeout_s, say=say)
     except JournalError as error:
         if not is_restored:
             raise
         if not isinstance(error, Unavailable):
-            finish_with(folder, parsed)
+            mark_token_used(folder, parsed)
         click.echo(f"--join-token is not needed: {folder} holds a node's identity of {cluster}", err=True)
         return False
     if has_joined:

@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 import click
 
 from journal.client import Journal
-from journal.client.members import is_made
+from journal.client.members import is_change_applied
 from journal.endpoints import host_of
 from journal.paxos.changes import AddLearner, Move, Promote, Remove
 from journal.security.identity import Role
@@ -130,7 +130,7 @@ def promote(target: Target, node: int, patience_s: float) -> None:
 
     async def run(journal: Journal, tell: Callable[[str], None]) -> tuple[bool, tuple[NodeMember, ...]]:
         members = await journal.members()
-        if is_made(change, members):
+        if is_change_applied(change, members):
             return False, members
         endpoint = next((each.endpoint for each in members if each.node == node), "")
         await steps.promote(journal, node, endpoint, patience_s, tell)

@@ -18,7 +18,7 @@ from journal.security.registrar import Registrar
 from journal.snapshots.file import reading
 from journal.snapshots.format import Header
 from journal.snapshots.offline import Salvage
-from journal.snapshots.restore import RAISE_BY, comes_back
+from journal.snapshots.restore import RAISE_BY, reuses_address
 from journal.snapshots.restore import restore as restore_file
 from journal.snapshots.verify import Report
 from journal.snapshots.verify import verify as verify_path
@@ -189,7 +189,7 @@ def restore(
     async def run(file: Path) -> tuple[Header, int]:
         above = raise_by
         if above is None:
-            above = RAISE_BY if comes_back(file, members.values()) else 0
+            above = RAISE_BY if reuses_address(file, members.values()) else 0
         with reading(file) as reader:
             old = reader.header.cluster
         with progress(f"restoring {file}", quiet=as_json) as tell, no_empty(folder):

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from cluster.status.processes import warnings
 from journal.errors import JournalError
 from journal.once import statuses
-from journal.retention import SET_IT
+from journal.retention import SET_COMMAND
 from journal.security.access import Access
 from journal.status import Alarm, NodeStatus
 from synod.admin.absent_agents import scan_at, troubles
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 def retention_warnings(statuses: Iterable[NodeStatus]) -> Iterator[str]:
     """Yield a warning if the history grows without anybody having chosen so."""
     if any(status.retention is not None and not status.retention.is_chosen for status in statuses):
-        yield f"alarm: all history is kept, and will fill the disks: {SET_IT} limits it"
+        yield f"alarm: all history is kept, and will fill the disks: {SET_COMMAND} limits it"
 
 
 def process_warnings(known: Sequence[NodeStatus], timeout_s: float, access: Access | None) -> list[Alarm]:

@@ -29,36 +29,36 @@ from synod.history.format import (
     Accepted,
     Change,
     Commit,
-    CompactAsked,
-    GetAnswered,
-    GetAsked,
+    CompactRequest,
+    GetRequest,
+    GetResponse,
     History,
     HistoryInvalid,
-    KeepAliveAsked,
+    KeepAliveRequest,
     KeptAlive,
     LeaseGone,
-    OfferAsked,
+    OfferRequest,
     Operation,
-    OutcomeAsked,
+    OutcomeRequest,
     Record,
     Refused,
     Rejected,
-    ScanAnswered,
-    ScanAsked,
-    TailAsked,
+    ScanRequest,
+    ScanResponse,
+    TailRequest,
 )
 from synod.history.model import Effects, Failure, Model, State, effects_of, failed_conditions, same_value
 from synod.history.report import Report, Rule, Violation
-from synod.history.seen import Seen, observations
-from synod.history.tails import filter_fault, shape_fault
+from synod.history.seen import ObservedRevisions, observations
+from synod.history.tails import filter_anomaly, sequence_anomaly
 
 EXPIRY_LABEL = re.compile(r"lease (\d+) expired")
 """The label of a lease expiry, which the leader commits without a client id."""
 EMPTY_LABELS = ("above the forgotten clients", "etcd")
 """Labels of empty commits. The leader makes one so that new clients are not mistaken for evicted ones
-(``journal.node.floor``); a node makes one so that etcd clients never see revision 0."""
-DEFAULTS = OfferAsked("bound the history", ({"put": "synod/retention", "value": "{}"},))
-"""The first revision of a cluster whose history is bounded (``journal.node.history``)."""
+(``journal.node.requests.floor``); a node makes one so that etcd clients never see revision 0."""
+DEFAULTS = OfferRequest("bound the history", ({"put": "synod/retention", "value": "{}"},))
+"""The first revision of a cluster whose history is bounded (``journal.node.fold.compaction``)."""
 
 
 def check(history: History, *, clock_rates: float = 0.0) -> Report:
@@ -66,10 +66,10 @@ def check(history: History, *, clock_rates: float = 0.0) -> Report:
 
     ``clock_rates`` is the maximum clock drift, as a fraction; a lease may expire that much earlier.
     """
-    return _Check(history, clock_rates).run()
+    return _Checker(history, clock_rates).run()
 
 
-class _Check:
+class _Checker:
     def __init__(self, history: History, clock_rates: float) -> None:
         self.history = history
         self.clock_rates = clock_rates
@@ -80,7 +80,7 @@ class _Check:
         self.committed: list[tuple[int, int, Operation]] = []  # (invoked, revision, operation), by invocation
         self.lowest_later: list[int] = []  # [i]: the lowest revision in committed[i:]
         self.observations = [seen for operation in history.operations for seen in observations(operation)]
-        self.seen = Seen(self.observations)
+        self.seen = ObservedRevisions(self.observations)
         self.base = history.base.revision
         self.model = Model(self.base, history.base.items)
 
@@ -108,7 +108,7 @@ class _Check:
         counts = self.report.counts
         for operation in self.history.operations:
             asked = operation.asked
-            if isinstance(asked, OfferAsked):
+            if isinstance(asked, OfferRequest):
                 if asked.label in self.offers:
                     raise HistoryInvalid(f"two offers have the label {asked.label!r}: labels must be unique")
                 self.offers[asked.label] = operation
@@ -125,9 +125,9 @@ class _Check:
         unfiltered: list[Operation] = []
         for operation in self.history.operations:
             asked = operation.asked
-            if isinstance(asked, TailAsked):
+            if isinstance(asked, TailRequest):
                 self.report.counts["tails"] += 1
-                end, fault = shape_fault(operation, asked)
+                end, fault = sequence_anomaly(operation, asked)
                 if fault is not None:
                     missing_offer = self._offer_at(fault.expected)
                     self.violated(fault.time, fault.rule, fault.text, operation, missing_offer)
@@ -167,7 +167,7 @@ class _Check:
 
     def _filtered_tails(self) -> None:
         for operation in self.history.operations:
-            fault = filter_fault(operation, self.commits)
+            fault = filter_anomaly(operation, self.commits)
             if fault is not None:
                 self.violated(fault.time, fault.rule, fault.text, operation)
 
@@ -206,7 +206,7 @@ class _Check:
 
     def _identity(self, commit: Commit, operation: Operation, time: int) -> None:
         asked, answer = operation.asked, operation.answer
-        assert isinstance(asked, OfferAsked)
+        assert isinstance(asked, OfferRequest)
         if asked.id is not None and asked.id != (commit.client, commit.sequence):
             text = f"revision {commit.revision} carries {commit.client}/{commit.sequence}, not {asked.id}"
             self.violated(time, Rule.IDENTITY, text, operation)
@@ -262,14 +262,14 @@ class _Check:
             operation = self.offers.get(commit.label)
             effects = self._replay_offer(commit, actual, operation) if operation else None
             if operation is None and not commit.client:
-                effects = self._leaders_own(commit, actual)
+                effects = self._replay_system_commit(commit, actual)
             self.model.apply(revision, actual, effects)
 
     def _replay_offer(
         self, commit: Commit, actual: dict[str, Change], operation: Operation
     ) -> Effects | None:
         asked = operation.asked
-        assert isinstance(asked, OfferAsked)
+        assert isinstance(asked, OfferRequest)
         state = self.model.now
         time = operation.completed or operation.invoked
         where = f"{operation.name} was accepted at revision {commit.revision}"
@@ -294,7 +294,7 @@ class _Check:
                 break
         return effects
 
-    def _leaders_own(self, commit: Commit, actual: dict[str, Change]) -> Effects | None:
+    def _replay_system_commit(self, commit: Commit, actual: dict[str, Change]) -> Effects | None:
         """Check a commit that has no client id. It must be a lease expiry that deletes exactly the lease's
         keys, an empty commit with one of ``EMPTY_LABELS``, or the default retention at revision 1."""
         expiry = EXPIRY_LABEL.fullmatch(commit.label)
@@ -303,7 +303,7 @@ class _Check:
             expected = effects_of(DEFAULTS, self.model.now)
         elif expiry is not None:
             expected = effects_of(
-                OfferAsked(commit.label, ({"lease_revoke": int(expiry[1])},)), self.model.now
+                OfferRequest(commit.label, ({"lease_revoke": int(expiry[1])},)), self.model.now
             )
         if isinstance(expected, Effects) and expected.changes == actual:
             return expected
@@ -317,30 +317,30 @@ class _Check:
     def _rejections(self) -> None:
         for operation in self.offers.values():
             if isinstance(operation.answer, Rejected):
-                self._receipt(operation, operation.answer)
+                self._check_rejection(operation, operation.answer)
 
-    def _receipt(self, operation: Operation, receipt: Rejected) -> None:
+    def _check_rejection(self, operation: Operation, receipt: Rejected) -> None:
         asked, time = operation.asked, operation.completed or 0
-        assert isinstance(asked, OfferAsked)
+        assert isinstance(asked, OfferRequest)
         lowest, highest = self._window(operation)
         if receipt.reason == "limit":
             self.report.counts["receipts not judged"] += 1
             return
         if receipt.reason == "compacted":
             is_justified = any(
-                isinstance(other.asked, CompactAsked)
+                isinstance(other.asked, CompactRequest)
                 and other.asked.revision > asked.at
                 and other.invoked < time
                 for other in self.history.operations
             )
         elif receipt.reason in ("read", "range"):
-            is_justified = self._stays_false(asked, receipt, highest)
+            is_justified = self._is_valid_conflict(asked, receipt, highest)
         elif receipt.reason == "expect" and 0 < dict(asked.expect).get(receipt.key, 0) <= lowest:
-            is_justified = self._moved_on(asked, receipt, highest)
+            is_justified = self._is_valid_expect_failure(asked, receipt, highest)
         else:
             is_justified = any(
-                self._refutes(asked, receipt, self.model.at(revision))
-                for revision in self._moments(asked, receipt, lowest, highest)
+                self._justifies_rejection(asked, receipt, self.model.at(revision))
+                for revision in self._candidate_revisions(asked, receipt, lowest, highest)
             )
         if not is_justified:
             text = (
@@ -354,7 +354,7 @@ class _Check:
             text = f"the receipt names {receipt.label!r} as the winner at revision {receipt.revision}"
             self.violated(time, Rule.RECEIPT, text, operation)
 
-    def _stays_false(self, asked: OfferAsked, receipt: Rejected, highest: int) -> bool:
+    def _is_valid_conflict(self, asked: OfferRequest, receipt: Rejected, highest: int) -> bool:
         """Check a read or range conflict. It is permanent, so any write after ``at`` justifies it."""
         key = receipt.key
         was_read = (
@@ -366,7 +366,7 @@ class _Check:
             return was_read and receipt.revision > asked.at
         return was_read and receipt.revision in self.model.modifications(key, asked.at, highest)
 
-    def _moved_on(self, asked: OfferAsked, receipt: Rejected, highest: int) -> bool:
+    def _is_valid_expect_failure(self, asked: OfferRequest, receipt: Rejected, highest: int) -> bool:
         """Check a failed ``expect`` of a past revision. A key never returns to an earlier modification
         revision, so any other state that it has had justifies the rejection."""
         key, expected = receipt.key, dict(asked.expect)[receipt.key]
@@ -376,7 +376,9 @@ class _Check:
         moments = [expected, *(revision for revision in changes if revision > expected)]
         return any(self.model.at(revision).get(key) is None for revision in moments if revision <= highest)
 
-    def _moments(self, asked: OfferAsked, receipt: Rejected, lowest: int, highest: int) -> Iterable[int]:
+    def _candidate_revisions(
+        self, asked: OfferRequest, receipt: Rejected, lowest: int, highest: int
+    ) -> Iterable[int]:
         """Return the revisions in the window at which the rejection's reason may become true or false."""
         if any(
             {"delete_range", "lease_grant", "lease_revoke"} & m.keys() or m.get("lease")
@@ -394,7 +396,7 @@ class _Check:
             moments.update(self.model.modifications(key, lowest, highest))
         return sorted(moments)
 
-    def _refutes(self, asked: OfferAsked, receipt: Rejected, state: State) -> bool:
+    def _justifies_rejection(self, asked: OfferRequest, receipt: Rejected, state: State) -> bool:
         claims = [*failed_conditions(asked, state)]
         effects = effects_of(asked, state)
         if isinstance(effects, Failure):
@@ -414,16 +416,16 @@ class _Check:
         clients: dict[str, list[tuple[int, int, Operation]]] = {}
         for operation in self.history.operations:
             clients.setdefault(operation.client, []).extend(observations(operation))
-        sessions = {client: Seen(seen) for client, seen in clients.items()}
+        sessions = {client: ObservedRevisions(seen) for client, seen in clients.items()}
         for operation in self.history.operations:
             asked, answer = operation.asked, operation.answer
-            if isinstance(asked, GetAsked | ScanAsked) and isinstance(answer, GetAnswered | ScanAnswered):
+            if isinstance(asked, GetRequest | ScanRequest) and isinstance(answer, GetResponse | ScanResponse):
                 self.report.counts["reads"] += 1
                 self._freshness(operation, asked, answer.revision, sessions[operation.client])
                 self._content(operation, asked, answer)
 
     def _freshness(
-        self, operation: Operation, asked: GetAsked | ScanAsked, revision: int, session: Seen
+        self, operation: Operation, asked: GetRequest | ScanRequest, revision: int, session: ObservedRevisions
     ) -> None:
         time = operation.completed or operation.invoked
         if revision > self.last:
@@ -453,7 +455,7 @@ class _Check:
             self.violated(time, Rule.BACKWARDS, text, witness, operation)
 
     def _content(
-        self, operation: Operation, asked: GetAsked | ScanAsked, answer: GetAnswered | ScanAnswered
+        self, operation: Operation, asked: GetRequest | ScanRequest, answer: GetResponse | ScanResponse
     ) -> None:
         if answer.revision < self.base:  # the state before the base was not recorded
             self.report.counts["reads not judged"] += 1
@@ -461,10 +463,10 @@ class _Check:
         state = self.model.at(answer.revision)
         expected: list[tuple[str, Record | None]]
         got: list[tuple[str, Record | None]]
-        if isinstance(asked, GetAsked) and isinstance(answer, GetAnswered):
+        if isinstance(asked, GetRequest) and isinstance(answer, GetResponse):
             expected = [(key, state.get(key)) for key in asked.keys]
             got = list(zip(asked.keys, answer.records, strict=False))
-        elif isinstance(asked, ScanAsked) and isinstance(answer, ScanAnswered):
+        elif isinstance(asked, ScanRequest) and isinstance(answer, ScanResponse):
             expected = [*state.scan(asked.start, answer.next_key or asked.end)]
             got = [*answer.items]
         else:
@@ -481,7 +483,7 @@ class _Check:
         revisions = {commit.label: revision for revision, commit in self.commits.items()}
         for operation in self.history.operations:
             asked, answer = operation.asked, operation.answer
-            if not isinstance(asked, OutcomeAsked):
+            if not isinstance(asked, OutcomeRequest):
                 continue
             revision = revisions.get(asked.label)
             if isinstance(answer, Accepted):
@@ -506,8 +508,8 @@ class _Check:
             if not commit.client and (expiry := EXPIRY_LABEL.fullmatch(commit.label))
         }
         last_expiry = {lease: revision for revision, lease in sorted(expired.items())}
-        first_observed = self._shown()
-        for operation, lease, ttl_ms, (lowest, highest) in self._terms():
+        first_observed = self._first_observations()
+        for operation, lease, ttl_ms, (lowest, highest) in self._lease_guarantees():
             # A lease id may be reused. The TTL applies to one of the grants that existed during the window,
             # and the last of those ends latest. A lease that predates the recording has no known grant.
             lifetimes = self.model.lifetimes(lease) or [(0, last_expiry.get(lease))]
@@ -525,28 +527,28 @@ class _Check:
                     )
                     self.violated(time, Rule.LEASE_TERM, text, operation, witness)
 
-    def _terms(self) -> Iterator[tuple[Operation, int, int, tuple[int, int]]]:
+    def _lease_guarantees(self) -> Iterator[tuple[Operation, int, int, tuple[int, int]]]:
         """Yield (operation, lease, TTL in ms, window) for each committed grant and successful keep-alive."""
         for _invoked, revision, operation in self.committed:
-            assert isinstance(operation.asked, OfferAsked)
+            assert isinstance(operation.asked, OfferRequest)
             for mutation in operation.asked.mutations:
                 if "lease_grant" in mutation:
                     yield operation, mutation["lease_grant"], mutation["ttl_ms"], (revision, revision)
         for operation in self.history.operations:
-            if isinstance(operation.asked, KeepAliveAsked) and isinstance(operation.answer, KeptAlive):
+            if isinstance(operation.asked, KeepAliveRequest) and isinstance(operation.answer, KeptAlive):
                 self.report.counts["keep-alives"] += 1
                 yield operation, operation.asked.lease, operation.answer.ttl_ms, self._window(operation)
 
     def _gone_leases(self) -> None:
         for operation in self.history.operations:
-            if isinstance(operation.asked, KeepAliveAsked) and isinstance(operation.answer, LeaseGone):
+            if isinstance(operation.asked, KeepAliveRequest) and isinstance(operation.answer, LeaseGone):
                 lease, (lowest, highest) = operation.asked.lease, self._window(operation)
                 for begin, end in self.model.lifetimes(lease):
                     if begin <= lowest and (end is None or end > highest):
                         text = f"lease {lease} exists from revision {lowest} to {highest}"
                         self.violated(operation.completed or 0, Rule.LEASE_GONE, text, operation)
 
-    def _shown(self) -> Callable[[int], tuple[int, Operation]]:
+    def _first_observations(self) -> Callable[[int], tuple[int, Operation]]:
         """Return a function from a revision to the time and operation that first showed it to exist."""
         seen = sorted(self.observations, key=itemgetter(1, 0))
         backwards = ((time, operation) for time, _, operation in reversed(seen))

@@ -120,7 +120,7 @@ def error_json(error: JournalError) -> dict[str, Any]:
     return {"refused": f"{type(error).__name__}: {error}"}
 
 
-def _asked(consistency: Consistency, at: int | None) -> dict[str, Any]:
+def _read_options_json(consistency: Consistency, at: int | None) -> dict[str, Any]:
     asked: dict[str, Any] = {"consistency": consistency.level.value}
     if consistency.level is Level.AT_LEAST:
         asked["at_least"] = consistency.revision
@@ -148,7 +148,7 @@ class RecordingClient:
         self.journal = journal
         self.name = name
         self._recorder = recorder
-        self._patience_s = patience_s
+        self._offer_timeout_s = patience_s
         self.nodes = nodes
 
     async def offer(
@@ -161,7 +161,7 @@ class RecordingClient:
         label, outcome = await self._offer(offer, timeout_s)
         on_answer()
         if isinstance(outcome, OfferUnknown):
-            await self._settle(outcome, label)
+            await self._query_outcome(outcome, label)
         return outcome.receipt if isinstance(outcome, OfferRejected) else outcome
 
     async def _offer(self, offer: Offer, timeout_s: Timeout) -> tuple[str, Revision | JournalError]:
@@ -170,7 +170,7 @@ class RecordingClient:
         outcome: Revision | JournalError
         try:
             outcome = await self.journal.offer(
-                labelled, timeout_s=self._patience_s() if timeout_s is DEFAULT else timeout_s
+                labelled, timeout_s=self._offer_timeout_s() if timeout_s is DEFAULT else timeout_s
             )
         except JournalError as error:
             outcome = error
@@ -217,7 +217,7 @@ class RecordingClient:
         except trio.TooSlowError:
             complete(unknown=f"no response within {timeout_s:g} s")
 
-    async def _settle(self, unknown: OfferUnknown, label: str) -> None:
+    async def _query_outcome(self, unknown: OfferUnknown, label: str) -> None:
         number = self._recorder.number()
         self._recorder.invoke(self.name, number, "outcome", label=label)
         try:
@@ -233,7 +233,7 @@ class RecordingClient:
     ) -> tuple[Revision, list[Record | None]] | None:
         """Read keys. Return None if the read failed; the failure is recorded."""
         with self._operation(
-            self.name, "get", keys=[*map(text, keys)], **_asked(consistency, at)
+            self.name, "get", keys=[*map(text, keys)], **_read_options_json(consistency, at)
         ) as complete:
             reply = await self.journal.get_many(keys, consistency=consistency, at=at)
             complete(revision=reply.revision, records=[*map(record_json, reply.records)])
@@ -244,7 +244,7 @@ class RecordingClient:
         self, start: bytes, end: bytes, consistency: Consistency = LINEARIZABLE, at: int | None = None
     ) -> Revision | None:
         """Read a whole range. Return the revision of the read, or None if it failed."""
-        asked = {"start": text(start), "end": text(end), **_asked(consistency, at)}
+        asked = {"start": text(start), "end": text(end), **_read_options_json(consistency, at)}
         with self._operation(self.name, "scan", **asked) as complete:
             reply = await self.journal.scan(start, end, consistency=consistency, at=at)
             items = [[text(key), record_json(record)] for key, record in reply.items]
@@ -256,7 +256,11 @@ class RecordingClient:
     async def get_from(self, node: Connection, keys: Sequence[bytes], timeout_s: float) -> None:
         """Send a linearizable read directly to one node, leader or not, bypassing the client library's
         routing and retries."""
-        asked = {"keys": [*map(text, keys)], "endpoint": node.endpoint, **_asked(LINEARIZABLE, None)}
+        asked = {
+            "keys": [*map(text, keys)],
+            "endpoint": node.endpoint,
+            **_read_options_json(LINEARIZABLE, None),
+        }
         with self._operation(f"{self.name}-direct", "get", timeout_s, **asked) as complete:
             reply = await node.get(keys, at=None, consistency=LINEARIZABLE)
             complete(revision=reply.revision, records=[*map(record_json, reply.records)])
@@ -342,11 +346,11 @@ async def record_tail(
                     break
 
     if position < upto:
-        await _again_if_dropped(resume)
+        await _retry_if_dropped(resume)
     recorder.complete(name, number, ended=True)
 
 
-async def _again_if_dropped(read: Callable[[], Awaitable[T]]) -> T:
+async def _retry_if_dropped(read: Callable[[], Awaitable[T]]) -> T:
     for _ in range(TAIL_ATTEMPTS - 1):
         with suppress(Unavailable):
             return await read()
@@ -385,7 +389,7 @@ async def record_end(
         return last
 
 
-async def _first_told(connection: Connection, after: int) -> int:
+async def _earliest_tail_start(connection: Connection, after: int) -> int:
     """Return the revision after which this node can serve a tail; a node that caught up from a snapshot has
     no earlier log. The checker requires that the tails together cover every revision."""
     try:
@@ -399,5 +403,5 @@ async def _first_told(connection: Connection, after: int) -> int:
 
 async def _record_node(connection: Connection, recorder: Recorder, node: int, after: int, last: int) -> None:
     name = f"end-of-node-{node}"
-    after = await _again_if_dropped(partial(_first_told, connection, after))
+    after = await _retry_if_dropped(partial(_earliest_tail_start, connection, after))
     await record_tail(connection, recorder, name, upto=last, node=node, after=after, final=True)

@@ -21,13 +21,13 @@ from journal.security.access import Access, find_access
 from journal.security.credentials import host_name_of
 from journal.security.identity import Role
 from synod.history.client import ETCD_LABEL_KEY, offer_json, text, verdict_json
-from synod.history.kinds import DIRECT_TIMEOUT_S, Kind
+from synod.history.workloads import DIRECT_TIMEOUT_S, Workload
 
 PREFIX = b"etcd/"
 KEYS = [PREFIX + b"k/%d" % number for number in range(4)]
 RANGE = PREFIX + b"k/", PREFIX + b"k0"
 WATCH_S = 1.0
-OUTCOME_OPEN = "etcdserver: request timed out"
+INDETERMINATE_ERROR = "etcdserver: request timed out"
 """The gateway's only indeterminate error. After any other, a write has failed; the checker verifies this."""
 
 Fields = dict[str, Any]
@@ -41,7 +41,7 @@ class WatchBroken(Exception):
     """A watch skipped or repeated an event. This terminates the process, which fails the run."""
 
 
-class Etcd(Kind):
+class Etcd(Workload):
     watched = 0
     """The revision of the last event."""
 
@@ -135,7 +135,7 @@ class Etcd(Kind):
             ):
                 if not response.is_success:
                     body = (await response.aread()).decode()
-                    raise (NoResponse if OUTCOME_OPEN in body else Unavailable)(body)
+                    raise (NoResponse if INDETERMINATE_ERROR in body else Unavailable)(body)
                 yield response
         except (httpx.ConnectError, httpx.ConnectTimeout) as error:
             raise Unavailable(f"{node.endpoint}: {error!r}") from None

@@ -6,7 +6,7 @@ for plain text, lossless for other data, and sort in byte order. Client ids are 
 nanoseconds of the machine's monotonic clock, which all processes of one machine share.
 
 The checker must be independent of the system under test: only the recording client and the
-workloads (``client``, ``load``, ``kinds``, ``etcd``) import from ``journal``.
+workloads (``client``, ``load``, ``workloads``, ``etcd``) import from ``journal``.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class HistoryInvalid(ValueError):
 
 
 @dataclass(frozen=True, slots=True)
-class OfferAsked:
+class OfferRequest:
     """One offer. ``label`` is unique in the whole history: it ties the offer to its commit."""
 
     label: str
@@ -43,7 +43,7 @@ class OfferAsked:
 
 
 @dataclass(frozen=True, slots=True)
-class GetAsked:
+class GetRequest:
     keys: tuple[str, ...]
     consistency: str
     at_least: int = 0
@@ -51,7 +51,7 @@ class GetAsked:
 
 
 @dataclass(frozen=True, slots=True)
-class ScanAsked:
+class ScanRequest:
     start: str
     end: str
     consistency: str
@@ -60,7 +60,7 @@ class ScanAsked:
 
 
 @dataclass(frozen=True, slots=True)
-class TailAsked:
+class TailRequest:
     after: int
     prefixes: tuple[str, ...] = ()
     node: int | None = None
@@ -79,25 +79,27 @@ class TailAsked:
 
 
 @dataclass(frozen=True, slots=True)
-class OutcomeAsked:
+class OutcomeRequest:
     """A query for the verdict of the offer with this label."""
 
     label: str
 
 
 @dataclass(frozen=True, slots=True)
-class CompactAsked:
+class CompactRequest:
     revision: int
 
 
 @dataclass(frozen=True, slots=True)
-class KeepAliveAsked:
+class KeepAliveRequest:
     """A request to renew a lease for its full TTL."""
 
     lease: int
 
 
-Asked = OfferAsked | GetAsked | ScanAsked | TailAsked | OutcomeAsked | CompactAsked | KeepAliveAsked
+Request = (
+    OfferRequest | GetRequest | ScanRequest | TailRequest | OutcomeRequest | CompactRequest | KeepAliveRequest
+)
 
 
 # -- responses --------------------------------------------------------------------
@@ -142,13 +144,13 @@ class Record(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class GetAnswered:
+class GetResponse:
     revision: int
     records: tuple[Record | None, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class ScanAnswered:
+class ScanResponse:
     revision: int
     items: tuple[tuple[str, Record], ...]
     next_key: str | None = None
@@ -176,13 +178,13 @@ class LeaseGone:
     """The response to a keep-alive for a lease that no longer exists."""
 
 
-Answer = (
+Response = (
     Accepted
     | Rejected
     | Unknown
     | Refused
-    | GetAnswered
-    | ScanAnswered
+    | GetResponse
+    | ScanResponse
     | Absent
     | Ended
     | KeptAlive
@@ -224,9 +226,9 @@ class Operation:
     client: str
     op: int
     invoked: int
-    asked: Asked
+    asked: Request
     completed: int | None = None
-    answer: Answer | None = None
+    answer: Response | None = None
     messages: list[Message] = field(default_factory=list)
 
     @property
@@ -273,10 +275,10 @@ class History:
 # -- JSON to objects --------------------------------------------------------------
 
 
-def _asked(kind: str, o: Mapping[str, Any]) -> Asked:
+def _parse_request(kind: str, o: Mapping[str, Any]) -> Request:
     if kind == "offer":
         ident = o.get("id")
-        return OfferAsked(
+        return OfferRequest(
             label=o["label"],
             mutations=tuple(o["mutations"]),
             reads=tuple(o.get("reads", ())),
@@ -286,22 +288,22 @@ def _asked(kind: str, o: Mapping[str, Any]) -> Asked:
             id=(ident[0], ident[1]) if ident else None,
         )
     if kind == "get":
-        return GetAsked(tuple(o["keys"]), o["consistency"], o.get("at_least", 0), o.get("at"))
+        return GetRequest(tuple(o["keys"]), o["consistency"], o.get("at_least", 0), o.get("at"))
     if kind == "scan":
-        return ScanAsked(o["start"], o["end"], o["consistency"], o.get("at_least", 0), o.get("at"))
+        return ScanRequest(o["start"], o["end"], o["consistency"], o.get("at_least", 0), o.get("at"))
     if kind == "tail":
         prefixes, keys = tuple(o.get("prefixes", ())), tuple(o.get("keys", ()))
-        return TailAsked(o["after"], prefixes, o.get("node"), o.get("final", False), keys)
+        return TailRequest(o["after"], prefixes, o.get("node"), o.get("final", False), keys)
     if kind == "outcome":
-        return OutcomeAsked(o["label"])
+        return OutcomeRequest(o["label"])
     if kind == "compact":
-        return CompactAsked(o["revision"])
+        return CompactRequest(o["revision"])
     if kind == "keep_alive":
-        return KeepAliveAsked(o["lease"])
+        return KeepAliveRequest(o["lease"])
     raise HistoryInvalid(f"unknown kind {kind!r}")
 
 
-def _answer(o: Mapping[str, Any]) -> Answer:
+def _parse_response(o: Mapping[str, Any]) -> Response:
     if "accepted" in o:
         return Accepted(o["accepted"])
     if "rejected" in o:
@@ -311,10 +313,10 @@ def _answer(o: Mapping[str, Any]) -> Answer:
     if "refused" in o:
         return Refused(o["refused"])
     if "records" in o:
-        return GetAnswered(o["revision"], tuple(Record(*r) if r else None for r in o["records"]))
+        return GetResponse(o["revision"], tuple(Record(*r) if r else None for r in o["records"]))
     if "items" in o:
         items = tuple((key, Record(*record)) for key, record in o["items"])
-        return ScanAnswered(o["revision"], items, o.get("next"))
+        return ScanResponse(o["revision"], items, o.get("next"))
     if "absent" in o:
         return Absent()
     if "ended" in o:
@@ -354,7 +356,7 @@ def load(paths: Iterable[Path]) -> History:
     for path in paths:
         for place, o in _objects(path):
             try:
-                _take(history, running, o)
+                _add_event(history, running, o)
             except HistoryInvalid as error:
                 raise HistoryInvalid(f"{place}: {error}") from None
             except (KeyError, TypeError, ValueError) as error:
@@ -364,7 +366,7 @@ def load(paths: Iterable[Path]) -> History:
     return history
 
 
-def _take(history: History, running: dict[tuple[str, int], Operation], o: Mapping[str, Any]) -> None:
+def _add_event(history: History, running: dict[tuple[str, int], Operation], o: Mapping[str, Any]) -> None:
     event = o["event"]
     if event == "begin":
         if (o["format"], o["version"]) != (FORMAT, VERSION):
@@ -376,7 +378,7 @@ def _take(history: History, running: dict[tuple[str, int], Operation], o: Mappin
         key = (o["client"], o["op"])
         if key in running:
             raise HistoryInvalid(f"operation {key[0]}/{key[1]} is invoked twice")
-        operation = Operation(*key, invoked=o["t"], asked=_asked(o["kind"], o))
+        operation = Operation(*key, invoked=o["t"], asked=_parse_request(o["kind"], o))
         running[key] = operation
         history.operations.append(operation)
     elif event == "complete":
@@ -385,7 +387,7 @@ def _take(history: History, running: dict[tuple[str, int], Operation], o: Mappin
             raise HistoryInvalid(f"operation {operation.name} completes twice")
         if o["t"] < operation.invoked:
             raise HistoryInvalid(f"operation {operation.name} completes before its invocation")
-        operation.completed, operation.answer = o["t"], _answer(o)
+        operation.completed, operation.answer = o["t"], _parse_response(o)
     elif event == "message":
         operation = running[(o["client"], o["op"])]
         commits = tuple(parse_commit(commit) for commit in o["commits"])

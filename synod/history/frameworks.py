@@ -22,7 +22,7 @@ from synod.history.model import decode
 OFFER_S = 60.0
 LATE_S = 15.0
 """The time allowed for releasing a hold, counted only while a scheduler is running."""
-SILENCE_S = 1.0
+COMMIT_GAP_S_MAX = 1.0
 """The most that a gap between two commits counts toward lateness: there may have been no leader."""
 FRAMEWORK = "framework/"
 
@@ -60,7 +60,9 @@ class FrameworkHistory:
         spans, before = _schedulers(timed), -inf
         for now, commit in timed:
             is_working = any(first < commit.revision <= last for first, last in spans)
-            problems = list(self._wait(now, min(max(now - before, 0.0), SILENCE_S) if is_working else 0.0))
+            problems = list(
+                self._wait(now, min(max(now - before, 0.0), COMMIT_GAP_S_MAX) if is_working else 0.0)
+            )
             # Holds come last: they are checked against the capacity and subscriptions after the commit.
             for key, value, *_ in sorted(commit.changes, key=lambda change: "/hold/" in change[0]):
                 root, *parts = key.split("/")

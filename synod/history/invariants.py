@@ -43,7 +43,7 @@ class Invariants:
                 if kind == "list":
                     self._list(commit, change)
                 elif kind in ("guarded", "tally"):
-                    self._built(commit, change)
+                    self._check_recipe_write(commit, change)
                 if change.value is None:
                     self.space.pop(change.key, None)
                 else:
@@ -58,31 +58,33 @@ class Invariants:
                 self.judged += kind in checks or kind in ("counter", "guarded", "list", "queue", "tally")
         return self
 
-    def _wrong(self, commit: Commit, text: str) -> None:
+    def _add_violation(self, commit: Commit, text: str) -> None:
         self.violations.append(f"revision {commit.revision} ({commit.label}): {text}")
 
-    def _once(self, commit: Commit, element: str, text: str) -> None:
+    def _require_unique(self, commit: Commit, element: str, text: str) -> None:
         if element in self._elements:
-            self._wrong(commit, text)
+            self._add_violation(commit, text)
         self._elements.add(element)
 
     def _list(self, commit: Commit, change: Change) -> None:
         before, after = self.space.get(change.key, ""), change.value
         if after is None or not after.startswith(before) or after.count(",") != before.count(",") + 1:
-            self._wrong(commit, f"{change.key} was {before!r} and became {after!r}: not one element more")
+            self._add_violation(
+                commit, f"{change.key} was {before!r} and became {after!r}: not one element more"
+            )
             return
         element = after[len(before) :]
-        self._once(commit, element, f"{change.key}: {element!r} is appended a second time")
+        self._require_unique(commit, element, f"{change.key}: {element!r} is appended a second time")
 
-    def _built(self, commit: Commit, change: Change) -> None:
+    def _check_recipe_write(self, commit: Commit, change: Change) -> None:
         """Check a recipe's write: a lock-protected key, the counter, or a value that the counter returned."""
         before, after = self.space.get(change.key), change.value
         if change.key == "guarded/by" and int(after or 0) < int(before or 0):
-            self._wrong(commit, f"holder {after} of the lock wrote after holder {before}")
+            self._add_violation(commit, f"holder {after} of the lock wrote after holder {before}")
         elif change.key == "tally/all" and decode(after) != ({"count": _count(before) + 1} if before else {}):
-            self._wrong(commit, f"the count went from {_count(before)} to {_count(after)}")
+            self._add_violation(commit, f"the count went from {_count(before)} to {_count(after)}")
         elif change.key == "tally/got":
-            self._once(commit, f"got {after}", f"two have counted to {after}")
+            self._require_unique(commit, f"got {after}", f"two have counted to {after}")
 
     def _queue(self, commit: Commit) -> None:
         """Check a commit's changes to the queue. Call this before applying them to ``space``."""
@@ -91,26 +93,28 @@ class Invariants:
             if key == "queue/done":
                 done.append(value)
             elif key.startswith("queue/taken/") and value is not None and key in self.space:
-                self._wrong(commit, f"{key}: handed out while another one has it")
+                self._add_violation(commit, f"{key}: handed out while another one has it")
             elif key.startswith("queue/item/") and value is None:
                 removed.append(self.space.get(key))
             elif key.startswith("queue/item/"):
-                self._once(commit, f"item {value}", f"item {value} is in the queue a second time")
+                self._require_unique(commit, f"item {value}", f"item {value} is in the queue a second time")
         if removed != done:
-            self._wrong(commit, f"items {removed} left the queue, and {done} were done")
+            self._add_violation(commit, f"items {removed} left the queue, and {done} were done")
 
     def _bank(self, commit: Commit, _name: str) -> None:
         accounts = {key: value for key, value in self.space.items() if key.startswith("bank/")}
         total = sum(int(value) for value in accounts.values())
         if total != ACCOUNTS * BALANCE or any(int(value) < 0 for value in accounts.values()):
-            self._wrong(commit, f"the accounts hold {accounts}, in all {total} of {ACCOUNTS * BALANCE}")
+            self._add_violation(
+                commit, f"the accounts hold {accounts}, in all {total} of {ACCOUNTS * BALANCE}"
+            )
 
     def _counters(self, commit: Commit) -> None:
         for change in commit.changes:
             if change.key.startswith("counter/"):
                 fields = decode(change.value)
                 if not all(0 <= value <= COUNTER_MAX for value in fields.values()):
-                    self._wrong(commit, f"{change.key} is {fields}, beyond 0 to {COUNTER_MAX}")
+                    self._add_violation(commit, f"{change.key} is {fields}, beyond 0 to {COUNTER_MAX}")
 
     def _instance(self, commit: Commit, name: str) -> None:
         tasks: list[dict[str, Any]] = [
@@ -118,16 +122,18 @@ class Invariants:
         ]
         left = decode(self.space.get(f"capacity/{name}"))
         if left is None:
-            self._wrong(commit, f"instance {name} has tasks, and no capacity")
+            self._add_violation(commit, f"instance {name} has tasks, and no capacity")
             return
         claimed = sum(task["cpu"] for task in tasks)
         if left["cpu"] < 0 or left["cpu"] + claimed != INSTANCE_CPU:
-            self._wrong(
+            self._add_violation(
                 commit, f"instance {name}: {left['cpu']} left and {claimed} claimed of {INSTANCE_CPU}"
             )
         ports = sorted(port for task in tasks for port in task["ports"])
         if len(set(ports)) != len(ports) or sorted(left["ports"]) != ports:
-            self._wrong(commit, f"instance {name}: ports {sorted(left['ports'])} taken, {ports} claimed")
+            self._add_violation(
+                commit, f"instance {name}: ports {sorted(left['ports'])} taken, {ports} claimed"
+            )
 
 
 def _count(value: str | None) -> int:

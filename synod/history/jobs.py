@@ -22,7 +22,7 @@ from synod.history.model import decode
 from synod.history.placements import claim_of
 
 UNLIMITED = 2**52
-Which = tuple[str, str, int]
+TaskKey = tuple[str, str, int]
 """Job, step and index."""
 
 
@@ -43,8 +43,8 @@ class JobHistory:
     """The number of relay tasks placed without a claim, and of those deleted before reporting a status."""
     _records: dict[str, dict[str, Any]] = field(default_factory=dict)
     """Shares, quotas, charges, tasks and statuses, by kind and then by the key's last component."""
-    _open: dict[Which, int] = field(default_factory=dict)
-    _succeeded: set[Which] = field(default_factory=set)
+    _open: dict[TaskKey, int] = field(default_factory=dict)
+    _succeeded: set[TaskKey] = field(default_factory=set)
     _placed: set[str] = field(default_factory=set)
     _reported: set[str] = field(default_factory=set)
 
@@ -60,9 +60,9 @@ class JobHistory:
             errors = [
                 p for parts, value in ours for p in self._change(parts, decode(value) if value else None)
             ]
-            errors += self._judge_followers(begun)
+            errors += self._check_followers(begun)
             if any(parts[2] in ("share", "quota", "charge", "task", "status") for parts, _ in ours):
-                errors += self._judge_quotas()
+                errors += self._check_quotas()
             self.violations += (f"revision {commit.revision}: {text}" for text in errors)
         return self
 
@@ -100,7 +100,7 @@ class JobHistory:
             self._placed.remove(task)
             self.handed_back += 1
 
-    def _judge_followers(self, placed: Iterable[str]) -> Iterable[str]:
+    def _check_followers(self, placed: Iterable[str]) -> Iterable[str]:
         tasks = self._of("task")
         for name in placed:
             if holder := claim_of(tasks.get(name, {})):
@@ -128,7 +128,7 @@ class JobHistory:
             if [container.get("exitCode") for container in status.get("containers", ())] != [0]:
                 yield f"{which} succeeded, but its task did not exit with 0"
 
-    def _judge_quotas(self) -> Iterable[str]:
+    def _check_quotas(self) -> Iterable[str]:
         charges, statuses = self._of("charge"), self._of("status")
         for name, task in self._of("task").items():
             has_claim = not task.get("abandoned") and not claim_of(task)

@@ -1,7 +1,7 @@
 """Load generator: runs clients that read, claim, create, delete and tail, and records their history.
 
 ``python -m synod.history.load`` is one client process that runs until SIGTERM. Each of its clients
-has its own connection and a few workers of one workload (``synod.history.kinds``). The workloads
+has its own connection and a few workers of one workload (``synod.history.workloads``). The workloads
 use few keys, so that conflicts are common, and every type of condition and mutation, so that the
 checker covers them all. Workers pause between operations, because the aim is many different
 interleavings, not throughput.
@@ -41,8 +41,8 @@ from journal.offers import (
 from journal.rpc.client.connector import new_connector
 from synod.history.client import RecordingClient, commit_json
 from synod.history.etcd import Etcd
-from synod.history.kinds import KINDS, Kind
 from synod.history.record import Recorder
+from synod.history.workloads import WORKLOADS, Workload
 
 MIXED = "mixed"
 COUNTERS = [b"load/counter/%d" % i for i in range(5)]
@@ -55,7 +55,7 @@ TAIL_TIMEOUT_S = 20.0
 """The time allowed at shutdown for a tail to catch up with its own client's offers."""
 
 
-class Worker(Kind):
+class Mixed(Workload):
     """The ``mixed`` workload."""
 
     claimed = 0
@@ -74,7 +74,7 @@ class Worker(Kind):
             (3, self._claim),
             (2, self._port),
             (2, self._create_or_delete),
-            (1, self._alone_in_range),
+            (1, self._write_if_range_unchanged),
             (1, self._clear),
             (1, self._many),
             (1, self._lease),
@@ -121,7 +121,7 @@ class Worker(Kind):
         else:
             await self.client.offer(Offer((Delete(key),), reads=(key,), at=self.seen))
 
-    async def _alone_in_range(self) -> None:
+    async def _write_if_range_unchanged(self) -> None:
         """Scan a range, then write on condition that the range is unchanged."""
         revision = await self.client.scan(*ITEM_RANGE)
         if revision is not None:
@@ -163,10 +163,10 @@ class Worker(Kind):
         await self.client.scan(b"load/", b"load0", self._consistency())
 
 
-ALL_KINDS: dict[str, type[Kind]] = {MIXED: Worker, **KINDS, "etcd": Etcd}
+ALL_WORKLOADS: dict[str, type[Workload]] = {MIXED: Mixed, **WORKLOADS, "etcd": Etcd}
 
 
-def _patience(load: Load, seed: float) -> Callable[[], Timeout]:
+def _random_timeouts(load: Load, seed: float) -> Callable[[], Timeout]:
     """Return a timeout generator that cuts some offers short, to exercise indeterminate outcomes."""
     rng = random.Random(seed)
     return lambda: rng.uniform(0.05, 2.0) if rng.random() < load.impatient else DEFAULT
@@ -174,7 +174,7 @@ def _patience(load: Load, seed: float) -> Callable[[], Timeout]:
 
 async def _client(
     name: str,
-    kind: type[Kind],
+    kind: type[Workload],
     endpoints: Sequence[str],
     cluster: str | None,
     recorder: Recorder,
@@ -191,12 +191,14 @@ async def _client(
         for node in nodes:
             closing.push_async_callback(node.aclose)
         async with trio.open_nursery() as nursery:
-            tail = Follower(journal, recorder, f"{name}-tail", load.after)
+            tail = TailRecorder(journal, recorder, f"{name}-tail", load.after)
             if load.tail:
                 nursery.start_soon(tail.run)
             async with trio.open_nursery() as workers:
                 for number in range(load.workers):
-                    client = RecordingClient(journal, recorder, name, _patience(load, rng.random()), nodes)
+                    client = RecordingClient(
+                        journal, recorder, name, _random_timeouts(load, rng.random()), nodes
+                    )
                     worker = kind(client, random.Random(rng.random()), f"{name}.{number}")
                     workers.start_soon(_work, worker, load.pause_s, random.Random(rng.random()), stop)
             if load.tail:
@@ -204,14 +206,14 @@ async def _client(
             nursery.cancel_scope.cancel()
 
 
-async def _work(worker: Kind, pause_s: float, rng: random.Random, stop: trio.Event) -> None:
+async def _work(worker: Workload, pause_s: float, rng: random.Random, stop: trio.Event) -> None:
     while not stop.is_set():
         await worker.step()
         with trio.move_on_after(rng.uniform(0, 2 * pause_s)):
             await stop.wait()
 
 
-class Follower:
+class TailRecorder:
     """The client's recorded tail. It resumes on another node when its node fails."""
 
     def __init__(self, journal: Journal, recorder: Recorder, name: str, after: int = 0) -> None:
@@ -251,7 +253,7 @@ class Load:
     tail: bool = True
     name: str = field(default="load")
     kinds: tuple[str, ...] = (MIXED,)
-    """Workload names from ``ALL_KINDS``, assigned to the clients round-robin."""
+    """Workload names from ``ALL_WORKLOADS``, assigned to the clients round-robin."""
     after: int = 0
     """The revision after which the tails start."""
     impatient: float = 0.0
@@ -286,7 +288,7 @@ async def run(
             async with trio.open_nursery() as clients:
                 for number in range(load.clients):
                     name = f"{load.name}{number}"
-                    kind = ALL_KINDS[load.kinds[number % len(load.kinds)]]
+                    kind = ALL_WORKLOADS[load.kinds[number % len(load.kinds)]]
                     clients.start_soon(_client, name, kind, endpoints, cluster, recorder, load, stop)
             nursery.cancel_scope.cancel()
 
@@ -302,14 +304,14 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--pause-s", type=float, default=0.02)
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("--no-tail", action="store_true")
-    parser.add_argument("--kinds", default=MIXED, help=f"{', '.join(ALL_KINDS)}; with commas")
+    parser.add_argument("--kinds", default=MIXED, help=f"{', '.join(ALL_WORKLOADS)}; with commas")
     parser.add_argument("--after", type=int, default=0, help="from which revision on its tails follow")
     parser.add_argument("--impatient", type=float, default=0.0, help="fraction of offers that time out early")
     parser.add_argument("--first-op", type=int, default=0, help="its operations are counted from there on")
     parser.add_argument("--leashed", action="store_true", help="exit when standard input closes")
     o = parser.parse_args(arguments)
     kinds = tuple(o.kinds.split(","))
-    if unknown := [kind for kind in kinds if kind not in ALL_KINDS]:
+    if unknown := [kind for kind in kinds if kind not in ALL_WORKLOADS]:
         parser.error(f"--kinds: there is no kind {unknown[0]!r}")
     recorder = Recorder(o.file, first_op=o.first_op)
     load = Load(o.clients, o.workers, o.pause_s, o.seed, not o.no_tail, o.name, kinds, o.after, o.impatient)

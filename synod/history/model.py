@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from synod.history.format import Change, HistoryInvalid, OfferAsked, Record
+from synod.history.format import Change, HistoryInvalid, OfferRequest, Record
 
 INT_MIN, INT_MAX = -(2**63), 2**63 - 1
 _MOD = attrgetter("mod")
@@ -149,7 +149,7 @@ class State:
         return exists
 
 
-def failed_conditions(offer: OfferAsked, state: State) -> Iterator[Failure]:
+def failed_conditions(offer: OfferRequest, state: State) -> Iterator[Failure]:
     """Yield every condition of ``offer`` that does not hold in ``state``."""
     if (offer.reads or offer.ranges) and offer.at > state.revision:
         yield Failure("future", "", 0, f"at {offer.at} is beyond revision {state.revision}")
@@ -211,7 +211,7 @@ class _Overlay:
         return lease not in self.effects.revoked and self.state.lease_exists(lease)
 
 
-def effects_of(offer: OfferAsked, state: State) -> Effects | Failure:
+def effects_of(offer: OfferRequest, state: State) -> Effects | Failure:
     """Apply the mutations of ``offer`` in order. Return their effects, or the first failure."""
     overlay = _Overlay(state)
     for mutation in offer.mutations:

@@ -50,7 +50,7 @@ class Placements:
         for commit in commits:
             touched = {name for change in commit.changes if (name := self._change(commit, *change[:2]))}
             for name in sorted(touched):
-                self._judge(commit.revision, name)
+                self._check_instance(commit.revision, name)
             if touched:
                 holding = sum(len(instance.claims()) for instance in self.instances.values())
                 self.claims_max = max(self.claims_max, holding)
@@ -90,7 +90,7 @@ class Placements:
                 self.violations.append(f"revision {revision}: task {task} is on {other} and on {name}")
         self.placed.setdefault(task, revision)
 
-    def _judge(self, revision: int, name: str) -> None:
+    def _check_instance(self, revision: int, name: str) -> None:
         instance = self.instances[name]
         if instance.left is None or not instance.registered:
             return

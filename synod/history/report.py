@@ -9,19 +9,19 @@ from enum import Enum
 from synod.history.format import (
     Accepted,
     Commit,
-    GetAnswered,
-    GetAsked,
+    GetRequest,
+    GetResponse,
     History,
-    KeepAliveAsked,
+    KeepAliveRequest,
     KeptAlive,
-    OfferAsked,
+    OfferRequest,
     Operation,
-    OutcomeAsked,
+    OutcomeRequest,
     Refused,
     Rejected,
-    ScanAnswered,
-    ScanAsked,
-    TailAsked,
+    ScanRequest,
+    ScanResponse,
+    TailRequest,
     Unknown,
 )
 
@@ -114,12 +114,12 @@ def describe(operation: Operation, zero: int = 0) -> str:
     """Describe an operation in one line: its name, time span, request and response."""
     ended = seconds(operation.completed, zero) if operation.completed is not None else "never"
     span = f"{seconds(operation.invoked, zero)} to {ended}"
-    return f"{operation.name} [{span}] {_asked(operation)} -> {_answered(operation)}"
+    return f"{operation.name} [{span}] {_describe_request(operation)} -> {_describe_response(operation)}"
 
 
-def _asked(operation: Operation) -> str:
+def _describe_request(operation: Operation) -> str:
     asked = operation.asked
-    if isinstance(asked, OfferAsked):
+    if isinstance(asked, OfferRequest):
         parts = [f"offer {asked.label!r}"]
         if asked.reads or asked.ranges:
             parts.append(f"at {asked.at} reads {list(asked.reads)} ranges {list(asked.ranges)}")
@@ -127,27 +127,27 @@ def _asked(operation: Operation) -> str:
             parts.append(f"expect {dict(asked.expect)}")
         parts.append(f"{[dict(mutation) for mutation in asked.mutations]}")
         return _short(" ".join(parts))
-    if isinstance(asked, GetAsked):
+    if isinstance(asked, GetRequest):
         return _short(f"get {list(asked.keys)} {_freshness(asked)}")
-    if isinstance(asked, ScanAsked):
+    if isinstance(asked, ScanRequest):
         return f"scan [{asked.start!r}, {asked.end!r}) {_freshness(asked)}"
-    if isinstance(asked, TailAsked):
+    if isinstance(asked, TailRequest):
         node = f" of node {asked.node}" if asked.node is not None else ""
         return f"tail{node} after {asked.after}"
-    if isinstance(asked, OutcomeAsked):
+    if isinstance(asked, OutcomeRequest):
         return f"outcome of {asked.label!r}"
-    if isinstance(asked, KeepAliveAsked):
+    if isinstance(asked, KeepAliveRequest):
         return f"keep lease {asked.lease} alive"
     return f"compact below {asked.revision}"
 
 
-def _freshness(asked: GetAsked | ScanAsked) -> str:
+def _freshness(asked: GetRequest | ScanRequest) -> str:
     if asked.at is not None:
         return f"at revision {asked.at}"
     return f"{asked.consistency} {asked.at_least}" if asked.at_least else asked.consistency
 
 
-def _answered(operation: Operation) -> str:
+def _describe_response(operation: Operation) -> str:
     answer = operation.answer
     if isinstance(answer, Accepted):
         return f"accepted at {answer.revision}"
@@ -155,9 +155,9 @@ def _answered(operation: Operation) -> str:
         return f"rejected: {answer.reason} {answer.key!r} at {answer.revision}"
     if isinstance(answer, Unknown | Refused):
         return f"{type(answer).__name__.lower()}: {answer.why}"
-    if isinstance(answer, GetAnswered):
+    if isinstance(answer, GetResponse):
         return _short(f"revision {answer.revision}: {list(answer.records)}")
-    if isinstance(answer, ScanAnswered):
+    if isinstance(answer, ScanResponse):
         return f"revision {answer.revision}: {len(answer.items)} keys"
     if isinstance(answer, KeptAlive):
         return f"alive for {answer.ttl_ms} ms"

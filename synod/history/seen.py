@@ -8,10 +8,10 @@ from functools import partial
 from itertools import accumulate
 from operator import itemgetter
 
-from synod.history.format import Accepted, GetAnswered, Operation, Rejected, ScanAnswered
+from synod.history.format import Accepted, GetResponse, Operation, Rejected, ScanResponse
 
 
-class Seen:
+class ObservedRevisions:
     """Index from a time to the highest revision observed before it, and the operation that observed it."""
 
     def __init__(self, observations: Iterable[tuple[int, int, Operation]]) -> None:
@@ -34,5 +34,5 @@ def observations(operation: Operation) -> Iterable[tuple[int, int, Operation]]:
     answer, completed = operation.answer, operation.completed
     if completed is None:
         return
-    if isinstance(answer, Accepted | GetAnswered | ScanAnswered | Rejected):
+    if isinstance(answer, Accepted | GetResponse | ScanResponse | Rejected):
         yield completed, answer.revision, operation

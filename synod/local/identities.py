@@ -14,7 +14,7 @@ from journal.security.authority import Authority
 from journal.security.credentials import OWN, TRUSTED, Credentials, CredentialsUnusable
 from journal.security.identity import Identity, Role
 from journal.security.keyring import Keyring
-from journal.security.life import ALARM_LEFT
+from journal.security.lifetime import ALARM_LEFT
 from journal.security.registrar import Registrar
 from journal.security.vault import Vault
 
@@ -29,7 +29,7 @@ def provide(folder: Path, who: Identity, hosts: Iterable[str] = ()) -> None:
         if who.role is not Role.NODE:
             raise CredentialsUnusable(f"no node in {folder.parent} has the CA's key: start one first")
         Vault.make(folder)
-        Keyring(folder).take_in([Authority.new(who.cluster).pack()])
+        Keyring(folder).add_authorities([Authority.new(who.cluster).pack()])
         signer = Registrar(folder)
     if not _is_good(folder, who, signer):
         signer.write(who, hosts, folder)

@@ -9,7 +9,14 @@ from pathlib import Path
 from typing import Self
 
 from journal.endpoints import host_of
-from journal.security.access import IDENTITY_VARIABLE, TLS_VARIABLE, Access, Terms, find_access, terms
+from journal.security.access import (
+    IDENTITY_VARIABLE,
+    TLS_VARIABLE,
+    Access,
+    ConnectArguments,
+    find_access,
+    terms,
+)
 from synod.local.kinds import KINDS
 from synod.local.running import identity_folder
 from synod.local.state import (
@@ -218,7 +225,7 @@ class ClusterPlan:
         return find_access(self.identity(), self.tls)
 
     @property
-    def terms(self) -> Terms:
+    def terms(self) -> ConnectArguments:
         """The same for ``connect(cluster.endpoints, **cluster.terms)``."""
         return terms(self.access)
 

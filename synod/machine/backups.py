@@ -7,7 +7,7 @@ import time
 from pathlib import Path
 
 from journal.client import Journal
-from journal.security.authority import write_whole
+from journal.security.authority import write_atomically
 from journal.security.credentials import TRUSTED
 from journal.security.keyring import Keyring
 from journal.security.registrar import Registrar
@@ -98,8 +98,8 @@ def copy_keys(folder: MachineFolder, place: Path) -> None:
     own = Registrar(folder.identity("node"))
     authorities, sealing = own.node_keys()
     place.mkdir(mode=0o700, parents=True, exist_ok=True)
-    Keyring(place).take_in(authorities)
+    Keyring(place).add_authorities(authorities)
     trusted = own.trusted(None)
-    write_whole(place / TRUSTED, b"".join(trusted), 0o600)  # or a key that nobody trusts might sign
-    Keyring(place).forget_before(trusted[0])
+    write_atomically(place / TRUSTED, b"".join(trusted), 0o600)  # or a key that nobody trusts might sign
+    Keyring(place).delete_older_than(trusted[0])
     Vault.install(place, sealing)

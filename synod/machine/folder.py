@@ -110,8 +110,8 @@ class MachineFolder:
 
 def replace_file(path: Path, text: str) -> None:
     """Write a file that all may read, whole or not at all, unless it has that text."""
-    from journal.security.authority import write_whole
+    from journal.security.authority import write_atomically
 
     if not path.exists() or path.read_bytes() != text.encode():
-        write_whole(path, text.encode(), 0o644)
+        write_atomically(path, text.encode(), 0o644)
         path.chmod(0o644)

@@ -132,7 +132,7 @@ def look_after(folder: MachineFolder) -> tuple[NodeMember, ...]:
 def renew_operator(folder: MachineFolder) -> None:
     """Keep a server's operator valid, and have it follow a rotation of the CA: no process of its own does."""
     from journal.rpc.client.identity import refresh
-    from journal.security.life import RENEWED_AT
+    from journal.security.lifetime import RENEWED_AT
 
     own = Credentials(folder.identity("operator"))
     refresh(own, folder.endpoints(), is_due=own.life.passed(time.time()) > RENEWED_AT[0])

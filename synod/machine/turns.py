@@ -7,7 +7,7 @@ from contextlib import ExitStack, contextmanager, suppress
 
 from journal.client import Journal, LeaseLost
 from journal.recipes import NotInTime, lock
-from journal.recipes.places import in_time, line
+from journal.recipes.waiting_lines import line, wait_limit
 from journal.sync import SyncJournal
 from synod.machine.folder import MachineError
 from synod.machine.roster import CALL_S
@@ -37,7 +37,7 @@ def upgrading(journal: SyncJournal, name: str) -> Iterator[None]:
 
 async def _others(journal: Journal, name: str) -> list[str]:
     """Return the other machines that want the lock. A place of this one is of a command that was killed."""
-    with in_time(CALL_S, "no leader of the journal answered"):
+    with wait_limit(CALL_S, "no leader of the journal answered"):
         _, places = await line(journal, UPGRADE)
     for key, record in places:
         if record.value == name.encode():

@@ -23,7 +23,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 from journal import sync
 from journal.errors import JournalError
 from journal.program.logfile import SIZE_VARIABLE
-from synod.chaos.network import ChaosImpossible, enclosed, require
+from synod.chaos.network import ChaosUnsupported, enclosed, require
 from synod.chaos.traffic import expose
 from synod.local import LocalCluster
 from synod.local.api import wait_api
@@ -66,7 +66,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             again = [sys.executable, "-m", "synod.soak", "--minutes", str(options.minutes)]
             again += ["--out", str(options.out), "--disk", disk]
             return subprocess.call(enclosed(["sh", "-c", PREPARE, "sh", f"{DISK_MIB}m", disk, *again]))
-    except (ChaosImpossible, OSError) as error:
+    except (ChaosUnsupported, OSError) as error:
         print(f"cannot run the soak test: {error}", file=sys.stderr)
         return 2
     except KeyboardInterrupt:

@@ -17,8 +17,8 @@ from agent.serve.listener import Route
 from agent.task_hooks import HookRunner, TaskHooks
 from journal.http import text
 from journal.program.logs import get_logger
+from journal.program.monitoring import Monitoring
 from journal.program.skeleton import Program
-from journal.program.watched import Watched
 from tests.agent.world import CLUSTER, WITHIN_S, memory_runtime, world
 
 
@@ -81,7 +81,7 @@ async def test_a_feature_is_added_by_one_line(tmp_path, monkeypatch, autojump_cl
         cgroup_parent="",
         task_subnet="off",
     )
-    program = Program(options, None, get_logger(), Watched("agent", get_logger()), Mock())
+    program = Program(options, None, get_logger(), Monitoring("agent", get_logger()), Mock())
     program.watched.clock.compared.set()
     program.watched.clock.certain.set()
     with closing(AgentFolder.open(tmp_path, CLUSTER, "i-a")) as folder, trio.fail_after(WITHIN_S):

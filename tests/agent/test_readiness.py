@@ -6,11 +6,11 @@ import pytest
 from structlog import get_logger
 
 from agent import main
-from journal.program.watched import Watched
+from journal.program.monitoring import Monitoring
 
 
 async def test_an_agent_that_has_only_reached_the_journal_is_not_ready(monkeypatch):
-    watched = Watched("agent", get_logger())
+    watched = Monitoring("agent", get_logger())
     watched.reach, watched.clock = SimpleNamespace(trouble=str), SimpleNamespace(unusable=str)
 
     async def assemble(*_arguments):

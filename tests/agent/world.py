@@ -21,7 +21,7 @@ from cluster.records import ContainerDefinition, ContainerInstance, TaskDefiniti
 from cluster.state import ClusterState, InstanceView, TaskView
 from journal.client import ClientConfig, Journal, connect
 from journal.connection_local import LocalConnector
-from journal.node.turns import IDLE_TICK_S
+from journal.node.loop import IDLE_TICK_S
 from journal.program.logs import get_logger
 from schedulers.run_task import RunRequest, RunResult, run_tasks
 from tests.journal.node.cluster import ByEndpoint, Cluster, running

@@ -448,7 +448,7 @@ def test_a_service_is_exposed_updated_and_stopped_and_no_request_fails(world):
         until(has_stopped)
     finally:
         outcomes = load.stop()
-    assert not [outcome for outcome in outcomes if outcome.failure or outcome.is_astray]
+    assert not [outcome for outcome in outcomes if outcome.failure or outcome.is_misrouted]
     assert outcomes[-1].answer.startswith("web 2")
 
     assert "is running" in world.synod("lb", "forget", "balancer-1", code=2)
@@ -496,7 +496,7 @@ def test_a_machine_shuts_down_and_no_request_fails(world):
         until(lambda: len(cluster.tasks_of(1)) == 2)
     finally:
         outcomes = load.stop()
-    assert not [outcome for outcome in outcomes if outcome.failure or outcome.is_astray]
+    assert not [outcome for outcome in outcomes if outcome.failure or outcome.is_misrouted]
     stopped = ecs.list_tasks(serviceName="shop", desiredStatus="STOPPED")["taskArns"]
     assert [task["stoppedReason"] for task in ecs.describe_tasks(tasks=stopped)["tasks"]] == [
         MACHINE_SHUT_DOWN

@@ -117,10 +117,10 @@ async def test_nothing_acts_on_the_time_while_it_is_in_doubt(monkeypatch, autoju
 
 def test_a_node_lists_a_process_for_a_while_and_only_so_many():
     heartbeats = Heartbeats()
-    heartbeats.hear(Heartbeat("scheduler", "s"), 0)
-    heartbeats.hear(Heartbeat("unknown", "u"), 0)
+    heartbeats.receive(Heartbeat("scheduler", "s"), 0)
+    heartbeats.receive(Heartbeat("unknown", "u"), 0)
     for number in range(3 * PROCESSES_MAX):
-        heartbeats.hear(Heartbeat("agent", str(number), problem="\x1b" * 10_000), 1)
+        heartbeats.receive(Heartbeat("agent", str(number), problem="\x1b" * 10_000), 1)
     alive = heartbeats.alive(TTL_S)
     assert len(alive) == PROCESSES_MAX + 1
     assert all(each.problem.isprintable() and len(each.problem) < 2_000 for each in alive)

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from journal import moved
 from journal.moved import NEW_PATHS
 from tests.harness.sets import in_ci
 from tests.released.conftest import Released
@@ -52,6 +53,13 @@ def test_an_old_path_gives_the_module_itself() -> None:
         import_module("cluster.nothing")
 
 
+def test_an_old_name_gives_the_renamed_object() -> None:
+    for name, row in moved._RENAMED_NAMES.items():
+        module = import_module(name)
+        assert all(getattr(module, old) is getattr(module, new) for old, new in moved._pairs(row).items())
+    assert python("-c", "from journal.node.turns import Turns; print(Turns.__name__)") == "NodeLoop\n"
+
+
 def test_patches_and_pickles_go_by_old_paths(monkeypatch: pytest.MonkeyPatch) -> None:
     from cluster.syntax.dns_names import name_problem
 
@@ -60,7 +68,7 @@ def test_patches_and_pickles_go_by_old_paths(monkeypatch: pytest.MonkeyPatch) ->
     assert pickle.loads(b"ccluster.dns_names\nname_problem\n.") is name_problem
 
 
-@pytest.mark.parametrize("package", sorted({old.rpartition(".")[0] for old in NEW_PATHS}))
+@pytest.mark.parametrize("package", ["api", "cluster", "journal", "synod.admin"])
 def test_a_package_alone_finds_its_old_paths_and_loads_none(package: str) -> None:
     old = next(old for old in NEW_PATHS if old.startswith(package))
     loaded = python(

@@ -1,7 +1,7 @@
 """Storage faults at rest: corruption of correctly written records, and the loss of a whole disk.
 
 They hit at most ``spoiled_max`` nodes per run, always the same minority. A disk's content before the fault
-is saved (``Host.ghosts``) for the checker that counts how many disks held a value.
+is saved (``Host.earlier_accepted``) for the checker that counts how many disks held a value.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from journal.storage.records import (
     IDENTITY,
     LEASE,
     MEMBERSHIP,
-    MEMBERSHIP_AGAIN,
+    MEMBERSHIP_COPY,
     OUTCOME,
     PEER,
     PROMISED,
-    PROMISED_AGAIN,
+    PROMISED_COPY,
     RECENT,
     SESSION,
     STAGED,
@@ -42,36 +42,36 @@ if TYPE_CHECKING:
 PARTNERS = {
     ACCEPTED: IDENTIFIER,
     IDENTIFIER: ACCEPTED,
-    PROMISED: PROMISED_AGAIN,
-    PROMISED_AGAIN: PROMISED,
-    MEMBERSHIP: MEMBERSHIP_AGAIN,
-    MEMBERSHIP_AGAIN: MEMBERSHIP,
+    PROMISED: PROMISED_COPY,
+    PROMISED_COPY: PROMISED,
+    MEMBERSHIP: MEMBERSHIP_COPY,
+    MEMBERSHIP_COPY: MEMBERSHIP,
 }
 """Redundant record pairs. The format detects the loss of one record of a pair, but does not promise to
 detect the loss of both (``journal.storage.log``)."""
 
 FAMILIES = (
     *((ACCEPTED, IDENTIFIER) * 4),
-    *((PROMISED, PROMISED_AGAIN, MEMBERSHIP, MEMBERSHIP_AGAIN) * 2),
+    *((PROMISED, PROMISED_COPY, MEMBERSHIP, MEMBERSHIP_COPY) * 2),
     *((STATE, CURRENT, HISTORY, ENDED, OUTCOME, RECENT, SESSION, LEASE, BINDING)),
     *((IDENTITY, PEER, TRIMMED, STAGED, TRANSFER)),
 )
 
 
-def may_be_spoiled(world: World, host: Host) -> bool:
-    if host.is_spoiled:
+def may_damage(world: World, host: Host) -> bool:
+    if host.is_disk_damaged:
         return True
     options = world.options
     # Stay a minority even if a setting shrank the cluster. With membership changes, one node is a minority
     # of the smallest possible configuration.
     most = min(options.spoiled_max, 1 if options.members_s else (options.nodes - 1) // 2)
-    return sum(other.is_spoiled for other in world.hosts.values()) < most
+    return sum(other.is_disk_damaged for other in world.hosts.values()) < most
 
 
 def victim(world: World, rng: random.Random) -> Host | None:
     """Return a host whose disk may be damaged, or None if there is none left."""
-    hosts = [host for host in world.hosts.values() if may_be_spoiled(world, host) and not host.is_lost]
-    spoiled = [host for host in hosts if host.is_spoiled]
+    hosts = [host for host in world.hosts.values() if may_damage(world, host) and not host.is_lost]
+    spoiled = [host for host in hosts if host.is_disk_damaged]
     return rng.choice(spoiled or hosts) if hosts else None
 
 
@@ -81,7 +81,7 @@ async def damage(world: World, rng: random.Random) -> None:
     if host is None or host.is_paused:
         return
     memory = host.life.disk.memory if host.life is not None else host.memory
-    host.is_spoiled = True
+    host.is_disk_damaged = True
     if rng.random() < 0.08:
         keys = list(memory._shown)
         if keys:
@@ -91,13 +91,13 @@ async def damage(world: World, rng: random.Random) -> None:
             world.log(host.number, f"a block is unreadable: {host.bad_block}")
     else:
         for _ in range(rng.choice((1, 1, 2, 4))):
-            _spoil(host, memory, rng)
+            _corrupt_record(host, memory, rng)
     if host.is_up and rng.random() < 0.6:
         host.kill(power=rng.random() < 0.5)
         host.restart_later()
 
 
-def _spoil(host: Host, memory: object, rng: random.Random) -> None:
+def _corrupt_record(host: Host, memory: object, rng: random.Random) -> None:
     from journal.storage.memory import MemoryStorage
 
     assert isinstance(memory, MemoryStorage)
@@ -143,8 +143,8 @@ async def wipe(world: World, rng: random.Random) -> None:
         return
     returns = world.options.wiped_returns
     if returns and not all(other.has_met(host) for other in world.hosts.values() if other is not host):
-        return  # a peer that never met it cannot detect this; see ``journal.node.identities``
-    host.is_spoiled = True
+        return  # a peer that never met it cannot detect this; see ``journal.node.membership.incarnations``
+    host.is_disk_damaged = True
     host.kill(power=True)
     host.wipe()
     if returns:
@@ -160,11 +160,11 @@ async def put_back(world: World, rng: random.Random) -> None:
     copy = (host.life.disk.memory if host.life is not None else host.memory).crashed()
     await trio.sleep(rng.uniform(0.2, 8.0) * world.options.election_timeout_s)
     others = [other for other in world.hosts.values() if other is not host]
-    if host.is_lost or host.is_disowned or host.is_paused or not may_be_spoiled(world, host):
+    if host.is_lost or host.is_disowned or host.is_paused or not may_damage(world, host):
         return
-    if not all(other.knows_farther(host, copy) for other in others):
+    if not all(other.would_detect_rollback(host, copy) for other in others):
         return
-    host.is_spoiled = True
+    host.is_disk_damaged = True
     host.kill(power=True)
     host.put_back(copy)
     host.restart_later()

@@ -182,18 +182,18 @@ def cancelled_in_order() -> Iterator[None]:
         trio_run.CancelStatus.__attrs_post_init__ = original  # type: ignore[method-assign]
 
 
-class RunsForEver(Exception):
+class CpuLimitExceeded(Exception):
     """The run exceeded its CPU limit, typically because a loop never waits and virtual time stands still."""
 
 
 @contextmanager
 def _watchdog(cpu_s_max: int) -> Iterator[None]:
-    """Raise ``RunsForEver`` in the running code after ``cpu_s_max`` of CPU time. A run that ends earlier
+    """Raise ``CpuLimitExceeded`` in the running code after ``cpu_s_max`` of CPU time. A run that ends earlier
     is unaffected."""
 
     def on_timeout(_signal: int, frame: FrameType | None) -> None:
         where = "".join(traceback.format_stack(frame, 6))
-        raise RunsForEver(f"{cpu_s_max} s of CPU in one run, at last in\n{where}")
+        raise CpuLimitExceeded(f"{cpu_s_max} s of CPU in one run, at last in\n{where}")
 
     previous = signal.signal(signal.SIGVTALRM, on_timeout)
     signal.setitimer(signal.ITIMER_VIRTUAL, cpu_s_max)

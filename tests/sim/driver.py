@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from journal.node.on_trio import TrioDriver
+from journal.node.trio_driver import TrioDriver
 
 if TYPE_CHECKING:
     from tests.sim.host import Life
@@ -50,7 +50,7 @@ class SimDriver(TrioDriver):
         self._is_timed = False
         self.wake()
 
-    def ring_in(self, delay_s: float, ring: Callable[[], None]) -> None:
+    def set_timer(self, delay_s: float, ring: Callable[[], None]) -> None:
         self._alarm = alarm = delay_s, ring
         self._world.after(delay_s / self._host.clock.rate, partial(self._ring_if_set, alarm))
 
@@ -73,9 +73,9 @@ class SimDriver(TrioDriver):
                 self._turn = None
             raise self._error
 
-    async def _carry(self) -> None:
+    async def _write_batch(self) -> None:
         try:
-            await super()._carry()
+            await super()._write_batch()
         except BaseException:
             self._turn = None
             raise

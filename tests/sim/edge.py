@@ -138,7 +138,7 @@ class SimConnection:
     def _refusal(life: Life, error: JournalError) -> JournalError:
         """Handle an error as the node's server does (``journal.rpc.server.edge``, ``journal.rpc.errors``)."""
         if isinstance(error, RecordDamaged):
-            if not life.host.is_spoiled:
+            if not life.host.is_disk_damaged:
                 life.host.world.violate(
                     "no read finds damage on a healthy disk", f"node {life.host.number}: {error}"
                 )
@@ -325,7 +325,7 @@ class SimConnection:
         self._is_closed = True
 
 
-class Balanced:
+class BalancedConnection:
     """A connection through a load balancer, which switches to another node every few seconds.
 
     It avoids dead nodes. In full-disk runs it also has the health check that the manual requires."""
@@ -367,7 +367,7 @@ class SimConnector:
         if self._world.options.one_address:
             if endpoint != BALANCER:
                 raise NotSent(f"no route to {endpoint}")
-            return Balanced(self._world, self._place)
+            return BalancedConnection(self._world, self._place)
         for host in self._world.hosts.values():
             if host.is_at(endpoint):
                 return self._kind(self._world, self._place, host)

@@ -23,7 +23,7 @@ from journal.rpc.etcd import offers
 from journal.rpc.http2.call import CallFailed
 from journal.rpc.pb import etcd_pb2 as pb
 from synod.history.client import ETCD_LABEL_KEY, offer_json, text
-from synod.history.etcd import OUTCOME_OPEN, PREFIX
+from synod.history.etcd import INDETERMINATE_ERROR, PREFIX
 from tests.sim.edge import SimConnection
 from tests.sim.world import World
 from tests.support.journal.etcd import txn
@@ -71,7 +71,7 @@ class _Client:
         try:
             response = await self._call(txn(compares, branches[True], branches[False]), rng)
         except (CallFailed, JournalError) as error:
-            if isinstance(error, CallFailed) and OUTCOME_OPEN not in str(error):
+            if isinstance(error, CallFailed) and INDETERMINATE_ERROR not in str(error):
                 recorder.complete(name, writing, refused=str(error))
             return
         revision, has_written = response.header.revision, response.succeeded == writes_if

@@ -93,7 +93,7 @@ async def clog(world: World, rng: random.Random) -> None:
     world.network.clog((one, other), world.now + lasts)
 
 
-PICKED: tuple[tuple[type, ...], ...] = (
+DROPPED_TYPES: tuple[tuple[type, ...], ...] = (
     (Accepted,),  # accepted everywhere, and the leader does not know
     (Accept,),  # accepted by some
     (Heartbeat,),  # the leader works, and seems dead
@@ -108,7 +108,7 @@ PICKED: tuple[tuple[type, ...], ...] = (
 async def picky(world: World, rng: random.Random) -> None:
     """Drop only certain message types on some links. This finds more protocol bugs than uniform loss."""
     nodes = list(world.hosts)
-    kinds = rng.choice(PICKED)
+    kinds = rng.choice(DROPPED_TYPES)
     leader = leader_of(world)
     one = leader.number if leader is not None and rng.random() < 0.7 else rng.choice(nodes)
     others = [node for node in nodes if node != one]
@@ -276,10 +276,10 @@ async def compact(world: World, rng: random.Random) -> None:
 async def outage(world: World, rng: random.Random) -> None:
     """Take a node offline until the others have trimmed the log that it lacks, so it needs a snapshot."""
     host = rng.choice(list(world.hosts.values()))
-    if any(other.is_out for other in world.hosts.values()):
+    if any(other.is_in_outage for other in world.hosts.values()):
         return
     lasts = rng.uniform(4.0, 15.0) * world.options.election_timeout_s
-    host.is_out = True
+    host.is_in_outage = True
     world.log(host.number, f"away for {lasts:.2f} s")
     links = [(other, host.number) for other in world.hosts if other != host.number]
     links += [(to, sender) for sender, to in links]
@@ -290,7 +290,7 @@ async def outage(world: World, rng: random.Random) -> None:
         mend = world.network.cut(links)
 
     def back() -> None:
-        host.is_out = False
+        host.is_in_outage = False
         if mend is not None:
             mend()
         else:
@@ -346,7 +346,7 @@ KINDS: dict[str, Fault] = {
 }
 
 
-async def _again_and_again(world: World, name: str, fault: Fault, mean_s: float) -> None:
+async def _inject_repeatedly(world: World, name: str, fault: Fault, mean_s: float) -> None:
     rng = world.rng(f"fault/{name}")
     while world.is_storm:
         await trio.sleep(rng.expovariate(1 / mean_s))
@@ -362,7 +362,7 @@ async def storm(world: World) -> None:
             for name, fault in KINDS.items():
                 mean_s = getattr(world.options, name)
                 if mean_s > 0:
-                    nursery.start_soon(_again_and_again, world, name, fault, mean_s)
+                    nursery.start_soon(_inject_repeatedly, world, name, fault, mean_s)
             if world.options.members_s:
                 nursery.start_soon(operate, world, world.rng("operator"))
             nursery.start_soon(trio.sleep_forever)

@@ -32,7 +32,7 @@ class Finality:
         confirmed = parts.reads.confirmed
 
         def watched(number: int, slot: int | None) -> None:
-            if slot is not None and parts.standing.leads:
+            if slot is not None and parts.leader_state.leads:
                 self._answered_at.setdefault(parts.core.ballot, slot)
             confirmed(number, slot)
 

@@ -47,7 +47,7 @@ async def run_fleet(world: World, first_place: int) -> None:
             )
             plain = await stack.enter_async_context(client)
             journal = RecordedJournal(RecordingClient(plain, world.recorder, f"c{-place}"))
-            lease = journal.lease(Fleet(SIZE).term_s(0), cancel_on_loss=False)
+            lease = journal.lease(Fleet(SIZE).scaled_ttl_s(0), cancel_on_loss=False)
             leases.append(await stack.enter_async_context(lease))
             await stack.enter_async_context(journal.replica(b"fleet/"))
         world.watch.leases.update({lease.id: lease for lease in leases})

@@ -52,7 +52,7 @@ async def fill_disks(world: World, rng: random.Random) -> None:
 
 
 def _leads(host: Host) -> bool:
-    return host.node is not None and host.node.parts.standing.leads
+    return host.node is not None and host.node.parts.leader_state.leads
 
 
 def _fill(world: World, hosts: list[Host], rng: random.Random) -> None:

@@ -17,19 +17,19 @@ from journal.node import Node, NodeConfig
 from journal.paxos.config import PaxosConfig
 from journal.paxos.membership import Member, Membership
 from journal.paxos.messages import Envelope
-from journal.repair.rebuild import check_space, is_of_space, mark, needs_rebuild, rebuild
+from journal.repair.rebuild import check_space, is_key_space_damage, mark, needs_rebuild, rebuild
 from journal.status import LinkStatus
-from journal.storage.course import entries
 from journal.storage.identity import Identity, identity_write, read_identity
 from journal.storage.memory import MemoryStorage
 from journal.storage.peers import INCARNATION_BYTES
+from journal.storage.positions import entries
 from journal.storage.records import (
     ACCEPTED,
     IDENTIFIER,
     KNOWN,
     PEER,
     PROMISED,
-    PROMISED_AGAIN,
+    PROMISED_COPY,
     TRANSFER,
     family_end,
     number_key,
@@ -43,7 +43,7 @@ from tests.sim.options import Options
 from tests.sim.world import SimLog, World
 
 REBUILDS_MAX = 3
-REPAIRABLE = (ACCEPTED, IDENTIFIER, PROMISED, PROMISED_AGAIN)
+REPAIRABLE = (ACCEPTED, IDENTIFIER, PROMISED, PROMISED_COPY)
 """Corruption of these records must not stop a node, unless it hits both copies of the promise."""
 NO_BUG = "no task of a node dies of a bug"
 
@@ -80,7 +80,7 @@ class Host:
         self.memory = MemoryStorage()
         self.life: Life | None = None
         self.lives = 0
-        self.is_spoiled = False
+        self.is_disk_damaged = False
         """Its disk was corrupted or lost. This may hold for at most a minority."""
         self.is_old_copy = False
         """Its disk was rolled back to an earlier copy."""
@@ -88,13 +88,13 @@ class Host:
         """It can no longer start, and must be replaced."""
         self.is_retired = False
         """It was removed from the members, and its operator has switched it off."""
-        self.is_out = False
+        self.is_in_outage = False
         """It is in a long outage, and will return."""
         self.stays_faulty = False
         """In liveness mode: its faults persist past their scheduled end."""
         self.bad_block: tuple[bytes, bytes] | None = None
         """The first and last key of an unreadable block."""
-        self.ghosts: list[dict[bytes, bytes]] = []
+        self.earlier_accepted: list[dict[bytes, bytes]] = []
         """Copies of the durable accepted values, taken before each corruption or loss of the disk."""
         self._resumed: trio.Event | None = None
         self._held: list[Callable[[], None]] = []
@@ -136,7 +136,7 @@ class Host:
         memory = self.life.disk.memory if self.life is not None else self.memory
         return number_key(PEER, peer.number) in memory._durable
 
-    def knows_farther(self, peer: Host, copy: MemoryStorage) -> bool:
+    def would_detect_rollback(self, peer: Host, copy: MemoryStorage) -> bool:
         """Return whether this disk records progress of ``peer`` beyond ``copy``, or this host has no vote."""
         if self.is_lost or self.is_disowned:
             return True
@@ -145,10 +145,10 @@ class Host:
         return key in sealed and any(batches > copy.synced for _start, batches in entries(key, sealed[key]))
 
     def remember_disk(self) -> None:
-        """Save the accepted values in ``ghosts``, before the disk is corrupted or lost."""
+        """Save the accepted values in ``earlier_accepted``, before the disk is corrupted or lost."""
         memory = self.life.disk.memory if self.life is not None else self.memory
         kept = memory._durable.irange(ACCEPTED, family_end(ACCEPTED), inclusive=(True, False))
-        self.ghosts.append({key: memory._durable[key] for key in kept})
+        self.earlier_accepted.append({key: memory._durable[key] for key in kept})
 
     # -- starting and stopping -----------------------------------------------------------
 
@@ -171,7 +171,11 @@ class Host:
                         break
                     except RecordDamaged as damage:
                         self._unready(life)
-                        if rebuilds == REBUILDS_MAX or not is_of_space(damage) or needs_rebuild(life.disk):
+                        if (
+                            rebuilds == REBUILDS_MAX
+                            or not is_key_space_damage(damage)
+                            or needs_rebuild(life.disk)
+                        ):
                             raise
                         self.world.log(self.number, f"to be folded anew: {damage}")
                         await mark(life.disk)
@@ -229,7 +233,7 @@ class Host:
         """Handle an exit due to a storage error, which is a violation unless a disk fault was injected."""
         if not life.is_alive:
             return
-        if not (life.disk.has_failed or self.is_spoiled):
+        if not (life.disk.has_failed or self.is_disk_damaged):
             rule = "no healthy disk is given up" if life.is_ready else "a node restarts from what it wrote"
             self.world.violate(rule, f"node {self.number}: {error}")
             return
@@ -239,7 +243,7 @@ class Host:
             self.world.violate("a damaged record of the log is repaired", f"node {self.number}: {error}")
         is_lost = self.bad_block is not None or isinstance(error, (RecordDamaged, DataFolderError))
         power = self._rng.random() < 0.5
-        if is_lost and not (isinstance(error, RecordDamaged) and is_of_space(error)):
+        if is_lost and not (isinstance(error, RecordDamaged) and is_key_space_damage(error)):
             self._gone(life, power=power, back_in=False)
             self.is_lost = True
             self.world.log(self.number, "LOST for good")
@@ -298,7 +302,9 @@ class Host:
         self.world.after(min(delay, 3.0), self.start_if_down)
 
     def start_if_down(self) -> None:
-        if self.life is None and not (self.is_lost or self.is_retired or self.is_out or self.stays_faulty):
+        if self.life is None and not (
+            self.is_lost or self.is_retired or self.is_in_outage or self.stays_faulty
+        ):
             self.start()
 
     def make_space(self) -> None:

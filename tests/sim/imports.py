@@ -24,7 +24,7 @@ OVERHEAD_MAX = 1.6
 
 
 class _NoWindow(SendWindow):
-    room_bytes = 1 << 30
+    available_bytes = 1 << 30
 
 
 async def run_import(world: World) -> None:
@@ -36,13 +36,15 @@ async def run_import(world: World) -> None:
     async with _connect(world, IMPORTER) as journal, trio.open_nursery() as nursery:
         if not is_paced:
             journal._submitter._send_window = _NoWindow()
-        if options.is_faultless and (_is_as_promised(options) or (is_paced and size == min(VALUE_BYTES))):
+        if options.is_faultless and (
+            _has_minimum_bandwidth(options) or (is_paced and size == min(VALUE_BYTES))
+        ):
             nursery.start_soon(_write_meanwhile, world)
         world.log(0, f"IMPORT of {options.import_bytes} bytes")
         await RecordingClient(journal, world.recorder, "importer").offer_many(offers)
 
 
-def _is_as_promised(options: Options) -> bool:
+def _has_minimum_bandwidth(options: Options) -> bool:
     """Return whether each follower gets at least 10 Mbit/s."""
     return options.link_mbit >= 10 * (options.nodes - 1 if options.shared_uplink else 1)
 

@@ -95,7 +95,7 @@ class Streams:
             stream.missing -= 1
             if stream.missing or not (sender.is_alive and to.is_alive) or to.deliver is None:
                 return
-            self._network.world.watch.let_in(sender, to)
+            self._network.world.watch.admitted_peer(sender, to)
             stream.is_open = True
             if sender.node.member_endpoint:
                 to.callers.add(sender.host.number)

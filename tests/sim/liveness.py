@@ -10,7 +10,7 @@ import random
 from typing import TYPE_CHECKING
 
 from tests.sim import members
-from tests.sim.faults import PICKED, leader_of
+from tests.sim.faults import DROPPED_TYPES, leader_of
 
 if TYPE_CHECKING:
     from tests.sim.host import Host
@@ -25,11 +25,13 @@ def choose_minority(world: World, rng: random.Random) -> list[Host]:
     # While members change, one is a minority of every membership.
     size = 1 if world.options.members_s else (world.options.nodes - 1) // 2
     hosts = [
-        host for host in world.hosts.values() if host.is_spoiled or host.number in members.now(world).nodes
+        host
+        for host in world.hosts.values()
+        if host.is_disk_damaged or host.number in members.now(world).nodes
     ]
     rng.shuffle(hosts)
     leader = leader_of(world) if rng.random() < 0.8 else None
-    hosts.sort(key=lambda host: (not host.is_spoiled, host is not leader))
+    hosts.sort(key=lambda host: (not host.is_disk_damaged, host is not leader))
     return hosts[:size]
 
 
@@ -46,7 +48,7 @@ def add_lasting_faults(world: World, host: Host, rng: random.Random) -> None:
             world.network.cut(links)
             detail = str(links)
         elif fault == "picky":
-            kinds = rng.choice(PICKED)
+            kinds = rng.choice(DROPPED_TYPES)
             world.network.lose_kinds(links, kinds)
             detail = f"{[kind.__name__ for kind in kinds]} {links}"
         elif host.life is None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from journal.errors import JournalError
-from journal.node.folding import STEPS_PART
+from journal.node.fold.folding import STEPS_DIVISOR
 from journal.space import Folded
 from journal.space.work import Steps
 from journal.types import Slot
@@ -72,11 +72,11 @@ class LongFolds:
             except StopIteration as end:
                 folded: Folded = end.value
                 return folded
-            if not self._life.host.is_spoiled and (halfway := self._read()) != before:
+            if not self._life.host.is_disk_damaged and (halfway := self._read()) != before:
                 world.violate(RULE, f"node {self._life.host.number}, slot {slot}: {before} became {halfway}")
             is_long = rng.random() < SHARE
             while is_long and left and world.is_storm:
                 left -= 1
                 self._spent_s, self._is_busy = self._spent_s + STEP_S, True
                 world.after(STEP_S, self._end_step)
-                yield self._life.node.parts.folding.work_max // STEPS_PART
+                yield self._life.node.parts.folding.work_max // STEPS_DIVISOR

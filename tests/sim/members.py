@@ -30,7 +30,7 @@ VOTERS_MIN = 3
 MEMBERS_MAX = 8
 MOVES = 0.15
 """The fraction of steps that change an address."""
-PATIENCE = 12
+STEP_TIMEOUTS = 12
 """The timeout of one step, in election timeouts."""
 
 
@@ -114,7 +114,7 @@ async def _change(world: World, journal: Journal, change: MemberChange) -> bool:
     world.log(0, f"operator: {change}")
     world.finality.refused.pop(change, None)
     try:
-        timeout_s = PATIENCE * world.options.election_timeout_s
+        timeout_s = STEP_TIMEOUTS * world.options.election_timeout_s
         members = await journal.change_members(change, timeout_s=timeout_s)
     except JournalError as error:
         world.log(0, f"operator: {type(error).__name__}: {error}")

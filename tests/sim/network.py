@@ -37,7 +37,7 @@ class Network:
         """By link, the time until which messages are held back."""
         self._last: dict[tuple[int, int], float] = {}
         """By link, the arrival time of its last message. A stream preserves order unless it breaks."""
-        self._picky: list[tuple[frozenset[tuple[int, int]], frozenset[type]]] = []
+        self._type_filters: list[tuple[frozenset[tuple[int, int]], frozenset[type]]] = []
         """Links that drop only certain message types."""
         self.thin_links: dict[tuple[Life, int], ThinLink] = {}
         self._proposed, self._proposer = trio.Event(), 0
@@ -70,13 +70,13 @@ class Network:
     def lose_kinds(self, links: Sequence[tuple[int, int]], kinds: Sequence[type]) -> Callable[[], None]:
         """Drop all messages of some types on ``links``; return a function that restores them."""
         rule = (frozenset(links), frozenset(kinds))
-        self._picky.append(rule)
+        self._type_filters.append(rule)
 
         def mend() -> None:
             if not self.is_faulty:
                 return  # faults that ``heal`` left in place are permanent
-            if rule in self._picky:
-                self._picky.remove(rule)
+            if rule in self._type_filters:
+                self._type_filters.remove(rule)
 
         return mend
 
@@ -96,7 +96,9 @@ class Network:
             return min(link) > 0 and any(end in faulty for end in link)
 
         self._cut = {link: 1 for link in self._cut if stays(link)}
-        self._picky = [(frozenset(filter(stays, links)), kinds) for links, kinds in self._picky if faulty]
+        self._type_filters = [
+            (frozenset(filter(stays, links)), kinds) for links, kinds in self._type_filters if faulty
+        ]
         self._clogged.clear()
         self.is_faulty = False
 
@@ -141,13 +143,13 @@ class Network:
             if type(envelope.message) is Accept and envelope.message.value != NOOP:
                 self._proposer = sender
                 self._proposed.set()
-            if world.is_watched_closely:
+            if world.records_details:
                 world.trace(sender, f"-> {to} {envelope.message}")
             if self.is_lost(sender, to):
                 continue
-            if self._picky:
+            if self._type_filters:
                 link, kind = (sender, to), type(envelope.message)
-                if any(link in links and kind in kinds for links, kinds in self._picky):
+                if any(link in links and kind in kinds for links, kinds in self._type_filters):
                     continue
             if options.link_mbit:
                 self._thin_link(life, to).put(envelope)

@@ -7,12 +7,13 @@ import pytest
 from journal.client.leases import Lease
 from journal.fleet import WINDOW_S_MAX, Fleet
 from journal.intake import compares
-from journal.node import Node, folding
-from journal.node.leases import LeaseKeeper
-from journal.node.renewals import Renewals
+from journal.node import Node
+from journal.node.fold import folding
+from journal.node.lease.keeper import LeaseKeeper
+from journal.node.lease.renewals import Renewals
 from journal.recipes import locks
 from journal.rpc.etcd.plan import Plan
-from journal.space.ground import _Over
+from journal.space.view import _VersionsOverlay
 from tests.sim.hunt import mutant
 from tests.sim.options import Options
 from tests.sim.scenario_options import only_a_fleet
@@ -25,10 +26,10 @@ def alone(options: Options) -> Options:
 
 @mutant(20, "scenarios=lock")
 def takes_a_lock_without_waiting_in_line(patch: pytest.MonkeyPatch) -> None:
-    async def reach_front(*_arguments):
+    async def wait_until_first(*_arguments):
         pass
 
-    patch.setattr(locks, "reach_front", reach_front)
+    patch.setattr(locks, "wait_until_first", wait_until_first)
 
 
 @mutant(30, "scenarios=leases", shape=alone)
@@ -76,8 +77,10 @@ def confirms_a_gathered_renewal_before_the_leader_does(patch: pytest.MonkeyPatch
 
 @mutant(20, "scenarios=long_folds")
 def lets_reads_see_a_half_folded_slot(patch: pytest.MonkeyPatch) -> None:
-    original = _Over.__init__
-    patch.setattr(_Over, "__init__", lambda self, versions, _young: original(self, versions, versions.young))
+    original = _VersionsOverlay.__init__
+    patch.setattr(
+        _VersionsOverlay, "__init__", lambda self, versions, _young: original(self, versions, versions.young)
+    )
 
 
 @mutant(40, "scenarios=long_folds,leases", shape=alone)

@@ -12,19 +12,19 @@ from journal.client.router import Router
 from journal.client.submitter import Submitter
 from journal.client.tails import Tail
 from journal.errors import JournalError
-from journal.intake.admission import Admission, Proposal, _awaited
+from journal.intake.admission import Admission, Proposal, _conflicting_slot
 from journal.node import Node
-from journal.node.floor import FloorKeeper
-from journal.node.lease_clock import LeaseClock, LeaseTerm
+from journal.node.lease.clock import LeaseClock, LeaseRecord
+from journal.node.requests.floor import FloorKeeper
 from journal.offers import Reason, Rejected
 from journal.paxos.acceptor import Acceptor
 from journal.paxos.leader import Leadership
 from journal.space import Space, mutations
 from journal.space.attempt import Attempt
-from journal.space.conditions import Changed, Conditions
-from journal.space.ground import Aside
+from journal.space.conditions import ChangedKeys, Conditions
 from journal.space.sessions import Session, Sessions
 from journal.space.versions import Versions
+from journal.space.view import Overlay
 from journal.space.work import Steps
 from journal.storage import Write
 from journal.storage.records import CURRENT, STATE, family_end
@@ -74,7 +74,7 @@ def leaves_gaps_unfilled(patch: pytest.MonkeyPatch) -> None:
             if best is None:
                 self.next_slot = Slot(self.next_slot + 1)
             else:
-                self._put(best.value)
+                self._start_phase2(best.value)
 
     patch.setattr(Leadership, "_recover", recover)
 
@@ -149,7 +149,11 @@ def rejects_for_what_is_only_in_flight(patch: pytest.MonkeyPatch) -> None:
     def check(self: Admission, part: Any, keys: list[bytes]) -> Sequence[int] | None:
         raw, writers = part.submission.raw, self._writers
         for index, offer in enumerate(raw.offers):
-            if part.indexes is None and len(raw.offers) == 1 and _awaited(offer, writers) is not None:
+            if (
+                part.indexes is None
+                and len(raw.offers) == 1
+                and _conflicting_slot(offer, writers) is not None
+            ):
                 key = next(key for key in (*offer[3], *(e[0] for e in offer[5])) if key in writers)
                 reason = Reason.READ if offer[3] else Reason.EXPECT
                 receipt = Rejected(reason, "reads[0]", key, self._space.revision + 1)
@@ -174,9 +178,9 @@ def says_that_what_was_in_flight_will_never_be(patch: pytest.MonkeyPatch) -> Non
 
 @mutant(40)
 def a_new_leader_expires_leases_at_once(patch: pytest.MonkeyPatch) -> None:
-    def tick(self: LeaseClock, leases: Mapping[int, LeaseTerm], now: float) -> None:
+    def tick(self: LeaseClock, leases: Mapping[int, LeaseRecord], now: float) -> None:
         if self._ticked is not None and not self._deadlines:
-            soon = now - self._stood + 0.05
+            soon = now - self._paused_s + 0.05
             self._deadlines = {lease: (term, soon) for lease, term in leases.items()}
         original(self, leases, now)
 
@@ -191,7 +195,7 @@ def a_keep_alive_is_confirmed_and_not_counted(patch: pytest.MonkeyPatch) -> None
 
 @mutant(10, shape=only_stalls)
 def time_that_stood_still_expires_leases(patch: pytest.MonkeyPatch) -> None:
-    def tick(self: LeaseClock, leases: Mapping[int, LeaseTerm], now: float) -> None:
+    def tick(self: LeaseClock, leases: Mapping[int, LeaseRecord], now: float) -> None:
         self._ticked = now if self._ticked is not None else None
         original(self, leases, now)
 
@@ -236,7 +240,7 @@ def a_client_that_comes_back_is_believed_its_past(patch: pytest.MonkeyPatch) -> 
 )
 def new_clients_wait_for_the_commits_of_others(patch: pytest.MonkeyPatch) -> None:
     """The leader does not advance the revision to the forgotten floor. Found by seeds 767 and 875."""
-    patch.setattr(FloorKeeper, "tend", lambda self: None)
+    patch.setattr(FloorKeeper, "advance_if_needed", lambda self: None)
 
 
 @mutant(40)
@@ -244,7 +248,7 @@ def folds_in_an_order_of_its_own(patch: pytest.MonkeyPatch) -> None:
     """The order in which keys are deleted depends on the node's cache."""
 
     def delete(self: Attempt, index: int, keys: list[bytes]) -> Steps[None]:
-        assert isinstance(self._space, Aside)
+        assert isinstance(self._space, Overlay)
         cached = self._space.versions._versions.young
         return original(self, index, keys if len(cached) % 2 else keys[::-1])
 
@@ -254,7 +258,7 @@ def folds_in_an_order_of_its_own(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(200)
 def range_conditions_miss_the_slot_being_folded(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Changed, "within", lambda self, start, end, keys_max=None: [])
+    patch.setattr(ChangedKeys, "within", lambda self, start, end, keys_max=None: [])
 
 
 @mutant(20)
@@ -318,8 +322,8 @@ def a_tail_resumes_one_too_far(patch: pytest.MonkeyPatch) -> None:
         if self._position < self._router.seen:
             self._position = type(self._position)(self._position + 1)
 
-    original = Tail._one_node
-    patch.setattr(Tail, "_one_node", one_node)
+    original = Tail._stream_from_home
+    patch.setattr(Tail, "_stream_from_home", one_node)
 
 
 @mutant(40)

@@ -10,17 +10,17 @@ import pytest
 from journal.client.router import Router
 from journal.errors import StorageFailed
 from journal.node import Node
-from journal.node import recovery as node_recovery
-from journal.node.identities import Identities
-from journal.node.tails import TailHub
-from journal.node.upkeep import Upkeep
-from journal.node.writer import Writer
+from journal.node.disk import recovery as node_recovery
+from journal.node.disk.maintenance import Maintenance
+from journal.node.disk.writer import Writer
+from journal.node.fold.tails import TailHub
+from journal.node.membership.incarnations import Identities
 from journal.paxos.leader import Leadership
 from journal.paxos.membership import Membership
 from journal.snapshots import serve
 from journal.snapshots.records import FAMILIES, walk
 from journal.space.slots import Slots
-from journal.space.unstored import Unstored
+from journal.space.unstored import DeferredWrites
 from journal.space.versions import Versions
 from journal.storage import Reader, Write
 from journal.storage.log import LogStore
@@ -62,7 +62,7 @@ def counts_a_commit_from_two_memberships(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(100, *MEMBERS, "crash_s=0.5")
 def memberships_are_forgotten_on_restart(patch: pytest.MonkeyPatch) -> None:
-    def memberships(self: LogStore, mended: list[Write]) -> list[tuple[Slot, Membership]]:
+    def memberships(self: LogStore, repair_writes: list[Write]) -> list[tuple[Slot, Membership]]:
         return []
 
     patch.setattr(LogStore, "_memberships", memberships)
@@ -84,7 +84,7 @@ def compacts_what_is_not_applied_on_the_disk(patch: pytest.MonkeyPatch) -> None:
     """The log is trimmed for slots whose folds are only in memory: the deletions go with the log's writes,
     ahead of those of the key space."""
 
-    def trim_step(self: Upkeep) -> list[Write]:
+    def trim_step(self: Maintenance) -> list[Write]:
         end = Slot(self._space.applied + 1)
         self._writer.log(self._space.slots.trim_step(end, self._config.limits.log_trim_step_slots))
         return []
@@ -99,7 +99,7 @@ def compacts_what_is_not_applied_on_the_disk(patch: pytest.MonkeyPatch) -> None:
 
     original = Writer._take
     patch.setattr(Writer, "_take", take)
-    patch.setattr(Upkeep, "_trim_step", trim_step)
+    patch.setattr(Maintenance, "_trim_step", trim_step)
 
 
 @mutant(200, "log_slots_retained=1", "retain_revisions=10", "log_reach_bytes=3000")
@@ -127,7 +127,7 @@ def the_log_goes_while_present_versions_are_read_from_it(patch: pytest.MonkeyPat
 
     original = Slots.trim_step
     patch.setattr(Slots, "trim_step", trim_step)
-    patch.setattr(Unstored, "is_behind", lambda self, revision: False)
+    patch.setattr(DeferredWrites, "has_unsettled", lambda self, revision: False)
 
 
 @mutant(100, *BEHIND, "late_bytes=16777216")
@@ -176,7 +176,7 @@ def votes_after_its_disk_was_wiped(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(200, *WIPED, "crash_s=0.5")
 def forgets_on_restart_whom_it_has_met(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr("journal.node.identities.load_peers", lambda storage: {})
+    patch.setattr("journal.node.membership.incarnations.load_peers", lambda storage: {})
     an_old_copy_goes_on(patch)
 
 
@@ -190,7 +190,7 @@ def an_old_copy_goes_on(patch: pytest.MonkeyPatch) -> None:
 def an_old_copy_undoes_what_was_acknowledged(patch: pytest.MonkeyPatch) -> None:
     """The same bug with the admission checker disabled, so that only the resulting data loss can catch it."""
     an_old_copy_goes_on(patch)
-    patch.setattr(Watch, "let_in", lambda *_lives: None)
+    patch.setattr(Watch, "admitted_peer", lambda *_lives: None)
 
 
 @mutant(60, *SPOILED)

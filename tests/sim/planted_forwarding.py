@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from journal.node.forwarding import Forwarder, Receiver
+from journal.node.requests.forwarding import Forwarder, ForwardReceiver
 from tests.sim.hunt import mutant
 
 
@@ -25,8 +25,8 @@ def serves_a_forwarded_message_twice(patch: pytest.MonkeyPatch) -> None:
         self._numbers.clear()
         original(self, *arguments)
 
-    original = Receiver.step
-    patch.setattr(Receiver, "step", step)
+    original = ForwardReceiver.step
+    patch.setattr(ForwardReceiver, "step", step)
 
 
 @mutant(40, "scenarios=one_shots", "sessions=3", "loss=0.1")

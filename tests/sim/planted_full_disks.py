@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from journal.node import full_disks
-from journal.node.full_disks import Plan
-from journal.node.members import Members
+from journal.node.disk import full_disks
+from journal.node.disk.full_disks import Plan
+from journal.node.membership.manager import MembershipManager
 from journal.paxos.core import Paxos
 from journal.paxos.messages import Accept
 from journal.types import NodeId
@@ -28,7 +28,7 @@ def change_plan(patch: pytest.MonkeyPatch, change: Callable[[Plan, list[NodeId]]
     def plan(leader: NodeId, alive: Any, *more: Any) -> Plan:
         return change(full_disks.plan(leader, alive, *more), [node for node in alive if alive[node].full])
 
-    patch.setattr("journal.node.room.plan", plan)
+    patch.setattr("journal.node.disk.capacity.plan", plan)
 
 
 @mutant(20, shape=short)
@@ -50,13 +50,13 @@ def one_full_disk_stops_all_offers(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(20, shape=short)
 def a_full_leader_stays(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Members, "leave_disk", lambda self, now, event: None)
-    patch.setattr("journal.paxos.leader.Leadership.should_give_way", lambda self, now: False)
+    patch.setattr(MembershipManager, "transfer_for_bad_disk", lambda self, now, event: None)
+    patch.setattr("journal.paxos.leader.Leadership.should_be_replaced", lambda self, now: False)
 
 
 @mutant(20, shape=short)
 def a_full_node_never_rests(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr("journal.node.resting.is_spent", lambda *_sizes, was_spent: False)
+    patch.setattr("journal.node.disk.resting.is_spent", lambda *_sizes, was_spent: False)
 
 
 @mutant(20, shape=short)

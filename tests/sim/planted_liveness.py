@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from journal.client.send_window import SendWindow
 from journal.intake.fair_queue import FairQueue
-from journal.paxos.election import Silence
+from journal.paxos.election import ElectionTimer
 from journal.paxos.leader import Leadership
 from journal.paxos.timeouts import Timeouts
 from journal.rpc.peers import send_queue
@@ -42,13 +42,15 @@ def a_leader_that_cannot_commit_stays(patch):
 
 @mutant(200, "nodes=3", shape=only_lasting_faults)
 def nobody_challenges_a_stalled_leader(patch):
-    patch.setattr(Silence, "plan_challenge", lambda self, now: None)
+    patch.setattr(ElectionTimer, "plan_challenge", lambda self, now: None)
 
 
 @mutant(10, shape=_shaped(slow_hardware, sync_s=1.0, import_bytes=0))
 def elections_allow_no_time_for_syncs(patch):
     patch.setattr(Timeouts, "step_s", lambda self, base_s, size_bytes: base_s)
-    patch.setattr(Silence, "sit_out", lambda self, now: self.restart(now - self.patience_s))
+    patch.setattr(
+        ElectionTimer, "extend_overdue_phase1", lambda self, now: self.restart(now - self.drawn_timeout_s)
+    )
 
 
 @mutant(10, shape=_shaped(slow_hardware, crash_s=0.0))
@@ -71,7 +73,7 @@ def heartbeats_wait_behind_entries(patch):
     30, shape=_shaped(slow_hardware, crash_s=0.0, link_mbit=10.0, import_bytes=10_000_000, shared_uplink=True)
 )
 def a_client_sends_its_whole_import_at_once(patch):
-    patch.setattr(SendWindow, "room_bytes", 1 << 30)
+    patch.setattr(SendWindow, "available_bytes", 1 << 30)
 
 
 @mutant(

@@ -8,9 +8,9 @@ import pytest
 
 from journal.intake.admission import Admission
 from journal.intake.read_barriers import ReadBarriers
-from journal.node.folding import Folding
+from journal.node.fold.folding import Folding
 from journal.node.inbox import Inbox
-from journal.node.lease_clock import LeaseClock
+from journal.node.lease.clock import LeaseClock
 from journal.types import Revision, Slot
 from tests.sim.hunt import mutant
 from tests.sim.turns import EVERYTHING
@@ -34,8 +34,8 @@ def a_tick_looks_at_all_leases(patch: pytest.MonkeyPatch) -> None:
     def look(self: LeaseClock, leases: Any, lived: float, _looks_max: int) -> int:
         return original(self, leases, lived, EVERYTHING)
 
-    original = LeaseClock._look
-    patch.setattr(LeaseClock, "_look", look)
+    original = LeaseClock._scan
+    patch.setattr(LeaseClock, "_scan", look)
 
 
 @mutant(20)
@@ -62,7 +62,7 @@ def all_that_is_chosen_is_folded_at_once(patch: pytest.MonkeyPatch) -> None:
 def a_single_offer_is_folded_at_once(patch: pytest.MonkeyPatch) -> None:
     def fold(self: Folding, now: float) -> int:
         offers = original(self, now)
-        while self.is_halfway:
+        while self.is_mid_slot:
             offers += original(self, now)
         return offers
 

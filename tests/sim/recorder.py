@@ -6,7 +6,7 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-from synod.history.format import History, Operation, _take
+from synod.history.format import History, Operation, _add_event
 from synod.history.record import Recorder
 
 
@@ -22,7 +22,7 @@ class MemoryRecorder(Recorder):
         self.events: list[dict[str, Any]] | None = [] if keep_events else None
 
     def _write(self, event: dict[str, Any]) -> None:
-        _take(self.history, self._running, event)
+        _add_event(self.history, self._running, event)
         if self.events is not None:
             self.events.append(event)
 

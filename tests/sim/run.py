@@ -79,7 +79,7 @@ def simulate(options: Options, *, trace: bool = False, digest: bool = False) -> 
     result = Result(options, world.violations, world.lines, virtual_s=virtual_s)
     result.counts = _counts(world)
     if result.ok:
-        _judge(world, result)
+        _check_history(world, result)
     world.digest("end", [str(violation) for violation in result.violations])
     result.digest = world.hexdigest
     result.events = world.recorder.events
@@ -110,7 +110,7 @@ async def _main(world: World) -> float:
     world.network = Network(world)
     world.watch = Watch(world)
     world.finality = Finality(world)
-    world.recorder = MemoryRecorder(world.clock_ns, keep_events=world.is_watched_closely)
+    world.recorder = MemoryRecorder(world.clock_ns, keep_events=world.records_details)
     membership = membership_of(world.options)
     world.watch.memberships.append((1, membership))
     try:
@@ -125,7 +125,7 @@ async def _main(world: World) -> float:
                 for host in world.hosts.values():
                     host.start()
                 try:
-                    await _course(world)
+                    await _run_phases(world)
                 finally:  # or a shielded write would hide the exception behind a hang
                     world.end()
     except BaseException as error:
@@ -141,7 +141,7 @@ async def _measure(world: World) -> None:
         world.watch.measure()
 
 
-async def _course(world: World) -> None:
+async def _run_phases(world: World) -> None:
     options = world.options
     stop = trio.Event()
     async with trio.open_nursery() as clients:
@@ -220,7 +220,7 @@ async def heal(world: World, faulty: Sequence[Host] = ()) -> None:
             continue
         host.resume()
         host.make_space()
-        host.is_out = False
+        host.is_in_outage = False
         if host.life is not None:
             host.life.disk.heal()
         host.start_if_down()
@@ -239,7 +239,7 @@ def needed(world: World) -> list[Host]:
 # -- after healing ---------------------------------------------------------------------------------
 
 
-class _FairConnector:
+class _DirectConnector:
     """Connects directly to the nodes, without faults."""
 
     def __init__(self, world: World) -> None:
@@ -271,7 +271,7 @@ def _connect_directly(world: World, name: str) -> connect:
         client_config(options), timeout_s=_progress_limit_s(options), attempt_timeout_s=attempt_s
     )
     endpoints = [host.endpoint for host in needed(world)]
-    return connect(endpoints, connector=_FairConnector(world), config=config, rng=world.rng(name))
+    return connect(endpoints, connector=_DirectConnector(world), config=config, rng=world.rng(name))
 
 
 async def _commit_with_a_majority(world: World) -> None:
@@ -286,9 +286,9 @@ async def _commit_with_a_majority(world: World) -> None:
     async with _connect_directly(world, "majority") as journal:
         for number in range(count):
             with trio.move_on_after(limit) as scope:
-                await _fair_offer(world, journal, f"majority {number}")
+                await _commit_probe(world, journal, f"majority {number}")
             if scope.cancelled_caught:
-                states = "; ".join(f"{host.number}: {_stand(host.node)}" for host in needed(world))
+                states = "; ".join(f"{host.number}: {_describe_node(host.node)}" for host in needed(world))
                 world.violate(liveness.RULE, f"offer {number} not within {limit:g} s: {states}")
 
 
@@ -301,13 +301,13 @@ async def _converge(world: World, when: str) -> None:
         while any(host.node and host.node.parts.core.lost for host in needed(world)):  # noqa: ASYNC110
             await trio.sleep(timeout / 10)
         async with _connect_directly(world, when) as journal:
-            if not await _fair_offer(world, journal, when):
+            if not await _commit_probe(world, journal, when):
                 return
         while not _settled(world):  # noqa: ASYNC110  # polling is free on virtual time
             await trio.sleep(timeout / 10)
     if scope.cancelled_caught:
         config = members.now(world)
-        states = "; ".join(f"{host.number}: {_stand(host.node)}" for host in needed(world))
+        states = "; ".join(f"{host.number}: {_describe_node(host.node)}" for host in needed(world))
         world.violate(
             "progress after healing",
             f"{when}, no agreement within {limit:g} s among voters {sorted(config.voter_ids)} and learners"
@@ -316,14 +316,14 @@ async def _converge(world: World, when: str) -> None:
     world.log(0, f"settled {when} in {world.now - began:.2f} s")
 
 
-def _stand(node: Node | None) -> str:
+def _describe_node(node: Node | None) -> str:
     if node is None:
         return "down"
     status = node.status()
     return f"{status.role} applied={status.applied} chosen={status.chosen} {status.ballot} {status.health}"
 
 
-async def _fair_offer(world: World, journal: Journal, when: str) -> bool:
+async def _commit_probe(world: World, journal: Journal, when: str) -> bool:
     """Get one offer accepted. Retry on ``SpaceFull``, which may still be reported just after healing."""
     while True:
         label = f"fair weather {when} {world.now:.3f}"
@@ -360,11 +360,11 @@ def _settled(world: World) -> bool:
 async def _record_end(world: World) -> None:
     """Record every node's final state: its whole tail, and all keys."""
     for host in needed(world):
-        if not host.is_spoiled or await _mended(world, host):
+        if not host.is_disk_damaged or await _await_repair(world, host):
             await _record_node(world, host)
 
 
-async def _mended(world: World, host: Host) -> bool:
+async def _await_repair(world: World, host: Host) -> bool:
     """Read all data of a node with a corrupted disk; return whether that succeeded. Corrupt records must be
     repaired from peers within a bounded time. An unreadable disk is accepted as a lost node."""
     attempts = 100
@@ -385,7 +385,9 @@ async def _mended(world: World, host: Host) -> bool:
         if host.is_lost:
             return False
         await trio.sleep(world.options.election_timeout_s / 4)
-    world.violate("what is damaged is repaired from the others", f"node {host.number}: {_stand(host.node)}")
+    world.violate(
+        "what is damaged is repaired from the others", f"node {host.number}: {_describe_node(host.node)}"
+    )
     return False
 
 
@@ -421,7 +423,7 @@ def _node_of(host: Host) -> Node | None:
     return None if host.is_paused else host.node
 
 
-def _judge(world: World, result: Result) -> None:
+def _check_history(world: World, result: Result) -> None:
     """Run the history checker on the clients' recorded operations."""
     try:
         report = check(world.recorder.finished(), clock_rates=world.options.clock_rates)

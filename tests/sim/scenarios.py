@@ -8,7 +8,7 @@ from unittest.mock import patch
 
 import trio
 
-from journal.node import renewals
+from journal.node.lease import renewals
 from tests.sim.etcd import run_etcd_clients
 from tests.sim.fleet import run_fleet
 from tests.sim.locks import run_contenders
@@ -24,7 +24,7 @@ FIRST_PLACE, PLACES = -5_000, 100
 
 async def _gather_short_leases(_world: World, _place: int) -> None:
     """Scale renewal batching down to the simulator's short TTLs. ``connect_client`` makes clients quiet."""
-    with patch.multiple(renewals, GATHER_S=0.1, GATHERED_TTL_MS_MIN=900):
+    with patch.multiple(renewals, BATCH_INTERVAL_S=0.1, GATHERED_TTL_MS_MIN=900):
         await trio.sleep_forever()
 
 

@@ -31,7 +31,7 @@ Units = Callable[[Any], int]
 """Maps a call's return value to the units of work that it did."""
 
 
-SHARES: Final[dict[str, int]] = {
+BUDGETS: Final[dict[str, int]] = {
     "entry_work_max": 40,
     "turn_work_max": 20,
     "arrivals_work_max": 1,
@@ -43,15 +43,15 @@ SHARES: Final[dict[str, int]] = {
 """Overrides for ``Limits``, small enough for a few clients to exceed them."""
 
 
-def give_small_shares(node: Node) -> None:
-    """Apply the small budgets of ``SHARES`` to a node that has not started yet."""
-    limits = replace(node.config.limits, **SHARES)
+def set_small_budgets(node: Node) -> None:
+    """Apply the small budgets of ``BUDGETS`` to a node that has not started yet."""
+    limits = replace(node.config.limits, **BUDGETS)
     node.config = replace(node.config, limits=limits)
     node.parts.admission._limits = node.parts.leases._limits = node._arrivals._limits = limits
     node._inbox.limits = limits
     node.parts.folding.work_max = limits.turn_work_max
     node.parts.reads._answers_max = limits.turn_answers_max
-    node.parts.leases._leases._looks_max = limits.lease_looks_max
+    node.parts.leases._leases._checks_max = limits.lease_looks_max
 
 
 class _CongestedQueue(FairQueue):
@@ -69,7 +69,7 @@ def congest(node: Node) -> None:
     node.parts.admission._backlog, node.parts.forwarder._backlog = _CongestedQueue(), _CongestedQueue()
 
 
-class Turns:
+class TurnBudgetChecker:
     """Counts the work of one node process in each of its turns."""
 
     def __init__(self, world: World, life: Life) -> None:
@@ -106,7 +106,7 @@ class Turns:
         self._count(
             admission, "next_entry", "offers proposed", proposed_max, lambda entry: entry.work if entry else 0
         )
-        self._count(node.parts.leases._leases, "_look", "looks at leases", EVERYTHING, self._looked)
+        self._count(node.parts.leases._leases, "_scan", "looks at leases", EVERYTHING, self._looked)
         self._count_replies(reads, "add", "reads answered", 2 * answers)  # plus as many that timed out
         self._count_replies(admission, "submit", "batches answered", 2 * work + 2 * answers)
 

@@ -31,7 +31,7 @@ from journal.types import Ballot, NodeId, Revision, Slot
 from synod.history.client import commit_json
 from tests.sim.long_folds import LongFolds
 from tests.sim.scenario_options import scenarios_of
-from tests.sim.turns import Turns, congest, give_small_shares
+from tests.sim.turns import TurnBudgetChecker, congest, set_small_budgets
 
 if TYPE_CHECKING:
     from tests.sim.host import Life
@@ -69,7 +69,7 @@ class Watch:
         self._fencing_token = 0
         self.told: dict[int, Ballot] = {}
         """By node: the highest ballot in any Promise or Accepted that it has sent."""
-        self.told_slots: dict[int, dict[int, Ballot]] = {}
+        self.acked_slots: dict[int, dict[int, Ballot]] = {}
         """By node: the slots for which it sent Accepted, and at which ballot."""
         self.proposed: dict[tuple[int, Ballot], bytes] = {}
         self.peaks: dict[str, int] = {}
@@ -93,7 +93,7 @@ class Watch:
             )
         self._recovered[number] = len(node.parts.core._acceptor.log)
         if life.host.is_disowned:
-            return  # it has lost its promises; ``let_in`` checks that no peer admits it
+            return  # it has lost its promises; ``admitted_peer`` checks that no peer admits it
         promised = node.parts.core.ballot
         told = self.told.get(number, Ballot.ZERO)
         if promised < told:
@@ -102,8 +102,8 @@ class Watch:
                 f"node {number} restarts with promise {promised}, after it told of {told}",
             )
         log, lost = node.parts.core._acceptor.log, node.parts.core.lost
-        for slot, ballot in self.told_slots.get(number, {}).items():
-            if slot <= node.parts.core.chosen or (slot in lost and life.host.is_spoiled):
+        for slot, ballot in self.acked_slots.get(number, {}).items():
+            if slot <= node.parts.core.chosen or (slot in lost and life.host.is_disk_damaged):
                 continue
             if slot not in log or log[Slot(slot)].ballot < ballot:
                 self._world.violate(
@@ -113,12 +113,12 @@ class Watch:
                 break
         self._watch_folds(life)
         if not self._world.options.link_mbit:  # those runs have the default settings
-            give_small_shares(life.node)
+            set_small_budgets(life.node)
             if self._world.options.seed % 7 == 0:
                 congest(life.node)
         if "long_folds" in scenarios_of(self._world.options):
             LongFolds(self._world, life)
-        Turns(self._world, life)
+        TurnBudgetChecker(self._world, life)
 
     def _watch_folds(self, life: Life) -> None:
         space = life.node.space
@@ -141,7 +141,7 @@ class Watch:
         space.fold = watched  # type: ignore[method-assign]
         space.fold_in_steps = watched_steps  # type: ignore[method-assign]
 
-    def let_in(self, sender: Life, to: Life) -> None:
+    def admitted_peer(self, sender: Life, to: Life) -> None:
         """Check that ``to``, which has just admitted ``sender`` as a peer, was right to do so."""
         if sender.host.is_disowned and to.host.number != sender.host.number:
             self._world.violate(
@@ -165,14 +165,14 @@ class Watch:
                     f" at ballot {message.ballot}",
                 )
         elif isinstance(message, Promise):
-            self._tell(life, message.ballot)
+            self._check_promise(life, message.ballot)
         elif isinstance(message, Accepted):
-            self._tell(life, message.ballot)
+            self._check_promise(life, message.ballot)
             durable = life.disk.memory._durable
-            told = self.told_slots.setdefault(life.host.number, {})
+            told = self.acked_slots.setdefault(life.host.number, {})
             for slot in message.slots:
                 sealed = durable.get(number_key(ACCEPTED, slot))
-                if sealed is None and slot > life.node.parts.core.chosen and not life.host.is_spoiled:
+                if sealed is None and slot > life.node.parts.core.chosen and not life.host.is_disk_damaged:
                     self._world.violate(
                         "nothing is told before it is durable",
                         f"node {life.host.number} says it accepted slot {slot} at {message.ballot},"
@@ -181,7 +181,7 @@ class Watch:
                     return
                 if slot > life.node.parts.core.chosen and sealed is not None:
                     told[int(slot)] = max(message.ballot, told.get(int(slot), Ballot.ZERO))
-                    if _ballot(sealed) < message.ballot and not life.host.is_spoiled:
+                    if _ballot(sealed) < message.ballot and not life.host.is_disk_damaged:
                         self._world.violate(
                             "nothing is told before it is durable",
                             f"node {life.host.number} says it accepted slot {slot} at {message.ballot},"
@@ -189,13 +189,13 @@ class Watch:
                         )
                         return
 
-    def _tell(self, life: Life, ballot: Ballot) -> None:
+    def _check_promise(self, life: Life, ballot: Ballot) -> None:
         number = life.host.number
         if ballot > self.told.get(number, Ballot.ZERO):
             self.told[number] = ballot
             # An accept implies a promise, so the durable promise must cover the ballots of both.
             sealed = life.disk.memory._durable.get(PROMISED)
-            if (sealed is None or _ballot(sealed) < ballot) and not life.host.is_spoiled:
+            if (sealed is None or _ballot(sealed) < ballot) and not life.host.is_disk_damaged:
                 self._world.violate(
                     "nothing is told before it is durable",
                     f"node {number} tells of its promise {ballot}, and a power loss would take it",
@@ -212,7 +212,7 @@ class Watch:
                 return
             self._first(life, slot, entry, folded)
             return
-        if not life.host.is_spoiled and _has_accepted_another(life, slot, entry):
+        if not life.host.is_disk_damaged and _has_accepted_another(life, slot, entry):
             world.after(0, lambda: self._check_tail(life))
         if known != entry:
             world.violate(
@@ -228,7 +228,7 @@ class Watch:
 
     def _check_tail(self, life: Life) -> None:
         """Read as a tail that just fell behind the node's in-memory buffer. Clients rarely hit this case."""
-        if life.host.node is not life.node or life.host.is_spoiled or not life.node.tails._recent:
+        if life.host.node is not life.node or life.host.is_disk_damaged or not life.node.tails._recent:
             return
         tails = life.node.tails
         after = Revision(max(0, tails._recent[0].first - 2))
@@ -432,7 +432,7 @@ def _holds(host: Any, slot: int, entry: bytes) -> bool:
     memory = host.life.disk.memory if host.life is not None else host.memory
     key = number_key(ACCEPTED, slot)
     # Content from before an injected disk fault counts too: the quorum was valid when it was relied on.
-    copies = [memory._durable.get(key), *(ghost.get(key) for ghost in host.ghosts)]
+    copies = [memory._durable.get(key), *(ghost.get(key) for ghost in host.earlier_accepted)]
     return any(sealed is not None and sealed[4 + _BALLOT_BYTES :] == entry for sealed in copies)
 
 

@@ -162,7 +162,7 @@ class World:
             self.digest(column, what)
 
     @property
-    def is_watched_closely(self) -> bool:
+    def records_details(self) -> bool:
         return self.is_traced or self._digest is not None
 
     def digest(self, *what: object) -> None:
@@ -180,7 +180,7 @@ class World:
         self.log(0, f"VIOLATION {rule}: {text}")
         self.end()
 
-    def crash_some(self, number: int) -> None:
+    def maybe_crash_install(self, number: int) -> None:
         """Maybe crash node ``number``, which has just begun to install a snapshot."""
         rng = self.rng(f"install/{number}/{trio.current_time()}")
         if self.is_storm and rng.random() < self.options.install_crash:
@@ -213,7 +213,7 @@ class SimLog:
         described = " ".join(f"{name}={value}" for name, value in fields.items())
         self._world.log(self._column, f"{event} {described}".rstrip())
         if event == "snapshot.installing":
-            self._world.crash_some(self._column)
+            self._world.maybe_crash_install(self._column)
         elif event == "peer.violation":
             self._world.violate("a correct node is never taken for a wrong one", described)
 

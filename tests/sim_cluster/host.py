@@ -134,7 +134,7 @@ def hide_host(patch, seed):
         "journal.program.clock.TICK_S": 10,
         "cluster.controller.runtime.TICK_S": 30,
         "agent.volumes.keeper.SURVEY_S": 30,
-        "journal.repair.care.SPACE_CHECK_INTERVAL_S": 30,
+        "journal.repair.disk_repair.SPACE_CHECK_INTERVAL_S": 30,
         "balancer.loop.LOOK_S": 5,
         "balancer.loop.DRAINING_LOOK_S": 1,
     }

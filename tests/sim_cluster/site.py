@@ -32,8 +32,8 @@ class Site(World):
 
     def __init__(self, nursery, path, rng, tell, patch, *, node_count, machine_count, is_balanced):
         # Heartbeats at the usual pace would be nearly all that a virtual hour costs.
-        patch.setattr("journal.node.turns.IDLE_TICK_S", TICK_S)
-        patch.setattr("journal.node.lease_clock.STALL_S", 2 * TICK_S)
+        patch.setattr("journal.node.loop.IDLE_TICK_S", TICK_S)
+        patch.setattr("journal.node.lease.clock.STALL_S", 2 * TICK_S)
         nodes = Cluster(nursery, node_count, tick_interval_s=TICK_S)
         nodes.paxos_defaults = {"heartbeat_interval_s": TICK_S, "election_timeout_s": 3 * TICK_S}
         nodes.has_links = True

@@ -6,25 +6,25 @@ import json
 from pathlib import Path
 from typing import Any
 
-from tests.synod.chaos.small_checker import Judge, judge_keys
+from tests.synod.chaos.small_checker import SmallChecker, check_invariants
 
 Event = dict[str, Any]
 
 
-def the_page_is_enough(history: Path, folder: Path) -> None:
+def assert_small_checker_agrees(history: Path, folder: Path) -> None:
     """Assert that a history recorded by ``make chaos`` passes, and fails with each injected anomaly."""
-    judge = Judge([history])
+    judge = SmallChecker([history])
     assert not judge.wrong
     assert judge.judged["reads"] > 100
     assert judge.judged["terms"] > 5
     assert {"rejected: read", "rejected: expect", "rejected: bounds", "rejected: set"} <= judge.judged.keys()
-    assert not judge_keys(judge.commits[revision] for revision in sorted(judge.commits))
+    assert not check_invariants(judge.commits[revision] for revision in sorted(judge.commits))
     for plant, words in PLANTED.items():
         events = [json.loads(line) for line in history.read_text().splitlines()]
         plant(events)
         spoiled = folder / f"{plant.__name__}.jsonl"
         spoiled.write_text("".join(json.dumps(event) + "\n" for event in events))
-        assert words in " ".join(Judge([spoiled]).wrong), plant.__name__
+        assert words in " ".join(SmallChecker([spoiled]).wrong), plant.__name__
 
 
 def a_stale_read(events: list[Event]) -> None:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from google.protobuf.message import Message
 
 from journal.connection import NotSent
-from journal.rpc.client.line import call_on, connected
+from journal.rpc.client.blocking import call_on, connected
 from journal.rpc.methods import Method
 
 if TYPE_CHECKING:
@@ -38,9 +38,9 @@ def ask(
         if access is None:
             line = connected(endpoint, deadline)
         else:
-            from journal.rpc.client.sealed_line import sealed_line
+            from journal.rpc.client.blocking_tls import blocking_tls
 
-            line = sealed_line(endpoint, deadline, access)
+            line = blocking_tls(endpoint, deadline, access)
     except OSError as error:
         raise NotSent(f"{endpoint}: {error.strerror or error}") from None
     with line:

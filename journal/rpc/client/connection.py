@@ -28,10 +28,10 @@ from journal.pages import Page
 from journal.rpc import bridge, methods
 from journal.rpc.bridge import AsyncioSide, AsyncioThread
 from journal.rpc.channels import channel_options
-from journal.rpc.client.direct_port import DirectClient
+from journal.rpc.client.direct_port import DirectPortLink
 from journal.rpc.client.requests import Requests
 from journal.rpc.client.streamed import page_of, tail_message
-from journal.rpc.client.submit_stream import Submits, ended, to_trio
+from journal.rpc.client.submit_stream import SubmitStream, ended, to_trio
 from journal.rpc.errors import error_of_call
 from journal.rpc.methods import Method
 from journal.rpc.pb import journal_pb2 as pb
@@ -107,15 +107,17 @@ class GrpcConnection(Requests):
         self._pin = pin
         self._on_close = closed
         self._closed = False
-        self._submits = Submits(channel, side, pin, endpoint)
-        self._direct = DirectClient(endpoint, pin, self._status)
+        self._submits = SubmitStream(channel, side, pin, endpoint)
+        self._direct = DirectPortLink(endpoint, pin, self._status)
         self.transfer_listeners = self._direct.transfer_listeners
-        self._turn = trio.StrictFIFOLock()
+        self._order_lock = trio.StrictFIFOLock()
 
     async def _submit(self, data: bytes) -> pb.SubmitResult:
         self._check_open()
-        if self._turn.locked() or not self._direct.is_open:
-            async with self._turn:  # keeps batches in call order, even while the direct port is being probed
+        if self._order_lock.locked() or not self._direct.is_open:
+            async with (
+                self._order_lock
+            ):  # keeps batches in call order, even while the direct port is being probed
                 begun = self._begin(data, is_direct=await self._direct.open())
         else:
             begun = self._begin(data, is_direct=True)
@@ -176,7 +178,7 @@ class GrpcConnection(Requests):
         if self._closed:
             raise NotSent(f"the connection to {self._endpoint} is closed")
 
-    async def _meet(self) -> None:
+    async def _pin_cluster(self) -> None:
         """Pin the cluster id before any other call, because a node serves any request that names no
         cluster."""
         self._check_open()
@@ -184,11 +186,11 @@ class GrpcConnection(Requests):
             await self._status()
 
     async def _call(self, method: Method, request: Message) -> Any:
-        await self._meet()
+        await self._pin_cluster()
         return await self._run(self._ask, method, request)
 
     async def _call_stream(self, method: Method, request: Message) -> Any:
-        await self._meet()
+        await self._pin_cluster()
         return await self._run(self._ask_stream, method, request)
 
     async def _run(self, function: Callable[..., Any], *arguments: Any) -> Any:
@@ -207,7 +209,7 @@ class GrpcConnection(Requests):
     async def _status(self) -> pb.NodeStatus:
         self._check_open()
         status: pb.NodeStatus = await self._run(self._ask, methods.STATUS, pb.StatusRequest())
-        self._pin.meet(status.cluster, status.history)
+        self._pin.observe(status.cluster, status.history)
         return status
 
     # asyncio side:

@@ -51,6 +51,6 @@ def new_connector(
 
         _grpc_pid = os.getpid()
         return GrpcConnector(cluster)
-    from journal.rpc.client.secure import SecureConnector
+    from journal.rpc.client.http2_connection import Http2Connector
 
-    return SecureConnector(access, cluster, is_deferrable=is_quiet)
+    return Http2Connector(access, cluster, is_deferrable=is_quiet)

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 import trio
 
 from journal.connection import Deferred
-from journal.rpc.http2.on_trio import Socket
+from journal.rpc.http2.on_trio import TrioConnection
 
 TICKS = 10
 
@@ -19,17 +19,17 @@ TICKS = 10
 class Dial:
     """One attempt, in a task of its own. Its owner takes the ``result``, or calls ``close``."""
 
-    def __init__(self, connect: Callable[[], Awaitable[Socket]], timeout_s: float) -> None:
+    def __init__(self, connect: Callable[[], Awaitable[TrioConnection]], timeout_s: float) -> None:
         """After ``timeout_s`` the attempt ``is_overdue``, but it keeps running."""
         self.done = trio.Event()
         self._began_at = self._ended_at = trio.current_time()
         self._tick_s, self._ticks = timeout_s / TICKS, 0
         self._scope = trio.CancelScope()
-        self._outcome: Socket | Exception = OSError("the connection was closed")
+        self._outcome: TrioConnection | Exception = OSError("the connection was closed")
         trio.lowlevel.spawn_system_task(self._run, connect, name="synod dial")
         trio.lowlevel.spawn_system_task(self._tick, name="synod dial, timing")
 
-    async def _run(self, connect: Callable[[], Awaitable[Socket]]) -> None:
+    async def _run(self, connect: Callable[[], Awaitable[TrioConnection]]) -> None:
         try:
             with self._scope:
                 self._outcome = await connect()
@@ -67,7 +67,7 @@ class Dial:
     def _remaining_s(self, deferral: Deferred) -> float:
         return max(0.0, self._ended_at + deferral.delay_s - trio.current_time())
 
-    def result(self) -> Socket:
+    def result(self) -> TrioConnection:
         """Return the open connection, once ``done``. Raises ``OSError``, or what the attempt raised."""
         if isinstance(self._outcome, Deferred):
             raise Deferred(str(self._outcome), self._remaining_s(self._outcome))

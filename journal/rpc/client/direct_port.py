@@ -12,18 +12,18 @@ from journal.connection import NotSent
 from journal.endpoints import host_of
 from journal.errors import JournalError, Unavailable, WrongCluster
 from journal.rpc.client.link import Link
-from journal.rpc.http2.on_trio import Socket
+from journal.rpc.http2.on_trio import TrioConnection
 from journal.rpc.pb import journal_pb2 as pb
 from journal.witness import Pin
 
 OPEN_S = 0.5
 """Time limit for the direct port to respond; after it, calls go over grpcio."""
 _log = logging.getLogger("journal.client")
-_WHO = ("cluster", "node", "endpoint", "pid")
+_PROCESS_FIELDS = ("cluster", "node", "endpoint", "pid")
 """The status fields that must match for two ports to belong to the same process."""
 
 
-class DirectClient(Link):
+class DirectPortLink(Link):
     """The direct port of one node."""
 
     def __init__(
@@ -37,7 +37,7 @@ class DirectClient(Link):
         self._host = host_of(endpoint)
         self._ask = ask
 
-    async def _opened(self) -> Socket | None:
+    async def _opened(self) -> TrioConnection | None:
         try:
             status = await self._ask()
         except WrongCluster:
@@ -57,12 +57,12 @@ class DirectClient(Link):
         _log.info("%s: its direct port %d is unreachable: %s", self._endpoint, status.direct_port, why)
         return None
 
-    async def _opened_at(self, status: pb.NodeStatus) -> Socket:
+    async def _opened_at(self, status: pb.NodeStatus) -> TrioConnection:
         """Connect to the direct port, and verify that it belongs to the process that reported ``status``."""
-        opened = await Socket.open(self._host, status.direct_port, self._lost)
+        opened = await TrioConnection.open(self._host, status.direct_port, self._lost)
         try:
             direct_status = await self._status_at(opened)
-            if any(getattr(direct_status, field) != getattr(status, field) for field in _WHO):
+            if any(getattr(direct_status, field) != getattr(status, field) for field in _PROCESS_FIELDS):
                 # Address translation on the way has led to a different node.
                 raise Unavailable("it belongs to another node")
         except BaseException:

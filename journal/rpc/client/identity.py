@@ -19,11 +19,11 @@ from journal.endpoints import address_of
 from journal.errors import InvalidRequest, JournalError, NotLeader, PermissionDenied, Unavailable
 from journal.rpc import methods
 from journal.rpc.client.ask import ask
-from journal.rpc.client.line import Line, call_on
+from journal.rpc.client.blocking import BlockingConnection, call_on
 from journal.rpc.methods import Method
 from journal.rpc.pb import identity_pb2 as pb
 from journal.security.access import Access
-from journal.security.authority import new_key, write_identity, write_whole
+from journal.security.authority import new_key, write_atomically, write_identity
 from journal.security.credentials import ALPN, OWN, TRUSTED, UNLISTED, Credentials, Tls, host_name_of
 from journal.security.identity import Role
 from journal.security.keyring import Keyring
@@ -37,7 +37,7 @@ CALL_S = 5.0
 INTRODUCE_S = 1.0
 """Timeout of ``introduce``. Short, as it delays a command that may be needed because the cluster is down."""
 PAUSE_S = 0.2
-PATIENCE_S = 60.0
+JOIN_TIMEOUT_S = 60.0
 """How long ``join`` keeps retrying nodes that do not respond yet."""
 JOINING = "joining.pem"
 """File with a joining client's key. Retries reuse the key, since a response may be lost."""
@@ -55,7 +55,7 @@ def join(
     endpoints: Sequence[str],
     *,
     name: str = "",
-    patience_s: float = PATIENCE_S,
+    timeout_s: float = JOIN_TIMEOUT_S,
     say: Callable[[str], None] = lambda _trouble: None,
 ) -> bool:
     """Redeem a token and write the identity into ``folder``. Return False if that was done already.
@@ -70,29 +70,29 @@ def join(
     request = pb.JoinRequest(secret=token.secret, public_key=public, name=name)
 
     def ask(endpoint: str) -> pb.Granted:
-        authority = _known(endpoint, token.fingerprint)
+        authority = _fetch_ca(endpoint, token.fingerprint)
         context = _context(authority)
         granted: pb.Granted = _call(endpoint, context, methods.JOIN, request)
         return granted
 
-    granted = _until_answered(endpoints, ask, patience_s, say)
+    granted = _try_endpoints(endpoints, ask, timeout_s, say)
     _write(folder, private, granted)
-    finish_with(folder, token)
+    mark_token_used(folder, token)
     return True
 
 
-def finish_with(folder: Path, token: JoinToken) -> None:
+def mark_token_used(folder: Path, token: JoinToken) -> None:
     """Record a token as used, so that later starts with it contact no node."""
-    write_whole(folder / JOINED, token.digest.encode(), 0o600)
+    write_atomically(folder / JOINED, token.digest.encode(), 0o600)
     (folder / JOINING).unlink(missing_ok=True)
 
 
 def look(credentials: Credentials, endpoints: Sequence[str]) -> pb.TrustedReply:
     """Fetch the trusted CAs, and whether to renew. Raises ``JournalError``."""
-    reply: pb.TrustedReply = _until_answered(
+    reply: pb.TrustedReply = _try_endpoints(
         endpoints,
         lambda endpoint: _ask(credentials, endpoint, methods.TRUSTED, pb.TrustedRequest()),
-        patience_s=0,
+        timeout_s=0,
     )
     return reply
 
@@ -101,7 +101,7 @@ def introduce(credentials: Credentials, endpoints: Sequence[str]) -> None:
     """Register an ``UNLISTED`` identity with the cluster. Raises ``JournalError``, ``OSError``."""
     request = pb.TrustedRequest(certificate=_certificate_of(credentials))
     access = Access(credentials, Tls.REQUIRE)
-    _until_answered(
+    _try_endpoints(
         endpoints, lambda endpoint: ask(endpoint, methods.TRUSTED, request, (), INTRODUCE_S, access), 0
     )
     (credentials.folder / UNLISTED).unlink(missing_ok=True)
@@ -116,7 +116,7 @@ def renew(credentials: Credentials, endpoints: Sequence[str]) -> None:
     """Replace the key and certificate with new ones. Raises ``JournalError``."""
     private, public = new_key()
     request = pb.RenewRequest(public_key=public, certificate=_certificate_of(credentials))
-    granted = _until_answered(
+    granted = _try_endpoints(
         endpoints,
         lambda endpoint: _ask(credentials, endpoint, methods.RENEW, request),
         CALL_S,
@@ -133,7 +133,7 @@ def refresh(credentials: Credentials, endpoints: Sequence[str], *, is_due: bool 
     for _ in range(2):  # the cluster counts a new CA's certificate only after a renewal that presents it
         reply = look(credentials, endpoints)
         if reply.authorities:
-            Keyring(credentials.folder).take_in(reply.authorities)
+            Keyring(credentials.folder).add_authorities(reply.authorities)
         trust(credentials.folder, reply.trusted)
         if not (reply.renew or (is_due and not is_renewed)):
             break
@@ -147,16 +147,16 @@ def refresh(credentials: Credentials, endpoints: Sequence[str], *, is_due: bool 
 def trust(folder: Path, trusted: Sequence[bytes]) -> None:
     """Store the trusted CA certificates, and delete the keys of older CAs."""
     if (folder / TRUSTED).read_bytes() != b"".join(trusted):
-        write_whole(folder / TRUSTED, b"".join(trusted), 0o644)
+        write_atomically(folder / TRUSTED, b"".join(trusted), 0o644)
     ring = Keyring(folder)
     if ring.is_there:
-        ring.forget_before(trusted[0])
+        ring.delete_older_than(trusted[0])
 
 
 def rotate(credentials: Credentials, endpoints: Sequence[str], step: pb.RotateRequest.Step) -> pb.RotateReply:
     """Start or finish a CA rotation, or fetch its progress. Raises ``JournalError``."""
     request = pb.RotateRequest(step=step)
-    reply: pb.RotateReply = _until_answered(
+    reply: pb.RotateReply = _try_endpoints(
         endpoints,
         lambda endpoint: _ask(credentials, endpoint, methods.ROTATE, request),
         CALL_S,
@@ -171,7 +171,7 @@ def _ask(credentials: Credentials, endpoint: str, method: Method, request: Messa
 def _write(folder: Path, private: bytes, granted: pb.Granted) -> None:
     if granted.HasField("keys"):
         Vault.install(folder, granted.keys.sealing)
-        Keyring(folder).take_in(granted.keys.authorities)
+        Keyring(folder).add_authorities(granted.keys.authorities)
     write_identity(folder, private, granted.certificate, list(granted.trusted))
 
 
@@ -181,7 +181,7 @@ def _joining_key(path: Path) -> tuple[bytes, bytes]:
 
     if not path.exists():
         private, public = new_key()
-        write_whole(path, private, 0o600)
+        write_atomically(path, private, 0o600)
         return private, public
     private = path.read_bytes()
     key = serialization.load_pem_private_key(private, None).public_key()
@@ -190,7 +190,7 @@ def _joining_key(path: Path) -> tuple[bytes, bytes]:
     )
 
 
-def _known(endpoint: str, fingerprint: str) -> bytes:
+def _fetch_ca(endpoint: str, fingerprint: str) -> bytes:
     """Fetch the CA certificate with the token's fingerprint from a node, before any secret is sent.
 
     Raises ``NotJoined`` if the node lacks it: the node belongs to another cluster, or is an impostor.
@@ -226,7 +226,7 @@ def _call(endpoint: str, context: ssl.SSLContext, method: Method, request: Messa
             socket.create_connection(address_of(endpoint), CALL_S) as plain,
             context.wrap_socket(plain, server_hostname=host_name_of(Role.NODE)) as tls,
         ):
-            return call_on(Line(tls, deadline), endpoint, method, request, (), CALL_S)
+            return call_on(BlockingConnection(tls, deadline), endpoint, method, request, (), CALL_S)
     except ssl.SSLCertVerificationError as error:
         raise NotJoined(f"{endpoint} is not a node of this cluster: {error.verify_message}") from None
     except (ssl.SSLError, ConnectionResetError) as error:
@@ -236,15 +236,15 @@ def _call(endpoint: str, context: ssl.SSLContext, method: Method, request: Messa
         raise NotSent(f"{endpoint}: {error.strerror or error}") from None
 
 
-def _until_answered(
+def _try_endpoints(
     endpoints: Sequence[str],
     ask: Callable[[str], T],
-    patience_s: float,
+    timeout_s: float,
     say: Callable[[str], None] = lambda _trouble: None,
 ) -> T:
     """Try each node until one responds, following leader hints first. Retry transient errors until the
     timeout."""
-    deadline = time.monotonic() + patience_s
+    deadline = time.monotonic() + timeout_s
     while True:
         waiting, asked = list(endpoints), set[str]()
         refused: JournalError | None = None

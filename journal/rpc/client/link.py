@@ -21,12 +21,12 @@ from journal.rpc import methods
 from journal.rpc.client.failures import error_of
 from journal.rpc.client.streamed import decoded, page_of, tail_message
 from journal.rpc.http2.client import Failure, headers_of
-from journal.rpc.http2.on_trio import Socket
+from journal.rpc.http2.on_trio import TrioConnection
 from journal.rpc.methods import Method
 from journal.rpc.pb import journal_pb2 as pb
 from journal.witness import Pin
 
-AGAIN_S = 10.0
+REPROBE_S = 10.0
 """Time before probing again after the port was found unavailable."""
 _REPORTED_S_MIN = 0.05
 """Transfer time is reported in steps of this size, so that a fast link with many reads pays little for it."""
@@ -39,7 +39,7 @@ class Link:
         self._endpoint = endpoint
         self._pin = pin
         self._blocks: dict[str, bytes] = {}
-        self._socket: Socket | None = None
+        self._socket: TrioConnection | None = None
         self._opening = trio.Lock()
         self._room = trio.lowlevel.ParkingLot()
         self._not_before = -1.0
@@ -48,7 +48,7 @@ class Link:
         self.transfer_listeners: set[Callable[[float], None]] = set()
         self._unreported_s = 0.0
 
-    async def _opened(self) -> Socket | None:
+    async def _opened(self) -> TrioConnection | None:
         """Return a new connection, or None if the port is unavailable and calls must take another route.
 
         Raises ``NotSent`` or ``WrongCluster``.
@@ -92,12 +92,12 @@ class Link:
                 self._failure = copy(error)
                 raise
             if opened is None:
-                self._not_before = trio.current_time() + AGAIN_S
+                self._not_before = trio.current_time() + REPROBE_S
                 return False
             if self._is_closed:  # closed while connecting
                 opened.close()
                 return False
-            opened.has_room = self._room.unpark_all
+            opened.on_ready = self._room.unpark_all
             opened.waited_for_link = self._report_transfer
             self._socket = opened
             return True
@@ -109,13 +109,13 @@ class Link:
                 listener(self._unreported_s)
             self._unreported_s = 0.0
 
-    async def _status_at(self, opened: Socket) -> pb.NodeStatus:
+    async def _status_at(self, opened: TrioConnection) -> pb.NodeStatus:
         """Fetch the node's status over a new connection."""
         self._blocks.clear()  # the pinned metadata in the cached headers may have changed
         data = await self._begin(opened, methods.STATUS, pb.StatusRequest()).message()
         return pb.NodeStatus.FromString(data)
 
-    def _lost(self, lost: Socket) -> None:
+    def _lost(self, lost: TrioConnection) -> None:
         if self._socket is lost:
             self._socket = None
             self._room.unpark_all()
@@ -131,7 +131,7 @@ class Link:
         """Start a unary call without yielding. Raises ``NotSent`` unless ``is_open``."""
         return self._begin(self._socket, method, request)
 
-    def _begin(self, opened: Socket | None, method: Method, request: Message) -> Reply:
+    def _begin(self, opened: TrioConnection | None, method: Method, request: Message) -> Reply:
         reply = Reply(self._error_of)
         reply.cancel = self._make(opened, method, request, reply.received, reply.over)[1]
         return reply
@@ -173,7 +173,7 @@ class Link:
 
     def _make(
         self,
-        opened: Socket | None,
+        opened: TrioConnection | None,
         method: Method,
         request: Message,
         received: Callable[[bytes], None],
@@ -236,7 +236,7 @@ class Replies:
     def __init__(self, error_of: Callable[[Failure], JournalError]) -> None:
         self._error_of = error_of
         self._messages: deque[bytes] = deque()
-        self._news = trio.Event()
+        self._wakeup = trio.Event()
         self._is_over = False
         self._failure: Failure | None = None
         self.taken: Callable[[bytes], None] = lambda _message: None
@@ -252,8 +252,8 @@ class Replies:
                 raise self._error_of(self._failure)
             if self._is_over:
                 raise StopAsyncIteration
-            self._news = trio.Event()
-            await self._news.wait()
+            self._wakeup = trio.Event()
+            await self._wakeup.wait()
         message = self._messages.popleft()
         self.taken(message)
         return message
@@ -265,11 +265,11 @@ class Replies:
 
     def received(self, message: bytes) -> None:
         self._messages.append(message)
-        self._news.set()
+        self._wakeup.set()
 
     def over(self, failure: Failure | None) -> None:
         self._is_over, self._failure = True, failure
-        self._news.set()
+        self._wakeup.set()
 
 
 class LinkTail:

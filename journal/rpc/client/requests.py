@@ -1,6 +1,7 @@
 """The transport-independent part of a client connection: builds requests and decodes responses.
 
-``connection`` subclasses it for grpcio plus the direct port, and ``secure`` for the built-in HTTP/2 alone.
+``connection`` subclasses it for grpcio plus the direct port, and ``http2_connection`` for the built-in HTTP/2
+alone.
 """
 
 from __future__ import annotations
@@ -217,10 +218,10 @@ class Requests(ABC):
     async def read_snapshot(self, view: int, after: bytes) -> SnapshotPart:
         # Imported lazily, since few programs read snapshots.
         from journal.snapshots.format import Header
-        from journal.snapshots.records import End
+        from journal.snapshots.records import Trailer
         from journal.snapshots.serve import SnapshotPart
 
         request = admin_pb2.ReadSnapshotRequest(view=view, after=after)
         reply: admin_pb2.ReadSnapshotReply = await self._call(methods.READ_SNAPSHOT, request)
-        end = End.unpack(reply.end) if reply.end else None
+        end = Trailer.unpack(reply.end) if reply.end else None
         return SnapshotPart(Header.unpack(reply.header), reply.records, end)

@@ -41,7 +41,7 @@ class Batch:
         self.abandoned = False
 
 
-class Submits:
+class SubmitStream:
     """A connection's Submit stream. ``begin`` and ``result_of`` run on trio, the rest on asyncio."""
 
     def __init__(

@@ -18,8 +18,8 @@ from journal.rpc.etcd.watch import Watches
 from journal.rpc.http2.call import CallFailed
 from journal.rpc.methods import Method
 from journal.rpc.pb import etcd_pb2 as pb
-from journal.rpc.server.dialect import Served
-from journal.rpc.server.edge import Conversation, Edge, decoded
+from journal.rpc.server.dialect import MethodHandler
+from journal.rpc.server.edge import BidiStream, Edge, decoded
 from journal.security.policy import Caller
 
 METHODS: Final[Mapping[str, Method]] = {
@@ -84,7 +84,7 @@ class Api:
         self._open_streams = 0
         assert {*self._unary, *self._streams} == METHODS.keys()
 
-    def serving(self, path: str, metadata: Mapping[str, str]) -> Served | None:
+    def serving(self, path: str, metadata: Mapping[str, str]) -> MethodHandler | None:
         """See ``Dialect``."""
         if not path.startswith(_PACKAGES):
             return None
@@ -92,7 +92,7 @@ class Api:
         if name not in METHODS:
             raise refusal(name)
         handler = self.converse if name in self._streams else self.call
-        return Served(METHODS[name], partial(handler, name, metadata.get("hasleader") == "true"))
+        return MethodHandler(METHODS[name], partial(handler, name, metadata.get("hasleader") == "true"))
 
     async def call(self, name: str, needs_leader: bool, request: Any, caller: Caller) -> Any:
         """``needs_leader``: the client would rather try another node than wait for an election."""
@@ -100,7 +100,7 @@ class Api:
             self._check_leader(needs_leader)
             return await self._unary[name](decoded(request), caller)
 
-    async def converse(self, name: str, needs_leader: bool, conversation: Conversation) -> None:
+    async def converse(self, name: str, needs_leader: bool, conversation: BidiStream) -> None:
         with self.backend.translating():
             self._check_leader(needs_leader)
             if self._open_streams >= STREAMS_MAX:

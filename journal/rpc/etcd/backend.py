@@ -38,9 +38,9 @@ LONG_READS_BEGUN_MAX: Final = 256
 LONG_READ_S: Final = 15.0
 """Timeout of a multi-step read, including queueing. A JSON gateway client may have disconnected unnoticed."""
 LARGE_BYTES: Final = 128 * 1024
-ROOM_S: Final = 5.0
+BUFFER_WAIT_S: Final = 5.0
 """How long a large response waits for earlier ones to be read. Bytes still unread then count as stalled."""
-_LOOK_S: Final = 0.01
+_POLL_S: Final = 0.01
 LEASES_MAX: Final = FOLD_LEASES_MAX * 9 // 10
 BINDINGS_MAX: Final = FOLD_BINDINGS_MAX * 9 // 10
 """This API stays below the journal's limits, so that the cluster's own processes can still get leases."""
@@ -60,8 +60,8 @@ class Backend:
         self._offers = Offers(edge)
         self._long_reads = asyncio.Semaphore(LONG_READS_MAX)
         self._long_reads_begun = 0
-        self._turn_for_room = asyncio.Lock()
-        self._turn_to_defer = asyncio.Lock()
+        self._buffer_space_lock = asyncio.Lock()
+        self._deferred_lock = asyncio.Lock()
         self._stalled_bytes = 0
         """Bytes buffered for clients that have stopped reading. They are cut off only at the node's limit."""
         digest = hashlib.sha256(edge.node.config.cluster.encode()).digest()
@@ -124,12 +124,12 @@ class Backend:
                             await asyncio.sleep(0)
                             self.node.check_readable()
                             _take_some(steps, results)
-                        await self.await_room(response.ByteSize() if response else 0)
+                        await self.await_buffer_space(response.ByteSize() if response else 0)
             except TimeoutError:
                 raise Unavailable(f"the read took over {LONG_READ_S:g} s") from None
         return results[0]
 
-    async def await_room(self, size: int) -> None:
+    async def await_buffer_space(self, size: int) -> None:
         """Wait until there is buffer space for a response of ``size``, which must then be sent immediately.
 
         Large reads finish together, and many watches get the same large value. Sent all at once, they would
@@ -137,9 +137,9 @@ class Backend:
         """
         if size <= LARGE_BYTES:
             return
-        edge, deadline = self.edge, self.edge.loop.time() + ROOM_S
+        edge, deadline = self.edge, self.edge.loop.time() + BUFFER_WAIT_S
         limit = min(edge.limits.direct_unread_bytes_max, edge.limits.direct_stream_bytes_max)
-        async with self._turn_for_room:  # so that only one of thousands of waiters polls
+        async with self._buffer_space_lock:  # so that only one of thousands of waiters polls
             has_waited = False
             while edge.loop.time() < deadline:
                 stalled = self._stalled_bytes = min(self._stalled_bytes, unsent := edge.unsent_bytes())
@@ -147,7 +147,7 @@ class Backend:
                 if unsent - stalled <= max((limit - stalled) // 2 - size, 0):
                     return
                 has_waited = True
-                await asyncio.sleep(_LOOK_S)
+                await asyncio.sleep(_POLL_S)
             if has_waited:
                 self._stalled_bytes = edge.unsent_bytes()
 
@@ -177,7 +177,7 @@ class Backend:
     ) -> int | Rejected:
         """Commit ``deferred``, or ``plain`` if that is too large. One at a time: each may hold up all other
         writes for one commit."""
-        async with self._turn_to_defer:
+        async with self._deferred_lock:
             self._check_deadline(began)
             with suppress(OfferInvalid):
                 return await self.commit(deferred, caller)

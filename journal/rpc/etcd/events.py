@@ -16,7 +16,7 @@ MESSAGE_BYTES: Final = 1024 * 1024
 """At this size a response ends with the current revision, or immediately if fragments are allowed."""
 
 
-class Wanted(NamedTuple):
+class WatchSpec(NamedTuple):
     """A watch's key range, start revision and options."""
 
     span: keys.Span
@@ -28,7 +28,7 @@ class Wanted(NamedTuple):
     fragment: bool
 
     @classmethod
-    def of(cls, request: pb.WatchCreateRequest, revision: int) -> Wanted:
+    def of(cls, request: pb.WatchCreateRequest, revision: int) -> WatchSpec:
         return cls(
             keys.span(request.key or b"\0", request.range_end),
             request.start_revision or revision + 1,
@@ -46,7 +46,9 @@ class Wanted(NamedTuple):
         return Interest(prefixes=(keys.covering_prefix(self.span),))
 
 
-def responses(space: Space, wanted: Wanted, commits: Sequence[Commit]) -> Iterator[pb.WatchResponse | None]:
+def responses(
+    space: Space, wanted: WatchSpec, commits: Sequence[Commit]
+) -> Iterator[pb.WatchResponse | None]:
     """Yield responses with the events of ``commits``, and None between events, where the caller may pause.
 
     A response's header has the revision of its last event. Raises ``RevisionCompacted``, and ``CallFailed``

@@ -167,7 +167,7 @@ class _Pieces:
 
 
 class _Stream(_Pieces):
-    """A streaming call: a ``Conversation`` for its handler, and a chunked body for the HTTP server."""
+    """A streaming call: a ``BidiStream`` for its handler, and a chunked body for the HTTP server."""
 
     def __init__(self, requests: list[Message], caller: Caller, unsent: dict[_Pieces, int]) -> None:
         super().__init__(unsent)

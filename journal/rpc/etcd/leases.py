@@ -20,7 +20,7 @@ from journal.rpc.etcd.view import View
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.rpc.pb import journal_pb2
 from journal.rpc.server.duplex import Duplex
-from journal.rpc.server.edge import Conversation
+from journal.rpc.server.edge import BidiStream
 from journal.security.policy import Caller
 from journal.space.work import Steps
 
@@ -79,7 +79,7 @@ class Leases:
         backend = self._backend
         return backend.view().lease_granted_at(lease) or (await backend.current()).lease_granted_at(lease)
 
-    async def keep_alive(self, conversation: Conversation, _needs_leader: bool) -> None:
+    async def keep_alive(self, conversation: BidiStream, _needs_leader: bool) -> None:
         """Serve one LeaseKeepAlive stream. Any error, such as having no leader, ends it."""
         renewals: set[_Renewal] = set()
 

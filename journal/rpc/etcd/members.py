@@ -28,7 +28,7 @@ class Members:
             await self._backend.current()
         response = pb.MemberListResponse()
         for node, endpoint, voter in self._node.newest_members:
-            urls = [f"{'https' if caller.is_secret else 'http'}://{endpoint}"]  # one port speaks both
+            urls = [f"{'https' if caller.is_tls else 'http'}://{endpoint}"]  # one port speaks both
             response.members.add(
                 ID=node, name=f"node-{node}", peerURLs=urls, clientURLs=urls, isLearner=not voter
             )

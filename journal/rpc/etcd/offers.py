@@ -111,7 +111,7 @@ class Offers:
     async def submit(self, offer: Offer, caller: Caller) -> Verdict:
         """Return the verdict, once this node has folded it. Raises what ``Node.submit`` does."""
         size = sum(len(mutation.value) for mutation in offer.mutations if type(mutation) is Put)
-        name = caller.identity, caller.serial, caller.is_secret, size >= LARGE_VALUES_BYTES
+        name = caller.identity, caller.serial, caller.is_tls, size >= LARGE_VALUES_BYTES
         session = self._sessions.get(name)
         if session is None or session.is_exhausted:
             session = self._sessions[name] = _Session(self._edge, caller)

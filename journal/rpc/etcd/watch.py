@@ -16,13 +16,13 @@ from typing import Any, Final, NamedTuple
 from journal.commits import Commit
 from journal.errors import RevisionCompacted
 from journal.lazy import dataclass
-from journal.node.watches import Watch
+from journal.node.fold.watches import Watch
 from journal.rpc.etcd.backend import LARGE_BYTES, Backend
 from journal.rpc.etcd.errors import Error
-from journal.rpc.etcd.events import Wanted, responses
+from journal.rpc.etcd.events import WatchSpec, responses
 from journal.rpc.http2.call import CallFailed
 from journal.rpc.pb import etcd_pb2 as pb
-from journal.rpc.server.edge import Conversation
+from journal.rpc.server.edge import BidiStream
 from journal.rpc.server.shares import Share
 from journal.space import Space
 from journal.types import Revision
@@ -45,7 +45,7 @@ NO_WATCH: Final = -1
 
 @dataclass(slots=True)
 class _Watcher:
-    wanted: Wanted
+    wanted: WatchSpec
     watch: Watch
     notifies: bool
     is_idle: bool = True
@@ -67,7 +67,7 @@ def _step(rest: Iterator[pb.WatchResponse | None]) -> _Events:
     return _Events(None, None)
 
 
-def _value_bytes(space: Space, wanted: Wanted, commits: Iterable[Commit]) -> int:
+def _value_bytes(space: Space, wanted: WatchSpec, commits: Iterable[Commit]) -> int:
     """Estimate the total size of the values in a watch's events."""
     (start, end), size = wanted.span, 0
     reads_left = PREVIOUS_READS_MAX if wanted.prev_kv else 0
@@ -92,7 +92,7 @@ class Watches:
         self.count = 0
         self.large_chunk = asyncio.Lock()
 
-    async def serve(self, conversation: Conversation, needs_leader: bool) -> None:
+    async def serve(self, conversation: BidiStream, needs_leader: bool) -> None:
         self.backend.check_may_read(conversation.caller)
         await self.backend.current(linearizable=False)
         await self.backend.edge.accept(conversation)
@@ -100,7 +100,7 @@ class Watches:
 
 
 class _Stream:
-    def __init__(self, watches: Watches, conversation: Conversation, needs_leader: bool) -> None:
+    def __init__(self, watches: Watches, conversation: BidiStream, needs_leader: bool) -> None:
         self._watches = watches
         self._backend = backend = watches.backend
         self._edge, self._hub = backend.edge, backend.node.tails
@@ -116,17 +116,17 @@ class _Stream:
         self._next_id = 0
         self._owes_progress = False
         self._ticks = self._leaderless_ticks = 0
-        self._news = asyncio.Event()
+        self._wakeup = asyncio.Event()
 
     async def run(self) -> None:
         """Serve until the client disconnects. Watches continue after it has closed its request stream."""
         edge, loop = self._edge, self._edge.loop
         reading: asyncio.Task[Any] | None = self._read()
-        tick = loop.call_later(TICK_S, self._news.set)
+        tick = loop.call_later(TICK_S, self._wakeup.set)
         edge.closing.add_done_callback(self._wake)
         try:
             while not edge.closing.done():
-                self._news.clear()
+                self._wakeup.clear()
                 if reading is not None and reading.done():
                     request = reading.result()
                     reading = None if request is None else self._read()
@@ -134,7 +134,7 @@ class _Stream:
                 await self._serve_watches()
                 if loop.time() >= tick.when():
                     tick.cancel()
-                    tick = loop.call_later(TICK_S, self._news.set)
+                    tick = loop.call_later(TICK_S, self._wakeup.set)
                     await self._tick()
                 if (
                     self._owes_progress
@@ -144,7 +144,7 @@ class _Stream:
                 ):
                     self._owes_progress = False
                     await self._send(pb.WatchResponse(watch_id=NO_WATCH))
-                await (asyncio.sleep(0) if self._behind else self._news.wait())
+                await (asyncio.sleep(0) if self._behind else self._wakeup.wait())
             raise edge.stopping()
         finally:
             tick.cancel()
@@ -160,7 +160,7 @@ class _Stream:
         return reading
 
     def _wake(self, _done: object) -> None:
-        self._news.set()
+        self._wakeup.set()
 
     async def _send(self, response: pb.WatchResponse) -> None:
         """Send a response, whose revision defaults to the current one."""
@@ -180,7 +180,7 @@ class _Stream:
 
     async def _create(self, request: pb.WatchCreateRequest) -> None:
         view = self._backend.view()
-        wanted = Wanted.of(request, view.revision)
+        wanted = WatchSpec.of(request, view.revision)
         if why := self._refusal(request):
             await self._send(
                 pb.WatchResponse(watch_id=NO_WATCH, created=True, canceled=True, cancel_reason=why)
@@ -229,7 +229,7 @@ class _Stream:
 
     def _note(self, watch_id: int) -> None:
         self._behind[watch_id] = None
-        self._news.set()
+        self._wakeup.set()
 
     async def _serve_watches(self) -> None:
         """Send at most one chunk of a watch that catches up, and one of a watch that is up to date."""
@@ -283,7 +283,7 @@ class _Stream:
                 # per loop iteration.
                 async with self._watches.large_chunk:
                     await asyncio.sleep(0)
-                await self._backend.await_room(events)
+                await self._backend.await_buffer_space(events)
                 events = share.charge(partial(self._read_large_chunk, watcher))
             while events.rest is not None:
                 if (response := events.response) is not None:

@@ -1,7 +1,7 @@
 """The server-side state of one gRPC call, and the interfaces around it.
 
-A connection (``Carrier``) parses the request and writes the response's frames. The dispatcher
-(``Acceptor``) chooses the handler.
+A connection (``CallConnection``) parses the request and writes the response's frames. The dispatcher
+(``CallDispatcher``) chooses the handler.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class CallFailed(Exception):
         self.text = text
 
 
-class Head(NamedTuple):
+class RequestHead(NamedTuple):
     """A call's parsed request headers."""
 
     route: Any
@@ -36,7 +36,7 @@ class Head(NamedTuple):
     """The ``grpc-encoding`` of its compressed messages."""
 
 
-class Carrier(Protocol):
+class CallConnection(Protocol):
     """The connection as a call uses it. Each method implements the ``Call`` method of the same name."""
 
     caller: Caller
@@ -68,7 +68,7 @@ class Call:
         "finished",
         "gone",
         "has_begun",
-        "has_come",
+        "has_request_data",
         "held",
         "is_complete",
         "is_over",
@@ -83,7 +83,7 @@ class Call:
         "work",
     )
 
-    def __init__(self, connection: Carrier, stream: int, head: Head) -> None:
+    def __init__(self, connection: CallConnection, stream: int, head: RequestHead) -> None:
         self.connection = connection
         self.stream = stream
         self.route = head.route
@@ -92,7 +92,7 @@ class Call:
         """The bytes received so far of a message that spans several frames."""
         self.held = 0
         """Buffered request bytes, as counted by the acceptor."""
-        self.has_come = False
+        self.has_request_data = False
         """True once any of the request body has arrived."""
         self.is_complete = False
         """True once the client has ended its side of the stream."""
@@ -193,7 +193,7 @@ class Call:
             self.work.cancel()
 
 
-class Acceptor(Protocol[Connected]):
+class CallDispatcher(Protocol[Connected]):
     """The dispatcher that serves the calls of all connections; ``Connected`` is the connection type."""
 
     streams_max: int
@@ -232,6 +232,6 @@ class Acceptor(Protocol[Connected]):
     def unread(self, more: int) -> None:
         """Count ``more`` possibly unread response bytes, and disconnect a client if over the limit."""
 
-    def stream_waits(self, more: int) -> None:
+    def count_stream_bytes(self, more: int) -> None:
         """Count ``more`` buffered stream bytes, in either direction, and fail streams if over the limit.
         ``more`` is negative when they are released."""

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
 from journal.rpc.http2 import frames
-from journal.rpc.http2.end import End
+from journal.rpc.http2.end import Http2End
 from journal.rpc.http2.frames import MESSAGE_PREFIX_BYTES, Code, Header, Http2Error
 
 RECEIVE_WINDOW_BYTES = 64 * 1024 * 1024
@@ -18,7 +18,7 @@ RECEIVE_WINDOW_BYTES = 64 * 1024 * 1024
 STREAM_WINDOW_BYTES = 4 * 1024 * 1024
 """The receive window of one call. For a paced response it reopens only as messages are ``taken``."""
 _TRANSFER_GAP_S_MAX, _TRANSFER_BYTES_PER_S_MIN = 1.0, 4000
-_STREAMS_MAX_AT_FIRST = 100
+_DEFAULT_STREAMS_MAX = 100
 """Limit on concurrent calls until the node's SETTINGS give another."""
 _STREAM_MAX = 2**31 - 1
 """The highest stream id. A client uses the odd ones."""
@@ -37,9 +37,9 @@ class Failure(NamedTuple):
     """True if the node certainly did not process the call."""
 
 
-class Outgoing:
-    """One outgoing call. Its callbacks run inside ``Caller.data_received`` and ``Caller.lost``, and must not
-    raise."""
+class ClientCall:
+    """One outgoing call. Its callbacks run inside ``Http2Client.data_received`` and ``Http2Client.lost``, and
+    must not raise."""
 
     __slots__ = (
         "accepted",
@@ -84,7 +84,7 @@ class Outgoing:
         """True once the whole request has been sent."""
 
 
-class Caller(End):
+class Http2Client(Http2End):
     """One client connection to a node. Call ``begin`` first."""
 
     receive_window_bytes = RECEIVE_WINDOW_BYTES
@@ -96,9 +96,9 @@ class Caller(End):
         self._write_out = write
         self._closing = closing
         self._next_stream = 1
-        self._streams_max = _STREAMS_MAX_AT_FIRST
-        self._calls: dict[int, Outgoing] = {}
-        self._unsent: dict[int, Outgoing] = {}
+        self._streams_max = _DEFAULT_STREAMS_MAX
+        self._calls: dict[int, ClientCall] = {}
+        self._unsent: dict[int, ClientCall] = {}
         self._is_leaving = False
         self.freed: Callable[[], None] = lambda: None
         """Called when a call has ended, so that another one can start."""
@@ -118,7 +118,7 @@ class Caller(End):
         return self._is_closing or self._is_leaving or self._next_stream > _STREAM_MAX
 
     @property
-    def has_settled(self) -> bool:
+    def has_settings(self) -> bool:
         """True once the node's SETTINGS have arrived, which shows that it speaks HTTP/2."""
         return self._has_settings
 
@@ -138,7 +138,7 @@ class Caller(End):
         self._write(
             frames.PREFACE
             + frames.settings(windows)
-            + frames.window_update(0, RECEIVE_WINDOW_BYTES - frames.WINDOW_AT_FIRST)
+            + frames.window_update(0, RECEIVE_WINDOW_BYTES - frames.DEFAULT_WINDOW_BYTES)
         )
 
     def call(
@@ -150,7 +150,7 @@ class Caller(End):
         accepted: Callable[[Mapping[str, str]], None] | None = None,
         *,
         is_paced: bool = False,
-    ) -> Outgoing | None:
+    ) -> ClientCall | None:
         """Start a call with one request message or, if ``message`` is None, with a streamed request.
 
         ``block`` is the header block (``headers_of``). ``accepted`` gets the response headers, ``received``
@@ -162,25 +162,25 @@ class Caller(End):
             return None
         stream = self._last_stream = self._next_stream
         self._next_stream += 2
-        call = self._calls[stream] = Outgoing(stream, received, ended, accepted, is_paced)
-        head = self._headed(frames.headers(stream, block, is_last=False))
+        call = self._calls[stream] = ClientCall(stream, received, ended, accepted, is_paced)
+        head = self._with_table_update(frames.headers(stream, block, is_last=False))
         if message is None:
             self._write(head)
         else:
             self._send(call, message, head, is_last=True)
         return call
 
-    def send(self, call: Outgoing, message: bytes) -> None:
+    def send(self, call: ClientCall, message: bytes) -> None:
         """Send a message of a streamed request."""
         self._send(call, message, b"", is_last=False)
 
-    def taken(self, call: Outgoing, message: bytes) -> None:
+    def taken(self, call: ClientCall, message: bytes) -> None:
         """Report that a message of a paced response has been consumed."""
         call.untaken -= len(message) + MESSAGE_PREFIX_BYTES
         if call.stream in self._calls:
             self._open_window(call)
 
-    def cancel(self, call: Outgoing) -> None:
+    def cancel(self, call: ClientCall) -> None:
         """Cancel a call: reset its stream, and invoke none of its callbacks."""
         if self._calls.pop(call.stream, None) is not None:
             self._unsent.pop(call.stream, None)
@@ -199,7 +199,7 @@ class Caller(End):
 
     # -- out ------------------------------------------------------------------------------------------
 
-    def _send(self, call: Outgoing, message: bytes, before: bytes, *, is_last: bool) -> None:
+    def _send(self, call: ClientCall, message: bytes, before: bytes, *, is_last: bool) -> None:
         data = frames.message_prefix(len(message)) + message
         room = min(self._window, self._stream_window + call.credit)
         if call.unsent or len(data) > room:
@@ -215,12 +215,12 @@ class Caller(End):
         self._window -= len(data)
         self._write(before + frames.pieces(call.stream, data, is_last=is_last))
 
-    def _send_on(self) -> None:
+    def _send_blocked(self) -> None:
         """Send as much blocked data as the windows allow, oldest call first."""
         for call in list(self._unsent.values()):
             self._send_rest(call)
 
-    def _send_rest(self, call: Outgoing) -> None:
+    def _send_rest(self, call: ClientCall) -> None:
         room = min(self._window, self._stream_window + call.credit, len(call.unsent))
         if room <= 0:
             return
@@ -243,12 +243,12 @@ class Caller(End):
     def _begin(self, data: bytes) -> int:
         return 0
 
-    def _hang_up(self, code: Code, why: str) -> None:
+    def _close_with_goaway(self, code: Code, why: str) -> None:
         self._write(frames.goaway(0, code, why))
         self._is_closing = True
         self._closing(f"{why} ({code.name})")
 
-    def _has_settled(self) -> None:
+    def _on_first_settings(self) -> None:
         pass
 
     def _take_setting(self, setting: int, value: int) -> None:
@@ -277,7 +277,7 @@ class Caller(End):
         is_unserved = code == Code.REFUSED_STREAM
         self._end(stream, Failure(_UNAVAILABLE, f"the call was reset ({code})", is_unserved=is_unserved))
 
-    def _end_answered(self, call: Outgoing, failure: Failure | None, *, is_whole: bool = True) -> None:
+    def _end_answered(self, call: ClientCall, failure: Failure | None, *, is_whole: bool = True) -> None:
         """End a call that the node has answered. If the response (not ``is_whole``) or the request is
         unfinished, reset the stream, which would otherwise stay open on the node."""
         if not (is_whole and call.is_complete) and call.stream in self._calls:
@@ -309,12 +309,12 @@ class Caller(End):
             self._end_answered(call, Failure(_INTERNAL, "the reply has no trailers"))
 
     @staticmethod
-    def _hand_on(call: Outgoing, message: bytes) -> None:
+    def _hand_on(call: ClientCall, message: bytes) -> None:
         if call.is_paced:
             call.untaken += len(message) + MESSAGE_PREFIX_BYTES
         call.message(message)
 
-    def _open_window(self, call: Outgoing) -> None:
+    def _open_window(self, call: ClientCall) -> None:
         """Send a window update once half of the stream's window has been consumed."""
         more = call.received - call.untaken
         if more > STREAM_WINDOW_BYTES // 2:

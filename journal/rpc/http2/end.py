@@ -19,7 +19,7 @@ _KNOWN_BLOCKS_MAX, _KNOWN_BLOCK_BYTES_MAX = 64, 512
 """Limits of a connection's cache of decoded header blocks: entries, and bytes per block."""
 
 
-class End:
+class Http2End:
     """One end of a connection. Subclasses implement the methods that raise ``NotImplementedError``."""
 
     receive_window_bytes: int
@@ -39,10 +39,10 @@ class End:
         self._last_stream = 0
         """The highest stream id that the client has opened."""
         self._received = 0  # bytes since the connection's last window update
-        self._window = frames.WINDOW_AT_FIRST
-        self._stream_window = frames.WINDOW_AT_FIRST
-        self._are_windows_new = False
-        """True if the send windows of all streams have changed since the last ``_send_on``."""
+        self._window = frames.DEFAULT_WINDOW_BYTES
+        self._stream_window = frames.DEFAULT_WINDOW_BYTES
+        self._windows_changed = False
+        """True if the send windows of all streams have changed since the last ``_send_blocked``."""
 
     # -- implemented by subclasses ----------------------------------------------------------------
 
@@ -53,7 +53,7 @@ class End:
     def _write(self, data: bytes) -> None:
         raise NotImplementedError
 
-    def _hang_up(self, code: Code, why: str) -> None:
+    def _close_with_goaway(self, code: Code, why: str) -> None:
         """Close the connection with GOAWAY. Sets ``_is_closing``."""
         raise NotImplementedError
 
@@ -79,22 +79,24 @@ class End:
     def _take_goaway(self, payload: bytes) -> None:
         raise NotImplementedError
 
-    def _has_settled(self) -> None:
+    def _on_first_settings(self) -> None:
         """Handle the arrival of the first SETTINGS."""
         raise NotImplementedError
 
     def _take_setting(self, setting: int, value: int) -> None:
         raise NotImplementedError
 
-    def _send_on(self) -> None:
+    def _send_blocked(self) -> None:
         """Send blocked data after a change to the windows of all streams. Called once per read, because
         it visits every stream."""
         raise NotImplementedError
 
-    def _headed(self, data: bytes) -> bytes:
+    def _with_table_update(self, data: bytes) -> bytes:
         """Add any pending HPACK table size update to ``data``, frames that start with a header block.
         Every outgoing header block must pass through here."""
-        return frames.with_updates(self._table_size.updates(), data) if self._table_size.is_news else data
+        return (
+            frames.with_updates(self._table_size.updates(), data) if self._table_size.needs_update else data
+        )
 
     def _check_was_open(self, stream: int) -> None:
         """Raise if a stream was never opened. Late frames on a closed stream are legal."""
@@ -113,13 +115,13 @@ class End:
             if self._has_begun:
                 offset = self._take_all(data, offset)
             self._rest = data[offset:] if offset < len(data) else b""
-            if self._are_windows_new:
-                self._are_windows_new = False
-                self._send_on()
+            if self._windows_changed:
+                self._windows_changed = False
+                self._send_blocked()
         except Http2Error as error:
-            self._hang_up(error.code, str(error))
+            self._close_with_goaway(error.code, str(error))
         except HPACKError as error:
-            self._hang_up(Code.COMPRESSION_ERROR, str(error))
+            self._close_with_goaway(Code.COMPRESSION_ERROR, str(error))
 
     def _take_all(self, data: bytes, offset: int) -> int:
         """Handle the complete frames in ``data`` from ``offset`` on; return the offset of the remainder."""
@@ -232,7 +234,7 @@ class End:
             raise Http2Error(Code.FRAME_SIZE_ERROR, "a SETTINGS ACK with a payload")
         if not self._has_settings:
             self._has_settings = True
-            self._has_settled()
+            self._on_first_settings()
         if flags & frames.ACK:
             return
         for setting, value in frames.unpack_settings(payload):
@@ -242,7 +244,7 @@ class End:
                 self._table_size.allow(value)
             else:
                 self._take_setting(setting, value)
-        self._are_windows_new = True
+        self._windows_changed = True
         self._write(frames.frame(frames.SETTINGS, frames.ACK, 0))
 
     def _take_window_update(self, stream: int, payload: bytes) -> None:
@@ -255,7 +257,7 @@ class End:
             self._window += more
             if self._window > frames.WINDOW_MAX:
                 raise Http2Error(Code.FLOW_CONTROL_ERROR, "a window of more than 2 GiB")
-            self._are_windows_new = True
+            self._windows_changed = True
         else:
             self._take_window(stream, more)
 

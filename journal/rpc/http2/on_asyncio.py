@@ -8,10 +8,10 @@ from collections.abc import Callable
 from typing import Any, cast
 
 from journal.endpoints import host_of
-from journal.rpc.channels import notice_silence
-from journal.rpc.http2.client import Caller
-from journal.rpc.http2.sealed import Sealed
-from journal.rpc.http2.tunnel import Tunnel
+from journal.rpc.channels import enable_keepalive
+from journal.rpc.http2.client import Http2Client
+from journal.rpc.http2.tls_client import ClientTlsSession
+from journal.rpc.http2.tls_transport import TlsTransport
 
 UNWRITTEN_BYTES = 16 * 1024
 """High-water mark of the transport's write buffer; above it the connection is not ready for more."""
@@ -20,12 +20,12 @@ UNSENT_BYTES = 32 * 1024
 _TCP_NOTSENT_LOWAT = getattr(socket, "TCP_NOTSENT_LOWAT", 25)  # conda-forge's Python lacks Linux's number
 
 
-class Dialed(asyncio.Protocol):
+class AsyncioConnection(asyncio.Protocol):
     """An outgoing connection. All methods must be called in its event loop."""
 
     def __init__(self) -> None:
-        self.caller = Caller(self._write, self._close_for)
-        self.has_room: Callable[[], None] = lambda: None
+        self.caller = Http2Client(self._write, self._close_for)
+        self.on_ready: Callable[[], None] = lambda: None
         """Called when the connection is ready again."""
         self._transport: asyncio.Transport | None = None
         self._is_paused = False
@@ -34,15 +34,15 @@ class Dialed(asyncio.Protocol):
         """The error that closed the connection, if any."""
 
     @classmethod
-    async def to(cls, host: str, port: int) -> Dialed:
+    async def to(cls, host: str, port: int) -> AsyncioConnection:
         """Connect. Raises ``OSError``."""
         loop = asyncio.get_running_loop()
         _transport, dialed = await loop.create_connection(cls, host, port)
         return dialed
 
     @classmethod
-    async def through(cls, tunnel: Tunnel, endpoint: str) -> Dialed:
-        """Connect over TLS. Raises ``OSError``, ``SpeaksPlain`` or ``NotTrusted``."""
+    async def through(cls, tunnel: ClientTlsSession, endpoint: str) -> AsyncioConnection:
+        """Connect over TLS. Raises ``OSError``, ``PlaintextServer`` or ``NotTrusted``."""
         loop = asyncio.get_running_loop()
         handshake: asyncio.Future[None] = loop.create_future()
 
@@ -57,7 +57,7 @@ class Dialed(asyncio.Protocol):
 
         dialed = cls()
         host, port = host_of(endpoint), int(endpoint.rpartition(":")[2])
-        transport, _ = await loop.create_connection(lambda: Sealed(tunnel, dialed, settle), host, port)
+        transport, _ = await loop.create_connection(lambda: TlsTransport(tunnel, dialed, settle), host, port)
         address = (transport.get_extra_info("peername") or ("",))[0]  # None after a reset
         try:
             await handshake
@@ -101,7 +101,7 @@ class Dialed(asyncio.Protocol):
         self._transport.set_write_buffer_limits(high=UNWRITTEN_BYTES)
         connected = self._transport.get_extra_info("socket")
         connected.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, UNSENT_BYTES)
-        notice_silence(connected)
+        enable_keepalive(connected)
         self.caller.begin()
 
     def connection_lost(self, error: Exception | None) -> None:
@@ -113,7 +113,7 @@ class Dialed(asyncio.Protocol):
         waited = self.caller.has_unsent
         self.caller.data_received(data)
         if waited and self.is_ready:
-            self.has_room()
+            self.on_ready()
 
     def pause_writing(self) -> None:
         self._is_paused = True
@@ -121,4 +121,4 @@ class Dialed(asyncio.Protocol):
     def resume_writing(self) -> None:
         self._is_paused = False
         if self.is_ready:
-            self.has_room()
+            self.on_ready()

@@ -11,24 +11,27 @@ from typing import TYPE_CHECKING
 import trio
 
 from journal.connection import Deferred, NotTrusted
-from journal.rpc.channels import notice_silence
-from journal.rpc.http2.client import Caller, transfer_s
+from journal.rpc.channels import enable_keepalive
+from journal.rpc.http2.client import Http2Client, transfer_s
 
 if TYPE_CHECKING:
-    from journal.rpc.http2.tunnel import Tunnel
+    from journal.rpc.http2.tls_client import ClientTlsSession
 
 _READ_BYTES = 256 * 1024
-_SEALED_BYTES = 64 * 1024
+_TLS_READ_BYTES = 64 * 1024
 """The read size over TLS."""
 
 _log = logging.getLogger("journal.client")
 
 
-class Socket:
+class TrioConnection:
     """An outgoing connection, created by ``open``. It lasts until ``close`` or until the remote end goes."""
 
     def __init__(
-        self, connected: socket.socket, lost: Callable[[Socket], None], tunnel: Tunnel | None = None
+        self,
+        connected: socket.socket,
+        lost: Callable[[TrioConnection], None],
+        tunnel: ClientTlsSession | None = None,
     ) -> None:
         """``lost`` is called when the connection has ended, before its calls fail."""
         self._socket = connected
@@ -40,11 +43,11 @@ class Socket:
         self._why = ""
         self._settled = trio.Event()
         self.is_closed = False
-        self.has_room: Callable[[], object] = lambda: None
+        self.on_ready: Callable[[], object] = lambda: None
         """Called when another call can be started."""
         self.waited_for_link: Callable[[float], None] = lambda _seconds: None
         """Called with the time that it took for more of a frame to arrive."""
-        self.caller = Caller(self._write if tunnel is None else self._seal, self._close_for)
+        self.caller = Http2Client(self._write if tunnel is None else self._write_encrypted, self._close_for)
         self.caller.freed = self._freed
 
     @classmethod
@@ -52,11 +55,11 @@ class Socket:
         cls,
         host: str,
         port: int,
-        lost: Callable[[Socket], None],
-        tunnel: Tunnel | None = None,
+        lost: Callable[[TrioConnection], None],
+        tunnel: ClientTlsSession | None = None,
         reached: trio.Event | None = None,
         advanced: Callable[[], None] = lambda: None,
-    ) -> Socket:
+    ) -> TrioConnection:
         """Connect, over TLS if ``tunnel`` is given, and wait for the server's SETTINGS.
 
         ``reached`` is set when TCP has connected. ``advanced`` is called whenever bytes of the handshake
@@ -69,7 +72,7 @@ class Socket:
         connected = socket.socket(fileno=stream.socket.detach())
         connected.setblocking(False)
         connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        notice_silence(connected)
+        enable_keepalive(connected)
         opened = cls(connected, lost, tunnel)
         if tunnel is None:
             opened.caller.begin()
@@ -102,7 +105,7 @@ class Socket:
 
     def _freed(self) -> None:
         self._close_if_idle()
-        self.has_room()
+        self.on_ready()
 
     def _close_if_idle(self) -> None:
         if self._is_retired and not self.caller.has_calls:
@@ -120,21 +123,21 @@ class Socket:
             while not self.is_closed:
                 await trio.lowlevel.wait_readable(self._socket)
                 try:
-                    data = self._socket.recv(_READ_BYTES if tunnel is None else _SEALED_BYTES)
+                    data = self._socket.recv(_READ_BYTES if tunnel is None else _TLS_READ_BYTES)
                 except BlockingIOError:  # spurious wake-up
                     continue
                 if not data:
                     break
-                if not self.caller.has_settled:
+                if not self.caller.has_settings:
                     advanced()
                 if mid_frame_since is not None:
                     self.waited_for_link(transfer_s(trio.current_time() - mid_frame_since, len(data)))
                 if tunnel is not None:
-                    data = self._unsealed(tunnel, data)
+                    data = self._decrypt(tunnel, data)
                 self.caller.data_received(data)
                 # No data: TLS has only a part of a record.
                 mid_frame_since = trio.current_time() if self.caller.is_mid_frame or not data else None
-                if self.caller.has_settled:
+                if self.caller.has_settings:
                     self._settled.set()
         except (OSError, trio.ClosedResourceError) as error:
             self._why = self._why or str(error)
@@ -148,8 +151,8 @@ class Socket:
             self._lost(self)
             self.caller.lost(f"the connection was lost{f' ({self._why})' if self._why else ''}")
 
-    def _unsealed(self, tunnel: Tunnel, data: bytes) -> bytes:
-        """Decrypt received bytes. Raises what ``Tunnel.received`` raises."""
+    def _decrypt(self, tunnel: ClientTlsSession, data: bytes) -> bytes:
+        """Decrypt received bytes. Raises what ``ClientTlsSession.received`` raises."""
         was_open = tunnel.is_open
         try:
             return tunnel.received(data)
@@ -161,7 +164,7 @@ class Socket:
 
     # -- bytes out --------------------------------------------------------------------------------
 
-    def _seal(self, data: bytes) -> None:
+    def _write_encrypted(self, data: bytes) -> None:
         assert self._tunnel is not None
         self._write(self._tunnel.seal(data))
 

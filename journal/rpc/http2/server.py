@@ -1,8 +1,8 @@
 """The server side of a built-in HTTP/2 connection, which turns frames into calls and responses into frames.
 
-It hands each complete request to its ``Acceptor``, and writes the responses of one loop iteration together.
-Memory is bounded: the acceptor limits calls and buffered requests across all connections, clients that do not
-read their responses are disconnected, and HTTP/2 flow control bounds the rest.
+It hands each complete request to its ``CallDispatcher``, and writes the responses of one loop iteration
+together. Memory is bounded: the acceptor limits calls and buffered requests across all connections, clients
+that do not read their responses are disconnected, and HTTP/2 flow control bounds the rest.
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ import ssl
 from collections.abc import Callable, Iterable
 from typing import Any, cast
 
-from journal.rpc.channels import notice_silence
+from journal.rpc.channels import enable_keepalive
 from journal.rpc.http2 import frames
-from journal.rpc.http2.call import Acceptor, Call, Head
-from journal.rpc.http2.end import HEADERS_BYTES_MAX, End
+from journal.rpc.http2.call import Call, CallDispatcher, RequestHead
+from journal.rpc.http2.end import HEADERS_BYTES_MAX, Http2End
 from journal.rpc.http2.frames import MESSAGE_PREFIX_BYTES, Code, Header, Http2Error
 from journal.security.credentials import caller_of
 from journal.security.policy import NOBODY
@@ -25,9 +25,9 @@ RECEIVE_WINDOW_BYTES = 16 * 1024 * 1024
 """The receive window of a whole connection."""
 PREFACE_S = 10.0
 """Time limit for a client to send its preface and SETTINGS."""
-LAST_WORDS_S = 1.0
+LINGER_S = 1.0
 """Time allowed for a client to read the final frames when its connection is closed."""
-LEAVE_S = 10.0
+GOAWAY_GRACE_S = 10.0
 """Grace period for open calls after a GOAWAY that asks the client to reconnect."""
 _INVALID_ARGUMENT, _DEADLINE_EXCEEDED, _RESOURCE_EXHAUSTED, _INTERNAL, _UNAVAILABLE = 3, 4, 8, 13, 14
 """gRPC status codes."""
@@ -48,17 +48,17 @@ class _Unsent:
         self.at = 0
 
 
-class Connection(End, asyncio.Protocol):
+class Connection(Http2End, asyncio.Protocol):
     """One client's connection to this node. All methods must be called in its event loop."""
 
     receive_window_bytes = RECEIVE_WINDOW_BYTES
 
-    def __init__(self, acceptor: Acceptor[Connection], loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, acceptor: CallDispatcher[Connection], loop: asyncio.AbstractEventLoop) -> None:
         super().__init__()
-        self._acceptor = acceptor
+        self._dispatcher = acceptor
         self._loop = loop
         self._transport: asyncio.Transport | None = None
-        self._wanted = max(acceptor.request_bytes_max + MESSAGE_PREFIX_BYTES, frames.WINDOW_AT_FIRST)
+        self._wanted = max(acceptor.request_bytes_max + MESSAGE_PREFIX_BYTES, frames.DEFAULT_WINDOW_BYTES)
         self._calls: dict[int, Call] = {}
         self._out: list[bytes] = []
         self._is_flush_due = False
@@ -134,20 +134,20 @@ class Connection(End, asyncio.Protocol):
         self.caller = caller_of(transport.get_extra_info("peername"), tls)
         if self.caller.identity is not None:
             self.trusted_until = ssl.cert_time_to_seconds(tls.getpeercert()["notAfter"])
-        if not self._acceptor.opened(self):
+        if not self._dispatcher.opened(self):
             self._transport.abort()
             return
         self._transport.set_write_buffer_limits(high=_UNREAD_BYTES)
-        notice_silence(self._transport.get_extra_info("socket"))
+        enable_keepalive(self._transport.get_extra_info("socket"))
         self._out.append(  # flushed once the client's preface has arrived
             frames.settings(
                 {
-                    frames.MAX_CONCURRENT_STREAMS: self._acceptor.streams_max,
+                    frames.MAX_CONCURRENT_STREAMS: self._dispatcher.streams_max,
                     frames.INITIAL_WINDOW_SIZE: self._wanted,
                     frames.MAX_HEADER_LIST_SIZE: HEADERS_BYTES_MAX,
                 }
             )
-            + frames.window_update(0, RECEIVE_WINDOW_BYTES - frames.WINDOW_AT_FIRST)
+            + frames.window_update(0, RECEIVE_WINDOW_BYTES - frames.DEFAULT_WINDOW_BYTES)
         )
         self._timer = self._loop.call_later(PREFACE_S, self.abort)
 
@@ -156,7 +156,7 @@ class Connection(End, asyncio.Protocol):
         self._transport = None
         self._stop_timer()
         self._drop_all()
-        self._acceptor.closed(self)
+        self._dispatcher.closed(self)
         if not self.done.done():
             self.done.set_result(None)
 
@@ -169,14 +169,14 @@ class Connection(End, asyncio.Protocol):
         self._is_paused = True
         if self._transport is not None:
             self._transport.pause_reading()
-        self._acceptor.unread(_UNREAD_BYTES)
+        self._dispatcher.unread(_UNREAD_BYTES)
 
     def resume_writing(self) -> None:
         self._is_paused = False
         if self._transport is not None and not self._transport.is_closing():
             self._transport.resume_reading()
         for call in self._calls.values():
-            _make_room(call)
+            _wake_writer(call)
 
     def eof_received(self) -> bool:
         return False  # treat a half-close as a disconnect
@@ -185,7 +185,7 @@ class Connection(End, asyncio.Protocol):
         preface = frames.PREFACE
         if not preface.startswith(data[: len(preface)]):
             is_http1 = data[:1].isupper() and not data.startswith(preface[:3])
-            if not (is_http1 and self._transport and self._acceptor.hand_over(self, self._transport, data)):
+            if not (is_http1 and self._transport and self._dispatcher.hand_over(self, self._transport, data)):
                 raise Http2Error(Code.PROTOCOL_ERROR, "this port speaks gRPC: HTTP/2, without TLS")
             self.connection_lost(None)
             return len(data)
@@ -212,7 +212,7 @@ class Connection(End, asyncio.Protocol):
     def _take_request(self, call: Call, data: bytes, size: int, *, is_last: bool) -> None:
         """Handle more of a request's body. ``size`` is its length including padding."""
         call.is_complete = is_last
-        call.has_come = True
+        call.has_request_data = True
         if call.receive is not None:
             self._take_stream(call, call.receive, data, size, is_last=is_last)
         elif call.is_served:
@@ -232,9 +232,9 @@ class Connection(End, asyncio.Protocol):
         length = _length_of(part) if len(part) >= MESSAGE_PREFIX_BYTES else len(part)
         if call.is_complete or len(part) >= MESSAGE_PREFIX_BYTES + length:
             whole = bytes(part)
-            self._let_go(call)
+            self._release_request(call)
             self._serve(call, whole)
-        elif length > self._acceptor.request_bytes_max:
+        elif length > self._dispatcher.request_bytes_max:
             self._refuse_size(call, length)
 
     def _take_stream(
@@ -271,7 +271,7 @@ class Connection(End, asyncio.Protocol):
                 return
         if not part:
             call.part = None
-        elif len(part) >= MESSAGE_PREFIX_BYTES and _length_of(part) > self._acceptor.request_bytes_max:
+        elif len(part) >= MESSAGE_PREFIX_BYTES and _length_of(part) > self._dispatcher.request_bytes_max:
             self._refuse_size(call, _length_of(part))
 
     def taken(self, call: Call, size: int) -> None:
@@ -293,12 +293,12 @@ class Connection(End, asyncio.Protocol):
         call.held += more
         if call.is_paced:
             self.stream_bytes += more
-            self._acceptor.stream_waits(more)
+            self._dispatcher.count_stream_bytes(more)
         else:
-            self._acceptor.hold(call, more)
+            self._dispatcher.hold(call, more)
         return not call.is_over
 
-    def _let_go(self, call: Call) -> None:
+    def _release_request(self, call: Call) -> None:
         """Release a request's buffered bytes."""
         call.part = None
         if call.held:
@@ -310,22 +310,22 @@ class Connection(End, asyncio.Protocol):
         length = len(data) - MESSAGE_PREFIX_BYTES
         if not frames.is_one_message(data):
             call.fail(_INVALID_ARGUMENT, "request: must be one message, got none, a partial one, or several")
-        elif length > self._acceptor.request_bytes_max:
+        elif length > self._dispatcher.request_bytes_max:
             self._refuse_size(call, length)
         elif not data[0]:
-            self._acceptor.serve(call, data[MESSAGE_PREFIX_BYTES:])
+            self._dispatcher.serve(call, data[MESSAGE_PREFIX_BYTES:])
         elif self.hold(call, len(data)):
-            self._acceptor.unpack(call, data)
+            self._dispatcher.unpack(call, data)
 
     def _refuse_size(self, call: Call, length: int) -> None:
-        limit = self._acceptor.request_bytes_max
+        limit = self._dispatcher.request_bytes_max
         why = f"the message has {length} bytes, more than the {limit} that are allowed"
         call.abandon(_RESOURCE_EXHAUSTED, why)
 
     # -- headers ----------------------------------------------------------------------------------
 
     def _take_block(self, stream: int, flags: int, block: bytes) -> None:
-        head: Head = self._head(block)  # decode it for any stream, to keep the HPACK table in sync
+        head: RequestHead = self._head(block)  # decode it for any stream, to keep the HPACK table in sync
         call = self._calls.get(stream)
         if call is not None:  # request trailers, whose content is ignored
             if not flags & frames.END_STREAM or call.is_complete:
@@ -344,22 +344,22 @@ class Connection(End, asyncio.Protocol):
             self._write(frames.reset(stream, Code.REFUSED_STREAM))
             return
         if head.http_status:
-            self._write(self._headed(frames.http_failure(stream, head.http_status)))
+            self._write(self._with_table_update(frames.http_failure(stream, head.http_status)))
             if not flags & frames.END_STREAM:
                 self._refuse(stream)
             return
         call = self._calls[stream] = Call(self, stream, head)
         call.is_complete = bool(flags & frames.END_STREAM)
-        self._acceptor.begun(call)
+        self._dispatcher.begun(call)
         if call.is_complete and not call.is_over:
             self._take_request(call, b"", 0, is_last=True)
 
     @property
     def _is_full(self) -> bool:
         """True if the limit on open calls is reached, counting those whose response is still blocked."""
-        return len(self._calls) + self._unsent_replies >= self._acceptor.streams_max
+        return len(self._calls) + self._unsent_replies >= self._dispatcher.streams_max
 
-    def _head_of(self, headers: list[Header]) -> Head:
+    def _head_of(self, headers: list[Header]) -> RequestHead:
         path, method, content_type = "", b"", b""
         metadata = {}
         for name, value in headers:
@@ -372,14 +372,14 @@ class Connection(End, asyncio.Protocol):
             elif not name.startswith(b":"):
                 metadata[name.decode("latin-1")] = value.decode("latin-1")
         if method != b"POST":
-            return Head(None, _HTTP_METHOD_NOT_ALLOWED, "")
+            return RequestHead(None, _HTTP_METHOD_NOT_ALLOWED, "")
         if not content_type.startswith(b"application/grpc"):
-            return Head(None, _HTTP_NOT_GRPC, "")
-        return Head(self._acceptor.route(path, metadata), 0, metadata.get("grpc-encoding", ""))
+            return RequestHead(None, _HTTP_NOT_GRPC, "")
+        return RequestHead(self._dispatcher.route(path, metadata), 0, metadata.get("grpc-encoding", ""))
 
     # -- other frames ---------------------------------------------------------------------------------
 
-    def _has_settled(self) -> None:
+    def _on_first_settings(self) -> None:
         self._stop_timer()
 
     def _take_setting(self, setting: int, value: int) -> None:
@@ -415,7 +415,7 @@ class Connection(End, asyncio.Protocol):
             self._unsent_bytes += len(unsent.data)
         else:
             self.stream_bytes += len(unsent.data)
-            self._acceptor.stream_waits(len(unsent.data))
+            self._dispatcher.count_stream_bytes(len(unsent.data))
 
     def _forget(self, stream: int) -> None:
         """Discard a stream's buffered message, if any."""
@@ -427,7 +427,7 @@ class Connection(End, asyncio.Protocol):
             self._unsent_bytes -= len(unsent.data)
         else:
             self.stream_bytes -= len(unsent.data)
-            self._acceptor.stream_waits(-len(unsent.data))
+            self._dispatcher.count_stream_bytes(-len(unsent.data))
 
     def _drop(self, call: Call) -> None:
         """End a call that the client has abandoned."""
@@ -445,10 +445,10 @@ class Connection(End, asyncio.Protocol):
 
     def _finish(self, call: Call) -> None:
         call.is_over = True
-        _make_room(call)
-        self._let_go(call)
+        _wake_writer(call)
+        self._release_request(call)
         del self._calls[call.stream]
-        self._acceptor.ended(call)
+        self._dispatcher.ended(call)
 
     # -- replies ------------------------------------------------------------------------------------
 
@@ -458,16 +458,16 @@ class Connection(End, asyncio.Protocol):
         size = len(message) + MESSAGE_PREFIX_BYTES
         if size <= frames.FRAME_BYTES_MAX and size <= min(self._window, self._stream_window + call.credit):
             self._window -= size
-            self._write(self._headed(frames.whole_reply(call.stream, message)))
-            self._want_no_more(call)
+            self._write(self._with_table_update(frames.whole_reply(call.stream, message)))
+            self._stop_request(call)
             return
-        self._write(self._headed(frames.reply_head(call.stream)))
+        self._write(self._with_table_update(frames.reply_head(call.stream)))
         self._send_later(call, message, is_last=True)
 
     def begin(self, call: Call, metadata: Iterable[tuple[str, str]] = ()) -> None:
         """See ``Call.begin``."""
         call.has_begun = True
-        self._write(self._headed(frames.reply_head(call.stream, metadata)))
+        self._write(self._with_table_update(frames.reply_head(call.stream, metadata)))
 
     def send(self, call: Call, message: bytes) -> bool:
         """See ``Call.send``."""
@@ -488,7 +488,7 @@ class Connection(End, asyncio.Protocol):
         if not self._send_part(unsent):
             self._keep(unsent)
         if is_last:
-            self._acceptor.unread(len(unsent.data))
+            self._dispatcher.unread(len(unsent.data))
 
     async def drained(self, call: Call) -> None:
         """See ``Call.drained``."""
@@ -501,22 +501,22 @@ class Connection(End, asyncio.Protocol):
         stream = call.stream
         self._finish(call)
         if not call.has_begun:
-            self._write(self._headed(frames.reply_head(stream)))
-        self._write(self._headed(frames.reply_tail(stream)))
-        self._want_no_more(call)
+            self._write(self._with_table_update(frames.reply_head(stream)))
+        self._write(self._with_table_update(frames.reply_tail(stream)))
+        self._stop_request(call)
 
     def fail(self, call: Call, reply: bytes) -> None:
         """See ``Call.fail``."""
         self._finish(call)
         self._forget(call.stream)
-        self._write(self._headed(reply))
-        self._want_no_more(call)
+        self._write(self._with_table_update(reply))
+        self._stop_request(call)
 
-    def _want_no_more(self, call: Call) -> None:
+    def _stop_request(self, call: Call) -> None:
         """After the response is written, stop the client from sending the rest of its request."""
         if call.is_complete:
             return
-        if call.has_come:
+        if call.has_request_data:
             self._write(frames.reset(call.stream, Code.NO_ERROR))
         else:
             self._refuse(call.stream)
@@ -524,7 +524,7 @@ class Connection(End, asyncio.Protocol):
     def _refuse(self, stream: int) -> None:
         """Note a stream answered before its request body arrived. Most bodies are small and already in
         flight, and curl reports a reset that crosses one as a failure. So reset only if more follows."""
-        if len(self._refused) >= self._acceptor.streams_max:
+        if len(self._refused) >= self._dispatcher.streams_max:
             self._write(frames.reset(self._refused.pop(), Code.NO_ERROR))
         self._refused.add(stream)
 
@@ -538,7 +538,7 @@ class Connection(End, asyncio.Protocol):
             ping = frames.frame(frames.PING, 0, 0, bytes(8))
             self._write(ping if is_last else frames.reset(stream, Code.NO_ERROR))
 
-    def _send_on(self) -> None:
+    def _send_blocked(self) -> None:
         """Send as much of the blocked responses as the windows allow, oldest first."""
         for unsent in list(self._unsent.values()):
             if self._window <= 0:
@@ -562,10 +562,10 @@ class Connection(End, asyncio.Protocol):
             unsent.call.credit -= len(part)
             self._window -= len(part)
         if unsent.is_last:
-            self._write(self._headed(frames.reply_tail(stream)))
-            self._want_no_more(unsent.call)
+            self._write(self._with_table_update(frames.reply_tail(stream)))
+            self._stop_request(unsent.call)
         else:
-            _make_room(unsent.call)
+            _wake_writer(unsent.call)
         return True
 
     def _write(self, data: bytes) -> None:
@@ -592,38 +592,39 @@ class Connection(End, asyncio.Protocol):
     def close(self) -> None:
         """Send GOAWAY, flush the pending responses, and close."""
         if not self._is_closing:
-            self._hang_up(Code.NO_ERROR, "the node is stopping")
+            self._close_with_goaway(Code.NO_ERROR, "the node is stopping")
 
     def evict(self, why: str) -> None:
         """Send GOAWAY with the reason and release the socket now, whether or not the client reads it."""
         if not self._is_closing:
-            self._hang_up(Code.NO_ERROR, why)
+            self._close_with_goaway(Code.NO_ERROR, why)
         self.abort()
 
     def leave(self, why: str) -> None:
         """Ask the client to reconnect: send GOAWAY, and let it close once its open calls have ended.
-        Closing from this end could discard data already sent, so that happens only after ``LEAVE_S``."""
+        Closing from this end could discard data already sent, so that happens only after
+        ``GOAWAY_GRACE_S``."""
         if not (self._is_closing or self._is_leaving):
             self._is_leaving = True
             self._write(frames.goaway(self._last_stream, Code.NO_ERROR, why))
             self._stop_timer()
-            self._timer = self._loop.call_later(LEAVE_S, self.dismiss, _UNAVAILABLE, why)
+            self._timer = self._loop.call_later(GOAWAY_GRACE_S, self.dismiss, _UNAVAILABLE, why)
 
     def dismiss(self, status: int, why: str, trailers: Iterable[tuple[str, str | bytes]] = ()) -> None:
         """Fail all calls with a gRPC status and close the connection."""
         for call in list(self._calls.values()):
             call.abandon(status, why, trailers)
         if not self._is_closing:
-            self._hang_up(Code.NO_ERROR, why)
+            self._close_with_goaway(Code.NO_ERROR, why)
 
-    def _hang_up(self, code: Code, why: str) -> None:
+    def _close_with_goaway(self, code: Code, why: str) -> None:
         self._is_closing = True
         self._out.append(frames.goaway(self._last_stream, code, why))
         self._flush()
         if self._transport is not None:
             self._transport.close()
             self._stop_timer()
-            self._timer = self._loop.call_later(LAST_WORDS_S, self.abort)
+            self._timer = self._loop.call_later(LINGER_S, self.abort)
 
 
 def _length_of(part: bytearray) -> int:
@@ -631,6 +632,6 @@ def _length_of(part: bytearray) -> int:
     return int.from_bytes(part[1:MESSAGE_PREFIX_BYTES], "big")
 
 
-def _make_room(call: Call) -> None:
+def _wake_writer(call: Call) -> None:
     if call.room is not None and not call.room.done():
         call.room.set_result(None)

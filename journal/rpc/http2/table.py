@@ -6,7 +6,7 @@ expects the next block to begin with a size update, and closes the connection ot
 
 from __future__ import annotations
 
-BYTES_AT_FIRST = 4_096
+DEFAULT_TABLE_BYTES = 4_096
 """The default size, until the remote SETTINGS give another. We never use more."""
 UPDATES_BYTES_MAX = 6
 """Maximum length of the result of ``TableSize.updates``."""
@@ -16,24 +16,24 @@ class TableSize:
     """The table size that the remote end allows, and the size last announced to its decoder."""
 
     def __init__(self) -> None:
-        self._told = self._least = self._size = BYTES_AT_FIRST
-        self.is_news = False
+        self._told = self._least = self._size = DEFAULT_TABLE_BYTES
+        self.needs_update = False
         """True if the next header block must begin with ``updates``."""
 
     def allow(self, size: int) -> None:
         """Record the table size from the remote SETTINGS."""
-        self._size = min(size, BYTES_AT_FIRST)
+        self._size = min(size, DEFAULT_TABLE_BYTES)
         self._least = min(self._least, self._size)
-        self.is_news = self._least != self._told or self._size != self._told
+        self.needs_update = self._least != self._told or self._size != self._told
 
     def updates(self) -> bytes:
         """Return the size updates for the next header block, and mark them as sent: the minimum since the
         last block, if it is below both the old and the new size, and then the new size."""
-        sizes = [self._size] if self.is_news else []
+        sizes = [self._size] if self.needs_update else []
         if self._least < min(self._told, self._size):
             sizes.insert(0, self._least)
         self._told = self._least = self._size
-        self.is_news = False
+        self.needs_update = False
         return b"".join(map(_update, sizes))
 
 

@@ -22,8 +22,8 @@ from journal.rpc import methods
 from journal.rpc.channels import channel_options
 from journal.rpc.client.failures import error_of
 from journal.rpc.errors import Status, error_of_call
-from journal.rpc.http2.on_asyncio import Dialed
-from journal.rpc.http2.tunnel import SpeaksPlain, Tunnel
+from journal.rpc.http2.on_asyncio import AsyncioConnection
+from journal.rpc.http2.tls_client import ClientTlsSession, PlaintextServer
 from journal.rpc.pb import paxos_pb2 as px
 from journal.rpc.peers.outgoing import DirectStream, Ended, GrpcStream, Stream
 from journal.security.access import Access
@@ -42,7 +42,7 @@ _REFUSALS = frozenset((Status.FAILED_PRECONDITION, Status.UNIMPLEMENTED, Status.
 """Statuses with which a peer rejects a stream, and would reject an immediate retry too."""
 
 
-class End(NamedTuple):
+class StreamEnd(NamedTuple):
     """The reason that a stream ended."""
 
     why: str
@@ -66,7 +66,7 @@ class PeerCall(Protocol):
         """Return the stream to write parcels to."""
         ...
 
-    async def end(self) -> End:
+    async def end(self) -> StreamEnd:
         """End the call if it is still open, and return why it ended."""
         ...
 
@@ -89,10 +89,10 @@ async def call_peer(
     # Use a new channel each time: it tries to connect at once, whereas the old one would first wait
     # out its backoff.
     async with grpc.aio.insecure_channel(endpoint, options=channel_options()) as channel:
-        yield GrpcCall(channel, endpoint, metadata, log)
+        yield GrpcioPeerCall(channel, endpoint, metadata, log)
 
 
-class GrpcCall:
+class GrpcioPeerCall:
     """A ``PeerCall`` over grpcio, in plaintext."""
 
     peer = NOBODY
@@ -128,20 +128,20 @@ class GrpcCall:
                 self._log.warning("peer.direct_port_unreached", port=port, reason=str(error))
         return GrpcStream(self._call, ready, ended)
 
-    async def end(self) -> End:
+    async def end(self) -> StreamEnd:
         self._call.cancel()
         status, details = await self._call.code(), await self._call.details()
         trailing = await self._call.trailing_metadata()
         why = f"{details or 'the stream ended'} ({status.name})"
         if Status(status.value[0]) not in _REFUSALS:
-            return End(why)
-        return End(why, True, error_of_call(status, details, trailing, self._endpoint))
+            return StreamEnd(why)
+        return StreamEnd(why, True, error_of_call(status, details, trailing, self._endpoint))
 
 
-class SecureCall:
+class TlsPeerCall:
     """A ``PeerCall`` over the built-in HTTP/2, with TLS."""
 
-    def __init__(self, dialed: Dialed, peer: Caller, endpoint: str, metadata: Metadata) -> None:
+    def __init__(self, dialed: AsyncioConnection, peer: Caller, endpoint: str, metadata: Metadata) -> None:
         self.peer = peer
         self._endpoint = endpoint
         self._stream = DirectStream(dialed, endpoint, metadata)
@@ -154,30 +154,30 @@ class SecureCall:
             return {}
 
     async def stream(self, _answer: Answer, ready: Callable[[], None], ended: Ended) -> Stream:
-        self._stream.stand(ready, ended)
+        self._stream.set_callbacks(ready, ended)
         return self._stream
 
-    async def end(self) -> End:
+    async def end(self) -> StreamEnd:
         failure = self._stream.failure
         if failure is None:
-            return End("the stream ended")
+            return StreamEnd("the stream ended")
         trouble = self._stream.trouble
         if isinstance(trouble, NotTrusted):
-            return End(str(trouble), True, trouble)
+            return StreamEnd(str(trouble), True, trouble)
         if failure.status not in _REFUSALS:
-            return End(failure.text)
-        return End(failure.text, True, error_of(failure, self._endpoint))
+            return StreamEnd(failure.text)
+        return StreamEnd(failure.text, True, error_of(failure, self._endpoint))
 
     def close(self) -> None:
         self._stream.close()
 
 
-async def _call_by_tls(peer: NodeId, endpoint: str, metadata: Metadata, access: Access) -> SecureCall | None:
+async def _call_by_tls(peer: NodeId, endpoint: str, metadata: Metadata, access: Access) -> TlsPeerCall | None:
     """Open the call over TLS. Return None if the peer has no TLS and plaintext is allowed."""
     try:
         async with asyncio.timeout(DIAL_S):
-            dialed = await Dialed.through(Tunnel(access.credentials, endpoint), endpoint)
-    except SpeaksPlain as plain:
+            dialed = await AsyncioConnection.through(ClientTlsSession(access.credentials, endpoint), endpoint)
+    except PlaintextServer as plain:
         plain.check_allowed(access, endpoint)
         return None
     except TimeoutError:
@@ -186,4 +186,4 @@ async def _call_by_tls(peer: NodeId, endpoint: str, metadata: Metadata, access: 
     if not is_node(presented.identity, peer):
         dialed.close()
         raise NotTrusted(f"{endpoint}: found {presented.identity}, expected node {peer}")
-    return SecureCall(dialed, presented, endpoint, metadata)
+    return TlsPeerCall(dialed, presented, endpoint, metadata)

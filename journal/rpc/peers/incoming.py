@@ -22,7 +22,7 @@ _ALREADY_EXISTS = 6
 """gRPC status code."""
 
 
-class Incoming:
+class IncomingStream:
     """One incoming stream from one peer. Await ``receive_by``, then call ``close``."""
 
     def __init__(

@@ -26,9 +26,9 @@ from journal.errors import JournalError, Unavailable, WrongCluster
 from journal.paxos.messages import Message, message_bytes
 from journal.rpc import methods
 from journal.rpc.pb import paxos_pb2 as px
-from journal.rpc.peers.calls import End, PeerCall, call_peer
+from journal.rpc.peers.calls import PeerCall, StreamEnd, call_peer
 from journal.rpc.peers.outgoing import Stream
-from journal.rpc.peers.pulse import PING_INTERVAL_S, Pulse
+from journal.rpc.peers.pings import PING_INTERVAL_S, PeerPings
 from journal.rpc.peers.send_queue import SendQueue, is_commit_notice
 from journal.security.access import Access
 from journal.security.policy import Caller
@@ -36,11 +36,11 @@ from journal.status import LinkStatus
 from journal.types import NodeId
 
 _OFFLINE_BYTES_MAX = 1024 * 1024
-_NEWS_DELAY_S = 0.003
+_COMMIT_NOTICE_DELAY_S = 0.003
 """How long a commit notice waits to share a parcel with another message. Only readers on other nodes depend
 on it, and a client that submits again at once triggers the next Accept by then, which saves a parcel each
 way. If no message followed the previous notice in this time, there is no such client and it does not wait."""
-LOOK_S = 1.0
+ADDRESS_TIMEOUT_S = 1.0
 """Timeout per address for a peer that may be at either of two addresses."""
 _RETRY_S = 0.1
 _REFUSED_RETRY_S = 3.0
@@ -59,7 +59,7 @@ def _varint(number: int) -> bytes:
     return bytes(packed)
 
 
-class Home(Protocol):
+class LinkOwner(Protocol):
     """The local node's transport, as a link uses it."""
 
     @property
@@ -72,7 +72,7 @@ class Home(Protocol):
         """The metadata that advertises this node's endpoint."""
         ...
 
-    def pulse(self, node: NodeId) -> Pulse:
+    def pings(self, node: NodeId) -> PeerPings:
         """Return a peer's ping state, which outlives its streams."""
         ...
 
@@ -98,7 +98,7 @@ class Link:
 
     def __init__(
         self,
-        home: Home,
+        owner: LinkOwner,
         peer: NodeId,
         places: tuple[str, ...],
         metadata: tuple[tuple[str, str], ...],
@@ -108,8 +108,8 @@ class Link:
     ) -> None:
         self.endpoint = places[0]
         """The peer's address that is connected or being tried."""
-        self._places = places
-        self._home = home
+        self._addresses = places
+        self._owner = owner
         self._peer = peer
         self._metadata = metadata
         self._log = log
@@ -128,18 +128,18 @@ class Link:
         """The serialized parcel that is being written in parts."""
         self._due = False
         """True if the queued messages should be written now."""
-        self._news_timer: asyncio.TimerHandle | None = None
-        self._news_at = 0.0
-        self._company = True
-        """True if another message followed the latest commit notice within ``_NEWS_DELAY_S``."""
+        self._notice_timer: asyncio.TimerHandle | None = None
+        self._notice_at = 0.0
+        self._expects_followup = True
+        """True if another message followed the latest commit notice within ``_COMMIT_NOTICE_DELAY_S``."""
         self._loop = asyncio.get_running_loop()
         self._task = self._loop.create_task(self._run())
 
-    def may_stay(self, places: tuple[str, ...]) -> bool:
+    def can_keep(self, places: tuple[str, ...]) -> bool:
         """Return whether the link suits the addresses ``places``: unchanged, or connected to one of them."""
         if self._connected and self.endpoint in places:
-            self._places = places
-        return self._places == places
+            self._addresses = places
+        return self._addresses == places
 
     def put(self, message: Message) -> None:
         """Queue a message, or drop it (while offline, an older one). Call ``flush`` after the last."""
@@ -150,17 +150,17 @@ class Link:
             return
         now = self._loop.time()
         if not is_commit_notice(message):
-            self._company = now - self._news_at < _NEWS_DELAY_S
+            self._expects_followup = now - self._notice_at < _COMMIT_NOTICE_DELAY_S
             self._due = True
             return
-        self._news_at = now
-        if not self._company:
+        self._notice_at = now
+        if not self._expects_followup:
             self._due = True
-        elif self._news_timer is None:
-            self._news_timer = self._loop.call_later(_NEWS_DELAY_S, self._without_company)
+        elif self._notice_timer is None:
+            self._notice_timer = self._loop.call_later(_COMMIT_NOTICE_DELAY_S, self._notice_delay_over)
 
-    def _without_company(self) -> None:
-        self._company = False
+    def _notice_delay_over(self) -> None:
+        self._expects_followup = False
         self.wake()
 
     def wake(self) -> None:
@@ -186,9 +186,9 @@ class Link:
             return ping
         messages, part, parts = self._queue.take()
         self._due = bool(self._queue)
-        if self._news_timer is not None:
-            self._news_timer.cancel()
-            self._news_timer = None
+        if self._notice_timer is not None:
+            self._notice_timer.cancel()
+            self._notice_timer = None
         if parts == 1:
             return self._serialize(messages) + self._ping() or None
         if part == 0:
@@ -200,15 +200,15 @@ class Link:
         return px.Parcel(part=piece, more=more).SerializeToString()
 
     def status(self) -> LinkStatus:
-        pulse = self._home.pulse(self._peer)
+        pings = self._owner.pings(self._peer)
         return LinkStatus(
             connected=self._connected,
-            heard_ago_s=pulse.heard_ago_s,
-            round_trip_s=pulse.round_trip_s,
+            heard_ago_s=pings.heard_ago_s,
+            round_trip_s=pings.round_trip_s,
             why=self._why,
             queue_bytes=self._queue.bytes,
             dropped=self._dropped_ever,
-            round_trips=pulse.round_trips,
+            round_trips=pings.round_trips,
             is_refused=self._is_refused and not self._connected,
         )
 
@@ -225,8 +225,8 @@ class Link:
 
     def close(self) -> None:
         self._task.cancel()
-        if self._news_timer is not None:
-            self._news_timer.cancel()
+        if self._notice_timer is not None:
+            self._notice_timer.cancel()
 
     async def closed(self) -> None:
         """Wait until the stream is closed."""
@@ -234,21 +234,21 @@ class Link:
 
     async def _run(self) -> None:
         for attempt in count():
-            self.endpoint = self._places[attempt % len(self._places)]
+            self.endpoint = self._addresses[attempt % len(self._addresses)]
             end = await self._attempt()
             self._lost(end.is_refused, end.why)
             if end.said is not None:
-                self._home.refused(self._peer, end.said)
+                self._owner.refused(self._peer, end.said)
             await asyncio.sleep(_REFUSED_RETRY_S if end.is_refused else _RETRY_S)
 
-    async def _attempt(self) -> End:
+    async def _attempt(self) -> StreamEnd:
         """Open a stream and write to it until it ends; return the reason."""
-        metadata = (*self._metadata, *self._home.own_endpoint)
+        metadata = (*self._metadata, *self._owner.own_endpoint)
         why = ""
         try:
-            async with call_peer(self._peer, self.endpoint, metadata, self._home.access, self._log) as call:
+            async with call_peer(self._peer, self.endpoint, metadata, self._owner.access, self._log) as call:
                 try:
-                    await self._write_to(call, LOOK_S if len(self._places) > 1 else None)
+                    await self._write_to(call, ADDRESS_TIMEOUT_S if len(self._addresses) > 1 else None)
                 except asyncio.CancelledError:  # grpcio also raises this when a call has ended
                     if self._closing():
                         raise
@@ -260,35 +260,35 @@ class Link:
                     why = f"not reached at {self.endpoint}"
                 finally:
                     self._connected = False
-                    self._home.pulse(self._peer).lost()
+                    self._owner.pings(self._peer).lost()
                 end = await call.end()
                 return end if end.is_refused else end._replace(why=why or end.why)
         except NotTrusted as error:
-            return End(str(error), True, error)
+            return StreamEnd(str(error), True, error)
         except WrongCluster as error:  # the peer accepts this node, but this node rejects the peer
-            return End(str(error), True)
+            return StreamEnd(str(error), True)
         except (OSError, Unavailable) as error:
-            return End(str(error))
+            return StreamEnd(str(error))
         except Exception as error:  # if this task ended, the peer would never be dialled again
             if repr(error) != self._why:
                 self._log.exception("peer.failed")
-            return End(repr(error))
+            return StreamEnd(repr(error))
 
     @staticmethod
     def _closing() -> bool:
         task = asyncio.current_task()
         return task is not None and task.cancelling() > 0
 
-    async def _write_to(self, call: PeerCall, patience_s: float | None) -> None:
+    async def _write_to(self, call: PeerCall, timeout_s: float | None) -> None:
         revoked = f"the certificate of node/{self._peer} was revoked"
-        async with asyncio.timeout(patience_s):
+        async with asyncio.timeout(timeout_s):
             answer = await call.answer()
-        if self._home.is_revoked(call.peer):  # before ``admit`` trusts its metadata
+        if self._owner.is_revoked(call.peer):  # before ``admit`` trusts its metadata
             raise WrongCluster(revoked)
         if methods.MD_NODE not in answer:
             return
-        await self._home.admit(self._peer, answer)
-        self._home.refused(self._peer, None)
+        await self._owner.admit(self._peer, answer)
+        self._owner.refused(self._peer, None)
         broken: asyncio.Future[None] = self._loop.create_future()
 
         def end(error: Unavailable | None) -> None:
@@ -300,7 +300,7 @@ class Link:
                 broken.set_exception(error)
 
         def recheck() -> None:
-            if self._home.is_revoked(call.peer):
+            if self._owner.is_revoked(call.peer):
                 self._stream = None
                 end(Unavailable(revoked))
 
@@ -310,7 +310,7 @@ class Link:
         self._why = ""
         self._dropped = 0
         self._log.info("peer.connected", by=stream.by)
-        pings = self._loop.create_task(self._wake_for_pings(self._home.pulse(self._peer)))
+        pings = self._loop.create_task(self._wake_for_pings(self._owner.pings(self._peer)))
         self._stream, self._recheck = stream, recheck
         try:
             recheck()  # it may have been revoked while it was admitted
@@ -321,10 +321,10 @@ class Link:
             stream.close()
             pings.cancel()
 
-    async def _wake_for_pings(self, pulse: Pulse) -> None:
+    async def _wake_for_pings(self, pings: PeerPings) -> None:
         while True:
-            await asyncio.sleep(max(pulse.next_in_s, PING_INTERVAL_S / 10))
-            if pulse.due:
+            await asyncio.sleep(max(pings.next_in_s, PING_INTERVAL_S / 10))
+            if pings.due:
                 self.wake()
 
     def _serialize(self, messages: list[Message]) -> bytes:
@@ -335,17 +335,17 @@ class Link:
         """
         pieces: list[bytes] = []
         for message in messages:
-            packed = self._home.packed(message)
+            packed = self._owner.packed(message)
             pieces += (_ENVELOPE_TAG, _varint(len(packed)), packed)
         return b"".join(pieces)
 
     def _ping(self) -> bytes:
         """Return a parcel with the ping or pong that is due; empty if none is."""
-        pulse = self._home.pulse(self._peer)
-        if not pulse.due:
+        pings = self._owner.pings(self._peer)
+        if not pings.due:
             return b""
         stamp = px.Parcel()
-        pulse.stamp(stamp)
+        pings.stamp(stamp)
         return stamp.SerializeToString()
 
     def _lost(self, refused: bool, reason: str) -> None:

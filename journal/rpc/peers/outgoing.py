@@ -15,7 +15,7 @@ from journal.endpoints import endpoint_of
 from journal.errors import Unavailable
 from journal.rpc import methods
 from journal.rpc.http2.client import Failure, headers_of
-from journal.rpc.http2.on_asyncio import Dialed
+from journal.rpc.http2.on_asyncio import AsyncioConnection
 
 OPEN_S = 1.0
 """Time limit for the direct port to accept the stream; after it, parcels go over grpcio."""
@@ -78,11 +78,13 @@ class GrpcStream:
 
 class DirectStream:
     """A ``Stream`` over the built-in HTTP/2. Either ``open`` one to a direct port, or construct one on an
-    open connection, await ``accepted``, and then call ``stand``."""
+    open connection, await ``accepted``, and then call ``set_callbacks``."""
 
     by = "direct port"
 
-    def __init__(self, dialed: Dialed, authority: str, metadata: Iterable[tuple[str, str]]) -> None:
+    def __init__(
+        self, dialed: AsyncioConnection, authority: str, metadata: Iterable[tuple[str, str]]
+    ) -> None:
         """Start the Exchange call. Raises ``Unavailable``."""
         self._dialed = dialed
         self._ready: Callable[[], None] = lambda: None
@@ -113,20 +115,20 @@ class DirectStream:
         """
         authority = endpoint_of(host, port)
         async with asyncio.timeout(OPEN_S):
-            dialed = await Dialed.to(host, port)
+            dialed = await AsyncioConnection.to(host, port)
             try:
                 stream = cls(dialed, authority, metadata)
                 await stream.accepted
             except BaseException:
                 dialed.close()
                 raise
-        stream.stand(ready, ended)
+        stream.set_callbacks(ready, ended)
         return stream
 
-    def stand(self, ready: Callable[[], None], ended: Ended) -> None:
+    def set_callbacks(self, ready: Callable[[], None], ended: Ended) -> None:
         """Set the callbacks: ``ready`` when the stream becomes writable again, ``ended`` when it ends."""
         self._ready, self._ended = ready, ended
-        self._dialed.has_room = self._has_room
+        self._dialed.on_ready = self._on_ready
         if self._is_over:
             ended(self._error)
 
@@ -142,7 +144,7 @@ class DirectStream:
     def send(self, parcel: bytes) -> None:
         self._dialed.caller.send(self._call, parcel)
 
-    def _has_room(self) -> None:
+    def _on_ready(self) -> None:
         if not self._is_closed:
             self._ready()
 

@@ -19,7 +19,7 @@ from collections.abc import Callable, Hashable
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from journal.node.leader_calls import ABOUT_LEASES
+from journal.node.requests.leader_calls import LEASE_CALLS
 from journal.paxos.messages import (
     Accept,
     Accepted,
@@ -116,7 +116,7 @@ class SendQueue:
     def _lane_of(self, message: Message, key: Hashable) -> deque[_Queued]:
         if type(message) is Accept or is_commit_notice(message):
             return self._entries
-        if type(message) is Forward and message.kind not in ABOUT_LEASES and not message.is_express:
+        if type(message) is Forward and message.kind not in LEASE_CALLS and not message.is_express:
             return self._entries
         # The empty page that ends a promise must stay behind the page before it.
         if key is not None or (type(message) is Promise and message.first > message.chosen + 1):

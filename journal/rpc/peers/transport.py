@@ -12,8 +12,9 @@ stream, and control messages overtake entries. Nothing here blocks or grows with
   node (wrong cluster, wrong window) is retried every few seconds, and logged once.
 
 Both ends of a stream send their incarnation, and no message passes until each end's ``Registry`` has
-admitted the other (``node.identities``). The response also carries the opener's last known storage
-positions; if they show that it runs on a stale copy of its data, it goes silent (``storage.old_copies``).
+admitted the other (``node.membership.incarnations``). The response also carries the opener's last known
+storage positions; if they show that it runs on a stale copy of its data, it goes silent
+(``storage.old_copies``).
 
 All of it runs on the asyncio side of guest mode, in the node's own thread.
 """
@@ -35,9 +36,9 @@ from journal.rpc import methods
 from journal.rpc.http2.call import Call
 from journal.rpc.pb import paxos_pb2 as px
 from journal.rpc.peers.codec import pack_message, pack_reached, unpack_message, unpack_reached
-from journal.rpc.peers.incoming import Incoming
+from journal.rpc.peers.incoming import IncomingStream
 from journal.rpc.peers.link import Link
-from journal.rpc.peers.pulse import Pulse
+from journal.rpc.peers.pings import PeerPings
 from journal.security.access import Access
 from journal.security.identity import is_node
 from journal.security.policy import NOBODY, Caller
@@ -125,9 +126,9 @@ class GrpcTransport:
         it is not a known member: a node that was disconnected while all others were replaced knows none of
         the current members."""
         self._links: dict[NodeId, Link] = {}
-        self._incoming: dict[NodeId, Incoming] = {}
-        self._invited: dict[str, Incoming] = {}
-        self._pulses: dict[NodeId, Pulse] = {}
+        self._incoming: dict[NodeId, IncomingStream] = {}
+        self._invited: dict[str, IncomingStream] = {}
+        self._pings: dict[NodeId, PeerPings] = {}
         self._packed: deque[tuple[Message, bytes]] = deque(maxlen=_PACKED_KEPT_MAX)
         self._closed = False
 
@@ -172,7 +173,7 @@ class GrpcTransport:
                 if node != self._node and endpoint not in addresses:
                     desired[node] = (*addresses, endpoint)
         for node, link in list(self._links.items()):
-            if not link.may_stay(desired.get(node, ())):
+            if not link.can_keep(desired.get(node, ())):
                 del self._links[node]
                 link.close()
         if self._closed:
@@ -196,12 +197,12 @@ class GrpcTransport:
         """Return the status of the stream to each peer, for monitoring."""
         return {node: link.status() for node, link in self._links.items()}
 
-    def pulse(self, node: NodeId) -> Pulse:
+    def pings(self, node: NodeId) -> PeerPings:
         """Return a peer's ping state, which outlives its streams."""
-        pulse = self._pulses.get(node)
-        if pulse is None:
-            pulse = self._pulses[node] = Pulse()
-        return pulse
+        pings = self._pings.get(node)
+        if pings is None:
+            pings = self._pings[node] = PeerPings()
+        return pings
 
     def packed(self, message: Message) -> bytes:
         """Return ``message`` as the bytes of an envelope. An Accept goes to all peers, so it is cached."""
@@ -323,19 +324,19 @@ class GrpcTransport:
             raise WrongCluster(f"{methods.MD_SENDER} must be the number of a node, not {sender!r}")
         if int(sender) == self._node:
             raise WrongCluster(f"node {sender} is this node itself")
-        if caller.is_secret and not is_node(caller.identity, int(sender)):
+        if caller.is_tls and not is_node(caller.identity, int(sender)):
             raise PermissionDenied(f"{caller} may not act as node {int(sender)}")
         return NodeId(int(sender))
 
     @contextmanager
-    def incoming(self, sender: NodeId, endpoint: str = "") -> Iterator[Incoming]:
+    def incoming(self, sender: NodeId, endpoint: str = "") -> Iterator[IncomingStream]:
         """Yield the receiver for a peer's stream, replacing any older stream from that peer.
 
         ``endpoint`` is the peer's advertised address, to which a link is kept while the stream lasts.
         """
         if sender in self._incoming:
             self._end_incoming(sender, f"node {sender} has opened a newer stream")
-        incoming = Incoming(sender, self._take_parcel, self._parcel_bytes_max)
+        incoming = IncomingStream(sender, self._take_parcel, self._parcel_bytes_max)
         self._incoming[sender] = incoming
         self._invited[incoming.invitation] = incoming
         if is_endpoint(endpoint) and len(self._callers) < CALLERS_MAX:
@@ -359,7 +360,7 @@ class GrpcTransport:
 
     def _take_parcel(self, sender: NodeId, parcel: px.Parcel) -> None:
         link = self._links.get(sender)
-        if link is not None and self.pulse(sender).heard(parcel):
+        if link is not None and self.pings(sender).heard(parcel):
             link.wake()
         if parcel.envelopes:
             self._deliver_parcel(sender, parcel)

@@ -19,14 +19,14 @@ from journal.rpc.methods import Method
 from journal.security.policy import Caller
 
 CONNECTIONS_MAX, CONNECTIONS_SHARE = 512, 3 / 16
-STRANGERS_MAX, STRANGERS_SHARE = 64, 1 / 64
+UNAUTHENTICATED_MAX, UNAUTHENTICATED_SHARE = 64, 1 / 64
 """Unauthenticated callers have a separate connection pool, and may send only small requests."""
 BODIES_BYTES_MAX = 64 * 1024 * 1024
 _UNREAD_BYTES = 64 * 1024
 _ARRIVALS_MAX = 1_024
 
 
-class Served(NamedTuple):
+class MethodHandler(NamedTuple):
     method: Method
     handler: Callable[..., Awaitable[Any]]
     """A ``Handler``, or a ``DuplexHandler`` if the client streams. It must authorize each request itself."""
@@ -35,7 +35,7 @@ class Served(NamedTuple):
 class Dialect(Protocol):
     body_bytes_max: int
 
-    def serving(self, path: str, metadata: Mapping[str, str]) -> Served | None:
+    def serving(self, path: str, metadata: Mapping[str, str]) -> MethodHandler | None:
         """Return a gRPC call's handler, or None if it is not of this API. Raises ``CallFailed`` to reject."""
 
     async def respond(self, request: Request) -> Reply:
@@ -52,7 +52,7 @@ class Http1:
         self.dialect = dialect
         self.refusal: Callable[[Caller], str] = lambda _caller: ""
         """Returns the reason to reject a caller, or an empty string. Called for each request."""
-        self.connections: set[Bridged] = set()
+        self.connections: set[BridgedStream] = set()
         limits = Limits(
             connections_max=CONNECTIONS_MAX,
             files_share=CONNECTIONS_SHARE,
@@ -60,14 +60,20 @@ class Http1:
             bodies_bytes_max=BODIES_BYTES_MAX,
         )
         self._server = HttpServer(self._respond, log, limits, oversized=dialect.oversized)
-        stranger_limits = replace(Limits(), connections_max=STRANGERS_MAX, files_share=STRANGERS_SHARE)
-        self._for_strangers = HttpServer(self._respond, log, stranger_limits)
-        self._arrive, self._arrivals = trio.open_memory_channel[tuple[HttpServer, Bridged]](_ARRIVALS_MAX)
+        stranger_limits = replace(
+            Limits(), connections_max=UNAUTHENTICATED_MAX, files_share=UNAUTHENTICATED_SHARE
+        )
+        self._unauthenticated_server = HttpServer(self._respond, log, stranger_limits)
+        self._arrive, self._arrivals = trio.open_memory_channel[tuple[HttpServer, BridgedStream]](
+            _ARRIVALS_MAX
+        )
 
-    def take(self, connection: Bridged, *, is_stranger: bool) -> None:
+    def take(self, connection: BridgedStream, *, is_unauthenticated: bool) -> None:
         """Queue a connection to be served on trio. Called from asyncio."""
         try:
-            self._arrive.send_nowait((self._for_strangers if is_stranger else self._server, connection))
+            self._arrive.send_nowait(
+                (self._unauthenticated_server if is_unauthenticated else self._server, connection)
+            )
         except trio.WouldBlock:
             connection.abort()
         else:
@@ -78,7 +84,7 @@ class Http1:
             async for server, connection in self._arrivals:
                 nursery.start_soon(self._serve, server, connection)
 
-    async def _serve(self, server: HttpServer, connection: Bridged) -> None:
+    async def _serve(self, server: HttpServer, connection: BridgedStream) -> None:
         try:
             await server.serve_entered(connection, connection.caller, connection.abort)
         finally:
@@ -89,7 +95,7 @@ class Http1:
         return text(why, HTTPStatus.FORBIDDEN) if why else await self.dialect.respond(request)
 
 
-class Bridged(asyncio.Protocol, trio.abc.Stream):
+class BridgedStream(asyncio.Protocol, trio.abc.Stream):
     """Adapts an asyncio connection to a trio stream. Both run in one thread (``journal.rpc.bridge``)."""
 
     def __init__(self, transport: asyncio.Transport, caller: Caller, trusted_until: float) -> None:

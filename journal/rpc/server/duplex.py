@@ -16,11 +16,11 @@ from typing import Any, Generic, TypeVar
 from google.protobuf.message import Message
 
 from journal.errors import JournalError, Overloaded
-from journal.rpc.server.edge import Conversation, Edge
+from journal.rpc.server.edge import BidiStream, Edge
 
 Reply = TypeVar("Reply")
 
-_LAST_WORDS_S = 0.5
+_LINGER_S = 0.5
 """Time allowed for a stream to flush its last responses when the node stops."""
 
 
@@ -30,7 +30,7 @@ class Duplex(Generic[Reply]):
     def __init__(
         self,
         edge: Edge,
-        context: Conversation,
+        context: BidiStream,
         take: Callable[[Any, Callable[[Reply, int], None]], None],
         pack: Callable[[list[Reply]], Message],
         *,
@@ -85,7 +85,7 @@ class Duplex(Generic[Reply]):
                 reader.cancel()
                 self._inflight = 0
                 self._end()
-                await asyncio.wait({writer}, timeout=_LAST_WORDS_S)
+                await asyncio.wait({writer}, timeout=_LINGER_S)
                 raise edge.stopping()
             writer.result()
             if self._failure is not None:

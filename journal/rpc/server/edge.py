@@ -61,7 +61,7 @@ class Writer(Protocol):
         ...
 
 
-class Conversation(Writer, Protocol):
+class BidiStream(Writer, Protocol):
     """A bidirectional streaming call."""
 
     async def read(self) -> Any:
@@ -162,7 +162,7 @@ class Edge:
 
     # -- calls ---------------------------------------------------------------------------
 
-    def check_cluster_named(self, expected: str | bytes | None) -> None:
+    def check_cluster_id(self, expected: str | bytes | None) -> None:
         """Raise ``WrongCluster`` if the caller expects another cluster id. None matches any."""
         cluster = self.node.config.cluster
         if expected is not None and expected != cluster:
@@ -197,13 +197,13 @@ class Edge:
             self.node.damaged(error)
 
     @staticmethod
-    async def read(context: Conversation) -> Any:
+    async def read(context: BidiStream) -> Any:
         """Return the next message of a stream, or None at its end. Raises ``InvalidRequest`` if the
         message cannot be decoded."""
         request = await context.read()
         return None if request is grpc.aio.EOF else decoded(request)
 
-    async def accept(self, context: Conversation, more: tuple[tuple[str, str], ...] = ()) -> None:
+    async def accept(self, context: BidiStream, more: tuple[tuple[str, str], ...] = ()) -> None:
         """Send the initial metadata, extended by ``more``, which tells the client that it may write."""
         await context.send_initial_metadata(((methods.MD_NODE, str(self.node.config.node)), *more))
 

@@ -10,7 +10,7 @@ from grpc_reflection.v1alpha import reflection, reflection_pb2  # type: ignore[i
 
 from journal.rpc import methods
 from journal.rpc.methods import Method
-from journal.rpc.server.edge import Conversation, Edge
+from journal.rpc.server.edge import BidiStream, Edge
 
 HEALTH_CHECK = Method(
     health.SERVICE_NAME, "Check", health_pb2.HealthCheckRequest, health_pb2.HealthCheckResponse
@@ -41,11 +41,11 @@ SERVICES = (
 """The services listed by reflection."""
 
 
-def reflecting(edge: Edge, services: Iterable[str]) -> Callable[[Conversation], Awaitable[None]]:
+def reflection_handler(edge: Edge, services: Iterable[str]) -> Callable[[BidiStream], Awaitable[None]]:
     """Return the handler for ``REFLECTION`` streams."""
     servicer = reflection.aio.ReflectionServicer(services)
 
-    async def reflect(conversation: Conversation) -> None:
+    async def reflect(conversation: BidiStream) -> None:
         async def requests() -> AsyncIterator[Any]:
             while (request := await edge.read(conversation)) is not None:
                 edge.check_allowed(conversation.caller, REFLECTION, request)

@@ -17,16 +17,18 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from journal.errors import PermissionDenied
-from journal.node.leader_calls import SUBMITS, Call, Kind
+from journal.node.requests.leader_calls import SUBMITS, Call, Kind
 from journal.rpc import methods
 from journal.rpc.methods import Method
 from journal.rpc.server import generic
 from journal.rpc.server.edge import Edge
 from journal.rpc.server.tails import checked_interest
 from journal.security.audit import Audit
-from journal.security.policy import Caller, Policy, may_be
+from journal.security.policy import Caller, Policy, may_use_client_id
 
-TO_STRANGERS: Final = frozenset((generic.HEALTH_CHECK, generic.HEALTH_WATCH, methods.TRUSTED, methods.JOIN))
+UNAUTHENTICATED_METHODS: Final = frozenset(
+    (generic.HEALTH_CHECK, generic.HEALTH_WATCH, methods.TRUSTED, methods.JOIN)
+)
 """The methods that a TLS caller without a certificate may call."""
 AUDITED: Final = frozenset(("TransferLeadership", "Compact", "ChangeMembers", "Open"))
 """Sensitive methods that are audited because they leave no commit that names the caller."""
@@ -63,16 +65,16 @@ class Guard:
 
     def __call__(self, caller: Caller, method: Method, request: Any) -> None:
         if caller.identity is None:
-            if caller.is_secret and method not in TO_STRANGERS:
+            if caller.is_tls and method not in UNAUTHENTICATED_METHODS:
                 self._refuse(
                     caller, f"{caller} presented no certificate, and may not call {method.name}: join first"
                 )
         elif self._policy is not None:
-            self._ask(caller, self._policy.may_call(caller, method.path))
+            self._enforce(caller, self._policy.may_call(caller, method.path))
             if method is methods.SUBMIT:  # the hot path; ``check_offers`` authorizes its offers
                 return
-            for why in self._about(self._policy, caller, method, request):
-                self._ask(caller, why)
+            for why in self._objections(self._policy, caller, method, request):
+                self._enforce(caller, why)
             if method is methods.OPEN and self._policy.is_routine(caller, request.name):
                 return
         if caller.identity is not None and method.name in AUDITED:
@@ -81,26 +83,26 @@ class Guard:
 
     def check_offers(self, caller: Caller, client: bytes, offers: Sequence[Any]) -> None:
         """Authorize validated offers in raw form (``journal.offers``)."""
-        why = may_be(caller, client)
+        why = may_use_client_id(caller, client)
         if why:
             self._refuse(caller, why)
         if caller.identity is not None and self._policy is not None:
-            self._ask(caller, self._policy.may_offer(caller, offers, self._read))
+            self._enforce(caller, self._policy.may_offer(caller, offers, self._read))
 
     def _check_forwarded(self, call: Call) -> None:
         """Authorize a call forwarded by another node, which has already audited it."""
         caller, method = call.caller, _FORWARDED.get(call.kind)
         if caller is None or caller.identity is None or method is None or self._policy is None:
             return
-        self._ask(caller, self._policy.may_call(caller, method.path))
+        self._enforce(caller, self._policy.may_call(caller, method.path))
         if call.kind is Kind.KEEP_ALIVE:
-            self._ask(caller, self._policy.may_hold(caller, call.argument))
+            self._enforce(caller, self._policy.may_hold(caller, call.argument))
 
     def _read(self, key: bytes) -> bytes | None:
         record = self._node.space.get(key)
         return record.value if record is not None else None
 
-    def _about(self, policy: Policy, caller: Caller, method: Method, request: Any) -> Iterator[str]:
+    def _objections(self, policy: Policy, caller: Caller, method: Method, request: Any) -> Iterator[str]:
         """Yield, for each resource that a request touches, the policy's objection or an empty string."""
         if method is methods.GET:
             for key in request.keys[: self._keys_max]:  # a request with more is rejected anyway
@@ -119,9 +121,9 @@ class Guard:
         elif method is methods.OPEN:
             yield policy.may_open(caller, request.name, request.reason, self._read)
         elif method is methods.OUTCOME:
-            yield may_be(caller, request.client) and policy.may_read(caller, *EVERYTHING)
+            yield may_use_client_id(caller, request.client) and policy.may_read(caller, *EVERYTHING)
 
-    def _ask(self, caller: Caller, why: str) -> None:
+    def _enforce(self, caller: Caller, why: str) -> None:
         """Act on a policy objection ``why``, if any: refuse in strict mode, otherwise log it."""
         if not why:
             return

@@ -12,7 +12,7 @@ from typing import Any
 
 from grpc_health.v1 import health  # type: ignore[import-untyped]
 
-LOOK_S = 0.25
+POLL_S = 0.25
 
 
 class Health(health.aio.HealthServicer):  # type: ignore[misc]
@@ -23,26 +23,26 @@ class Health(health.aio.HealthServicer):  # type: ignore[misc]
         self._services = services
         self._status_of = status_of
         self._watchers = 0
-        self._looking: asyncio.Task[None] | None = None
+        self._polling: asyncio.Task[None] | None = None
 
     async def Watch(self, request: Any, context: Any) -> None:
-        await self._look()
+        await self._update()
         self._watchers += 1
-        if self._looking is None:
-            self._looking = asyncio.get_running_loop().create_task(self._look_on())
+        if self._polling is None:
+            self._polling = asyncio.get_running_loop().create_task(self._poll())
         try:
             await super().Watch(request, context)
         finally:
             self._watchers -= 1
             if not self._watchers:
-                self._looking.cancel()
-                self._looking = None
+                self._polling.cancel()
+                self._polling = None
 
-    async def _look_on(self) -> None:
+    async def _poll(self) -> None:
         while True:
-            await asyncio.sleep(LOOK_S)
-            await self._look()
+            await asyncio.sleep(POLL_S)
+            await self._update()
 
-    async def _look(self) -> None:
+    async def _update(self) -> None:
         for service in self._services:
             await self.set(service, self._status_of(service))

@@ -19,7 +19,7 @@ def exchange(heartbeats: Heartbeats, request: pb.StatusRequest, caller: Caller, 
             heartbeat = Heartbeat(
                 sent.program, sent.name, sent.problem, sent.is_listed, tuple(sent.errors), sent.level
             )
-            heartbeats.hear(heartbeat, time.monotonic())
+            heartbeats.receive(heartbeat, time.monotonic())
         return
     reply.processes.extend(pb.Heartbeat(**beat._asdict()) for beat in heartbeats.alive(time.monotonic()))
     reply.followed_by_older_clients.extend(heartbeats.followed_by_older_clients())

@@ -25,7 +25,7 @@ from journal.rpc import methods
 from journal.rpc.methods import Method
 from journal.rpc.pb import identity_pb2 as pb
 from journal.rpc.pb import journal_pb2
-from journal.rpc.server.direct_port import Handler
+from journal.rpc.server.dispatch import Handler
 from journal.rpc.server.edge import Edge
 from journal.security.authority import Authority, new_serial
 from journal.security.identity import Identity, IdentityInvalid, Role, identity, is_node
@@ -64,14 +64,14 @@ class IdentityService:
         """``registrar`` is None if the node itself has no identity."""
         self._edge = edge
         self._node = edge.node
-        self._signs = registrar
-        self._goes_on_at = 0.0
+        self._optional_registrar = registrar
+        self._next_advance_at = 0.0
 
     @property
     def _registrar(self) -> Registrar:
-        if self._signs is None:
+        if self._optional_registrar is None:
             raise ChangeRefused("this node has no identity, so it cannot issue one: docs/guides/security.md")
-        return self._signs
+        return self._optional_registrar
 
     @property
     def handlers(self) -> dict[Method, Handler]:
@@ -91,12 +91,12 @@ class IdentityService:
             self._list(request.certificate)
         # The caller stops trusting any CA missing from this response, so it must not be a stale read.
         await self._edge.barrier(journal_pb2.CONSISTENCY_LINEARIZABLE, 0)
-        await self._go_on()
+        await self._advance_rotation()
         authorities = self._authorities()
         reply = pb.TrustedReply(
             trusted=self._registrar.trusted(authorities), renew=self._is_due(who, caller.serial, authorities)
         )
-        if who.role is Role.NODE and authorities.are_exchanged:
+        if who.role is Role.NODE and authorities.is_rotating:
             reply.authorities.extend(self._registrar.node_keys()[0])
         if any(is_node(who, member.node) for member in self._node.newest_members):
             with suppress(VaultClosed):  # certificates must be renewed all the same
@@ -113,13 +113,13 @@ class IdentityService:
     def _is_due(self, who: Identity, serial: int, authorities: Authorities) -> bool:
         """Return whether the caller must renew: its certificate is from an old CA or not in the journal."""
         is_node = who.role is Role.NODE
-        if is_node and not authorities.are_exchanged:
+        if is_node and not authorities.is_rotating:
             return False  # the journal knows its members anyway
         value = self._read(issued_key(who.short))
         if value is None:
             return True
         issued = read_issued(value)
-        if not authorities.are_exchanged:
+        if not authorities.is_rotating:
             return issued.serial < serial
         signer = fingerprint_of(authorities.trusted[-1 if is_node else authorities.signs].encode())
         return issued.serial != serial or issued.authority != signer
@@ -134,7 +134,7 @@ class IdentityService:
             raise
 
     async def _join(self, request: pb.JoinRequest, caller: Caller) -> pb.Granted:
-        if not caller.is_secret:
+        if not caller.is_tls:
             raise PermissionDenied("joining requires TLS")
         digest, key_digest = digest_of(request.secret), hashlib.sha256(request.public_key).hexdigest()
         local_token = self._registrar.keyring.token(digest)
@@ -170,11 +170,11 @@ class IdentityService:
         await self._offer(
             f"{who.short} joins",
             Put(token_key(digest), token._replace(name=who.name, used_by=key_digest).pack()),
-            self._noting(who, issued),
+            self._record_issued(who, issued),
             expect=(
                 (token_key(digest), record.mod),
-                self._as_it_is(revoked_key(who.short)),
-                self._as_it_is(issued_key(who.short)),
+                self._unchanged(revoked_key(who.short)),
+                self._unchanged(issued_key(who.short)),
             ),
         )
         return self._granted("joined", caller, who, certificate, issued)
@@ -209,7 +209,7 @@ class IdentityService:
 
     async def renew(self, request: pb.RenewRequest, caller: Caller) -> pb.Granted:
         who = caller.identity
-        if who is None or not caller.is_secret:
+        if who is None or not caller.is_tls:
             raise PermissionDenied("renewing a certificate requires connecting with it")
         if who.cluster != self._node.config.cluster:
             raise PermissionDenied(f"{who} belongs to another cluster")
@@ -224,15 +224,15 @@ class IdentityService:
         noted = issued._replace(authority=authority)
         await self._offer(
             f"{who.short} renews",
-            self._noting(who, noted),
+            self._record_issued(who, noted),
             expect=(
-                self._as_it_is(revoked_key(who.short)),
+                self._unchanged(revoked_key(who.short)),
             ),  # otherwise a concurrent revocation would miss this certificate
         )
-        await self._go_on()
+        await self._advance_rotation()
         return self._granted("renewed", caller, who, certificate, issued)
 
-    def _noting(self, who: Identity, issued: Issued) -> Put:
+    def _record_issued(self, who: Identity, issued: Issued) -> Put:
         """Return the mutation that records an identity's new certificate."""
         previous = self._read(issued_key(who.short))
         earlier_s = read_issued(previous).all_expire_s if previous else 0
@@ -261,7 +261,7 @@ class IdentityService:
         authorities = self._authorities()
         if request.step == pb.RotateRequest.STEP_BEGIN and self._may_begin(authorities):
             await self._begin(authorities, caller)
-        elif request.step == pb.RotateRequest.STEP_FINISH and authorities.are_exchanged:
+        elif request.step == pb.RotateRequest.STEP_FINISH and authorities.is_rotating:
             await self._finish(authorities)
         await self._take_steps()
         authorities = self._authorities()
@@ -273,7 +273,7 @@ class IdentityService:
 
     def _may_begin(self, authorities: Authorities) -> bool:
         """Return whether no rotation is in progress, or only one whose new key may be lost with its node."""
-        if not authorities.are_exchanged:
+        if not authorities.is_rotating:
             return True
         newest = fingerprint_of(authorities.trusted[-1].encode())
         return not authorities.signs and newest not in self._registrar.keyring.authorities()
@@ -282,7 +282,7 @@ class IdentityService:
         """Create a new CA. Its key is on this node's disk before the journal refers to it."""
         old = self._registrar.signer(Role.OPERATOR, authorities)
         new = Authority.new(self._node.config.cluster, before=old)
-        self._registrar.keyring.take_in([new.pack()])
+        self._registrar.keyring.add_authorities([new.pack()])
         both = Authorities((old.pem.decode(), new.pem.decode()))
         await self._put_authorities(both, f"{caller} rotates the authority")
         self._edge.audit.write("rotation", caller, authority=new.fingerprint)
@@ -299,19 +299,19 @@ class IdentityService:
             ]
             await self._offer("not renewed in time", *revoked)
 
-    async def _go_on(self) -> None:
+    async def _advance_rotation(self) -> None:
         """On the leader, advance a rotation in progress, as a side effect of serving a call."""
-        if self._leads and time.monotonic() >= self._goes_on_at:
+        if self._leads and time.monotonic() >= self._next_advance_at:
             await self._take_steps()
 
     async def _take_steps(self) -> None:
         """Advance a rotation through every step that no longer waits for any identity."""
-        while (authorities := self._authorities()).are_exchanged:
+        while (authorities := self._authorities()).is_rotating:
             if awaited := self._waits_for(authorities):
                 if (
                     len(awaited) > AWAITED_MANY
                 ):  # each of them will call, and listing them reads all identities
-                    self._goes_on_at = time.monotonic() + AWAITED_PAUSE_S
+                    self._next_advance_at = time.monotonic() + AWAITED_PAUSE_S
                 return
             try:
                 await self._put_authorities(following(authorities), "the next step of the rotation")
@@ -319,12 +319,12 @@ class IdentityService:
                 return
 
     async def _put_authorities(self, authorities: Authorities, label: str) -> None:
-        await self._offer(label, Put(AUTHORITIES, authorities.pack()), expect=(self._as_it_is(AUTHORITIES),))
+        await self._offer(label, Put(AUTHORITIES, authorities.pack()), expect=(self._unchanged(AUTHORITIES),))
         # A lagging follower gets the verdict before it applies the offer, and would report the previous step.
         await self._edge.barrier(journal_pb2.CONSISTENCY_LINEARIZABLE, 0)
 
     def _waits_for(self, authorities: Authorities) -> list[str]:
-        if not authorities.are_exchanged:
+        if not authorities.is_rotating:
             return []
         return waits_for(
             authorities,
@@ -344,7 +344,7 @@ class IdentityService:
     def _authorities(self) -> Authorities:
         return self._registrar.in_force(read_authorities(self._read(AUTHORITIES)))
 
-    def _as_it_is(self, key: bytes) -> tuple[bytes, int]:
+    def _unchanged(self, key: bytes) -> tuple[bytes, int]:
         """Return the precondition that a key is still unchanged."""
         record = self._node.space.get(key, None)
         return key, 0 if record is None else record.mod

@@ -14,7 +14,8 @@ from math import inf
 from journal.fleet import DEFERRAL_S_MAX
 
 HANDSHAKES_MAX, HANDSHAKES_SHARE = 32, 1 / 32
-"""The share of open files is a part of ``door.ENTERING_SHARE``: the rest is for peers and other clients."""
+"""The share of open files is a part of ``listener.PENDING_SHARE``: the rest is for peers and other
+clients."""
 HANDSHAKES_MIN = 4
 QUICK_S = 0.5
 """Threshold for a quick handshake, timed from the ClientHello to completion (one round trip)."""

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 
 from journal.rpc import methods
 from journal.rpc.http2.call import Call
-from journal.rpc.peers.incoming import Incoming
+from journal.rpc.peers.incoming import IncomingStream
 from journal.rpc.peers.transport import GrpcTransport
 from journal.rpc.server.edge import Edge
 from journal.security.policy import Caller
@@ -35,7 +35,7 @@ class Peers:
     @asynccontextmanager
     async def _admitted(
         self, metadata: Mapping[str, str], caller: Caller
-    ) -> AsyncIterator[tuple[Incoming, Metadata]]:
+    ) -> AsyncIterator[tuple[IncomingStream, Metadata]]:
         """Verify the peer, then yield the receiver for its stream and the response metadata."""
         transport = self._transport
         self._edge.check_allowed(caller, methods.EXCHANGE, None)
@@ -52,9 +52,9 @@ class Peers:
                 ),
             )
 
-    def _invitation(self, incoming: Incoming, caller: Caller) -> Metadata:
+    def _invitation(self, incoming: IncomingStream, caller: Caller) -> Metadata:
         """Return the metadata that invites a plaintext peer to the direct port, if there is one."""
         port = self._edge.direct_port
-        if not port or caller.is_secret:
+        if not port or caller.is_tls:
             return ()
         return ((methods.MD_DIRECT_PORT, str(port)), (methods.MD_INVITATION, incoming.invitation))

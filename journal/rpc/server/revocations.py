@@ -1,6 +1,6 @@
 """Closes the connections of revoked identities, and this node's stream to a revoked peer.
 
-New connections are refused on admission (``door``).
+New connections are refused on admission (``listener``).
 """
 
 from __future__ import annotations
@@ -33,14 +33,14 @@ class Revocations:
         self._not_before = 0.0
         self._looked_at = edge.node.space.revision
         edge.node.tails.mentions[REVOKED] = self._noted
-        transport.exclude(self.concern)
+        transport.exclude(self.is_caller_revoked)
 
     def close(self) -> None:
         self._edge.node.tails.mentions.pop(REVOKED, None)
         if self._due is not None:
             self._due.cancel()
 
-    def concern(self, caller: Caller) -> bool:
+    def is_caller_revoked(self, caller: Caller) -> bool:
         """Return whether a caller's certificate has been revoked."""
         return caller.identity is not None and is_revoked(self._read, caller.identity, caller.serial)
 
@@ -58,6 +58,8 @@ class Revocations:
         since, self._looked_at = self._looked_at, space.revision
         if space.is_unchanged([prefix_range(REVOKED)], since):  # each renewal has a condition on such a key
             return
-        self._transport.exclude(self.concern)
+        self._transport.exclude(self.is_caller_revoked)
         # Not PermissionDenied, which guarantees that nothing happened: an offer may already be in flight.
-        self._disconnect(self.concern, Unavailable("the certificate of this connection was revoked"))
+        self._disconnect(
+            self.is_caller_revoked, Unavailable("the certificate of this connection was revoked")
+        )

@@ -1,6 +1,6 @@
 """A node's RPC server: registration of handlers, start-up and shutdown.
 
-The built-in HTTP/2 server (``direct_port``) serves both ports, with or without TLS.
+The built-in HTTP/2 server (``dispatch``) serves both ports, with or without TLS.
 
 Besides the journal's own services it serves ``grpc.health.v1`` and reflection, for
 generic tools (grpcurl, load balancers). Health: ``""`` means that the node runs and
@@ -30,12 +30,12 @@ from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.peers.transport import GrpcTransport
 from journal.rpc.server import generic
 from journal.rpc.server.dialect import Dialect, Http1
-from journal.rpc.server.direct_port import DuplexHandler, Handler, Listener, StreamHandler
-from journal.rpc.server.door import Door
+from journal.rpc.server.dispatch import Dispatcher, DuplexHandler, Handler, StreamHandler
 from journal.rpc.server.edge import Edge, EdgeLimits
 from journal.rpc.server.health import Health
 from journal.rpc.server.heartbeats import exchange
 from journal.rpc.server.identity import IdentityService
+from journal.rpc.server.listener import Listener
 from journal.rpc.server.peers import Peers
 from journal.rpc.server.revocations import Revocations
 from journal.rpc.server.service import Service
@@ -101,12 +101,12 @@ class Server:
         self._revocations: Revocations | None = None
         self._health = Health(("", methods.JOURNAL, methods.ADMIN), self._health_of)
         self._direct_listen = direct_listen
-        self._listener: Listener | None = None
+        self._dispatcher: Dispatcher | None = None
         self._http1: Http1 | None = None
         self.port = 0
         self.direct_port = 0
 
-    def speak(self, dialect: Dialect) -> Callable[[], Awaitable[None]]:
+    def add_dialect(self, dialect: Dialect) -> Callable[[], Awaitable[None]]:
         """Also serve another API, from ``start`` on. Return the trio task that serves its HTTP/1.1."""
         self._http1 = Http1(dialect, self._log)
         return self._http1.run
@@ -140,16 +140,16 @@ class Server:
         }
         if self._access is not None:
             self._revocations = Revocations(self.edge, self._transport, self.disconnect)
-        self._listener = Listener(
+        self._dispatcher = Dispatcher(
             self.edge,
             submissions,
             unary,
             {**streams, generic.HEALTH_WATCH: self._health.Watch},
-            {**duplex, generic.REFLECTION: generic.reflecting(self.edge, generic.SERVICES)},
+            {**duplex, generic.REFLECTION: generic.reflection_handler(self.edge, generic.SERVICES)},
             request_bytes_max=request_bytes_max,
             health=self._health_of,
             peers=peers,
-            door=self._door(),
+            listener=self._listener(),
             http1=self._http1,
         )
         _check_listen(self._listen)
@@ -159,17 +159,17 @@ class Server:
         self.port = await self._serve(self._listen)
         self._log.info("rpc.listening", listen=self._listen, port=self.port, tls=str(self.tls))
 
-    def _door(self) -> Door | None:
+    def _listener(self) -> Listener | None:
         if self._access is None:
             return None
         assert self._revocations is not None
-        return Door(self._access, self.edge, self._revocations.concern)
+        return Listener(self._access, self.edge, self._revocations.is_caller_revoked)
 
     async def _serve(self, listen: str) -> int:
         """Listen on a port and return its number. Raises ``ListenFailed``."""
-        assert self._listener is not None
+        assert self._dispatcher is not None
         try:
-            return await self._listener.listen(*_check_listen(listen))
+            return await self._dispatcher.listen(*_check_listen(listen))
         except OSError as error:
             raise ListenFailed(f"cannot listen on {listen}: {error}") from None
 
@@ -181,20 +181,22 @@ class Server:
     @property
     def plain_callers(self) -> int:
         """The number of connections that requiring TLS would break; 0 if TLS is not configured."""
-        return self._listener.plain_callers if self._listener is not None and self._access is not None else 0
+        return (
+            self._dispatcher.plain_callers if self._dispatcher is not None and self._access is not None else 0
+        )
 
     def disconnect(self, chosen: Callable[[Caller], bool], error: JournalError) -> None:
         """Close the connections of the callers that match ``chosen``, failing their calls with ``error``."""
-        if self._listener is not None:
-            self._listener.disconnect(chosen, error)
+        if self._dispatcher is not None:
+            self._dispatcher.disconnect(chosen, error)
 
     async def aclose(self) -> None:
         """End all calls with ``Unavailable``, and the transport's streams too. Idempotent."""
         if self._revocations is not None:
             self._revocations.close()
         await self._transport.aclose()
-        if self._listener is not None:
-            await self._listener.aclose()
+        if self._dispatcher is not None:
+            await self._dispatcher.aclose()
 
     # -- health ---------------------------------------------------------------------------
 

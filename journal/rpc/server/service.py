@@ -41,7 +41,7 @@ from journal.rpc.errors import pack_error
 from journal.rpc.pb import admin_pb2
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server.duplex import Duplex
-from journal.rpc.server.edge import Conversation, Edge, Writer
+from journal.rpc.server.edge import BidiStream, Edge, Writer
 from journal.security.policy import Caller
 from journal.snapshots.serve import SnapshotPart
 from journal.status import PeerStatus
@@ -254,7 +254,7 @@ class Service:
             revision=space.revision,
         )
 
-    async def lease_keep_alive(self, context: Conversation) -> None:
+    async def lease_keep_alive(self, context: BidiStream) -> None:
         """Serve one LeaseKeepAlive stream."""
 
         def take(

@@ -14,7 +14,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 if TYPE_CHECKING:
-    from journal.node.tails import TailHub
+    from journal.node.fold.tails import TailHub
 
 T = TypeVar("T")
 

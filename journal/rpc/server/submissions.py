@@ -18,7 +18,7 @@ from journal.rpc.codec import pack_typed_batch, pack_verdict
 from journal.rpc.errors import pack_error
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server.duplex import Duplex
-from journal.rpc.server.edge import Conversation, Edge
+from journal.rpc.server.edge import BidiStream, Edge
 from journal.security.identity import Identity
 from journal.security.policy import Caller
 
@@ -62,7 +62,7 @@ class Submissions:
     def __init__(self, edge: Edge) -> None:
         self._edge = edge
 
-    async def stream(self, context: Conversation) -> None:
+    async def stream(self, context: BidiStream) -> None:
         """Serve one Submit stream."""
 
         def take(request: pb.SubmitRequest, reply: Callable[[Answer, int], None]) -> None:

@@ -1,10 +1,10 @@
 """The Tail handler: read, filter, send, wait. A tail holds only a position and one message.
 
-A slow client simply causes fewer reads (``journal.node.tails``). Tails that keep up all send
+A slow client simply causes fewer reads (``journal.node.fold.tails``). Tails that keep up all send
 the same data at the same time, so the last few encoded chunks are cached. All reading and
 encoding is done within a time slice of the loop (``shares``).
 
-A filtered tail sleeps until a commit matches it (``journal.node.watches``). Its client learns of the
+A filtered tail sleeps until a commit matches it (``journal.node.fold.watches``). Its client learns of the
 revisions in between from that message, or from a progress message, which tails send round-robin.
 """
 
@@ -30,15 +30,15 @@ from journal.types import Revision
 
 if TYPE_CHECKING:
     from journal.commits import Change, Commit
-    from journal.node.tails import TailChunk
-    from journal.node.watches import Watch
+    from journal.node.fold.tails import TailChunk
+    from journal.node.fold.watches import Watch
     from journal.rpc.server.shares import Share
 
 PREFIXES_MAX = 1_000
 PROGRESS_MS_MIN = 100
-UNTOLD_S = 0.02
+PROGRESS_DELAY_S = 0.02
 """Delay of the progress message for commits that a tail's filter hid, if there are few tails."""
-TOLD_PER_S = 2_000
+PROGRESS_PER_S_MAX = 2_000
 """Rate limit for progress messages over all tails, so with many tails each gets them less often. They cost
 the node as much as messages with commits."""
 SILENCE_S_MAX = 3.0
@@ -92,8 +92,8 @@ class Tails:
         self._encoded: OrderedDict[tuple[Revision, Interest, _Form], _Encoded] = OrderedDict()
         """Cache of encoded chunks, keyed by first revision, filter and form."""
         self._encoded_bytes = 0
-        self._round = _Round(edge)
-        edge.closing.add_done_callback(lambda _closing: self._round.ring_all())
+        self._progress = _ProgressScheduler(edge)
+        edge.closing.add_done_callback(lambda _closing: self._progress.ring_all())
 
     async def stream(self, request: pb.TailRequest, writer: Writer) -> None:
         """Serve one tail until it is cancelled or fails."""
@@ -118,17 +118,17 @@ class Tails:
         if request.snapshot == pb.SNAPSHOT_MODE_FIRST:
             await edge.barrier(request.consistency, request.at_least)
             after = await self._snapshot(wanted, progress_s, writer)
-        waiter = _Bell(edge.loop, after)
+        waiter = _TailWaiter(edge.loop, after)
         watch = node.tails.watch(wanted, waiter.ring, after)
-        self._round.join(waiter, is_quiet=request.quiet)
+        self._progress.join(waiter, is_quiet=request.quiet)
         try:
             await self._follow(request, watch, waiter, progress_s, writer)
         finally:
-            self._round.leave(waiter)
+            self._progress.leave(waiter)
             node.tails.unwatch(watch)
 
     async def _follow(
-        self, request: pb.TailRequest, watch: Watch, waiter: _Bell, progress_s: float, writer: Writer
+        self, request: pb.TailRequest, watch: Watch, waiter: _TailWaiter, progress_s: float, writer: Writer
     ) -> None:
         """Send matching commits as they arrive, and periodic progress messages in between."""
         edge, hub, space = self._edge, self._edge.node.tails, self._edge.node.space
@@ -137,7 +137,7 @@ class Tails:
                 share = edge.shares.for_reader(hub, watch.first)
                 reading = share.submit(watch.first, partial(self._read, request, watch, share))
                 if not reading.done():
-                    empty = partial(self._covers, waiter.told, waiter.told)
+                    empty = partial(self._header, waiter.told, waiter.told)
                     await self._await_share(reading, empty, progress_s, writer)
                 try:
                     read_to, pieces, _size = reading.result()
@@ -149,12 +149,12 @@ class Tails:
                     watch.delivered()
                     continue
                 for last, body in pieces:
-                    message = self._covers(waiter.told, last) + body
-                    self._round.told(waiter, last)
+                    message = self._header(waiter.told, last) + body
+                    self._progress.told(waiter, last)
                     await writer.write(message)
                 if not pieces and waiter.told < read_to and waiter.has_waited:
-                    message = self._covers(waiter.told, read_to)
-                    self._round.told(waiter, read_to)
+                    message = self._header(waiter.told, read_to)
+                    self._progress.told(waiter, read_to)
                     await writer.write(message)
                 elif not pieces:  # nothing matched, and this may repeat for long: yield to other tasks
                     waiter.is_due = waiter.is_due or waiter.told < read_to
@@ -163,11 +163,11 @@ class Tails:
                 continue
             # Up to the present revision there is nothing more for this tail.
             edge.node.check_following()
-            if waiter.is_due or not await waiter.rung(self._round.patience_s(progress_s)):
+            if waiter.is_due or not await waiter.rung(self._progress.timeout_s(progress_s)):
                 if watch.first is not None:
                     continue
-                message = self._covers(waiter.told, space.revision)
-                self._round.told(waiter, space.revision)
+                message = self._header(waiter.told, space.revision)
+                self._progress.told(waiter, space.revision)
                 await writer.write(message)
         raise edge.stopping()
 
@@ -197,7 +197,7 @@ class Tails:
                 await asyncio.wait([reading], timeout=timeout_s)
                 if not reading.done():
                     await writer.write(empty())
-                    timeout_s = self._round.patience_s(progress_s)
+                    timeout_s = self._progress.timeout_s(progress_s)
         finally:
             reading.cancel()
 
@@ -226,7 +226,7 @@ class Tails:
         def message_of(page: pb.SnapshotPage) -> bytes:
             nonlocal begin
             page.begin, begin = begin, False
-            return self._covers(revision, revision) + pb.TailMessage(snapshot=page).SerializeToString()
+            return self._header(revision, revision) + pb.TailMessage(snapshot=page).SerializeToString()
 
         ranges = wanted.ranges()
         for number, (start, end) in enumerate(ranges):
@@ -247,7 +247,7 @@ class Tails:
         items, following = space.scan(start, end, revision, _SNAPSHOT_KEYS, limits.scan_bytes_max)
         return pb.SnapshotPage(records=[pack_record(key, record) for key, record in items]), following
 
-    def _covers(self, told: Revision, last: Revision) -> bytes:
+    def _header(self, told: Revision, last: Revision) -> bytes:
         """Encode the header of a message that covers the revisions in (``told``, ``last``]. Encoded commits
         may be appended, since protobuf merges concatenated messages."""
         node = self._edge.node
@@ -351,7 +351,7 @@ def pack_commits(batch: list[tuple[Commit, list[Change]]]) -> bytes:
 # -- waiting ------------------------------------------------------------------------------------
 
 
-class _Bell:
+class _TailWaiter:
     """One tail's progress and wake-up signal: for a matching commit, a due progress message, or shutdown."""
 
     __slots__ = ("_loop", "_rung", "_told_at", "is_due", "told")
@@ -372,18 +372,18 @@ class _Bell:
 
     @property
     def has_waited(self) -> bool:
-        """True if nothing has been sent to the client for ``UNTOLD_S``."""
-        return self._loop.time() - self._told_at >= UNTOLD_S
+        """True if nothing has been sent to the client for ``PROGRESS_DELAY_S``."""
+        return self._loop.time() - self._told_at >= PROGRESS_DELAY_S
 
     def ring(self) -> None:
         if self._rung is not None and not self._rung.done():
             self._rung.set_result(True)
 
-    async def rung(self, patience_s: float) -> bool:
+    async def rung(self, timeout_s: float) -> bool:
         """Wait for ``ring``; return False if the timeout expires first."""
         rung: asyncio.Future[bool] = self._loop.create_future()
         self._rung = rung
-        timer = self._loop.call_later(patience_s, self._give_up)
+        timer = self._loop.call_later(timeout_s, self._give_up)
         try:
             return await rung
         finally:
@@ -395,7 +395,7 @@ class _Bell:
             self._rung.set_result(False)
 
 
-class _Round:
+class _ProgressScheduler:
     """Schedules progress messages, round-robin, for tails whose clients are behind the current revision.
 
     Without them, the client of a filtered tail would not know that it is up to date. Idle while all are.
@@ -403,32 +403,32 @@ class _Round:
 
     def __init__(self, edge: Edge) -> None:
         self._edge = edge
-        self._bells: OrderedDict[_Bell, None] = OrderedDict()  # least recently notified first
-        self._quiet: dict[_Bell, None] = {}  # skipped by the round-robin
+        self._waiters: OrderedDict[_TailWaiter, None] = OrderedDict()  # least recently notified first
+        self._quiet: dict[_TailWaiter, None] = {}  # skipped by the round-robin
         self._has_begun = False
 
-    def join(self, bell: _Bell, *, is_quiet: bool) -> None:
-        (self._quiet if is_quiet else self._bells)[bell] = None
+    def join(self, bell: _TailWaiter, *, is_quiet: bool) -> None:
+        (self._quiet if is_quiet else self._waiters)[bell] = None
         if not self._has_begun:
             self._has_begun = True
             self._rest()
 
-    def leave(self, bell: _Bell) -> None:
-        del (self._quiet if bell in self._quiet else self._bells)[bell]
+    def leave(self, bell: _TailWaiter) -> None:
+        del (self._quiet if bell in self._quiet else self._waiters)[bell]
 
-    def told(self, bell: _Bell, last: Revision) -> None:
+    def told(self, bell: _TailWaiter, last: Revision) -> None:
         """Record a message covering revisions up to ``last``, and move the tail to the back of the queue."""
         bell.tell(last)
-        if bell in self._bells:
-            self._bells.move_to_end(bell)
+        if bell in self._waiters:
+            self._waiters.move_to_end(bell)
 
     def ring_all(self) -> None:
-        for bell in [*self._bells, *self._quiet]:
+        for bell in [*self._waiters, *self._quiet]:
             bell.ring()
 
-    def patience_s(self, progress_s: float) -> float:
+    def timeout_s(self, progress_s: float) -> float:
         """Return an idle tail's progress interval: the requested one, stretched to fit the rate limit."""
-        return max(progress_s, min(SILENCE_S_MAX, len(self._bells) / TOLD_PER_S))
+        return max(progress_s, min(SILENCE_S_MAX, len(self._waiters) / PROGRESS_PER_S_MAX))
 
     def _rest(self) -> None:
         """Sleep until shortly after the next commit."""
@@ -436,19 +436,19 @@ class _Round:
         hub.wait(hub.revision, self._soon)
 
     def _soon(self) -> None:
-        self._edge.loop.call_later(UNTOLD_S, self._go)
+        self._edge.loop.call_later(PROGRESS_DELAY_S, self._go)
 
     def _go(self) -> None:
         revision = self._edge.node.tails.revision
-        if not self._bells:
+        if not self._waiters:
             self._rest()
             return
-        for _ in range(min(len(self._bells), max(1, int(TOLD_PER_S * UNTOLD_S)))):
-            bell = next(iter(self._bells))
+        for _ in range(min(len(self._waiters), max(1, int(PROGRESS_PER_S_MAX * PROGRESS_DELAY_S)))):
+            bell = next(iter(self._waiters))
             if bell.told >= revision:  # those behind it are up to date too, or have commits to send
                 self._rest()
                 return
-            self._bells.move_to_end(bell)
+            self._waiters.move_to_end(bell)
             bell.is_due = True
             bell.ring()
         self._soon()

@@ -13,7 +13,7 @@ from contextlib import ExitStack, closing
 import trio
 
 from journal.connection import NotSent
-from journal.rpc.client.secure import SecureLink
+from journal.rpc.client.http2_connection import MainPortLink
 from journal.security.access import find_access
 from journal.witness import Pin
 from synod.local import LocalCluster
@@ -50,7 +50,7 @@ async def _connect(identity: str, endpoint: str, count: int) -> None:
 
     async def one_by_one() -> None:
         for _ in remaining:
-            with closing(SecureLink(endpoint, Pin(None), access)) as link, trio.fail_after(CONNECT_S):
+            with closing(MainPortLink(endpoint, Pin(None), access)) as link, trio.fail_after(CONNECT_S):
                 while not link.is_open:
                     try:
                         await link.open()

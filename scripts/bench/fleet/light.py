@@ -2,7 +2,8 @@
 
 Each is an agent's control loop with its own certificate, connections, lease and tails, and asks for the
 members, the CAs and the time as a real one does. Its containers are entries of a dictionary. It has no
-features, so no task subnet, and nothing that polls locally, so no ``Reach`` with its one read after a fault.
+features, so no task subnet, and nothing that polls locally, so no ``ReachabilityMonitor`` with its one read
+after a fault.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from cluster import keys
 from cluster.keys import Kind
 from cluster.records import ContainerInstance, attributes, resources
 from journal.client import ClientConfig, Journal, connect
-from journal.client.keeper import LOOKS_PER_S, QUIET_LOOK_S, Keeper
+from journal.client.cert_renewal import POLLS_PER_S, QUIET_POLL_S, CertificateRenewer
 from journal.errors import JournalError
 from journal.heartbeats import Heartbeat
 from journal.offers import Offer, Put
@@ -117,9 +118,9 @@ async def _follow(journal: Journal, prefix: bytes) -> None:
 
 async def _keep_identity(journal: Journal, machines: int) -> None:
     """At the steady rate from the start, so that a short measurement counts these rare calls."""
-    await trio.sleep(random.uniform(0, max(QUIET_LOOK_S, machines / LOOKS_PER_S)))
+    await trio.sleep(random.uniform(0, max(QUIET_POLL_S, machines / POLLS_PER_S)))
     assert journal.credentials is not None
-    await Keeper(journal.credentials, lambda: journal.endpoints, fleet=journal.fleet).run()
+    await CertificateRenewer(journal.credentials, lambda: journal.endpoints, fleet=journal.fleet).run()
 
 
 async def _ask_for_the_time(journal: Journal, instance: str) -> None:

@@ -19,7 +19,7 @@ from cluster.records import LastStatus
 from journal.client import Journal
 from journal.endpoints import address_of
 from journal.errors import JournalError
-from journal.fleet import TERM_S_DEFAULT, TERM_SLACK, TERMS_PER_S, TRIES_PER_TERM
+from journal.fleet import CLIENTS_PER_TTL_S, TRIES_PER_TTL, TTL_S_DEFAULT, TTL_SLACK
 from schedulers.placement import ZONE_ATTRIBUTE
 from scripts.bench import api
 from scripts.bench.fleet.fleet import Fleet
@@ -154,8 +154,8 @@ class Scenes:
             await self.feed.reached(revision)
             # By then, the lease of an agent that has not come back is over: the leader's grace ends a term
             # after the last of the others has renewed.
-            term_s = max(TERM_S_DEFAULT, TERM_SLACK * self.fleet.machines / TERMS_PER_S)
-            judged_after_s = term_s + term_s / TRIES_PER_TERM + EXPIRY_S
+            term_s = max(TTL_S_DEFAULT, TTL_SLACK * self.fleet.machines / CLIENTS_PER_TTL_S)
+            judged_after_s = term_s + term_s / TRIES_PER_TTL + EXPIRY_S
             whole_since = None
             for number in count():
                 leases, open_tails = len(self._connected()), await self._tails()

@@ -100,7 +100,7 @@ class FuseDisk:
                 start_new_session=True,
             )
         try:
-            self._answer()
+            self._read_response()
         except BaseException:
             self.unmount()
             raise
@@ -108,7 +108,7 @@ class FuseDisk:
     def lose_power(self, keep: str = "nothing", seed: int = 0) -> dict[str, int]:
         """Discard unsynced data according to ``keep`` (``model.KEEPS``). The disk must be idle, so stop the
         node first. Return the number of unsynced bytes and of lost directory changes."""
-        lost: dict[str, int] = self._tell("lose-power", keep=keep, seed=seed)
+        lost: dict[str, int] = self._send_command("lose-power", keep=keep, seed=seed)
         return lost
 
     def fail(
@@ -123,7 +123,9 @@ class FuseDisk:
         """Inject a fault into the next ``times`` calls (all, if negative) of ``operation`` (``read``,
         ``write``, ``sync``, ``make``) on files that match ``files``: delay them by ``slow_s``, then fail
         them with errno ``number``, unless that is 0."""
-        self._tell("fault", operation=operation, number=number, files=files, times=times, slow_s=slow_s)
+        self._send_command(
+            "fault", operation=operation, number=number, files=files, times=times, slow_s=slow_s
+        )
 
     def slow(self, operation: str, seconds: float) -> None:
         """Delay every ``operation`` by ``seconds``."""
@@ -139,19 +141,19 @@ class FuseDisk:
 
     def hang(self) -> None:
         """Block every fsync until ``heal``. Not even SIGKILL ends a process that is blocked in one."""
-        self._tell("hang")
+        self._send_command("hang")
 
     def heal(self) -> None:
         """Clear all injected faults."""
-        self._tell("heal")
+        self._send_command("heal")
 
     def leave(self, free_bytes: int) -> None:
         """Resize the disk so that exactly ``free_bytes`` are free."""
-        self._tell("leave", bytes=free_bytes)
+        self._send_command("leave", bytes=free_bytes)
 
-    def forget_pages(self) -> None:
+    def drop_page_cache(self) -> None:
         """Drop the files from the kernel's page cache, so that the next read reaches the disk."""
-        self._tell("forget-pages")
+        self._send_command("forget-pages")
 
     def look(self) -> dict[str, Any]:
         """Return ``counts`` of operations, ``used_bytes``, ``free_bytes``, and the amounts that a
@@ -159,7 +161,7 @@ class FuseDisk:
 
         Also, since the last ``heal``: ``failed_syncs``, the first ``failed_file``, and ``after_failed_sync``.
         """
-        return self._tell("look")
+        return self._send_command("look")
 
     def unmount(self) -> None:
         """Stop the server and unmount the disk. Idempotent."""
@@ -176,13 +178,13 @@ class FuseDisk:
         if os.path.ismount(self.folder):  # the server was killed, or the mount was still in use
             subprocess.run(["umount", "-l", str(self.folder)], check=False, capture_output=True)
 
-    def _tell(self, what: str, **facts: Any) -> dict[str, Any]:
+    def _send_command(self, what: str, **facts: Any) -> dict[str, Any]:
         assert self._server.stdin is not None
         self._server.stdin.write(json.dumps({"do": what, **facts}).encode() + b"\n")
         self._server.stdin.flush()
-        return self._answer()
+        return self._read_response()
 
-    def _answer(self) -> dict[str, Any]:
+    def _read_response(self) -> dict[str, Any]:
         assert self._server.stdout is not None
         ready, _, _ = select.select([self._server.stdout], [], [], ANSWER_TIMEOUT_S)
         line = self._server.stdout.readline() if ready else b""

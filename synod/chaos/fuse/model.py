@@ -44,14 +44,14 @@ class File:
     number: int
     mode: int
     names: dict[bytes, int] | None = None
-    kept_names: dict[bytes, int] = field(default_factory=dict)
+    durable_names: dict[bytes, int] = field(default_factory=dict)
     """The durable directory entries."""
     data: bytearray = field(default_factory=bytearray)
-    kept: bytearray = field(default_factory=bytearray)
+    durable_data: bytearray = field(default_factory=bytearray)
     """The durable contents."""
     unsynced: list[tuple[int, int]] = field(default_factory=list)
     """The (begin, end) offsets of every write since the last fsync, in order."""
-    cut_to: int | None = None
+    truncated_to: int | None = None
     """The smallest size to which the file was truncated since the last fsync."""
     changed_ns: int = 0
     opened: int = 0
@@ -157,7 +157,7 @@ class Disk:
         if size > before:
             file.unsynced.append((before, size))
         elif size < before:
-            file.cut_to = min(size, before if file.cut_to is None else file.cut_to)
+            file.truncated_to = min(size, before if file.truncated_to is None else file.truncated_to)
             file.unsynced = [(begin, min(end, size)) for begin, end in file.unsynced if begin < size]
 
     def _change(self, now_ns: int, *changes: Change) -> None:
@@ -178,11 +178,11 @@ class Disk:
         if file.names is not None:
             self._sync_names(number)
             return
-        if file.cut_to is not None:
-            del file.kept[file.cut_to :]
-        _resize(file.kept, len(file.data))
+        if file.truncated_to is not None:
+            del file.durable_data[file.truncated_to :]
+        _resize(file.durable_data, len(file.data))
         for begin, end in file.unsynced:
-            file.kept[begin:end] = file.data[begin:end]
+            file.durable_data[begin:end] = file.data[begin:end]
         self._clean(file)
 
     def fail_sync(self, number: int) -> None:
@@ -191,28 +191,28 @@ class Disk:
 
     def _clean(self, file: File) -> None:
         file.unsynced = []
-        file.cut_to = None
+        file.truncated_to = None
 
     def _sync_names(self, folder: int) -> None:
         remaining = []
         for changes in self.pending:
             if any(change.folder == folder for change in changes):
-                self._keep(changes)
+                self._persist(changes)
             else:
                 remaining.append(changes)
         self.pending = remaining
         self.sweep()
 
-    def _keep(self, changes: tuple[Change, ...]) -> None:
+    def _persist(self, changes: tuple[Change, ...]) -> None:
         for change in changes:
             if change.folder in self.files:
-                _set(self.files[change.folder].kept_names, change)
+                _set(self.files[change.folder].durable_names, change)
 
     def sweep(self) -> None:
         """Free the inodes that are not open and have no visible, durable or pending directory entry."""
         named = {ROOT}
         for file in self.files.values():
-            named.update((file.names or {}).values(), file.kept_names.values())
+            named.update((file.names or {}).values(), file.durable_names.values())
         named.update(change.number for changes in self.pending for change in changes if change.number)
         for number in [number for number, file in self.files.items() if number not in named]:
             if not self.files[number].opened:
@@ -227,32 +227,34 @@ class Disk:
         assert keep in KEEPS
         names = 0 if keep == "nothing" else rng.randint(0, len(self.pending))
         for changes in self.pending[:names]:
-            self._keep(changes)
+            self._persist(changes)
         lost = {"unsynced_bytes": self.unsynced_bytes, "names": len(self.pending) - names}
         old, self.files, self.pending = self.files, {}, []
         root = File(ROOT, old[ROOT].mode, {}, changed_ns=old[ROOT].changed_ns)
         self.files[ROOT] = root
-        self._revive(old, old[ROOT], root, keep, rng)
+        self._recover_tree(old, old[ROOT], root, keep, rng)
         return lost
 
-    def _revive(self, old: dict[int, File], before: File, now: File, keep: str, rng: random.Random) -> None:
-        for name, number in before.kept_names.items():
+    def _recover_tree(
+        self, old: dict[int, File], before: File, now: File, keep: str, rng: random.Random
+    ) -> None:
+        for name, number in before.durable_names.items():
             old_file = old[number]
             new_file = self._fresh(old_file.mode, None if old_file.names is None else {})
             new_file.changed_ns = old_file.changed_ns
             self.files[new_file.number] = new_file
             assert now.names is not None
-            now.names[name] = now.kept_names[name] = new_file.number
+            now.names[name] = now.durable_names[name] = new_file.number
             if old_file.names is not None:
-                self._revive(old, old_file, new_file, keep, rng)
+                self._recover_tree(old, old_file, new_file, keep, rng)
             else:
-                new_file.data = _survivors(old_file, keep, rng)
-                new_file.kept = bytearray(new_file.data)
+                new_file.data = _surviving_data(old_file, keep, rng)
+                new_file.durable_data = bytearray(new_file.data)
 
 
-def _survivors(file: File, keep: str, rng: random.Random) -> bytearray:
+def _surviving_data(file: File, keep: str, rng: random.Random) -> bytearray:
     """Return a file's contents after a power loss."""
-    contents = bytearray(file.kept)
+    contents = bytearray(file.durable_data)
     if keep == "nothing" or not file.unsynced:
         return contents
     if keep == "torn":

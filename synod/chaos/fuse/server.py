@@ -43,7 +43,7 @@ class Fault:
     slow_s: float
 
 
-class Shown(pyfuse3.Operations):  # type: ignore[misc]
+class FuseOperations(pyfuse3.Operations):  # type: ignore[misc]
     """The FUSE request handlers for a ``Disk``. A file handle is the inode number."""
 
     def __init__(self, disk: Disk) -> None:
@@ -62,7 +62,7 @@ class Shown(pyfuse3.Operations):  # type: ignore[misc]
 
     # -- faults -----------------------------------------------------------------------
 
-    async def _meet(self, operation: str, number: int) -> None:
+    async def _apply_faults(self, operation: str, number: int) -> None:
         """Count an operation, and apply any injected hang, delay or error."""
         self.counts[operation] += 1
         name = self._names.get(number, "")
@@ -115,7 +115,7 @@ class Shown(pyfuse3.Operations):  # type: ignore[misc]
         with _errors():
             file = self.disk.file(inode)
             if fields.update_size:
-                await self._meet("write", inode)
+                await self._apply_faults("write", inode)
                 self.disk.resize(inode, attr.st_size, time.time_ns())
             if fields.update_mode:
                 file.mode = stat.S_IMODE(attr.st_mode)
@@ -142,13 +142,13 @@ class Shown(pyfuse3.Operations):  # type: ignore[misc]
 
     async def mkdir(self, parent_inode: int, name: bytes, mode: int, ctx: Any) -> Any:
         with _errors():
-            await self._meet("make", parent_inode)
+            await self._apply_faults("make", parent_inode)
             made = self.disk.make(parent_inode, name, stat.S_IMODE(mode), time.time_ns(), is_folder=True)
             return self._attributes(made)
 
     async def create(self, parent_inode: int, name: bytes, mode: int, flags: int, ctx: Any) -> Any:
         with _errors():
-            await self._meet("make", parent_inode)
+            await self._apply_faults("make", parent_inode)
             made = self.disk.make(parent_inode, name, stat.S_IMODE(mode), time.time_ns())
             made.opened += 1
             self._names[made.number] = os.fsdecode(name)
@@ -190,18 +190,18 @@ class Shown(pyfuse3.Operations):  # type: ignore[misc]
 
     async def read(self, fh: int, off: int, size: int) -> bytes:
         with _errors():
-            await self._meet("read", fh)
+            await self._apply_faults("read", fh)
             return self.disk.read(fh, off, size)
 
     async def write(self, fh: int, off: int, buf: bytes) -> int:
         with _errors():
-            await self._meet("write", fh)
+            await self._apply_faults("write", fh)
             self.disk.write(fh, off, buf, time.time_ns())
             return len(buf)
 
     async def fsync(self, fh: int, datasync: bool) -> None:
         with _errors():
-            await self._meet("sync", fh)
+            await self._apply_faults("sync", fh)
             self.disk.sync(fh)
 
     fsyncdir = fsync
@@ -232,7 +232,7 @@ class _errors:
             raise pyfuse3.FUSEError(error.number) from None
 
 
-async def _obey(server: Shown, command: dict[str, Any]) -> dict[str, Any]:
+async def _execute(server: FuseOperations, command: dict[str, Any]) -> dict[str, Any]:
     """Execute one command and return its response."""
     disk = server.disk
     match command.pop("do"):
@@ -269,7 +269,7 @@ async def _obey(server: Shown, command: dict[str, Any]) -> dict[str, Any]:
     return {}
 
 
-async def _listen(server: Shown) -> None:
+async def _listen(server: FuseOperations) -> None:
     """Execute commands from standard input until it closes."""
     stdin = trio.lowlevel.FdStream(os.dup(sys.stdin.fileno()))
     buffer = b""
@@ -278,14 +278,14 @@ async def _listen(server: Shown) -> None:
         while b"\n" in buffer:
             line, _, buffer = buffer.partition(b"\n")
             try:
-                response = await _obey(server, json.loads(line))
+                response = await _execute(server, json.loads(line))
             except (ValueError, KeyError, TypeError, DiskError) as error:
                 response = {"error": f"{type(error).__name__}: {error}"}
             print(json.dumps(response), flush=True)
         assert len(buffer) < LINE_BYTES_MAX
 
 
-async def _serve(server: Shown) -> None:
+async def _serve(server: FuseOperations) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(pyfuse3.main)
         print(json.dumps({"mounted": True}), flush=True)
@@ -295,7 +295,7 @@ async def _serve(server: Shown) -> None:
 
 def main() -> int:
     mountpoint, capacity_bytes = sys.argv[1], int(sys.argv[2])
-    server = Shown(Disk(capacity_bytes))
+    server = FuseOperations(Disk(capacity_bytes))
     options = set(pyfuse3.default_options) | {"fsname=synod-fuse"}
     options.discard("default_permissions")
     pyfuse3.init(server, mountpoint, options)

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from agent.host.boots import SHUTDOWN_NOTE
 from synod.chaos.disk import SmallDisk
-from synod.chaos.network import CLIENTS, ChaosImpossible, Network, address, inside, output, pids_in
+from synod.chaos.network import CLIENTS, ChaosUnsupported, Network, address, inside, output, pids_in
 from synod.local import LocalCluster
 from synod.local.api import health, trusted_by
 from synod.local.commands import overridden
@@ -125,7 +125,7 @@ class MachineCluster(LocalCluster):
         assert init.stdout is not None
         with init.stdout:
             if not init.stdout.readline():
-                raise ChaosImpossible(f"machine {machine} did not boot")
+                raise ChaosUnsupported(f"machine {machine} did not boot")
         self._inits[machine] = init
         self._off.discard(machine)
 

@@ -22,12 +22,12 @@ from journal.client import Journal
 from journal.errors import JournalError
 from schedulers.run_task import define_command
 from synod.chaos.background import Background
-from synod.chaos.kills import SCHEDULERS, Kills
+from synod.chaos.invariants import Broken, are_services_at_full_count
+from synod.chaos.kills import SCHEDULERS, ProcessNemesis
 from synod.chaos.machines import probes
 from synod.chaos.machines.cluster import MachineCluster, programs_of
 from synod.chaos.machines.outages import GRACE_S, Fault, Outage
 from synod.chaos.machines.probes import GREEDY, WITNESS
-from synod.chaos.promises import Broken, is_whole
 
 RECOVERY_S = 120.0
 PUT_EVERY_S = 0.5
@@ -51,11 +51,11 @@ def schedule(
         yield from ((fault, rng.choice(victims)) for fault in rng.sample(list(Fault), len(Fault)))
 
 
-class MachineFaults(Background):
+class MachineNemesis(Background):
     """Injects machine faults in the background until ``stop``, which waits for the current fault to end."""
 
     def __init__(
-        self, cluster: MachineCluster, kills: Kills, file: Path, seed: int, outages: list[Outage]
+        self, cluster: MachineCluster, kills: ProcessNemesis, file: Path, seed: int, outages: list[Outage]
     ) -> None:
         """``file`` is the log that jobs write to. Each fault is appended to ``outages``."""
         self.outages = outages
@@ -87,18 +87,18 @@ class MachineFaults(Background):
         await self._until(f"job {witness} does not start", lambda state: _is_running(state, task))
         self._kills.note(fault, self._current)
         began = time.time()
-        connections = await self._harm(fault, machine, instance)
+        connections = await self._apply_fault(fault, machine, instance)
         await run_sync(self._machines.repair_links)
         await run_sync(self._machines.start_programs, machine)
         self._file.with_name(witness).touch()
         await self._until(f"job {witness} does not end", lambda state: _has_ended(state, witness))
-        await self._until("the services do not come back", is_whole)
+        await self._until("the services do not come back", are_services_at_full_count)
         if machine in self._machines.nodes:
             await self._until_caught_up([machine])
         self.outages.append(Outage(fault, instance, began, time.time(), connections))
         self._kills.tell(f"machine {machine} works again, after {time.time() - began:.1f} s")
 
-    async def _harm(self, fault: Fault, machine: int, instance: str) -> int:
+    async def _apply_fault(self, fault: Fault, machine: int, instance: str) -> int:
         """Inject one fault; return the number of balancer connections that it cut."""
         machines = self._machines
         if fault is Fault.FULL_DISK:
@@ -117,7 +117,10 @@ class MachineFaults(Background):
             await self._write_for(self._rng.uniform(*SHORT_CUT_S))
         elif fault is Fault.LONG_CUT:
             await self._write_for(LONG_CUT_S)
-            await self._until("its tasks are not replaced", lambda state: is_whole(state, without=instance))
+            await self._until(
+                "its tasks are not replaced",
+                lambda state: are_services_at_full_count(state, without=instance),
+            )
         else:
             await run_sync(machines.power_off, machine)
             await self._write_for(self._rng.uniform(*OFF_S))

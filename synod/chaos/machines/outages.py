@@ -34,9 +34,9 @@ class Fault(StrEnum):
     EXCEEDED_CLAIM = "exceeded disk claim"
 
 
-BOOT_ENDS = {Fault.REBOOT: MACHINE_SHUT_DOWN, Fault.POWER_CUT: MACHINE_RESTARTED}
+RESTART_STOP_REASONS = {Fault.REBOOT: MACHINE_SHUT_DOWN, Fault.POWER_CUT: MACHINE_RESTARTED}
 """The faults that restart a machine, and the stop reason that its tasks must then report."""
-SILENCES = (Fault.POWER_CUT, Fault.SHORT_CUT, Fault.LONG_CUT)
+UNRESPONSIVE_FAULTS = (Fault.POWER_CUT, Fault.SHORT_CUT, Fault.LONG_CUT)
 """The faults in which the machine stops responding without warning."""
 
 
@@ -60,7 +60,7 @@ def is_casualty(task: TaskView, outages: Iterable[Outage]) -> bool:
 def _explains(outage: Outage, view: TaskView) -> bool:
     task, status = view.task, view.status
     if status and outage.began <= (status.stopped_at or status.stopping_at or 0.0) <= outage.ended:
-        if view.is_lost_with_machine and status.stopped_reason == BOOT_ENDS.get(outage.fault):
+        if view.is_lost_with_machine and status.stopped_reason == RESTART_STOP_REASONS.get(outage.fault):
             return True
         if outage.fault is Fault.FULL_DISK and status.stop_code is StopCode.TASK_FAILED_TO_START:
             return task.created_at <= outage.began + NOT_READY_S
@@ -69,8 +69,8 @@ def _explains(outage: Outage, view: TaskView) -> bool:
     reason = task.stopped_reason or ""
     if task.abandoned or reason == f"Container instance {view.instance} is gone":
         is_grace_over = outage.began + GRACE_S <= (task.stopping_at if _is_given_up(reason) else outage.ended)
-        return is_grace_over and outage.fault in (Fault.LONG_CUT, *BOOT_ENDS)
-    return outage.fault in SILENCES and reason.startswith("Task failed ELB health checks")
+        return is_grace_over and outage.fault in (Fault.LONG_CUT, *RESTART_STOP_REASONS)
+    return outage.fault in UNRESPONSIVE_FAULTS and reason.startswith("Task failed ELB health checks")
 
 
 def _is_given_up(reason: str) -> bool:
@@ -85,7 +85,7 @@ def lost_requests(outcomes: Sequence[Outcome], outages: Iterable[Outage]) -> set
     machine when it stopped responding may lose one request.
     """
     lost: set[Outcome] = set()
-    for outage in (outage for outage in outages if outage.fault in SILENCES):
+    for outage in (outage for outage in outages if outage.fault in UNRESPONSIVE_FAULTS):
         until = min(outage.began + KEEPALIVE_S, outage.ended)
         unanswered = [
             request

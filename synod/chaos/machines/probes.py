@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from cluster.records import ConstraintType, PlacementConstraint, QueuedRun, TaskOverride
 from cluster.records.disk import DISK_LIMIT, DISK_PRESSURE
 from cluster.records.jobs import Job, Step
-from synod.chaos.machines.outages import BOOT_ENDS, Fault, Outage
+from synod.chaos.machines.outages import RESTART_STOP_REASONS, Fault, Outage
 from synod.history.jobs import JobHistory
 
 MACHINE = "chaos.machine"
@@ -64,7 +64,7 @@ def problems(history: JobHistory, outages: Sequence[Outage]) -> Iterator[str]:
     """Check that witnesses succeed, with a free retry after a reboot only, and greedy jobs are evicted."""
     for number, outage in enumerate(outages):
         job = job_id(WITNESS, number)
-        expected = ["LOST", "SUCCEEDED"] if outage.fault in BOOT_ENDS else ["SUCCEEDED"]
+        expected = ["LOST", "SUCCEEDED"] if outage.fault in RESTART_STOP_REASONS else ["SUCCEEDED"]
         outcomes = [outcome for attempt, outcome in history.outcomes.items() if attempt[0] == job]
         if outcomes != expected:
             yield f"{outage.fault}: expected the attempts {expected} of job {job}, got {outcomes}"

@@ -14,7 +14,7 @@ import uuid
 from contextlib import closing, suppress
 from pathlib import Path
 
-from synod.chaos.mesos.messages import ENDS, Json, value
+from synod.chaos.mesos.messages import TERMINAL_STATES, Json, value
 from synod.chaos.mesos.wire import FAILURES, RETRY_S, Peer
 
 PATH = "/api/v1/executor"
@@ -43,10 +43,10 @@ class Executor:
                 for kind, event in events:
                     if kind == "SHUTDOWN":
                         return
-                    self._hear(kind, event)
+                    self._handle_event(kind, event)
             time.sleep(RETRY_S)
 
-    def _hear(self, kind: str, event: Json) -> None:
+    def _handle_event(self, kind: str, event: Json) -> None:
         if kind == "LAUNCH":
             task = event["task"]["task_id"]["value"]
             self._write("begin", task)
@@ -79,7 +79,7 @@ class Executor:
         with self._lock:
             if task not in self._live:
                 return
-            if state in ENDS:
+            if state in TERMINAL_STATES:
                 self._live.remove(task)
             self._updates[name] = {"status": status}
             self._send(self._updates[name])

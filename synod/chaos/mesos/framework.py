@@ -18,13 +18,13 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from journal.security.credentials import load_identity
-from synod.chaos.mesos.messages import ENDS, Json, scalars, value
+from synod.chaos.mesos.messages import TERMINAL_STATES, Json, scalars, value
 from synod.chaos.mesos.wire import FAILURES, RETRY_S, Peer
 
 PATH = "/api/v1/scheduler"
-WRITTEN, ENOUGH = "tasks.log", "enough"
+TASK_LOG, STOP_FILE = "tasks.log", "enough"
 """Files in its directory: the log that tasks write, and a flag that stops further launches."""
-SILENCE_S = 7.0
+TIMEOUT_S = 7.0
 """The timeout of a call or a stream. A master may be paused for longer than this."""
 REVIEW_S = 3.0
 """The interval at which it reconciles, and kills its long-running ("stays") tasks."""
@@ -67,7 +67,7 @@ class Framework:
         elif note["what"] == "launch":
             self._launched += 1
             self._open[note["task"]] = "TASK_STAGING"
-        elif note["state"] in ENDS:
+        elif note["state"] in TERMINAL_STATES:
             self._open.pop(note["task"], None)
         elif note["task"] in self._open:
             self._open[note["task"]] = note["state"]
@@ -86,17 +86,17 @@ class Framework:
                     self._note("subscribed", framework=event["framework_id"]["value"], at=self._master.asked)
                     self._review_at = 0.0
                 elif kind == "UPDATE":
-                    self._hear(event["status"])
+                    self._handle_update(event["status"])
                 elif kind == "OFFERS" and not self._hoards:
                     for offer in event["offers"]:
-                        self._answer(offer)
+                        self._handle_offer(offer)
                 if time.monotonic() >= self._review_at:
                     self._review()
 
     def _call(self, kind: str, **body: object) -> None:
         self._master.post(PATH, {"type": kind, "framework_id": value(self._id), kind.lower(): body})
 
-    def _hear(self, status: Json) -> None:
+    def _handle_update(self, status: Json) -> None:
         fields = {name: status.get(name, "") for name in ("state", "uuid", "reason", "message")}
         self._note("update", task=status["task_id"]["value"], **fields)
         if "uuid" in status:
@@ -110,12 +110,12 @@ class Framework:
             if task.endswith("stays") and state == "TASK_RUNNING":
                 self._call("KILL", task_id=value(task))
 
-    def _answer(self, offer: Json) -> None:
+    def _handle_offer(self, offer: Json) -> None:
         has = {resource["name"]: resource for resource in offer["resources"]}
         needs = {"cpus": 2 * CPUS, "mem": 2 * MEM}  # with an executor
         fits = "ports" in has and all(k in has and has[k]["scalar"]["value"] >= needs[k] for k in needs)
         response = {"offer_ids": [offer["id"]], "filters": {"refuse_seconds": 2}}
-        if not fits or len(self._open) >= OPEN_MAX or self._notes.with_name(ENOUGH).exists():
+        if not fits or len(self._open) >= OPEN_MAX or self._notes.with_name(STOP_FILE).exists():
             self._call("DECLINE", **response)
             return
         task = f"{self._info['name']}-{self._launched}-{KINDS[self._launched % len(KINDS)]}"
@@ -127,7 +127,7 @@ class Framework:
         self._call("ACCEPT", **response, operations=[{"type": "LAUNCH", "launch": {"task_infos": [info]}}])
 
     def _program(self, task: str) -> Json:
-        file, (*_, how, what) = shlex.quote(str(self._notes.with_name(WRITTEN))), task.split("-")
+        file, (*_, how, what) = shlex.quote(str(self._notes.with_name(TASK_LOG))), task.split("-")
         if how == "command":
             script = 'echo "begin $MESOS_TASK_ID" >> {file}; ' + SCRIPTS[what]
             return {"command": value(script.format(file=file))}
@@ -152,7 +152,7 @@ def main() -> None:
     parser.add_argument("--hoard", action="store_true")
     parser.add_argument("--tls", nargs=2, metavar=("TRUSTED", "OWN"))
     options = parser.parse_args()
-    master = Peer(options.masters.split(","), SILENCE_S, tls_of(*options.tls) if options.tls else None)
+    master = Peer(options.masters.split(","), TIMEOUT_S, tls_of(*options.tls) if options.tls else None)
     info = {"name": options.notes.stem, "user": "root", "checkpoint": True, "role": options.role}
     info["failover_timeout"] = options.failover_timeout
     framework, parent = Framework(master, options.notes, info, hoards=options.hoard), os.getppid()

@@ -21,8 +21,8 @@ from cluster.update import change
 from journal.client import connect
 from journal.offers import Offer
 from journal.security.credentials import OWN, TRUSTED
-from synod.chaos.mesos.framework import ENOUGH, KINDS, WRITTEN, read_notes
-from synod.chaos.mesos.judge import ends, unended
+from synod.chaos.mesos.framework import KINDS, STOP_FILE, TASK_LOG, read_notes
+from synod.chaos.mesos.judge import terminal_updates, without_terminal_update
 from synod.chaos.mesos.messages import Json
 from synod.history.frameworks import LATE_S, OFFER_S
 from synod.local import LocalCluster
@@ -54,7 +54,7 @@ class FrameworkLoad:
 
     def start(self) -> None:
         self._folder.mkdir()
-        (self._folder / WRITTEN).touch()
+        (self._folder / TASK_LOG).touch()
         trio.run(self._change, lambda state: offers.set_share(state, DEFAULT_CLUSTER, TEAM, SHARE))
         for name in OPTIONS:
             self._notes_file(name).touch()
@@ -87,7 +87,7 @@ class FrameworkLoad:
         return [note for name in names or OPTIONS for note in read_notes(self._notes_file(name))]
 
     def written(self) -> list[str]:
-        return (self._folder / WRITTEN).read_text().splitlines()
+        return (self._folder / TASK_LOG).read_text().splitlines()
 
     def finish(self, timeout_s: float, *, awaits_expiry: bool) -> list[str]:
         """Wait for the steady framework's terminal updates, then remove all frameworks. Return any problems.
@@ -110,11 +110,11 @@ class FrameworkLoad:
         if any(process.poll() is not None for process in self._processes.values()):
             return []
         notes = self.notes(STEADY)
-        ran = [note["task"] for note in ends(notes) if note["uuid"]]
+        ran = [note["task"] for note in terminal_updates(notes) if note["uuid"]]
         if len(ran) < len(KINDS):
             return [f"only {len(ran)} tasks of framework {STEADY} have run"]
-        (self._folder / ENOUGH).touch()
-        return [f"the end of task {task} was never heard" for task in unended(notes)]
+        (self._folder / STOP_FILE).touch()
+        return [f"the end of task {task} was never heard" for task in without_terminal_update(notes)]
 
     async def _unexpired(self) -> list[str]:
         hoarder = self.notes(HOARDER)[-1]["framework"]

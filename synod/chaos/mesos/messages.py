@@ -6,7 +6,9 @@ from typing import Any
 
 Json = dict[str, Any]
 
-ENDS = frozenset(f"TASK_{it}" for it in ("FINISHED", "FAILED", "KILLED", "LOST", "ERROR", "DROPPED", "GONE"))
+TERMINAL_STATES = frozenset(
+    f"TASK_{it}" for it in ("FINISHED", "FAILED", "KILLED", "LOST", "ERROR", "DROPPED", "GONE")
+)
 
 
 def value(text: object) -> Json:

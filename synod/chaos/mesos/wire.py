@@ -34,12 +34,12 @@ class Peer:
 
     def post(self, path: str, body: Mapping[str, Any]) -> None:
         with closing(self._connect()) as connection:
-            self._ask(connection, path, body).close()
+            self._request(connection, path, body).close()
 
     def events(self, path: str, body: Mapping[str, Any]) -> Generator[tuple[str, Json], None, None]:
         """Subscribe, and yield each event's type and body. Later calls carry this stream's id."""
         self._headers.pop("Mesos-Stream-Id", None)
-        with closing(self._connect()) as connection, self._ask(connection, path, body) as stream:
+        with closing(self._connect()) as connection, self._request(connection, path, body) as stream:
             if stream_id := stream.getheader("Mesos-Stream-Id"):
                 self._headers["Mesos-Stream-Id"] = stream_id
             while (line := stream.readline()).endswith(b"\n"):
@@ -61,7 +61,7 @@ class Peer:
                 return connection
         raise ConnectionRefusedError
 
-    def _ask(self, connection: HTTPConnection, path: str, body: Mapping[str, Any]) -> HTTPResponse:
+    def _request(self, connection: HTTPConnection, path: str, body: Mapping[str, Any]) -> HTTPResponse:
         connection.request("POST", path, json.dumps(body), self._headers)
         reply = connection.getresponse()
         if reply.status < 300:

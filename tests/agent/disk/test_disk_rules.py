@@ -22,14 +22,14 @@ from cluster import keys
 from cluster.records import Alive, TaskOverride
 from journal.limits import Limits
 from journal.offers import Offer, Put
-from journal.storage.sizing import fitted
+from journal.storage.sizing import scaled_limits
 from tests.harness.sets import long
 from tests.schedulers.service_world import CLUSTER, ServiceWorld
 from tests.support.agent.processes import local_task
 
 GIB = 1024 * MIB
 CAPACITY = 100 * GIB
-RESERVE = fitted(Limits(), CAPACITY).disk_reserve_bytes
+RESERVE = scaled_limits(Limits(), CAPACITY).disk_reserve_bytes
 LINES = lines_of(BYTES, CAPACITY)
 KILL_S, DELETE_S = 0.1, 2.0
 

@@ -46,7 +46,7 @@ from tests.support.controllers import run_controllers
 
 pytestmark = pytest.mark.slow
 
-API = Caller(Identity("c", Role.API, "api"), is_secret=True)
+API = Caller(Identity("c", Role.API, "api"), is_tls=True)
 MOVED_TASK = TaskView(cluster=KEPT.cluster, instance="", id=KEPT.task)
 
 

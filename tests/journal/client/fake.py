@@ -61,7 +61,7 @@ from tests.sim.determinism import sleep
 LATENCY_S = 0.001
 
 
-class _No(Exception):
+class _RejectedError(Exception):
     def __init__(self, receipt: Rejected) -> None:
         self.receipt = receipt
 
@@ -143,7 +143,7 @@ class FakeJournal:
     def _apply(self, client: bytes, sequence: int, offer: Offer) -> Verdict:
         try:
             changes = self._changes(offer)
-        except _No as no:
+        except _RejectedError as no:
             return no.receipt
         revision = Revision(self.revision + 1)
         self.applied[client, sequence] += 1
@@ -166,20 +166,22 @@ class FakeJournal:
 
     def _changes(self, offer: Offer) -> dict[bytes, Change]:
         if offer.at > self.revision:
-            raise _No(Rejected(Reason.FUTURE, "at", revision=self.revision))
+            raise _RejectedError(Rejected(Reason.FUTURE, "at", revision=self.revision))
         if (offer.reads or offer.ranges) and offer.at < self.compacted:
-            raise _No(Rejected(Reason.COMPACTED, "at", revision=self.compacted))
+            raise _RejectedError(Rejected(Reason.COMPACTED, "at", revision=self.compacted))
         for index, key in enumerate(offer.reads):
             if self.modified(key) > offer.at:
-                raise _No(Rejected(Reason.READ, f"reads[{index}]", key, self.modified(key)))
+                raise _RejectedError(Rejected(Reason.READ, f"reads[{index}]", key, self.modified(key)))
         for index, (start, end) in enumerate(offer.ranges):
             for key in self.history:
                 if start <= key and (not end or key < end) and self.modified(key) > offer.at:
-                    raise _No(Rejected(Reason.RANGE, f"ranges[{index}]", key, self.modified(key)))
+                    raise _RejectedError(Rejected(Reason.RANGE, f"ranges[{index}]", key, self.modified(key)))
         for index, (key, expected) in enumerate(offer.expect):
             record = self.get(key)
             if (record.mod if record else 0) != expected:
-                raise _No(Rejected(Reason.EXPECT, f"expect[{index}]", key, record.mod if record else 0))
+                raise _RejectedError(
+                    Rejected(Reason.EXPECT, f"expect[{index}]", key, record.mod if record else 0)
+                )
         changes: dict[bytes, Change] = {}
         for index, mutation in enumerate(offer.mutations):
             self._mutate(f"mutations[{index}]", mutation, changes)
@@ -195,7 +197,7 @@ class FakeJournal:
         match mutation:
             case Put(key, put, lease):
                 if lease and lease not in self.leases:
-                    raise _No(Rejected(Reason.LEASE, where, key, actual=lease))
+                    raise _RejectedError(Rejected(Reason.LEASE, where, key, actual=lease))
                 changes[key] = Change(key, put, lease)
             case Delete(key):
                 if value_of(key) is not None:
@@ -209,21 +211,21 @@ class FakeJournal:
             case Adjust(key, deltas, minimum, maximum):
                 value = value_of(key)
                 if value is None:
-                    raise _No(Rejected(Reason.ABSENT, where, key))
+                    raise _RejectedError(Rejected(Reason.ABSENT, where, key))
                 fields = msgpack.unpackb(value)
                 for name, delta in deltas.items():
                     result = fields.get(name, 0) + delta
                     if not minimum.get(name, result) <= result <= maximum.get(name, result):
                         actual = fields.get(name, 0)
-                        raise _No(Rejected(Reason.BOUNDS, where, key, field=name, actual=actual))
+                        raise _RejectedError(Rejected(Reason.BOUNDS, where, key, field=name, actual=actual))
                     fields[name] = result
                 changes[key] = Change(key, msgpack.packb(fields), 0)
             case LeaseGrant(lease, _ttl_ms):
                 if lease in self.leases:
-                    raise _No(Rejected(Reason.LEASE, where, revision=1, actual=lease))
+                    raise _RejectedError(Rejected(Reason.LEASE, where, revision=1, actual=lease))
             case LeaseRevoke(lease):
                 if lease not in self.leases:
-                    raise _No(Rejected(Reason.LEASE, where, actual=lease))
+                    raise _RejectedError(Rejected(Reason.LEASE, where, actual=lease))
                 for key, record in self.scan(b"", b"", self.revision):
                     if record.lease == lease:
                         changes[key] = Change(key, None, 0)

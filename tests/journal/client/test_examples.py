@@ -16,7 +16,7 @@ from synod.local import LocalCluster
 from tests.harness.sets import in_ci
 
 FOLDER = Path(__file__).parents[3] / "scripts" / "examples"
-SAID = {
+EXPECTED_OUTPUT = {
     "failover.py": ["each exactly once: True 500 offers"],
     "lease.py": ["sure to be alive: True True", "after the block: None", "is lost"],
     "lock.py": ["cyd did it", "first: b'", "too late: expect[0]: example/other/line/"],
@@ -32,22 +32,22 @@ SAID = {
 
 
 def test_every_example_has_expected_output() -> None:
-    assert {path.name for path in FOLDER.glob("*.py")} == set(SAID)
+    assert {path.name for path in FOLDER.glob("*.py")} == set(EXPECTED_OUTPUT)
 
 
-@pytest.mark.parametrize("name", sorted(SAID))
+@pytest.mark.parametrize("name", sorted(EXPECTED_OUTPUT))
 def test_an_example_is_short(name: str) -> None:
     assert len((FOLDER / name).read_text().splitlines()) <= 40
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", sorted(SAID))
+@pytest.mark.parametrize("name", sorted(EXPECTED_OUTPUT))
 def test_an_example_runs(name, processes, monkeypatch, capfd) -> None:
     monkeypatch.setattr(sys, "argv", [name, ",".join(processes.endpoints)])
     runpy.run_path(str(FOLDER / name), run_name="__main__")
     out, err = capfd.readouterr()
     assert err == ""
-    for words in SAID[name]:
+    for words in EXPECTED_OUTPUT[name]:
         assert words in out, out
     if name == "read.py":  # the pages' sizes follow the link's speed
         assert sum(map(int, re.findall(r"page of (\d+) keys", out))) == 5_000
@@ -61,7 +61,7 @@ def _no_keys_of_an_earlier_run(request: pytest.FixtureRequest) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", in_ci(1, sorted(SAID, reverse=True)))
+@pytest.mark.parametrize("name", in_ci(1, sorted(EXPECTED_OUTPUT, reverse=True)))
 def test_an_example_runs_as_a_program(name: str, processes: LocalCluster) -> None:
     done = subprocess.run(
         [sys.executable, "-W", "error", str(FOLDER / name), ",".join(processes.endpoints)],
@@ -72,5 +72,5 @@ def test_an_example_runs_as_a_program(name: str, processes: LocalCluster) -> Non
     )
     assert done.returncode == 0, done.stderr
     assert done.stderr == ""
-    for words in SAID[name]:
+    for words in EXPECTED_OUTPUT[name]:
         assert words in done.stdout, done.stdout

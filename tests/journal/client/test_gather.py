@@ -8,7 +8,7 @@ import pytest
 import trio
 import trio.testing
 
-from journal.client.gather import CALL_KEYS_MAX, CALLS_INFLIGHT_MAX, Gather
+from journal.client.get_batching import CALL_KEYS_MAX, CALLS_INFLIGHT_MAX, GetBatcher
 from journal.connection import LINEARIZABLE, LOCAL, Consistency, GetReply, at_least
 from journal.errors import InvalidRequest, Unavailable
 from journal.types import Revision
@@ -52,7 +52,7 @@ class Readers:
     """Reader tasks and their results."""
 
     def __init__(self, node: Node, nursery: trio.Nursery) -> None:
-        self.gather = Gather(node.get_many)
+        self.gather = GetBatcher(node.get_many)
         self.nursery = nursery
         self.values: dict[bytes, bytes] = {}
         self.errors: dict[bytes, Exception] = {}

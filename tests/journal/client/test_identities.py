@@ -124,7 +124,9 @@ def test_settings_that_contradict_each_other_are_refused(tmp_path, monkeypatch):
     with pytest.raises(CredentialsUnusable, match=r"identity\.pem"):
         connect("127.0.0.1:1", identity=tmp_path)
     access = find_access(made(tmp_path / "a", Authority.new(CLUSTER)), "local")
-    assert [access.may_be_plain(at) for at in ("127.0.0.1", "::1", "::ffff:127.0.0.1", "10.0.0.1", "")] == [
+    assert [
+        access.allows_plaintext_with(at) for at in ("127.0.0.1", "::1", "::ffff:127.0.0.1", "10.0.0.1", "")
+    ] == [
         *[True] * 3,
         *[False] * 2,
     ]

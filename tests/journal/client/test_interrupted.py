@@ -31,7 +31,7 @@ CANCEL, SHORT, LONG = 0.0, 0.6 * TTL_S, 60.0
 """A short pause exceeds the tail and attempt timeouts but not the lease TTL; a long one exceeds all."""
 
 
-class Harm(trio.abc.Instrument):
+class Interruption(trio.abc.Instrument):
     """Cancels, or pauses for ``pause_s``, before one step."""
 
     def __init__(self, step, pause_s):
@@ -282,7 +282,7 @@ SCENARIOS = [
 
 def run(scenario, step, pause_s):
     """Return whether the scenario has that many steps."""
-    harm = Harm(step, pause_s)
+    harm = Interruption(step, pause_s)
 
     async def main():
         nodes = Nodes()

@@ -11,7 +11,7 @@ import trio
 from trio.testing import MockClock
 
 from journal.client import ClientConfig, Journal, connect
-from journal.client.members import change_members, is_made
+from journal.client.members import change_members, is_change_applied
 from journal.connection import NotSent
 from journal.connection_local import LocalConnection, LocalConnector
 from journal.errors import ChangeRefused, InvalidRequest, Unavailable, Unfinished
@@ -146,7 +146,7 @@ async def test_change_with_a_lost_response_is_confirmed_from_the_member_list(
     monkeypatch.setattr(LocalConnection, "change_members", lose_first)
     async with running(3) as cluster, client(cluster) as journal:
         change = AddLearner(NodeId(4), endpoint_of(4))
-        assert is_made(change, await journal.change_members(change))
+        assert is_change_applied(change, await journal.change_members(change))
         assert lost == [change]
         with pytest.raises(InvalidRequest, match="already"):  # nothing was lost this time
             await journal.change_members(change)
@@ -166,15 +166,15 @@ async def test_member_calls_time_out_without_a_leader(autojump_clock: MockClock)
 
 def test_member_list_shows_whether_a_change_was_applied() -> None:
     members = (NodeMember(NodeId(1), "a:1", True), NodeMember(NodeId(2), "b:1", False))
-    assert is_made(AddLearner(NodeId(2), "b:1"), members)
-    assert not is_made(AddLearner(NodeId(2), "c:1"), members)
-    assert not is_made(AddLearner(NodeId(3), "b:1"), members)
-    assert is_made(Promote(NodeId(1)), members)
-    assert not is_made(Promote(NodeId(2)), members)
-    assert is_made(Remove(NodeId(3)), members)
-    assert is_made(Move(NodeId(1), "a:1"), members)
-    assert not is_made(Move(NodeId(1), "c:1"), members)
-    assert not is_made(Remove(NodeId(2)), members)
+    assert is_change_applied(AddLearner(NodeId(2), "b:1"), members)
+    assert not is_change_applied(AddLearner(NodeId(2), "c:1"), members)
+    assert not is_change_applied(AddLearner(NodeId(3), "b:1"), members)
+    assert is_change_applied(Promote(NodeId(1)), members)
+    assert not is_change_applied(Promote(NodeId(2)), members)
+    assert is_change_applied(Remove(NodeId(3)), members)
+    assert is_change_applied(Move(NodeId(1), "a:1"), members)
+    assert not is_change_applied(Move(NodeId(1), "c:1"), members)
+    assert not is_change_applied(Remove(NodeId(2)), members)
 
 
 @pytest.mark.parametrize("failure", [NotSent, Unavailable])

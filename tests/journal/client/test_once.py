@@ -22,7 +22,7 @@ from journal.errors import (
     WrongCluster,
 )
 from journal.offers import Offer, Put, Rejected
-from journal.once import Once, _Tries, statuses
+from journal.once import Once, _Attempts, statuses
 from synod.local import LocalCluster
 
 pytestmark = pytest.mark.slow
@@ -207,4 +207,4 @@ def test_a_redirect_does_not_hide_the_limit_that_the_leader_named(monkeypatch):
         raise Overloaded("disk_reserve_bytes", 1, 200) if endpoint == "a" else NotLeader(1, "a")
 
     with pytest.raises(Unavailable, match="last error: disk_reserve_bytes"):
-        _Tries(["a", "b", "c"], 3).until_answered(call)
+        _Attempts(["a", "b", "c"], 3).first_response(call)

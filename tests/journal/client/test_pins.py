@@ -48,12 +48,12 @@ async def two(**other: Any) -> AsyncIterator[tuple[Cluster, Cluster, Addresses, 
     async with running(3) as old, running(3, **other) as new:
         addresses = Addresses(old)
         for cluster in (old, new):
-            await meet(cluster)
+            await observe(cluster)
         async with client(addresses, old.endpoints) as journal:
             yield old, new, addresses, journal
 
 
-async def meet(cluster: Cluster) -> None:
+async def observe(cluster: Cluster) -> None:
     """Admit the cluster's nodes to each other, as the peer transport would."""
     for node in cluster.nodes.values():
         for other in cluster.nodes.values():
@@ -195,7 +195,7 @@ async def test_without_the_pin_two_histories_are_mixed(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Planted bug: without the pin, the mixing that the tests above rule out does occur."""
-    monkeypatch.setattr(Pin, "meet", lambda *_said: None)
+    monkeypatch.setattr(Pin, "observe", lambda *_said: None)
     async with two(name="restored") as (_old, new, addresses, journal):
         await journal.put(b"old", b"")
         async with journal.replica() as replica:

@@ -11,18 +11,19 @@ import trio
 import trio.testing
 
 from journal.client import ClientConfig, connect
-from journal.client.keeper import Keeper
+from journal.client.cert_renewal import CertificateRenewer
 from journal.client.router import Router
 from journal.connection import NotAdmitted, NotSent
 from journal.connection_local import LocalConnection, LocalConnector
 from journal.errors import LeaseNotFound, NotLeader, Overloaded, Unavailable, WrongCluster
-from journal.node import forwarding, renewals
+from journal.node.lease import renewals
+from journal.node.requests import forwarding
 from journal.offers import LeaseGrant, Offer, Put
 from journal.paxos.changes import AddLearner
 from journal.paxos.messages import Accept, Forward, Heartbeat, HeartbeatReply, Learned, ReadIndex
+from journal.rpc.client.http2_connection import MainPortLink
 from journal.rpc.client.link import Link
-from journal.rpc.client.secure import SecureLink
-from journal.security.life import Life
+from journal.security.lifetime import Lifetime
 from journal.security.records import AUTHORITIES
 from journal.status import LinkStatus
 from journal.witness import Pin
@@ -66,7 +67,7 @@ async def test_idle_clients_cost_the_leader_a_few_batches_and_nothing_else(autoj
         sent = []
         world.change = lambda envelope: sent.append(type(envelope.message)) or [envelope]
         await trio.sleep(seconds)
-        assert 0 < sent.count(Forward) <= 2 * seconds / renewals.GATHER_S and ReadIndex not in sent
+        assert 0 < sent.count(Forward) <= 2 * seconds / renewals.BATCH_INTERVAL_S and ReadIndex not in sent
         assert world.leader.tails.open == 0 and min(world.follower.tails.open, world.other.tails.open) > 10
         await submit(world.leader, put("a"))
         await world.cluster.until(lambda: all_have(clients, b"a"), 1)
@@ -176,12 +177,15 @@ async def test_client_in_a_large_fleet_polls_rarely_but_learns_of_new_members_an
     looks, asked, original = [], [], LocalConnection.status
     monkeypatch.setattr(LocalConnection, "status", status)
     monkeypatch.setattr(trio.to_thread, "run_sync", look)
-    monkeypatch.setattr("journal.client.keeper.Credentials", lambda _folder: None)
-    monkeypatch.setattr("journal.client.keeper.LOOK_S_MAX", 5)
+    monkeypatch.setattr("journal.client.cert_renewal.Credentials", lambda _folder: None)
+    monkeypatch.setattr("journal.client.cert_renewal.POLL_S_MAX", 5)
     async with fleet(1) as (world, [(lease, _)]), trio.open_nursery() as nursery:
-        router, own = lease._router, SimpleNamespace(folder=None, life=Life(time.time(), time.time() + 10**7))
+        router, own = (
+            lease._router,
+            SimpleNamespace(folder=None, life=Lifetime(time.time(), time.time() + 10**7)),
+        )
         router.fleet.size = 2_000
-        nursery.start_soon(Keeper(own, list, fleet=router.fleet).run)
+        nursery.start_soon(CertificateRenewer(own, list, fleet=router.fleet).run)
         await trio.sleep(10)
         asked.clear()
         await trio.sleep(25)
@@ -196,10 +200,10 @@ async def test_client_in_a_large_fleet_polls_rarely_but_learns_of_new_members_an
 async def test_former_members_are_skipped_while_a_lease_is_running_out(autojump_clock):
     router = Router(["old1", "old2"], LocalConnector({}, "test"), ClientConfig(is_quiet=True), Random(1))
     router.learn_members(1, ["new1", "new2"])
-    router.heard("new1")
+    router.note_response("new1")
     for age_s, expected in ((3, "new"), (60, "old")):
         router.move_home("new2")
-        router.vouched_until = trio.current_time() + 10 - age_s
+        router.home_healthy_until = trio.current_time() + 10 - age_s
         router.leave("new2")
         assert router.home.startswith(expected)
 
@@ -276,17 +280,17 @@ async def test_fleet_backoff_is_at_most_a_third_of_the_lease_ttl(autojump_clock,
     async with trio.open_nursery() as nursery:
         nursery.start_soon(router.pause, 0)
         await trio.testing.wait_all_tasks_blocked()
-        router.heard("a")
+        router.note_response("a")
         heard_at = trio.current_time()
     assert trio.current_time() == heard_at or NotAdmitted not in errors
     assert router.fleet.window_s() == size / 200
 
 
 async def test_refused_connection_is_distinguished_from_a_handshake_timeout(monkeypatch):
-    monkeypatch.setattr("journal.rpc.client.secure.OPEN_S", 1)
+    monkeypatch.setattr("journal.rpc.client.http2_connection.OPEN_S", 1)
     with trio.socket.socket() as port:
         await port.bind(("127.0.0.1", 0))
-        link = SecureLink(f"127.0.0.1:{port.getsockname()[1]}", Pin(None), None)
+        link = MainPortLink(f"127.0.0.1:{port.getsockname()[1]}", Pin(None), None)
         for expected in (NotSent, NotAdmitted):
             with pytest.raises(NotSent) as raised:
                 await link.open()

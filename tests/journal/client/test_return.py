@@ -11,7 +11,7 @@ import trio
 
 from journal.client import ClientConfig, connect
 from journal.client.quiet import leave_the_leader, renew_at_home
-from journal.client.router import NoAnswer, Router
+from journal.client.router import AttemptTimeout, Router
 from journal.connection import Deferred, NotAdmitted, NotSent
 from journal.connection_local import LocalConnection, LocalConnector
 from journal.fleet import Fleet
@@ -96,7 +96,7 @@ async def test_timeout_during_a_handshake_causes_no_failover(autojump_clock, age
     router = quiet_router()
     connection = Mock(handshake_age_s=lambda: age_s, lease_renew=lambda _: trio.Event().wait())
     router._connector.connect, home = AsyncMock(return_value=connection), router.home
-    with pytest.raises(NoAnswer):
+    with pytest.raises(AttemptTimeout):
         await renew_at_home(router, 1, 2.67)
     assert (router.home == home) == stays
 

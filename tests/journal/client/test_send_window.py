@@ -16,9 +16,9 @@ def latencies(window, bytes_per_s, base_s, rounds):
     """Fill the window in each round, and return the latencies."""
     seen = []
     for _ in range(rounds):
-        seen.append(base_s + window.room_bytes / bytes_per_s)
+        seen.append(base_s + window.available_bytes / bytes_per_s)
         assert len(seen) == 1 or seen[-1] < window.timeout_s(3.0)
-        window.note_response(seen[-1], window.room_bytes, 100)
+        window.note_response(seen[-1], window.available_bytes, 100)
     return seen
 
 
@@ -26,7 +26,7 @@ def latencies(window, bytes_per_s, base_s, rounds):
 def test_window_grows_quickly_on_a_fast_link(base_s, rounds):
     window = SendWindow()
     latencies(window, 100e6, base_s, rounds)
-    assert window.room_bytes >= 16 << 20
+    assert window.available_bytes >= 16 << 20
 
 
 @pytest.mark.parametrize("bytes_per_s", [300e3, 1.25e6, 12.5e6])
@@ -41,11 +41,11 @@ def test_only_a_slow_response_or_a_timeout_shrinks_the_window():
     window.note_response(0.0, 100, 100)
     window.note_response(0.5, 4_000_000, 100)
     window.note_response(0.0, 100, 100)
-    assert window.room_bytes == 8_000_000
+    assert window.available_bytes == 8_000_000
     window.note_response(2.0, 8_000_000, 100)
-    assert window.room_bytes == 4_000_000
+    assert window.available_bytes == 4_000_000
     window.note_timeout()
-    assert window.room_bytes == WINDOW_BYTES_MIN
+    assert window.available_bytes == WINDOW_BYTES_MIN
 
 
 @pytest.mark.parametrize("size", [long(100_000), 1_000_000])

@@ -137,7 +137,7 @@ def plant_sure_when_it_is_not(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def abandon(self: Any, pending: Any) -> bool:
         if pending.message is not None:
-            pending.message.maybe = pending.message.in_flight = False
+            pending.message.may_be_applied = pending.message.in_flight = False
         return original(self, pending)
 
     monkeypatch.setattr(submitter_module.Submitter, "_abandon", abandon)

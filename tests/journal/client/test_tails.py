@@ -163,7 +163,7 @@ async def test_tail_discards_corrupt_messages_from_a_faulty_node(
 async def test_planted_without_the_contiguity_check_corrupt_tails_get_through(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch, spoil: object
 ) -> None:
-    monkeypatch.setattr(tails_module.Tail, "_prove", lambda self, message, endpoint: None)
+    monkeypatch.setattr(tails_module.Tail, "_verify_contiguous", lambda self, message, endpoint: None)
     cluster = FakeCluster()
     for node in cluster.nodes.values():
         node.spoil_tail = spoil  # type: ignore[assignment]

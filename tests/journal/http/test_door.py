@@ -25,7 +25,7 @@ from tests.support.journal.http import GOOD, said
 
 
 async def who(request: Request) -> Reply:
-    return text(f"{request.caller}, secret: {request.caller.is_secret}")
+    return text(f"{request.caller}, secret: {request.caller.is_tls}")
 
 
 @asynccontextmanager
@@ -39,12 +39,12 @@ async def serving(door: Door, log: Log | None = None, **limits: Any) -> AsyncIte
             nursery.cancel_scope.cancel()
 
 
-async def plainly(port: int) -> str:
+async def get_plaintext(port: int) -> str:
     async with await trio.open_tcp_stream("127.0.0.1", port) as stream:
         return (await said(stream, GOOD)).decode()
 
 
-async def secretly(port: int, context: ssl.SSLContext, name: str = host_name_of(Role.API)) -> str:
+async def get_over_tls(port: int, context: ssl.SSLContext, name: str = host_name_of(Role.API)) -> str:
     connection = await trio.open_tcp_stream("127.0.0.1", port)
     async with trio.SSLStream(connection, context, server_hostname=name) as stream:
         await stream.send_all(GOOD)
@@ -58,16 +58,18 @@ async def test_one_port_serves_tls_and_plaintext_and_identifies_the_caller(tmp_p
     client = made(tmp_path / "me", authority, "operator", "ann")
     async with serving(Door(Access(server, Tls.ALLOW))) as port:
         assert (
-            "an anonymous caller at 127.0.0.1:" in (plain := await plainly(port)) and "secret: False" in plain
+            "an anonymous caller at 127.0.0.1:" in (plain := await get_plaintext(port))
+            and "secret: False" in plain
         )
-        assert "operator/ann, secret: True" in await secretly(port, client.client_context())
+        assert "operator/ann, secret: True" in await get_over_tls(port, client.client_context())
         nobody = ssl.create_default_context(cafile=str(tmp_path / "api" / "trusted.pem"))
         assert (
-            "an anonymous caller" in (reply := await secretly(port, nobody, "127.0.0.1")) and "True" in reply
+            "an anonymous caller" in (reply := await get_over_tls(port, nobody, "127.0.0.1"))
+            and "True" in reply
         )
         stranger = made(tmp_path / "s", Authority.new("prod"), "operator", "ann", trusted=[authority])
         with pytest.raises(trio.BrokenResourceError) as refused:
-            await secretly(port, stranger.client_context())
+            await get_over_tls(port, stranger.client_context())
         assert "UNKNOWN_CA" in str(refused.value.__cause__), "it is told why"
         # A third-party client, like browsers and boto3; curl also offers HTTP/2, which it prefers.
         curl = [
@@ -84,10 +86,10 @@ async def test_one_port_serves_tls_and_plaintext_and_identifies_the_caller(tmp_p
 async def test_plaintext_gets_400_if_tls_is_required_but_is_served_in_local_mode(tmp_path: Path) -> None:
     server = made(tmp_path, Authority.new("prod"), "api")
     async with serving(Door(Access(server, Tls.REQUIRE))) as port:
-        reply = await plainly(port)
+        reply = await get_plaintext(port)
         assert reply.startswith("HTTP/1.1 400 ") and "serves HTTPS only" in reply
     async with serving(Door(Access(server, Tls.LOCAL))) as port:
-        assert (await plainly(port)).startswith("HTTP/1.1 200 ")
+        assert (await get_plaintext(port)).startswith("HTTP/1.1 200 ")
 
 
 async def test_incomplete_handshake_times_out_and_blocks_no_other_client(tmp_path: Path) -> None:
@@ -97,7 +99,7 @@ async def test_incomplete_handshake_times_out_and_blocks_no_other_client(tmp_pat
             async with await trio.open_tcp_stream("127.0.0.1", port) as half:
                 assert await said(half, b"\x16\x03\x01") == b""
             assert await said(silent, b"") == b""
-        assert "secret: True" in await secretly(port, server.client_context())
+        assert "secret: True" in await get_over_tls(port, server.client_context())
 
 
 async def test_renewed_certificate_is_used_at_once_and_a_missing_one_is_logged_once(tmp_path: Path) -> None:
@@ -106,12 +108,12 @@ async def test_renewed_certificate_is_used_at_once_and_a_missing_one_is_logged_o
         fresh = Authority.new("prod")
         client = made(tmp_path / "me", fresh, "operator", "ann").client_context()
         with pytest.raises(trio.BrokenResourceError):
-            await secretly(port, client)
+            await get_over_tls(port, client)
         made(tmp_path / "api", fresh, "api")
-        assert "operator/ann" in await secretly(port, client)
+        assert "operator/ann" in await get_over_tls(port, client)
         (tmp_path / "api" / "identity.pem").unlink()
         for _ in range(2):
-            assert "operator/ann" in await secretly(port, client), "the one before is used"
+            assert "operator/ann" in await get_over_tls(port, client), "the one before is used"
         assert len(log.named("identity.unusable")) == 1
 
 

@@ -14,8 +14,8 @@ from trio.testing import MockClock
 
 from journal.entries import KIND_COMPACTION, KIND_MEMBERSHIP, KIND_OFFERS, NOOP, pack_compaction, pack_offers
 from journal.errors import EntryUnreadable, ProtocolViolation
-from journal.intake.entry_check import DECODED_BYTES_MAX, Checked, check_entry
-from journal.node.folding import UNREADABLE
+from journal.intake.entry_check import DECODED_BYTES_MAX, EntryValidator, check_entry
+from journal.node.fold.folding import UNREADABLE
 from journal.offers import Adjust, DeleteRange, LeaseGrant, Offer, Put, pack_batch, pack_offer
 from journal.paxos.acceptor import Acceptor
 from journal.paxos.membership import membership_of
@@ -57,7 +57,7 @@ BAD = {
 def test_malformed_entry_is_rejected(entry: bytes) -> None:
     with pytest.raises(ProtocolViolation):
         check_entry(entry)
-    checked = Checked()
+    checked = EntryValidator()
     with pytest.raises(ProtocolViolation):
         checked.check(entry)
     assert checked.take(entry) is None
@@ -83,15 +83,15 @@ def test_fold_raises_on_an_unvalidated_malformed_mutation(mutation: list[Any]) -
 
 
 def test_decoded_entries_are_cached_for_one_use_within_a_size_limit() -> None:
-    checked = Checked()
+    checked = EntryValidator()
     for entry in (NOOP, pack_compaction(Revision(3))):
         checked.check(entry)
         assert checked.take(entry) is None
     checked.check(GOOD)
     decoded = checked.take(GOOD)
     assert decoded is not None and checked.take(GOOD) is None
-    batches, is_searching = decoded
-    assert is_searching, "among them are ranges"
+    batches, is_cost_unknown = decoded
+    assert is_cost_unknown, "among them are ranges"
     with_cache, without_cache = Space(MemoryStorage()), Space(MemoryStorage())
     assert with_cache.fold(Slot(1), GOOD, batches).chain == without_cache.fold(Slot(1), GOOD).chain
     big = [
@@ -150,7 +150,9 @@ async def test_planted_without_the_check_every_node_stops_with_a_clear_error(
         self.check_value = membership_of
 
     monkeypatch.setattr(Acceptor, "__init__", init)
-    monkeypatch.setattr("journal.intake.entry_check.Checked.check", lambda _self, entry: membership_of(entry))
+    monkeypatch.setattr(
+        "journal.intake.entry_check.EntryValidator.check", lambda _self, entry: membership_of(entry)
+    )
     async with running(3) as cluster:
         await submit(await cluster.leader(), put("a"))
         slot = await _propose_what_no_node_folds(cluster)

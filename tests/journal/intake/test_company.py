@@ -5,7 +5,7 @@ from __future__ import annotations
 import trio
 from trio.testing import MockClock
 
-from journal.intake.pace import COMPANY_WAIT_S, COMPANY_WAIT_S_MAX
+from journal.intake.pace import DELAY_PER_CALL_S, DELAY_S_MAX
 from journal.node import Node
 from journal.types import Slot
 from tests.journal.node.cluster import Cluster, put, running, submit
@@ -39,7 +39,7 @@ async def test_lone_client_has_no_batching_delay(autojump_clock: MockClock) -> N
         leader = await leader_at_rest(cluster)
         seconds, slots = await rounds(leader, 1, 50)
         assert slots == 50
-        assert seconds < COMPANY_WAIT_S_MAX / 5
+        assert seconds < DELAY_S_MAX / 5
 
 
 async def test_staggered_clients_share_slots(autojump_clock: MockClock) -> None:
@@ -54,7 +54,7 @@ async def test_batching_delay_ends_once_all_clients_have_submitted(autojump_cloc
     async with running(1) as cluster:
         leader = await leader_at_rest(cluster)
         seconds, _slots = await rounds(leader, 8, 50)
-        assert seconds < 50 * 8 * COMPANY_WAIT_S / 2
+        assert seconds < 50 * 8 * DELAY_PER_CALL_S / 2
 
 
 async def test_batching_delay_decays_when_the_load_drops(autojump_clock: MockClock) -> None:
@@ -63,7 +63,7 @@ async def test_batching_delay_decays_when_the_load_drops(autojump_clock: MockClo
         await rounds(leader, 8, 10)
         await rounds(leader, 1, 40)
         seconds, _slots = await rounds(leader, 1, 10)
-        assert seconds < COMPANY_WAIT_S_MAX / 5
+        assert seconds < DELAY_S_MAX / 5
 
 
 async def test_batching_delay_expires_without_another_event(autojump_clock: MockClock) -> None:
@@ -73,4 +73,4 @@ async def test_batching_delay_expires_without_another_event(autojump_clock: Mock
         await rounds(leader, 8, 5)
         began = trio.current_time()
         await submit(leader, put("last"))
-        assert trio.current_time() - began <= 2 * COMPANY_WAIT_S_MAX
+        assert trio.current_time() - began <= 2 * DELAY_S_MAX

@@ -1,4 +1,4 @@
-"""Unit tests of the batching delay, ``Pace.wait_s``."""
+"""Unit tests of the batching delay, ``BatchingPolicy.wait_s``."""
 
 from __future__ import annotations
 
@@ -6,18 +6,20 @@ from math import inf
 
 from pytest import approx
 
-from journal.intake.pace import COMPANY_KEPT, COMPANY_WAIT_S, COMPANY_WAIT_S_MAX, GATHER_S_MAX, Pace
+from journal.intake.pace import CONCURRENCY_DECAY, DELAY_PER_CALL_S, DELAY_S_MAX, GATHER_S_MAX, BatchingPolicy
 
 
-def pace(*slots: tuple[int, float]) -> Pace:
-    """Return a ``Pace`` that has recorded these slots, each given as (requests, time)."""
-    policy = Pace(slots_max=2, full_bytes=1_000)
+def pace(*slots: tuple[int, float]) -> BatchingPolicy:
+    """Return a ``BatchingPolicy`` that has recorded these slots, each given as (requests, time)."""
+    policy = BatchingPolicy(slots_max=2, full_bytes=1_000)
     for calls, now in slots:
         policy.proposed(calls, now)
     return policy
 
 
-def wait(found: Pace, now: float, size: int = 10, slots: int = 0, write_s: float | None = None) -> float:
+def wait(
+    found: BatchingPolicy, now: float, size: int = 10, slots: int = 0, write_s: float | None = None
+) -> float:
     return found.wait_s(now, bytes=size, slots_in_flight=slots, write_s=write_s)
 
 
@@ -44,10 +46,10 @@ def test_full_slot_is_proposed_immediately() -> None:
 
 
 def test_delay_grows_with_concurrent_requests_up_to_a_limit() -> None:
-    assert wait(pace((4, 1.0)), 1.0) == approx(4 * COMPANY_WAIT_S)
-    assert wait(pace((4, 1.0)), 1.0 + 3 * COMPANY_WAIT_S) == approx(COMPANY_WAIT_S)
+    assert wait(pace((4, 1.0)), 1.0) == approx(4 * DELAY_PER_CALL_S)
+    assert wait(pace((4, 1.0)), 1.0 + 3 * DELAY_PER_CALL_S) == approx(DELAY_PER_CALL_S)
     assert wait(pace((4, 1.0)), 2.0) == 0
-    assert wait(pace((10_000, 1.0)), 1.0) == approx(COMPANY_WAIT_S_MAX)
+    assert wait(pace((10_000, 1.0)), 1.0) == approx(DELAY_S_MAX)
 
 
 def test_no_delay_once_the_expected_requests_are_queued() -> None:
@@ -58,5 +60,5 @@ def test_no_delay_once_the_expected_requests_are_queued() -> None:
 
 def test_concurrency_estimate_decays() -> None:
     after = pace((4, 1.0), (1, 1.0))
-    assert wait(after, 1.0) == approx(4 * COMPANY_KEPT * COMPANY_WAIT_S)
+    assert wait(after, 1.0) == approx(4 * CONCURRENCY_DECAY * DELAY_PER_CALL_S)
     assert wait(pace((4, 1.0), *[(1, 1.0)] * 20), 1.0) == 0

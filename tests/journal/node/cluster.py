@@ -20,7 +20,7 @@ from journal.entries import NOOP
 from journal.errors import JournalError, NotLeader
 from journal.limits import Limits
 from journal.node import Node, NodeConfig, TrioClock
-from journal.node.on_trio import TrioDriver
+from journal.node.trio_driver import TrioDriver
 from journal.offers import Offer, Put, Verdict, pack_batch, pack_offer
 from journal.paxos.config import PaxosConfig, Role
 from journal.paxos.membership import Member, Membership
@@ -111,7 +111,7 @@ class AlarmDriver(TrioDriver):
         self._turn: Callable[[], None] | None = None
         self._error: Exception | None = None
 
-    def ring_in(self, delay_s: float, ring: Callable[[], None]) -> None:
+    def set_timer(self, delay_s: float, ring: Callable[[], None]) -> None:
         self._next_tick.set(trio.current_time() + delay_s, partial(self._network.run_event, ring))
 
     def wake(self) -> None:

@@ -10,11 +10,11 @@ import trio
 from trio.testing import MockClock
 
 from journal.limits import Limits
-from journal.node.upkeep import QUIET_BYTES
+from journal.node.disk.maintenance import QUIET_BYTES
 from journal.paxos.core import Paxos
 from journal.snapshots.records import walk
 from journal.storage.memory import MemoryStorage
-from journal.storage.records import HISTORY, OUTCOME, SWEPT, unseal
+from journal.storage.records import HISTORY, OUTCOME, SWEPT, verify_checksum
 from journal.types import Slot
 
 from .cluster import put, running, submit
@@ -75,14 +75,14 @@ async def test_planted_without_backpressure_the_backlog_is_unbounded(
     assert await _learned_at_most(monkeypatch) > 40 * BYTES
 
 
-class Aside(MemoryStorage):
+class SlowReads(MemoryStorage):
     """Storage whose background reads take five seconds."""
 
     delay_s = 5.0
     reading = 0
 
     async def aside(self, job: Callable[[], T]) -> T:
-        Aside.reading += 1
+        SlowReads.reading += 1
         await trio.sleep(self.delay_s)
         return await super().aside(job)
 
@@ -91,10 +91,10 @@ async def test_commits_continue_while_a_snapshot_is_read(autojump_clock: MockClo
     """Also while records are scrubbed and free space is measured."""
     async with one_behind() as (cluster, _revisions):
         for number in (1, 2):
-            cluster.storages[number].__class__ = Aside
+            cluster.storages[number].__class__ = SlowReads
         leader = await cluster.leader()
         ballot = leader.parts.core.ballot
-        Aside.reading = 0
+        SlowReads.reading = 0
         await cluster.start(3)
         await cluster.until(
             lambda: any(node.parts.snapshots.peers_views.open for node in cluster.nodes.values())
@@ -104,9 +104,9 @@ async def test_commits_continue_while_a_snapshot_is_read(autojump_clock: MockClo
             await submit(leader, put(f"meanwhile{number}"))
             assert trio.current_time() - began < 0.5
             await trio.sleep(0.2)
-        assert Aside.reading > 2
+        assert SlowReads.reading > 2
         assert (await cluster.leader()).parts.core.ballot == ballot
-        Aside.delay_s = 0.0
+        SlowReads.delay_s = 0.0
         await cluster.until(lambda: cluster.nodes[3].parts.catch_up.fetched, within_s=120)
         await cluster.converge()
 
@@ -116,20 +116,20 @@ async def test_compaction_progresses_under_load(
 ) -> None:
     """Under load, fold results are queued for the disk at every tick. Some compacted records are deleted
     anyway, but no more until those deletions have been submitted."""
-    monkeypatch.setattr("journal.node.upkeep.COMPACT_RECORDS_PER_STEP", 1)
-    monkeypatch.setattr("journal.node.upkeep.COMPACT_STEPS_PER_TURN", 2)
+    monkeypatch.setattr("journal.node.disk.maintenance.COMPACT_RECORDS_PER_STEP", 1)
+    monkeypatch.setattr("journal.node.disk.maintenance.COMPACT_STEPS_PER_TURN", 2)
     async with running(1, SMALL) as cluster:
         revisions = await load(cluster, 90)
         await compact(cluster, revisions[-1])
         node = cluster.nodes[1]
-        upkeep, writer = node.parts.upkeep, node.parts.writer
-        assert upkeep.is_compacting
+        maintenance, writer = node.parts.maintenance, node.parts.writer
+        assert maintenance.is_compacting
         queued: list[int] = []
         for _tick in range(3):
             writer.space([(b"x", None)], 0.0)  # stands for a fold's result
             for _ in range(2):
                 before = len(writer.space_writes)
-                upkeep.let_go(0.0)
+                maintenance.delete_compacted(0.0)
                 queued.append(len(writer.space_writes) - before)
             await writer.write_rest()
             writer.flush()
@@ -145,16 +145,16 @@ async def test_deferred_current_versions_are_stored_only_when_the_node_is_idle(
     async with running(3, SMALL) as cluster:
         revisions = await load(cluster, 90)
         node = await cluster.leader()
-        upkeep, writer, late = node.parts.upkeep, node.parts.writer, node.space.versions.unstored
+        maintenance, writer, late = node.parts.maintenance, node.parts.writer, node.space.versions.unstored
         await writer.write_rest()
         settled = late.settled
         await compact(cluster, revisions[-1])
         for _tick in range(200):
             writer.logged_bytes += QUIET_BYTES + 1
-            upkeep.let_go(0.0)
+            maintenance.delete_compacted(0.0)
             await writer.write_rest()
-        assert late.settled == settled and late.is_behind(node.space.compacted)
-        await cluster.until(lambda: not late.is_behind(node.space.compacted))
+        assert late.settled == settled and late.has_unsettled(node.space.compacted)
+        await cluster.until(lambda: not late.has_unsettled(node.space.compacted))
         await cluster.until(lambda: node.space.slots.first > settled + 1)
 
 
@@ -186,7 +186,7 @@ async def test_iterations_start_after_deleted_ranges(autojump_clock: MockClock) 
         swept = storage.get(SWEPT)
         assert swept is not None
         [history] = [start for start in reader.starts if start[:1] == HISTORY]
-        assert history == unseal(SWEPT, swept) > HISTORY
+        assert history == verify_checksum(SWEPT, swept) > HISTORY
         reader.starts.clear()
         space = cluster.nodes[1].space
         first = space.slots.first

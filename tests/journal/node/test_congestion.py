@@ -13,9 +13,15 @@ from journal.intake.fair_queue import (
     WINDOW_BYTES_MIN,
     WINDOW_S,
     FairQueue,
-    is_prompt,
+    is_disk_bound_commit,
 )
-from journal.node.forwarding import ANSWER_S, ELECTION_S, EXPRESS_BYTES_MAX, PROBE, Receiver
+from journal.node.requests.forwarding import (
+    EXPRESS_BYTES_MAX,
+    LEADER_WAIT_S,
+    PROBE,
+    RESPONSE_TIMEOUT_S,
+    ForwardReceiver,
+)
 from journal.offers import LeaseGrant, LeaseRevoke, Offer, pack_batch, pack_offer
 from journal.paxos.messages import Accept, Forward, Forwarded, Learned, Prepare, message_bytes
 from journal.rpc.pb import etcd_pb2 as pb
@@ -104,7 +110,7 @@ async def test_backlog_fails_when_its_node_is_partitioned(autojump_clock, where)
         node = getattr(world, where)
         results = [world.begin(LARGE, client=b"c", first=n, node=node) for n in range(1, 25)]
         world.cluster.isolate(node)
-        await world.cluster.until(lambda: all(results), within_s=ANSWER_S + ELECTION_S)
+        await world.cluster.until(lambda: all(results), within_s=RESPONSE_TIMEOUT_S + LEADER_WAIT_S)
         assert all(isinstance(result, JournalError) for [result] in results)
 
 
@@ -198,11 +204,11 @@ async def test_probes_back_off_while_all_are_lost(autojump_clock):
 
 
 async def test_lost_batch_is_resent_to_a_leader_that_ignores_probes(autojump_clock, monkeypatch):
-    def step_as_released(receiver, sender, message, serve, step=Receiver.step):
+    def step_as_released(receiver, sender, message, serve, step=ForwardReceiver.step):
         if message.number != PROBE:
             step(receiver, sender, message, serve)
 
-    monkeypatch.setattr(Receiver, "step", step_as_released)
+    monkeypatch.setattr(ForwardReceiver, "step", step_as_released)
     async with forwarded() as world:
         world.lose(Forward)
         results = world.begin(LARGE, client=b"c")
@@ -256,12 +262,12 @@ async def test_a_new_grant_does_not_overtake_an_expiry(autojump_clock):
 
 def test_clients_take_turns_and_small_batches_cannot_starve_them():
     queue = FairQueue()
-    queue.let_pass(WINDOW_BYTES_MIN)
+    queue.note_bypass(WINDOW_BYTES_MIN)
     for batch in (b"a1", b"a2", b"b1"):
         queue.add(batch[:1], 1, batch)
     for _ in range(OVERTAKING_BYTES_MAX // SMALL_BYTES):
         assert not queue.must_wait(b"c", SMALL_BYTES)
-        queue.let_pass(SMALL_BYTES)
+        queue.note_bypass(SMALL_BYTES)
     assert queue.must_wait(b"c", 1) and queue.take() == []
     queue.unanswered_bytes = 0
     assert queue.take() == [b"a1", b"b1", b"a2"]
@@ -290,7 +296,7 @@ def test_stream_of_new_clients_does_not_starve_a_larger_batch():
 
 def test_window_equals_recently_committed_bytes():
     queue = FairQueue()
-    queue.let_pass(3 * WINDOW_BYTES_MIN)
+    queue.note_bypass(3 * WINDOW_BYTES_MIN)
     queue.note_commit(4 * WINDOW_BYTES_MIN, 0)
     assert not queue.must_wait(b"c", WINDOW_BYTES_MIN)
     queue.note_commit(1, WINDOW_S + 1)
@@ -298,4 +304,4 @@ def test_window_equals_recently_committed_bytes():
 
 
 def test_commit_on_a_very_slow_disk_does_not_count_as_prompt():
-    assert is_prompt(2, sync_s=1) and not is_prompt(3, sync_s=1.5)
+    assert is_disk_bound_commit(2, sync_s=1) and not is_disk_bound_commit(3, sync_s=1.5)

@@ -12,7 +12,7 @@ from trio.testing import MockClock
 from journal.limits import Limits
 from journal.paxos.messages import Reached
 from journal.program.logs import get_logger
-from journal.repair.old_copies import OLD_COPY, STARTS_KEPT, STARTS_KNOWN, Course, holds
+from journal.repair.old_copies import OLD_COPY, STARTS_KEPT, STARTS_KNOWN, StoragePositions, holds
 from journal.repair.rebuild import mark, rebuild
 from journal.storage.memory import MemoryStorage
 from journal.storage.records import KNOWN, STARTS, number_key
@@ -33,9 +33,9 @@ class Folder:
         self.storage = MemoryStorage()
         self.starts = 0
 
-    def start(self) -> Course:
+    def start(self) -> StoragePositions:
         self.starts += 1
-        self.course = Course(self.storage, self.node, 1000 * self.node + self.starts, get_logger())
+        self.course = StoragePositions(self.storage, self.node, 1000 * self.node + self.starts, get_logger())
         self.storage.write_now([self.course.start_write()], sync=True)
         self.course.begun()
         return self.course
@@ -73,12 +73,12 @@ def test_restored_copy_lacks_positions_announced_after_it_was_taken() -> None:
     folder.write(3)
     copy = folder.storage.crashed()
     told = folder.write()  # one batch is enough
-    assert folder.course.lacks([told]) is None
+    assert folder.course.rollback_evidence([told]) is None
 
     folder.storage = copy
-    assert folder.start().lacks([told]) == told
+    assert folder.start().rollback_evidence([told]) == told
     folder.write(100)  # it now has more batches, but in another run
-    assert folder.course.lacks([told]) == told
+    assert folder.course.rollback_evidence([told]) == told
     text = folder.course.describe(told, TWO)
     assert "node 2 has seen it further ahead (at batch 5, but it is at 105)" in text
     assert "synod member replace 1 NEW=HOST:PORT" in text
@@ -89,7 +89,7 @@ def test_process_rolled_back_with_its_memory_lacks_announced_positions() -> None
     folder.start()
     told = folder.write(9)
     folder.storage.synced -= 3
-    assert folder.course.lacks([told]) == told
+    assert folder.course.rollback_evidence([told]) == told
 
 
 def test_second_of_two_concurrently_running_copies_is_detected() -> None:
@@ -101,8 +101,8 @@ def test_second_of_two_concurrently_running_copies_is_detected() -> None:
     second.start()
     told = first.write(2)
     second.write(5)
-    assert first.course.lacks([told]) is None
-    assert second.course.lacks([told]) == told
+    assert first.course.rollback_evidence([told]) is None
+    assert second.course.rollback_evidence([told]) == told
 
 
 def test_crashes_never_look_like_an_old_copy() -> None:
@@ -119,13 +119,13 @@ def test_crashes_never_look_like_an_old_copy() -> None:
                 folder.start()
             case 2:  # it crashes before its start is durable, having announced nothing
                 folder.storage = folder.storage.crashed()
-                silent = Course(folder.storage, ONE, rng.getrandbits(64), get_logger())
+                silent = StoragePositions(folder.storage, ONE, rng.getrandbits(64), get_logger())
                 silent.advance()
                 assert ONE not in silent.reached
                 folder.start()
             case _:
                 told.append(folder.write(rng.randint(0, 3)))
-        assert folder.course.lacks(told) is None
+        assert folder.course.rollback_evidence(told) is None
     assert folder.starts > STARTS_KEPT  # positions older than the recorded starts are assumed valid
 
 
@@ -161,7 +161,7 @@ def test_damaged_position_record_is_discarded(key: bytes) -> None:
     folder.storage.write_now(folder.course.hear([Reached(TWO, 5, 10)], MEMBERS), sync=True)
     folder.storage.write_now([(key, b"damaged")], sync=True)
     folder.crash()
-    assert folder.start().lacks([Reached(ONE, 1001, 2)]) is None
+    assert folder.start().rollback_evidence([Reached(ONE, 1001, 2)]) is None
 
 
 async def test_node_restored_from_an_old_copy_stops_participating_and_the_others_continue(
@@ -244,17 +244,21 @@ def memory(cluster: Cluster, number: int) -> MemoryStorage:
 
 async def test_a_repair_does_not_disguise_an_old_copy():
     storage = MemoryStorage()
-    await storage.write([Course(storage, 1, 77, Mock()).start_write()], sync=True)
+    await storage.write([StoragePositions(storage, 1, 77, Mock()).start_write()], sync=True)
     await mark(storage)
     await rebuild(storage, Limits())
-    course = Course(storage, 1, 78, Mock())
+    course = StoragePositions(storage, 1, 78, Mock())
     assert storage.synced == 3
-    assert [bool(course.lacks([Reached(1, 77, batches)])) for batches in (1, 2, 3)] == [False, True, True]
+    assert [bool(course.rollback_evidence([Reached(1, 77, batches)])) for batches in (1, 2, 3)] == [
+        False,
+        True,
+        True,
+    ]
 
 
 async def test_finishing_the_repair_of_an_earlier_version_does_not_count_as_part_of_the_last_run():
     storage = MemoryStorage()
     await mark(storage)
-    await storage.write([Course(storage, 1, 77, Mock()).start_write()], sync=True)
+    await storage.write([StoragePositions(storage, 1, 77, Mock()).start_write()], sync=True)
     await rebuild(storage, Limits())
-    assert Course(storage, 1, 78, Mock()).lacks([Reached(1, 77, storage.synced)])
+    assert StoragePositions(storage, 1, 78, Mock()).rollback_evidence([Reached(1, 77, storage.synced)])

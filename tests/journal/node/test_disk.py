@@ -12,11 +12,12 @@ from trio.testing import MockClock
 from journal.commits import outcome_head
 from journal.errors import ChangeRefused, Overloaded, RecordDamaged, SpaceFull, StorageFailed, Unavailable
 from journal.limits import Limits
-from journal.node import Node, room
-from journal.node.writer import SPACE_RECORDS_ALONE
+from journal.node import Node
+from journal.node.disk import capacity
+from journal.node.disk.writer import SPACE_RECORDS_ALONE
 from journal.offers import Delete, DeleteRange, Offer, Put
 from journal.paxos.changes import AddLearner
-from journal.repair.rebuild import check_space, is_of_space, mark, needs_rebuild, rebuild
+from journal.repair.rebuild import check_space, is_key_space_damage, mark, needs_rebuild, rebuild
 from journal.repair.scrub import Scrub
 from journal.retention import KEY, Retention
 from journal.space import Space
@@ -27,9 +28,9 @@ from journal.storage.records import (
     CURRENT,
     IDENTIFIER,
     MEMBERSHIP,
-    MEMBERSHIP_AGAIN,
+    MEMBERSHIP_COPY,
     PROMISED,
-    PROMISED_AGAIN,
+    PROMISED_COPY,
     SPACE_FAMILIES,
     STATE,
     family_end,
@@ -189,7 +190,7 @@ async def test_a_lagging_peer_gets_past_a_damaged_entry_of_the_leader(autojump_c
         await cluster.converge()
 
 
-@pytest.mark.parametrize("family", [IDENTIFIER, PROMISED, PROMISED_AGAIN])
+@pytest.mark.parametrize("family", [IDENTIFIER, PROMISED, PROMISED_COPY])
 async def test_scrub_restores_redundant_copies(autojump_clock: object, family: bytes) -> None:
     async with running(3, OFTEN) as cluster:
         await fill(cluster)
@@ -230,7 +231,7 @@ async def test_damaged_key_space_record_stops_the_node_and_is_rebuilt_from_the_l
         damage(storage, keys[len(keys) // 2])
         await cluster.ended[2].wait()
         error = cluster.failures[2]
-        assert isinstance(error, RecordDamaged) and is_of_space(error)
+        assert isinstance(error, RecordDamaged) and is_key_space_damage(error)
         await mark(storage)
         folded, stood = await rebuild(storage, Limits())
         assert folded == stood > 10
@@ -274,7 +275,7 @@ async def test_key_space_without_its_state_record_is_not_treated_as_empty(autoju
         assert leader.space.get(b"key 1") is not None
 
 
-class Mortal(MemoryStorage):
+class FailingStorage(MemoryStorage):
     """Storage that fails after a given number of writes."""
 
     def __init__(self, whole: MemoryStorage, writes: int) -> None:
@@ -302,7 +303,7 @@ async def test_rebuild_restarts_after_a_crash(
         await mark(spoiled)
         writes = 0
         while True:
-            storage = Mortal(spoiled, writes)
+            storage = FailingStorage(spoiled, writes)
             try:
                 await rebuild(storage, Limits(learn_bytes_max=200))
             except StorageFailed:
@@ -342,7 +343,7 @@ async def test_damaged_membership_copy_is_repaired(autojump_clock: object) -> No
         await cluster.converge()
         await trio.sleep(0.5)
         storage = storage_of(cluster, 1)
-        for family in (MEMBERSHIP, MEMBERSHIP_AGAIN):
+        for family in (MEMBERSHIP, MEMBERSHIP_COPY):
             [key] = keys_of(storage, family)
             whole = damage(storage, key)
             await cluster.until(partial(holds, storage, key, whole))
@@ -388,7 +389,7 @@ async def test_disk_that_fills_between_periodic_measurements_is_detected(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A fast journal can write more in one second than the reserve holds."""
-    monkeypatch.setattr("journal.repair.care.SPACE_CHECK_INTERVAL_S", 3_600.0)
+    monkeypatch.setattr("journal.repair.disk_repair.SPACE_CHECK_INTERVAL_S", 3_600.0)
     async with running(1, SMALL) as cluster:
         leader = await cluster.leader()
         storage = storage_of(cluster, 1)
@@ -463,7 +464,7 @@ async def test_full_journal_with_bounded_history_returns_a_retryable_error_at_fi
         await cluster.until(lambda: leader.parts.care.is_full)
         with pytest.raises(Overloaded, match="disk_reserve_bytes"):
             await submit(leader, put("more"))
-        await trio.sleep(room.PATIENCE_S)
+        await trio.sleep(capacity.RETRYABLE_FOR_S)
         with pytest.raises(SpaceFull):
             await submit(leader, put("more"))
 
@@ -537,7 +538,7 @@ async def test_a_follower_that_holds_back_still_learns_the_compaction_that_frees
 async def test_deletes_are_refused_when_a_needed_follower_holds_back_too_much(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(room, "HELD_BYTES_MAX", 500_000)
+    monkeypatch.setattr(capacity, "HELD_BYTES_MAX", 500_000)
     async with running(2, SMALL) as cluster:
         leader = await hold_back(cluster, (await cluster.leader()).config.node % 2 + 1)
         await trio.sleep(1)

@@ -19,7 +19,7 @@ from journal.connection_local import LocalConnector
 from journal.errors import Overloaded, Unavailable
 from journal.intake.admission import Admission, Reply
 from journal.node import Node
-from journal.node.floor import FLOOR_LABEL, FloorKeeper
+from journal.node.requests.floor import FLOOR_LABEL, FloorKeeper
 from journal.offers import Offer, Put, RawBatch
 from journal.types import Revision
 
@@ -87,7 +87,7 @@ async def test_new_leader_advances_the_revision_if_its_predecessor_did_not(
 ) -> None:
     async with running(3) as cluster:
         with monkeypatch.context() as patch:
-            patch.setattr(FloorKeeper, "tend", lambda self: None)
+            patch.setattr(FloorKeeper, "advance_if_needed", lambda self: None)
             async with client(cluster, 0) as journal:
                 await journal.put(b"a", b"1")
             for number in range(1, 3):
@@ -125,7 +125,7 @@ async def test_floor_offer_is_retried_after_overload(
 async def test_planted_without_the_floor_offer_new_clients_are_refused_forever(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(FloorKeeper, "tend", lambda self: None)
+    monkeypatch.setattr(FloorKeeper, "advance_if_needed", lambda self: None)
     async with running(3) as cluster:
         async with client(cluster, 0) as journal:
             await journal.put(b"a", b"1")

@@ -22,7 +22,7 @@ from journal.errors import (
     ProtocolViolation,
     Unavailable,
 )
-from journal.node import forwarding, leader_calls
+from journal.node.requests import forwarding, leader_calls
 from journal.offers import EXPIRED, Adjust, Delete, LeaseGrant, Offer, Put, Rejected, pack_batch, pack_offer
 from journal.paxos.changes import AddLearner, Remove
 from journal.paxos.messages import Accept, Envelope, Forward, Forwarded, Heartbeat, Learned
@@ -344,7 +344,7 @@ async def test_leader_restored_from_a_snapshot_cannot_compare_and_returns_expire
 
 
 async def test_comparison_reads_each_slot_once_and_is_bounded(autojump_clock, monkeypatch):
-    monkeypatch.setattr("journal.node.tails.OFFERS_READ_BYTES_MAX", 5000)
+    monkeypatch.setattr("journal.node.fold.tails.OFFERS_READ_BYTES_MAX", 5000)
     async with forwarded() as world:
         for numbers in ((1, 3, 5), (2, 4, 6), (7,)):
             data, results = pack_batch(b"me", 0, 0, [pack_offer(each, put("a")) for each in numbers]), []

@@ -13,8 +13,9 @@ from journal.client import LOCAL, connect
 from journal.connection_local import LocalConnection, LocalConnector
 from journal.errors import ChangeRefused, JournalError, Overloaded, SpaceFull, Unavailable
 from journal.limits import Limits
-from journal.node import Node, resting
-from journal.node.full_disks import Plan, compaction, plan, snapshot_makes_room
+from journal.node import Node
+from journal.node.disk import resting
+from journal.node.disk.full_disks import Plan, compaction, plan, snapshot_makes_room
 from journal.offers import Delete, DeleteRange, Offer, Put
 from journal.paxos.changes import AddLearner, MemberChange, Promote, Remove
 from journal.paxos.config import PeerProgress
@@ -47,12 +48,12 @@ RESTS_LONGER = RESTS._replace(chosen=Slot(100))
         (2, [ROOM, FULL], Plan(2)),
         (3, [ROOM, ROOM, FULL], Plan(None, (3,))),
         (3, [ROOM, UNHEARD, RESTS], Plan(None, (3,))),
-        (3, [FULL, ROOM, ROOM], Plan(1, hands_over=True, is_passing=True)),
+        (3, [FULL, ROOM, ROOM], Plan(1, hands_over=True, is_temporary=True)),
         (3, [FULL, FULL, ROOM], Plan(1)),
         (3, [ROOM, None, FULL], Plan(3)),
         (3, [ROOM, None, RESTS], Plan(3)),
         (3, [ROOM, FULL, RESTS], Plan(2, (3,))),
-        (3, [ROOM, BEHIND, FULL], Plan(3, is_passing=True)),
+        (3, [ROOM, BEHIND, FULL], Plan(3, is_temporary=True)),
         (3, [ROOM, BEHIND, RESTS], Plan(None, (3,))),
         (3, [ROOM, RESTS, RESTS_LONGER], Plan(2, (3,))),
         (3, [ROOM, ROOM, OLDER], Plan(3, (3,))),
@@ -200,8 +201,8 @@ async def test_one_low_disk_compacts_nothing_and_two_do(autojump_clock: object) 
         leader = await fill(cluster)
         await submit(leader, Offer((Put(KEY, Retention(disk_percent=10).pack()),)))
         for number, compacted in zip(followers(cluster, leader), (0, 2), strict=True):
-            room = cluster.nodes[number].parts.room
-            room.surveyed = room.surveyed._replace(compact_to=2, for_room=2)
+            disk_space = cluster.nodes[number].parts.disk_space
+            disk_space.surveyed = disk_space.surveyed._replace(compact_to=2, for_room=2)
             await trio.sleep(3)
             assert leader.space.compacted == compacted
 
@@ -210,14 +211,14 @@ async def test_one_low_disk_compacts_nothing_and_two_do(autojump_clock: object) 
 async def test_brief_outage_while_another_disk_is_low_does_not_compact_history(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch, free: int, patience_s: int
 ) -> None:
-    monkeypatch.setattr("journal.node.room.ABSENCE_S", 30)
+    monkeypatch.setattr("journal.node.disk.capacity.ABSENCE_S", 30)
     async with running(3, SMALL) as cluster:
         leader = await fill(cluster)
         await submit(leader, Offer((Put(KEY, Retention(disk_percent=10).pack()),)))
         low, absent = followers(cluster, leader)
         leave(storage_of(cluster, low), free)
-        room = cluster.nodes[low].parts.room
-        room.surveyed = room.surveyed._replace(compact_to=2, for_room=2)
+        disk_space = cluster.nodes[low].parts.disk_space
+        disk_space.surveyed = disk_space.surveyed._replace(compact_to=2, for_room=2)
         await cluster.kill(absent)
         for _ in range(patience_s - 2):
             await trio.sleep(1)
@@ -249,7 +250,7 @@ async def test_a_full_leader_hands_over_and_clients_only_retry(autojump_clock: o
         first = await fill(cluster)
         cluster.network.cut |= {(first.config.node, number) for number in followers(cluster, first)}
         leave(storage_of(cluster, first.config.node), RESERVE - 1)
-        first.parts.room.looked(*first.parts.room.look())
+        first.parts.disk_space.record_measurement(*first.parts.disk_space.measure())
         with pytest.raises(Overloaded):
             await submit(first, put("more"))
         cluster.network.cut.clear()
@@ -329,7 +330,7 @@ async def test_snapshot_that_does_not_fit_is_abandoned_and_pins_no_log(
         await trio.sleep(5)
         monkeypatch.setattr("tests.journal.node.cluster.LATENCY_S", 0.02)
         leave(storage_of(cluster, number), RESERVE * 3 // 2)
-        await cluster.until(lambda: node.parts.room.snapshots_cleared)
+        await cluster.until(lambda: node.parts.disk_space.snapshots_cleared)
         await trio.sleep(1)
         received = node.counters.snapshot_received_bytes
         await trio.sleep(25)

@@ -79,8 +79,8 @@ def test_restore_mark_distinguishes_histories_whatever_their_incarnations() -> N
         for node in (1, 101):
             kept = Pin(str(witness_of("prod", [(NodeId(1), TWO)], there)))
             with pytest.raises(WrongCluster, match="cluster prod was restored from a backup: this is the "):
-                kept.meet("prod", str(witness_of("prod", [(NodeId(node), TWO)], here)))
-    Pin(f"prod/{MARKS[1]}").meet("prod", str(witness_of("prod", [(NodeId(101), TWO)], MARKS[1])))
+                kept.observe("prod", str(witness_of("prod", [(NodeId(node), TWO)], here)))
+    Pin(f"prod/{MARKS[1]}").observe("prod", str(witness_of("prod", [(NodeId(101), TWO)], MARKS[1])))
 
 
 def test_a_client_of_45a87bd_keeps_the_mark_and_sends_it_back() -> None:
@@ -118,13 +118,13 @@ async def test_node_that_no_peer_has_seen_reports_no_history(autojump_clock: Moc
 def test_client_pins_the_first_history_that_it_sees() -> None:
     pin = Pin()
     assert (pin.cluster, pin.history, pin.metadata) == (None, "", ())
-    pin.meet("prod", "")
+    pin.observe("prod", "")
     assert (pin.cluster, pin.history, pin.metadata) == ("prod", "prod", ((MD_CLUSTER, "prod"),))
-    pin.meet("prod", HERE)
+    pin.observe("prod", HERE)
     assert pin.history == HERE
     assert pin.metadata == ((MD_CLUSTER, "prod"), (MD_HISTORY, HERE))
-    pin.meet("prod", "prod/1.01020304,2.ffffffff")
-    pin.meet("prod", HERE)
+    pin.observe("prod", "prod/1.01020304,2.ffffffff")
+    pin.observe("prod", HERE)
     for cluster, history, why in (
         ("other", "", "this is cluster other, not prod"),
         (
@@ -134,7 +134,7 @@ def test_client_pins_the_first_history_that_it_sees() -> None:
         ),
     ):
         with pytest.raises(WrongCluster, match=why):
-            pin.meet(cluster, history)
+            pin.observe(cluster, history)
     assert pin.history == HERE, "what was refused changes nothing"
 
 
@@ -143,11 +143,11 @@ def test_saved_pin_applies_from_the_start() -> None:
     kept = Pin(HERE)
     assert (kept.cluster, kept.history) == ("prod", HERE)
     with pytest.raises(WrongCluster):
-        kept.meet("prod", ANEW)
+        kept.observe("prod", ANEW)
     strange = Pin("größe")
     assert strange.metadata == (), "metadata is ASCII: what the node says is looked at"
     with pytest.raises(WrongCluster):
-        strange.meet("prod", "")
+        strange.observe("prod", "")
 
 
 def test_witness_round_trips_through_text() -> None:

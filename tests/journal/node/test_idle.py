@@ -10,7 +10,7 @@ import trio
 
 from journal.errors import JournalError
 from journal.node import Node
-from journal.node.turns import IDLE_TICK_S, WORK_S
+from journal.node.loop import IDLE_TICK_S, WORK_S
 from journal.offers import LeaseGrant, Offer
 from tests.journal.node.cluster import AlarmDriver, barrier, put, running, submit
 

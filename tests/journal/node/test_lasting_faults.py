@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from journal.errors import ChangeRefused, JournalError, NotLeader, Unavailable
-from journal.node.leader_calls import Kind
+from journal.node.requests.leader_calls import Kind
 from journal.offers import LeaseGrant, Offer, pack_batch, pack_offer
 from journal.paxos.changes import Remove
 from journal.paxos.messages import Envelope, Forward, Heartbeat, Learned

@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from journal.node.lease_grace import Grace
+from journal.node.lease.grace import GracePeriod
 from journal.offers import LeaseGrant, Offer
 from tests.journal.node.cluster import running, submit
 
@@ -44,6 +44,6 @@ async def test_deferred_handshakes_delay_expiry_by_at_most_ten_ttls(autojump_clo
 
 
 def test_a_long_lease_gains_ten_minutes_at_most():
-    grace = Grace(0.0)
-    grace.note_held_up(3_000.0)
+    grace = GracePeriod(0.0)
+    grace.note_client_delayed(3_000.0)
     assert grace.ends_at(3_600.0) == 4_200.0

@@ -3,8 +3,8 @@
 import pytest
 import trio
 
-from journal.node.lease_clock import LeaseClock
-from journal.node.leases import LeaseKeeper
+from journal.node.lease.clock import LeaseClock
+from journal.node.lease.keeper import LeaseKeeper
 from journal.offers import LeaseGrant, LeaseRevoke, Offer
 from journal.paxos.messages import Accept, Accepted
 from journal.space.leases import Lease
@@ -52,7 +52,9 @@ async def test_no_expiry_is_queued_behind_an_earlier_leaders_entries(autojump_cl
         world.lose(Accept, Accepted)
         await world.cluster.kill(world.leader.config.node)
         nodes = world.cluster.nodes.values()
-        [successor] = await world.cluster.until(lambda: [node for node in nodes if node.parts.standing.leads])
+        [successor] = await world.cluster.until(
+            lambda: [node for node in nodes if node.parts.leader_state.leads]
+        )
         await trio.sleep(1.5)
         world.lose()
         await trio.sleep(5)

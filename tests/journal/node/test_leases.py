@@ -8,7 +8,7 @@ import pytest
 from trio.testing import MockClock
 
 from journal.limits import Limits
-from journal.node.lease_clock import STALL_S, LeaseClock
+from journal.node.lease.clock import STALL_S, LeaseClock
 from journal.offers import LeaseGrant, Offer, Put
 from journal.space.leases import Lease
 from tests.journal.node.cluster import Cluster, running, submit
@@ -34,7 +34,7 @@ def ended(cluster: Cluster) -> Iterator[list[int]]:
     yield from slots.values()
 
 
-async def test_leases_that_are_over_together_end_in_portions(autojump_clock: MockClock) -> None:
+async def test_leases_that_fall_due_together_expire_in_batches(autojump_clock: MockClock) -> None:
     async with running(3, Limits(lease_ends_max=ENDS)) as cluster:
         leader = await cluster.leader()
         await submit(leader, *(bound(lease) for lease in range(1, 31)))
@@ -46,7 +46,7 @@ async def test_leases_that_are_over_together_end_in_portions(autojump_clock: Moc
         assert leader.space.scan(b"of/", b"of0", None, 10, 1000) == ([], None)
 
 
-async def test_a_portion_is_bounded_by_its_keys_and_a_lease_ends_whole(autojump_clock: MockClock) -> None:
+async def test_expiry_batch_is_bounded_by_keys_but_never_splits_a_lease(autojump_clock: MockClock) -> None:
     async with running(1, Limits(lease_end_keys_max=10)) as cluster:
         leader = await cluster.leader()
         keys = {1: 4, 2: 4, 3: 4, 4: 25, 5: 1, 6: 9}
@@ -156,8 +156,8 @@ def _all_at_once(patch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(
     "test",
     [
-        test_leases_that_are_over_together_end_in_portions,
-        test_a_portion_is_bounded_by_its_keys_and_a_lease_ends_whole,
+        test_leases_that_fall_due_together_expire_in_batches,
+        test_expiry_batch_is_bounded_by_keys_but_never_splits_a_lease,
     ],
 )
 async def test_planted_unbatched_expiry_is_detected(

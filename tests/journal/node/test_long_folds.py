@@ -40,7 +40,7 @@ async def begin_long_fold(cluster, *mutations):
     leader = await cluster.leader()
     await submit(leader, Offer(mutations=(LeaseGrant(1, TTL_S * 1000), LeaseGrant(2, TTL_S * 1000))))
     cluster.nursery.start_soon(_offer, leader, Offer(mutations=(LONG, *mutations)))
-    await cluster.until(lambda: leader.parts.folding.is_halfway)
+    await cluster.until(lambda: leader.parts.folding.is_mid_slot)
     return leader
 
 
@@ -53,7 +53,7 @@ async def test_renewals_succeed_during_a_long_fold_and_abandoned_leases_expire(a
     async with running(3) as cluster:
         leader = await begin_long_fold(cluster)
         follower = next(node for node in cluster.nodes.values() if node is not leader)
-        while leader.parts.folding.is_halfway:
+        while leader.parts.folding.is_mid_slot:
             with trio.fail_after(TTL_S / 2):
                 assert await keep_alive(follower, 1) == TTL_S * 1000
         await cluster.until(lambda: 2 not in leader.space.leases, TTL_S / 2)
@@ -76,7 +76,7 @@ async def test_renewal_that_waited_for_the_fold_gets_a_full_ttl(autojump_clock):
         rejected = Offer(mutations=(LeaseRevoke(1), LeaseRevoke(404)))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(submit, leader, Offer(mutations=(LONG, LeaseGrant(3, TTL_S * 1000))), rejected)
-            await cluster.until(lambda: leader.parts.folding.is_halfway)
+            await cluster.until(lambda: leader.parts.folding.is_mid_slot)
             nursery.start_soon(renew, 1), nursery.start_soon(renew, 3)
         await trio.sleep(TTL_S * 0.9)
         assert {1, 3} <= leader.space.leases.keys()
@@ -87,9 +87,9 @@ async def test_a_leader_that_inherits_the_offer_keeps_leases_alive_too(autojump_
         old = await begin_long_fold(cluster)
         await cluster.kill(old.config.node)
         leader = await cluster.leader()
-        await cluster.until(lambda: leader.parts.folding.is_halfway)
+        await cluster.until(lambda: leader.parts.folding.is_mid_slot)
         assert await keep_alive(leader, 1) == TTL_S * 1000
-        assert leader.parts.folding.is_halfway
+        assert leader.parts.folding.is_mid_slot
 
 
 async def test_a_linearizable_read_waits_for_the_fold_and_sees_it(autojump_clock):

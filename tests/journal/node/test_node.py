@@ -488,7 +488,7 @@ async def test_leader_with_a_full_write_queue_stops_proposing(
 
 
 async def test_a_leader_whose_disk_hangs_hands_over(autojump_clock: MockClock, monkeypatch) -> None:
-    monkeypatch.setattr("journal.paxos.election.Silence.plan_challenge", lambda *_: None)  # as in 1.0.0
+    monkeypatch.setattr("journal.paxos.election.ElectionTimer.plan_challenge", lambda *_: None)  # as in 1.0.0
     async with running(3, Limits(write_queue_bytes_max=5_000)) as cluster:
         leader = await cluster.leader()
         await submit(leader, put("first"))

@@ -8,9 +8,9 @@ import trio
 from cluster.records.events import ROUTED, Routed, rule_key
 from cluster.workload import ClusterWorkload
 from journal.limits import Limits
-from journal.node.retention import NOTES_MAX, PRECISION, Ages, history_bytes_max
+from journal.node.fold.retention import NOTES_MAX, PRECISION, RevisionAges, history_bytes_max
 from journal.offers import Offer, Put
-from journal.retention import DEFAULTS, KEY, Retention, in_force
+from journal.retention import DEFAULTS, KEY, Retention, effective_retention
 from tests.journal.node.cluster import put, running, submit
 from tests.support.journal.timers import timers as timers
 
@@ -41,7 +41,7 @@ async def compact(leader, revision, **more):
     ],
 )
 def test_retention_record_overrides_node_options_which_override_the_defaults(record, options, expected):
-    assert in_force(record, **options) == expected
+    assert effective_retention(record, **options) == expected
 
 
 @pytest.mark.parametrize(
@@ -60,11 +60,11 @@ def test_retention_record_overrides_node_options_which_override_the_defaults(rec
 )
 def test_a_malformed_record_is_refused(record):
     with pytest.raises(ValueError, match=r"expected|unknown"):
-        in_force(record)
+        effective_retention(record)
 
 
 def test_ages_use_bounded_memory_and_never_overestimate():
-    ages, now = Ages(), 0
+    ages, now = RevisionAges(), 0
     for now in range(0, 30 * 24 * HOUR_S, 20):
         ages.note(now, now)
     assert len(ages._notes) <= NOTES_MAX
@@ -83,8 +83,8 @@ def test_ages_use_bounded_memory_and_never_overestimate():
     ],
 )
 def test_wrong_wall_clock_does_not_age_revisions_from_before_startup(times_s, wall_s, older_than_150_s):
-    ages = Ages()
-    ages.recall([(time * 1000, number) for number, time in enumerate(times_s, 1)], 0.0, wall_s * 1000)
+    ages = RevisionAges()
+    ages.load_past([(time * 1000, number) for number, time in enumerate(times_s, 1)], 0.0, wall_s * 1000)
     assert ages.revision_at(-150) == older_than_150_s
 
 
@@ -138,8 +138,8 @@ async def test_followers_compaction_request_counts_only_if_the_retention_limits_
     async with running(3) as cluster:
         leader = await cluster.leader()
         await submit(leader, put("a"), put("b"))
-        room = cluster.nodes[leader.config.node % 3 + 1].parts.room
-        room.surveyed = room.surveyed._replace(compact_to=2)
+        disk_space = cluster.nodes[leader.config.node % 3 + 1].parts.disk_space
+        disk_space.surveyed = disk_space.surveyed._replace(compact_to=2)
         await trio.sleep(5)
         assert leader.space.compacted == 0
         await keep(leader, Retention(disk_percent=10))

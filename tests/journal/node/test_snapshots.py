@@ -291,7 +291,7 @@ async def test_exactly_once_and_leases_survive_a_snapshot(autojump_clock: MockCl
         late = cluster.nodes[3]
         leader = await cluster.leader()
         if leader is not late:
-            await cluster.until(lambda: 3 in leader.parts.standing.alive(trio.current_time()))
+            await cluster.until(lambda: 3 in leader.parts.leader_state.alive(trio.current_time()))
             await call(leader.transfer_leadership, NodeId(3))
         assert await cluster.until(lambda: cluster.leader_now()) is late
         # The node knows the offer only from the snapshot, and still deduplicates its retry.

@@ -19,7 +19,7 @@ async def test_a_tail_never_shows_a_value_that_was_not_chosen(autojump_clock, mo
         await trio.sleep(5)
         await submit(await cluster.leader(), put("chosen"))
         with monkeypatch.context() as patch:
-            patch.setattr(deposed.parts.writer, "kick", lambda: None)  # its disk is slow
+            patch.setattr(deposed.parts.writer, "begin_write", lambda: None)  # its disk is slow
             cluster.network.cut.clear()
             await cluster.until(lambda: deposed.space.revision == 2)
             commits = []

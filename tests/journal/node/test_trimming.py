@@ -9,7 +9,7 @@ import trio
 from trio.testing import MockClock
 
 from journal.errors import RevisionCompacted
-from journal.space.stretch import Stretch
+from journal.space.slot_index import SlotIndex
 from journal.storage.records import ACCEPTED, ENDED, IDENTIFIER, OUTCOME, family_end
 from journal.types import Revision, Slot
 
@@ -123,7 +123,7 @@ async def test_the_leader_compacts_by_time(autojump_clock: MockClock) -> None:
 
 
 def test_forgetting_old_slot_sizes_does_not_allow_more_trimming() -> None:
-    stretch = Stretch(Slot(1), Revision(0))
+    stretch = SlotIndex(Slot(1), Revision(0))
     for revision in range(1, 101):
         stretch.append(Revision(revision), entry_bytes=10)
     assert stretch.within(300) == 71

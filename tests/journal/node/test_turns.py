@@ -18,7 +18,7 @@ from journal.intake.gate import unpack_batch, unpack_in_steps
 from journal.intake.read_barriers import ReadBarriers
 from journal.limits import Limits
 from journal.node import Node
-from journal.node.tails import TailHub
+from journal.node.fold.tails import TailHub
 from journal.offers import (
     DeleteRange,
     LeaseGrant,
@@ -31,7 +31,7 @@ from journal.offers import (
     pack_offer,
 )
 from journal.space import Space
-from journal.space.work import OFFER, OPERATION, PLAIN, UNKNOWN, at_once, work_of
+from journal.space.work import OFFER, OPERATION, PLAIN, UNKNOWN, run_to_completion, work_of
 from journal.storage.log import LogStore
 from journal.storage.memory import MemoryStorage
 from journal.types import Revision, Slot
@@ -223,13 +223,13 @@ def test_incremental_and_one_shot_validation_report_the_same_error_location(
     with pytest.raises(OfferInvalid) as at_once_:
         unpack_batch(data, LIMITS)
     with pytest.raises(OfferInvalid) as in_steps:
-        at_once(unpack_in_steps(data, LIMITS))
+        run_to_completion(unpack_in_steps(data, LIMITS))
     assert in_steps.value.where == at_once_.value.where
 
 
 def test_incremental_and_one_shot_decoding_give_the_same_batch() -> None:
     data = smallest(b"c", 1, 3)
-    assert at_once(unpack_in_steps(data, LIMITS)) == unpack_batch(data, LIMITS)
+    assert run_to_completion(unpack_in_steps(data, LIMITS)) == unpack_batch(data, LIMITS)
 
 
 async def test_large_batch_commits_and_a_large_malformed_one_is_refused(

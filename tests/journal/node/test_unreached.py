@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from journal.node.unreached import why_unreached
+from journal.node.membership.connectivity import diagnose_connectivity
 from journal.status import PeerStatus
 from journal.types import NodeId, Slot
 
@@ -36,7 +36,7 @@ def peer(node: int, *, connected: bool = False, heard: float | None = None, why:
     ],
 )
 def test_diagnosis_describes_connectivity_and_suggests_a_remedy(peers: list[PeerStatus], says: str) -> None:
-    diagnosis = why_unreached(NodeId(2), ENDPOINTS, peers)
+    diagnosis = diagnose_connectivity(NodeId(2), ENDPOINTS, peers)
     assert says in diagnosis and bool(says) == bool(diagnosis)
     if "heard" in diagnosis:
         assert "`synod member move 2 HOST:PORT`" in diagnosis
@@ -45,4 +45,4 @@ def test_diagnosis_describes_connectivity_and_suggests_a_remedy(peers: list[Peer
 
 
 def test_non_member_gets_no_advice_to_move() -> None:
-    assert not why_unreached(NodeId(9), ENDPOINTS, [peer(1, connected=True)])
+    assert not diagnose_connectivity(NodeId(9), ENDPOINTS, [peer(1, connected=True)])

@@ -8,20 +8,20 @@ import pytest
 import trio
 from structlog.testing import capture_logs
 
-from journal.program import watched
+from journal.program import monitoring
 from journal.program.logs import get_logger
-from journal.program.watched import Watched
+from journal.program.monitoring import Monitoring
 from tests.support.journal.http import ask, request
 
 
 async def test_port_in_use_is_logged_once_and_bound_when_it_is_free(
     monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery
 ) -> None:
-    monkeypatch.setattr(watched, "LISTEN_AGAIN_S", 0.01)
+    monkeypatch.setattr(monitoring, "LISTEN_AGAIN_S", 0.01)
     with trio.fail_after(20), capture_logs() as logs:
         with socket.create_server(("127.0.0.1", 0)) as other:
             port = other.getsockname()[1]
-            nursery.start_soon(Watched("agent", get_logger()).serve, f"127.0.0.1:{port}")
+            nursery.start_soon(Monitoring("agent", get_logger()).serve, f"127.0.0.1:{port}")
             while not logs:  # noqa: ASYNC110
                 await trio.sleep(0.01)
             await trio.sleep(0.1)
@@ -37,7 +37,7 @@ async def test_port_in_use_is_logged_once_and_bound_when_it_is_free(
 
 
 async def test_readiness_includes_the_programs_own_checks() -> None:
-    seen = Watched("scheduler", get_logger())
+    seen = Monitoring("scheduler", get_logger())
     seen.reach.is_known = True
     assert seen.not_ready() == ""
     seen.reasons += [lambda: "", lambda: "the cluster's state is being read"]

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from journal.commits import Interest, commits, interest
 from journal.entries import pack_offers
-from journal.node.watches import Watch, Watches
+from journal.node.fold.watches import Watch, Watches
 from journal.offers import Delete, DeleteRange, Offer, Put, pack_batch, pack_offer
 from journal.space import MISSING, Folded, Space
 from journal.types import Revision, Slot

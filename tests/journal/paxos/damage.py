@@ -18,12 +18,12 @@ from journal.paxos.messages import AcceptedValue, Envelope, Message, Shown
 from journal.repair.log import LogRepair
 from journal.storage.log import LogStore
 from journal.storage.memory import MemoryStorage
-from journal.storage.records import ACCEPTED, IDENTIFIER, PROMISED, PROMISED_AGAIN, family_end, number_key
+from journal.storage.records import ACCEPTED, IDENTIFIER, PROMISED, PROMISED_COPY, family_end, number_key
 from journal.types import NodeId, Slot
 from tests.journal.paxos.harness import Disk, Host
 from tests.journal.paxos.storm import Storm
 
-PARTNERS = {ACCEPTED: IDENTIFIER, IDENTIFIER: ACCEPTED, PROMISED: PROMISED_AGAIN, PROMISED_AGAIN: PROMISED}
+PARTNERS = {ACCEPTED: IDENTIFIER, IDENTIFIER: ACCEPTED, PROMISED: PROMISED_COPY, PROMISED_COPY: PROMISED}
 
 
 class RecordDisk(Disk):
@@ -41,8 +41,8 @@ class RecordDisk(Disk):
         """Raises ``VoteLost``."""
         memberships = super().recovered(window).memberships  # written by the fold, so not under test here
         recovery = self.log.recover(self.applied, self.first_membership, window)
-        if recovery.mended:
-            self.storage.write_now(list(recovery.mended), sync=True)
+        if recovery.repair_writes:
+            self.storage.write_now(list(recovery.repair_writes), sync=True)
         return Recovered(recovery.promised, self.applied, recovery.accepted, memberships, recovery.lost)
 
     def persist(self, effects: Effects) -> None:
@@ -102,11 +102,11 @@ class RecordDisk(Disk):
     def damage_identifier(self, slot: int) -> None:
         self.flip(number_key(IDENTIFIER, slot), 77)
 
-    def heavier(self, rng: random.Random) -> None:
+    def corrupt_one(self, rng: random.Random) -> None:
         """Corrupt one random record: usually a value or an identifier, occasionally the promise."""
         keys = self.keys((ACCEPTED, IDENTIFIER))[-24:]  # those that may be above the applied slot
         if rng.random() < 0.1:
-            keys = self.keys((PROMISED, PROMISED_AGAIN))
+            keys = self.keys((PROMISED, PROMISED_COPY))
         if not keys:
             return
         key = rng.choice(keys)
@@ -132,7 +132,7 @@ class DamageStorm(Storm):
         host: Host = self.cluster.hosts[self.rng.choice(self.victims)]
         assert isinstance(host.disk, RecordDisk)
         for _ in range(self.rng.randrange(1, 4)):
-            host.disk.heavier(self.rng)
+            host.disk.corrupt_one(self.rng)
             self.damages += 1
         if host.up and self.rng.random() < 0.7:
             # Restart so that the corruption is read: a running node's in-memory state is intact.

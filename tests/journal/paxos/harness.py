@@ -380,9 +380,9 @@ class Cluster:
             self.now += 2 * self.config.election_timeout_s
             self.hosts[node].tick()
         elif core.role is Role.CANDIDATE:  # it must give up first
-            self.now = max(self.now, core._silence.ends_at)
+            self.now = max(self.now, core._election_timer.ends_at)
             self.hosts[node].tick()
-        self.now = max(self.now, core._silence.ends_at)
+        self.now = max(self.now, core._election_timer.ends_at)
         self.hosts[node].tick()
 
     def _schedule(self) -> None:

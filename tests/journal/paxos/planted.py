@@ -108,8 +108,8 @@ def counts_its_own_acceptance_before_it_is_durable(patch: pytest.MonkeyPatch) ->
         self._in_flight[slot].acks.add(self._config.node)
         return slot
 
-    original = Leadership._put
-    patch.setattr(Leadership, "_put", put)
+    original = Leadership._start_phase2
+    patch.setattr(Leadership, "_start_phase2", put)
 
 
 @bug
@@ -156,7 +156,7 @@ def leads_without_a_quorum_of_promises(patch: pytest.MonkeyPatch) -> None:
 @bug
 def takes_a_promise_with_a_page_missing(patch: pytest.MonkeyPatch) -> None:
     def on_promise(self: Phase1, sender: NodeId, promise: Promise) -> None:
-        self.spoken[sender] = max(self.spoken.get(sender, self.first), promise.first)
+        self.next_unreported[sender] = max(self.next_unreported.get(sender, self.first), promise.first)
         original(self, sender, promise)
 
     original = Phase1.on_promise
@@ -241,7 +241,7 @@ def a_new_membership_rules_at_once(patch: pytest.MonkeyPatch) -> None:
 
 @bug
 def proposes_under_a_membership_that_has_not_promised(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Leadership, "_is_covered", lambda self, membership: True)
+    patch.setattr(Leadership, "_has_promise_quorum", lambda self, membership: True)
 
 
 # -- learner -------------------------------------------------------------------------
@@ -296,7 +296,7 @@ def answers_reads_without_a_probe(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def takes_answers_to_an_earlier_probe(patch: pytest.MonkeyPatch) -> None:
+def counts_replies_to_an_earlier_probe(patch: pytest.MonkeyPatch) -> None:
     def start_round(self: LeaderReads, chosen: Slot, voters: Any) -> int:
         self.probe -= 1
         return original(self, chosen, voters)
@@ -339,12 +339,12 @@ def numbers_reads_from_one_after_every_restart(patch: pytest.MonkeyPatch) -> Non
 
 @bug
 def grants_pre_votes_while_a_leader_lives(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Paxos, "_would_promise", lambda self, asker, chosen: True)
+    patch.setattr(Paxos, "_grants_pre_vote", lambda self, asker, chosen: True)
 
 
 @bug
-def leads_on_without_hearing_a_quorum(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Leadership, "hears_quorum", lambda self, now: True)
+def skips_check_quorum(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(Leadership, "has_quorum_contact", lambda self, now: True)
 
 
 @bug
@@ -374,12 +374,12 @@ def sends_prepares_only_once(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def waits_for_ever_for_what_a_dead_promiser_knew(patch: pytest.MonkeyPatch) -> None:
+def waits_forever_to_learn_from_a_dead_acceptor(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Leadership, "is_stuck", lambda self, now: False)
 
 
 @bug
-def a_refused_leader_leads_on(patch: pytest.MonkeyPatch) -> None:
+def leader_ignores_nacks(patch: pytest.MonkeyPatch) -> None:
     """Ignore Nacks, although a voter needed for the quorum has promised a higher ballot."""
     patch.setattr(Paxos, "on_nack", lambda self, sender, message: None)
 
@@ -403,7 +403,7 @@ def hands_over_to_a_node_that_lacks_entries(patch: pytest.MonkeyPatch) -> None:
             self.transfer.retry_at = self._now + 0.2
             self._outbox.send(self.transfer.to, TakeOver(self.ballot, Slot(0)))
 
-    patch.setattr(Leadership, "_hand_over", hand_over)
+    patch.setattr(Leadership, "_send_take_over", hand_over)
 
 
 # -- damaged records -------------------------------------------------------------------
@@ -420,7 +420,7 @@ def takes_a_damaged_acceptance_for_none(patch: pytest.MonkeyPatch) -> None:
 
 @bug
 def believes_a_record_with_a_bad_checksum(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(journal.storage.log, "unseal", lambda key, sealed: sealed[4:])
+    patch.setattr(journal.storage.log, "verify_checksum", lambda key, sealed: sealed[4:])
 
 
 @bug
@@ -443,7 +443,7 @@ def does_not_look_at_identifiers(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def says_nothing_of_lost_slots_in_a_promise(patch: pytest.MonkeyPatch) -> None:
+def ignores_lost_slots_in_a_promise(patch: pytest.MonkeyPatch) -> None:
     def on_promise(self: Phase1, sender: NodeId, promise: Promise) -> None:
         original(self, sender, replace(promise, lost=()))
 
@@ -457,7 +457,7 @@ def proposes_the_next_best_value_of_a_damaged_slot(patch: pytest.MonkeyPatch) ->
 
 
 @bug
-def counts_everybody_who_promised_as_empty(patch: pytest.MonkeyPatch) -> None:
+def settles_a_corrupt_slot_without_enough_promises(patch: pytest.MonkeyPatch) -> None:
     def is_settled(self: Phase1, slot: Slot, membership: Membership) -> bool:
         best = self.best.get(slot)
         lost = self.lost.get(slot, {})
@@ -469,7 +469,7 @@ def counts_everybody_who_promised_as_empty(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def bounds_a_slot_of_unknown_ballot_by_nothing(patch: pytest.MonkeyPatch) -> None:
+def bounds_an_unknown_ballot_by_zero(patch: pytest.MonkeyPatch) -> None:
     def init(self: Acceptor, promised: Ballot, accepted: Any, outbox: Outbox, lost: Any = ()) -> None:
         lost = [LostValue(slot, Ballot.ZERO) if bound == promised else (slot, bound) for slot, bound in lost]
         original(self, promised, accepted, outbox, lost)
@@ -484,7 +484,7 @@ def reads_the_lower_copy_of_its_promise(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def votes_on_without_a_promise(patch: pytest.MonkeyPatch) -> None:
+def votes_after_losing_its_promise(patch: pytest.MonkeyPatch) -> None:
     def promised(self: LogStore, mended: list[Write]) -> Ballot:
         try:
             return original(self, mended)
@@ -496,5 +496,5 @@ def votes_on_without_a_promise(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def waits_at_a_damaged_slot_without_asking_on(patch: pytest.MonkeyPatch) -> None:
+def stops_requesting_promises_for_a_corrupt_slot(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Leadership, "waits_for", None)

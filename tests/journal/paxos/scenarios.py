@@ -28,7 +28,7 @@ from journal.paxos.messages import (
     Promise,
     ReadIndexReply,
 )
-from journal.storage.records import ACCEPTED, PROMISED, PROMISED_AGAIN, number_key
+from journal.storage.records import ACCEPTED, PROMISED, PROMISED_COPY, number_key
 from journal.types import NodeId, Slot
 from tests.journal.paxos.damage import RecordDisk
 from tests.journal.paxos.harness import Cluster, members
@@ -473,7 +473,7 @@ def answers_reads_without_a_probe() -> None:
 
 
 @scenario
-def takes_answers_to_an_earlier_probe() -> None:
+def counts_replies_to_an_earlier_probe() -> None:
     answers_reads_without_a_probe()
 
 
@@ -548,7 +548,7 @@ def learns_from_the_leader_only() -> None:
 
 
 @scenario
-def leads_on_without_hearing_a_quorum() -> None:
+def skips_check_quorum() -> None:
     """The leader can send but not receive. It must step down so that another node can lead."""
     cluster = Cluster(3)
     cluster.elect(1)
@@ -583,7 +583,7 @@ def sends_prepares_only_once() -> None:
 
 
 @scenario
-def waits_for_ever_for_what_a_dead_promiser_knew() -> None:
+def waits_forever_to_learn_from_a_dead_acceptor() -> None:
     """Node 1 gets slot 1 chosen, announces that to 2 and crashes. Node 3 is elected by 2 and must learn slot
     1. Then 2 restarts and no longer knows that the slot is chosen, which is legal."""
     cluster = Cluster(3, apply_probability=0.0)
@@ -603,14 +603,14 @@ def waits_for_ever_for_what_a_dead_promiser_knew() -> None:
 
 
 @scenario
-def a_refused_leader_leads_on() -> None:
+def leader_ignores_nacks() -> None:
     """Node 3 has promised its own abandoned ballot and 2 is down, so leader 1 needs 3. It must regain that
     vote promptly, with a higher ballot."""
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.run(1.0)
     cluster.hosts[2].crash()
-    cluster[3]._stand()  # as after a TakeOver or a delayed pre-vote
+    cluster[3]._start_phase1()  # as after a TakeOver or a delayed pre-vote
     cluster.hosts[3].drain()
     cluster.lose(sender=3)
     cluster.hosts[3].crash()
@@ -683,7 +683,7 @@ def damaged_on_2(*slots: int, identifiers: bool = False) -> Cluster:
     return cluster
 
 
-def chosen_anew(cluster: Cluster) -> None:
+def assert_chosen_values_survive(cluster: Cluster) -> None:
     """Elect node 3, which has no values, with the promise of 2; then reconnect 1. No value may change."""
     cluster.stand(3, 2)
     cluster.hosts[3].propose(b"new")
@@ -694,7 +694,7 @@ def chosen_anew(cluster: Cluster) -> None:
 
 @scenario
 def takes_a_damaged_acceptance_for_none() -> None:
-    chosen_anew(damaged_on_2(2))
+    assert_chosen_values_survive(damaged_on_2(2))
 
 
 @scenario
@@ -710,7 +710,7 @@ def believes_a_record_with_a_bad_checksum() -> None:
 
 @scenario
 def drops_what_follows_a_damaged_record() -> None:
-    chosen_anew(damaged_on_2(2))
+    assert_chosen_values_survive(damaged_on_2(2))
 
 
 @scenario
@@ -719,12 +719,12 @@ def does_not_look_at_identifiers() -> None:
     disk = disk_of(cluster, 2)
     assert disk.lose(number_key(ACCEPTED, 2))
     restart(cluster, 2)
-    chosen_anew(cluster)
+    assert_chosen_values_survive(cluster)
 
 
 @scenario
-def says_nothing_of_lost_slots_in_a_promise() -> None:
-    chosen_anew(damaged_on_2(1, 2, 3))
+def ignores_lost_slots_in_a_promise() -> None:
+    assert_chosen_values_survive(damaged_on_2(1, 2, 3))
 
 
 def two_values() -> Cluster:
@@ -757,12 +757,12 @@ def proposes_the_next_best_value_of_a_damaged_slot() -> None:
 
 
 @scenario
-def counts_everybody_who_promised_as_empty() -> None:
-    chosen_anew(damaged_on_2(2))
+def settles_a_corrupt_slot_without_enough_promises() -> None:
+    assert_chosen_values_survive(damaged_on_2(2))
 
 
 @scenario
-def bounds_a_slot_of_unknown_ballot_by_nothing() -> None:
+def bounds_an_unknown_ballot_by_zero() -> None:
     cluster = two_values()
     disk_of(cluster, 2).damage_value(1)
     disk_of(cluster, 2).damage_identifier(1)
@@ -787,13 +787,13 @@ def reads_the_lower_copy_of_its_promise() -> None:
 
 
 @scenario
-def votes_on_without_a_promise() -> None:
+def votes_after_losing_its_promise() -> None:
     cluster = with_records()
     cluster.stand(1, 3)
     cluster.hosts[1].propose(b"old")
     late = cluster.lose(sender=1, to=3, kind=Accept)
     cluster.stand(2, 3, kinds=ELECTION)
-    for key in (PROMISED, PROMISED_AGAIN):
+    for key in (PROMISED, PROMISED_COPY):
         disk_of(cluster, 3).flip(key, 60)
     restart(cluster, 3)
     for envelope in late:
@@ -804,7 +804,7 @@ def votes_on_without_a_promise() -> None:
 
 
 @scenario
-def waits_at_a_damaged_slot_without_asking_on() -> None:
+def stops_requesting_promises_for_a_corrupt_slot() -> None:
     cluster = damaged_on_2(2)
     cluster.stand(3, 2)
     assert not cluster[3].can_propose

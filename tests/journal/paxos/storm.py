@@ -204,7 +204,7 @@ class Storm:
 
     # -- running a storm -------------------------------------------------------------
 
-    def rage(self, steps: int) -> None:
+    def inject_faults(self, steps: int) -> None:
         acts = [act for act, _odds in self.ODDS]
         odds = [odds for _act, odds in self.ODDS]
         for act in self.rng.choices(acts, odds, k=steps):
@@ -236,5 +236,5 @@ class Storm:
         assert cluster.run(10.0, until=lambda: all((n, number) in cluster.checker.answers for n in up))
 
     def run(self, steps: int = 400) -> None:
-        self.rage(steps)
+        self.inject_faults(steps)
         self.calm()

@@ -52,7 +52,7 @@ def test_invalid_move_is_rejected(node: int, endpoint: str, why: str) -> None:
         changed(Membership(members(1, 2), members(3), (NodeId(9),)), Move(NodeId(node), endpoint))
 
 
-def test_the_members_are_where_the_operator_says_until_the_journal_says_it() -> None:
+def test_address_override_applies_until_the_journal_records_it() -> None:
     first = Membership(members(1, 2, 3))
     history = MembershipHistory([(Slot(1), first)], relocation(first, 1, 2, 3))
     assert history.latest.endpoints() == {1: at(1), 2: at(2), 3: at(3)}
@@ -74,7 +74,7 @@ def test_the_members_are_where_the_operator_says_until_the_journal_says_it() -> 
 def test_planted_override_that_never_ends_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Relocation, "is_over", lambda self, first, membership: False)
     with pytest.raises(AssertionError):
-        test_the_members_are_where_the_operator_says_until_the_journal_says_it()
+        test_address_override_applies_until_the_journal_records_it()
 
 
 def test_restart_detects_from_the_journal_that_the_override_has_ended() -> None:

@@ -149,7 +149,7 @@ def test_a_message_for_another_node_is_refused() -> None:
 def test_candidate_rejects_malformed_promise(accepted: tuple[AcceptedValue, ...]) -> None:
     cluster = led_by_1()
     cluster.stand(3, 2, kinds=())
-    cluster[3]._stand()
+    cluster[3]._start_phase1()
     ballot = cluster[3].ballot
     promise = Promise(ballot, Slot(2), Slot(1), accepted)
     with pytest.raises(ProtocolViolation):

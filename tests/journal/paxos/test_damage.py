@@ -83,7 +83,7 @@ def recover(found: dict[int, Recovered]) -> tuple[dict[int, list[bytes]], dict[i
                 cores[envelope.to].step(envelope, now)
                 drain(envelope.to)
 
-    now = cores[candidate]._silence.ends_at
+    now = cores[candidate]._election_timer.ends_at
     for _ in range(3):  # the first tick starts the election; later ones retry unanswered requests
         cores[candidate].tick(now)
         drain(candidate)
@@ -187,7 +187,7 @@ def one_slot(ballot: int, damage: int) -> Recovered:
 
 STORMS = int(os.environ.get("SYNOD_DAMAGE_STORMS", "40"))
 
-WEATHERS = {
+STORM_CONFIGS = {
     "three": {"victims": 1},
     "five": {"nodes": 5, "victims": 2},
     "learner": {"learners": 1, "victims": 1, "window": 2},
@@ -195,7 +195,7 @@ WEATHERS = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("weather", sorted(WEATHERS))
+@pytest.mark.parametrize("weather", sorted(STORM_CONFIGS))
 @pytest.mark.parametrize(
     "seeds", [range(STORMS // 10), long(range(STORMS // 10, STORMS))], ids=["first", "rest"]
 )
@@ -203,12 +203,12 @@ def test_storms_that_damage_a_minority(seeds: range, weather: str) -> None:
     """Thousands of flipped bits, lost and swapped records: no divergence, and progress afterwards."""
     damages = 0
     for seed in seeds:
-        storm = DamageStorm(seed, **WEATHERS[weather])
+        storm = DamageStorm(seed, **STORM_CONFIGS[weather])
         try:
             storm.run()
         except AssertionError as error:
             raise AssertionError(
-                f"DamageStorm({seed}, **{WEATHERS[weather]}).run() fails: {error}"
+                f"DamageStorm({seed}, **{STORM_CONFIGS[weather]}).run() fails: {error}"
             ) from error
         damages += storm.damages
     assert damages > 20 * len(seeds), "these storms are too mild"
@@ -222,7 +222,7 @@ def test_storms_that_damage_all_nodes_preserve_safety(seeds: range) -> None:
     for seed in seeds:
         storm = DamageStorm(seed, victims=3)
         try:
-            storm.rage(300)
+            storm.inject_faults(300)
         except AssertionError as error:
             raise AssertionError(f"DamageStorm({seed}, victims=3).rage(300) fails: {error}") from error
 

@@ -120,7 +120,7 @@ def test_install_makes_a_leader_or_candidate_step_down() -> None:
     core.install(Slot(core.chosen + 5), core.ballot, (), cluster.now)
     assert core.role is Role.FOLLOWER and not core.can_propose
     candidate = cluster[3]
-    candidate._stand()
+    candidate._start_phase1()
     roles = [candidate.role]
     candidate.install(Slot(5), Ballot.ZERO, (), cluster.now)
     assert [*roles, candidate.role] == [Role.CANDIDATE, Role.FOLLOWER]
@@ -320,7 +320,7 @@ class ForgetsTrimmed(TrimmedDisk):
 def test_a_planted_bug_is_caught(core_class: type[Paxos], disk_class: type[TrimmedDisk]) -> None:
     def search() -> None:
         for seed in range(660, 5_000):  # a rare bug needs many seeds; the search ends at the first failure
-            SnapshotStorm(seed, core_class=core_class, disk_class=disk_class).rage(500)
+            SnapshotStorm(seed, core_class=core_class, disk_class=disk_class).inject_faults(500)
 
     with pytest.raises((AssertionError, KeyError)):
         search()

@@ -231,7 +231,7 @@ def test_cluster_stays_safe_under_random_faults_and_recovers(examples: int) -> N
 STORMS = int(os.environ.get("SYNOD_PAXOS_STORMS", "40"))
 """The number of seeds per configuration. Raise it for a longer search."""
 
-WEATHERS = {
+STORM_CONFIGS = {
     "three": {},
     "five": {"nodes": 5},
     "one": {"nodes": 1},
@@ -242,13 +242,13 @@ WEATHERS = {
 }
 
 
-@pytest.mark.parametrize("weather", sorted(WEATHERS))
+@pytest.mark.parametrize("weather", sorted(STORM_CONFIGS))
 @pytest.mark.parametrize(
     "seeds", [range(STORMS // 10), long(range(STORMS // 10, STORMS))], ids=["first", "rest"]
 )
 def test_storms(seeds: range, weather: str) -> None:
     for seed in seeds:
         try:
-            Storm(seed, **WEATHERS[weather]).run()  # type: ignore[arg-type]
+            Storm(seed, **STORM_CONFIGS[weather]).run()  # type: ignore[arg-type]
         except AssertionError as error:
-            raise AssertionError(f"Storm({seed}, **{WEATHERS[weather]}).run() fails: {error}") from error
+            raise AssertionError(f"Storm({seed}, **{STORM_CONFIGS[weather]}).run() fails: {error}") from error

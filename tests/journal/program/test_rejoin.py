@@ -16,7 +16,7 @@ from journal.errors import Unavailable
 from journal.repair.old_copies import OLD_COPY
 from journal.storage.identity import open_folder
 from journal.storage.leveldb import LevelDBStorage
-from journal.storage.records import PROMISED, PROMISED_AGAIN
+from journal.storage.records import PROMISED, PROMISED_COPY
 from journal.sync import connect
 from journal.types import NodeId
 from synod.local import LocalCluster
@@ -37,7 +37,7 @@ VOTES_UNDER_ITS_OLD_NUMBER = """
 import sys
 from dataclasses import replace
 import journal.repair.old_copies
-from journal.node.identities import Identities
+from journal.node.membership.incarnations import Identities
 from journal.program import node as program
 journal.repair.old_copies.holds = lambda *told: True
 Identities.admit = lambda self, peer, incarnation, members, newest, reply: reply(peer)
@@ -124,7 +124,7 @@ def test_damaged_or_disowned_node_rejoins_as_a_learner_and_keeps_the_old_files(
 
     c.kill(lost)
     storage = LevelDBStorage(folder, create=False)
-    storage.write_now([(PROMISED, b"damaged"), (PROMISED_AGAIN, b"damaged")], sync=True)
+    storage.write_now([(PROMISED, b"damaged"), (PROMISED_COPY, b"damaged")], sync=True)
     storage.close()
     c.cluster.start_node(lost)
     until(lambda: learners(c) == {4}, "it is a learner")

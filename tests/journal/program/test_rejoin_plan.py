@@ -10,7 +10,7 @@ import pytest
 
 from journal.paxos.changes import AddLearner, MemberChange, Promote, Remove, changed
 from journal.paxos.membership import Member, Membership
-from journal.program.rejoin_plan import NotExpected, Plan, begin, next_step, taken
+from journal.program.rejoin_plan import Plan, RejoinRefused, begin, next_step, taken
 from journal.status import NodeMember
 from journal.types import NodeId
 
@@ -95,7 +95,7 @@ def test_former_learner_is_not_marked_for_promotion() -> None:
 
 
 def test_rejoin_is_refused_for_a_removed_node_or_another_nodes_id() -> None:
-    with pytest.raises(NotExpected, match="is no longer a member of the cluster"):
+    with pytest.raises(RejoinRefused, match="is no longer a member of the cluster"):
         begin(plan(), told(membership(1, 2, retired=(3,))))
-    with pytest.raises(NotExpected, match="is at host:7402, but this one is at host:7403"):
+    with pytest.raises(RejoinRefused, match="is at host:7402, but this one is at host:7403"):
         begin(Plan(NodeId(2), at(3)), told(membership(1, 2, 3)))

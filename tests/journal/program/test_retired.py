@@ -5,11 +5,11 @@ from types import SimpleNamespace
 import pytest
 
 from journal.program.retired import MARGIN_S, deletions
-from journal.security.records import FOR_GOOD, Issued, issued_key, pack_revoked, revoked_key
+from journal.security.records import PERMANENT_SERIAL, Issued, issued_key, pack_revoked, revoked_key
 
 WHO, SETTLED, EXPIRES_S = "agent/a", 10, 1_000
 LATE = EXPIRES_S + MARGIN_S + 1
-RETIRED, ISSUED = pack_revoked(FOR_GOOD), Issued(5, "ca", EXPIRES_S).pack()
+RETIRED, ISSUED = pack_revoked(PERMANENT_SERIAL), Issued(5, "ca", EXPIRES_S).pack()
 
 
 def due(revocation=RETIRED, issued=ISSUED, revoked_at=SETTLED, clocks_s=(LATE,)):
@@ -38,7 +38,7 @@ def test_a_majority_of_clocks_is_enough():
         pytest.param({"clocks_s": (LATE, EXPIRES_S)}, id="half are no majority"),
         pytest.param({"revocation": pack_revoked(6)}, id="an operator's revocation"),
         pytest.param({"revoked_at": SETTLED + 1, "issued": None}, id="just revoked"),
-        pytest.param({"issued": Issued(FOR_GOOD + 1, "ca", EXPIRES_S).pack()}, id="readmitted"),
+        pytest.param({"issued": Issued(PERMANENT_SERIAL + 1, "ca", EXPIRES_S).pack()}, id="readmitted"),
         pytest.param({"issued": b"?"}, id="invalid certificate"),
         pytest.param({"revocation": b"?"}, id="invalid revocation"),
     ],

@@ -24,8 +24,8 @@ async def test_a_signal_at_the_end_of_a_rejoin_is_not_forgotten(tmp_path, monkey
 
 @pytest.mark.parametrize("fault", [DiskFull("full"), FolderDamaged("bad"), RecordDamaged(b"k", "bad"), None])
 def test_signal_stops_a_node_that_was_about_to_restart(tmp_path, monkeypatch, fault):
-    async def run_served(_node, _server, _log, beside, is_told_to_stop):
-        is_told_to_stop.set()
+    async def run_served(_node, _server, _log, beside, stop_requested):
+        stop_requested.set()
         if fault:
             raise fault
         [watch] = (each for each in beside if getattr(each, "func", None) is program._stop_when_replaceable)

@@ -254,12 +254,12 @@ async def served(
         direct_listen=DIRECT * way.of(direct),
         access=access,
     )
-    http1 = server.speak(Etcd(server.edge)) if etcd else trio.sleep_forever
+    http1 = server.add_dialect(Etcd(server.edge)) if etcd else trio.sleep_forever
     async with trio.open_nursery() as beside:
         beside.start_soon(http1)
         async with trio.open_nursery() as nursery, reachable(server, node, log) as here:
             await nursery.start(node.run)
-            node._ring()  # its first tick elects it
+            node._on_timer()  # its first tick elects it
             await eventually(lambda: node.leader_endpoint[0] == 1)
             yield here
             node.stop()

@@ -8,12 +8,18 @@ from importlib.metadata import version
 
 import pytest
 
-from journal.rpc.core_settings import EXPERIMENTS, POLLERS_OWN_IO, VERBOSITY, apply
+from journal.rpc.core_settings import EXPERIMENTS, NO_EVENT_ENGINE, VERBOSITY, apply
 
 
 @pytest.mark.parametrize(
     ("release", "experiments"),
-    [("1.80.0", POLLERS_OWN_IO), ("1.85.1", POLLERS_OWN_IO), ("1.86.0", None), ("1.79.9", None), ("2", None)],
+    [
+        ("1.80.0", NO_EVENT_ENGINE),
+        ("1.85.1", NO_EVENT_ENGINE),
+        ("1.86.0", None),
+        ("1.79.9", None),
+        ("2", None),
+    ],
 )
 def test_experiments_are_set_only_for_tested_grpcio_releases(release: str, experiments: str | None) -> None:
     environ: dict[str, str] = {}

@@ -11,7 +11,7 @@ import trio
 
 from journal.errors import StorageFailed
 from journal.node import TrioClock
-from journal.node.on_trio import TrioDriver
+from journal.node.trio_driver import TrioDriver
 from journal.ports import Driver
 from journal.rpc import bridge
 from journal.rpc.driver import HostDriver
@@ -287,14 +287,14 @@ def test_new_alarm_replaces_the_pending_one(drive: Callable[[Case], None]) -> No
         def ring(name: str) -> None:
             rung.append(name)
             if len(rung) == 1:
-                driver.ring_in(3_600, partial(ring, "never"))
-                driver.ring_in(0.0, partial(ring, "second"))
+                driver.set_timer(3_600, partial(ring, "never"))
+                driver.set_timer(0.0, partial(ring, "second"))
             else:
                 done.set()
 
         async with trio.open_nursery() as nursery:
-            driver.ring_in(0.0, partial(ring, "replaced"))
-            driver.ring_in(0.001, partial(ring, "first"))
+            driver.set_timer(0.0, partial(ring, "replaced"))
+            driver.set_timer(0.001, partial(ring, "first"))
             nursery.start_soon(driver.run, lambda: None)
             await done.wait()
             nursery.cancel_scope.cancel()

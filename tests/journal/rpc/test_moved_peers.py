@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from journal.types import NodeId
 from tests.journal.rpc.harness import guest
-from tests.support.journal.peers import Known, Peer, learn, peer, send
+from tests.support.journal.peers import FakeRegistry, Peer, learn, peer, send
 from tests.support.waiting import eventually
 
 TWO = NodeId(2)
@@ -12,7 +12,7 @@ TWO = NodeId(2)
 
 async def _calls(two: Peer, one: Peer, place: str) -> None:
     """Open a stream from ``two`` to ``one``, advertising ``place`` as the endpoint of ``two``."""
-    registry = Known(b"22222222")
+    registry = FakeRegistry(b"22222222")
     registry.member_endpoint = place
     two.transport.identify(registry)
     two.transport.set_peers({NodeId(1): one.endpoint})
@@ -22,9 +22,9 @@ async def _calls(two: Peer, one: Peer, place: str) -> None:
 @guest
 async def test_peer_is_reached_at_its_old_address_until_it_moves() -> None:
     async with peer(1) as one:
-        one.transport.identify(Known())
+        one.transport.identify(FakeRegistry())
         async with peer(2) as new:
-            new.transport.identify(Known(b"22222222"))
+            new.transport.identify(FakeRegistry(b"22222222"))
             async with peer(2) as old:
                 await _calls(old, one, old.endpoint)
                 one.transport.set_peers({TWO: old.endpoint})
@@ -45,7 +45,7 @@ async def test_peer_is_reached_at_its_old_address_until_it_moves() -> None:
 @guest
 async def test_peer_that_advertises_a_stale_address_is_reached_at_the_membership_address() -> None:
     async with peer(1) as one, peer(2) as two:
-        one.transport.identify(Known())
+        one.transport.identify(FakeRegistry())
         await _calls(two, one, "127.0.0.1:1")
         one.transport.set_peers({TWO: two.endpoint})
         send(one.transport, 2, learn(1))
@@ -55,7 +55,7 @@ async def test_peer_that_advertises_a_stale_address_is_reached_at_the_membership
 @guest
 async def test_peer_that_moved_before_the_membership_change_is_reached_at_its_advertised_address() -> None:
     async with peer(1) as one, peer(2) as two:
-        one.transport.identify(Known())
+        one.transport.identify(FakeRegistry())
         one.transport.set_peers({TWO: "127.0.0.1:1"})
         await _calls(two, one, two.endpoint)
         send(one.transport, 2, learn(1))

@@ -11,8 +11,8 @@ import pytest
 
 from journal.rpc import methods
 from journal.rpc.http2 import frames
+from journal.rpc.http2.compression import DecompressionError, Decompressor, unpacked
 from journal.rpc.http2.frames import DATA, END_HEADERS, END_STREAM, HEADERS, frame, pack_headers
-from journal.rpc.http2.packing import NotUnpacked, Unpacker, unpacked
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server.edge import EdgeLimits
 from tests.journal.rpc.harness import Served, guest, served, served_fake
@@ -61,7 +61,7 @@ def call(stream: int, path: str, message: bytes, *, ends: bool = True) -> bytes:
 def test_message_decompresses_up_to_exactly_the_size_limit(encoding: str) -> None:
     data = packed(MESSAGE, encoding)
     assert unpacked(encoding, data, len(MESSAGE)) == MESSAGE
-    with pytest.raises(NotUnpacked, match="more than the 2559 bytes") as refused:
+    with pytest.raises(DecompressionError, match="more than the 2559 bytes") as refused:
         unpacked(encoding, data, len(MESSAGE) - 1)
     assert refused.value.status == 8
     assert unpacked(encoding, b"", 1) == b"", "as gRPC's own server reads it"
@@ -70,7 +70,7 @@ def test_message_decompresses_up_to_exactly_the_size_limit(encoding: str) -> Non
 def test_decompression_bomb_is_refused() -> None:
     bomb = packed(bytes(10_000_000))
     assert len(bomb) < 10_000
-    with pytest.raises(NotUnpacked, match="more than"):
+    with pytest.raises(DecompressionError, match="more than"):
         unpacked("gzip", bomb, 1_000)
 
 
@@ -83,24 +83,24 @@ def test_corrupt_compressed_data_is_detected() -> None:
         broken[rng.randrange(len(data))] ^= 1 << rng.randrange(8)
         try:
             assert unpacked("gzip", bytes(broken), len(MESSAGE)) == MESSAGE  # some header bits are unused
-        except NotUnpacked as error:
+        except DecompressionError as error:
             changed += error.status == 13
     assert changed > 1_800
     for wrong in (data[:-1], data + b"\0", data + data, MESSAGE, packed(MESSAGE, "deflate")):
-        with pytest.raises(NotUnpacked, match="invalid gzip"):
+        with pytest.raises(DecompressionError, match="invalid gzip"):
             unpacked("gzip", wrong, 100_000)
 
 
 @pytest.mark.parametrize("encoding", ["identity", ""])
 def test_compressed_flag_without_an_encoding_is_refused(encoding: str) -> None:
-    with pytest.raises(NotUnpacked, match="no grpc-encoding"):
+    with pytest.raises(DecompressionError, match="no grpc-encoding"):
         unpacked(encoding, packed(MESSAGE), 100_000)
 
 
 def test_each_iteration_decompresses_one_message_and_skips_ended_calls() -> None:
     turns: list[Any] = []
     loop: Any = SimpleNamespace(call_soon=turns.append)
-    unpacker = Unpacker(loop, 10_000)
+    unpacker = Decompressor(loop, 10_000)
     done: list[bytes] = []
     data = marked(packed(MESSAGE))
 

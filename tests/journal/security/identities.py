@@ -12,12 +12,12 @@ from journal.security.identity import identity
 def made(folder, authority, role="agent", name="a1", hosts=(), life=LIFE, trusted=None):
     """Write an identity and return its credentials. ``trusted``: its trusted CAs; None: its issuer."""
     private, public = new_key()
-    certificate = authority.sign(identity("prod", role, name), public, hosts, life) + authority.endorsed
+    certificate = authority.sign(identity("prod", role, name), public, hosts, life) + authority.cross_signed
     write_identity(folder, private, certificate, [each.pem for each in trusted or [authority]])
     return Credentials(folder)
 
 
-def shaken(server, client, name):
+def handshake_in_memory(server, client, name):
     """Run an in-memory TLS handshake; return the peer identities that the server and the client see."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     server_side = server.server_context().wrap_bio(to_server, to_client, server_side=True)

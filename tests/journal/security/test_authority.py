@@ -13,7 +13,7 @@ from journal.security import authority as module
 from journal.security.authority import Authority, new_key, new_serial
 from journal.security.credentials import host_name_of
 from journal.security.identity import Role, identity
-from tests.journal.security.identities import made, shaken
+from tests.journal.security.identities import handshake_in_memory, made
 
 NODE = host_name_of(Role.NODE)
 
@@ -27,9 +27,11 @@ def test_cross_signed_ca_is_accepted_by_peers_that_trust_only_the_old_ca(tmp_pat
         "last": made(tmp_path / "last", new, "node", "3"),
     }
     for server, client in (("old", "new"), ("new", "old"), ("last", "new"), ("new", "last")):
-        assert None not in shaken(both[server], both[client], NODE)
+        assert None not in handshake_in_memory(both[server], both[client], NODE)
     with pytest.raises(ssl.SSLCertVerificationError):
-        shaken(both["old"], both["last"], NODE)  # a peer that has dropped the old CA rejects its certificates
+        handshake_in_memory(
+            both["old"], both["last"], NODE
+        )  # a peer that has dropped the old CA rejects its certificates
 
 
 def test_certificate_does_not_outlive_its_ca(monkeypatch):

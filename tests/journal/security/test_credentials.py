@@ -10,7 +10,7 @@ import pytest
 from journal.security.authority import Authority
 from journal.security.credentials import Credentials, CredentialsUnusable, host_name_of
 from journal.security.identity import Role
-from tests.journal.security.identities import made, shaken
+from tests.journal.security.identities import handshake_in_memory, made
 from tests.released.promises import sources
 
 
@@ -18,8 +18,8 @@ def test_mutual_tls_identifies_both_peers(tmp_path):
     authority = Authority.new("prod")
     node = made(tmp_path / "node", authority, "node", "1", ["127.0.0.1", "node.example"])
     agent = made(tmp_path / "agent", authority)
-    assert shaken(node, agent, host_name_of(Role.NODE)) == (agent.identity, node.identity)
-    assert shaken(node, agent, "127.0.0.1") == (agent.identity, node.identity)
+    assert handshake_in_memory(node, agent, host_name_of(Role.NODE)) == (agent.identity, node.identity)
+    assert handshake_in_memory(node, agent, "127.0.0.1") == (agent.identity, node.identity)
 
 
 def test_agent_cannot_impersonate_a_node(tmp_path):
@@ -27,14 +27,14 @@ def test_agent_cannot_impersonate_a_node(tmp_path):
     false = made(tmp_path / "false", authority)
     agent = made(tmp_path / "agent", authority)
     with pytest.raises(ssl.SSLCertVerificationError):
-        shaken(false, agent, host_name_of(Role.NODE))
+        handshake_in_memory(false, agent, host_name_of(Role.NODE))
 
 
 def test_certificate_from_another_ca_is_rejected(tmp_path):
     node = made(tmp_path / "node", Authority.new("prod"), "node", "1")
     agent = made(tmp_path / "agent", Authority.new("prod"))
     with pytest.raises(ssl.SSLCertVerificationError):
-        shaken(node, agent, host_name_of(Role.NODE))
+        handshake_in_memory(node, agent, host_name_of(Role.NODE))
 
 
 def test_renewed_certificate_is_reloaded(tmp_path):
@@ -73,7 +73,10 @@ def test_a_renewal_between_reading_the_certificate_and_the_key_does_no_harm(tmp_
     monkeypatch.setattr(ssl.SSLContext, "load_cert_chain", renewed_halfway)
     node = made(tmp_path / "node", authority, "node", "1")
     credentials.client_context()
-    assert shaken(node, credentials, host_name_of(Role.NODE)) == (credentials.identity, node.identity)
+    assert handshake_in_memory(node, credentials, host_name_of(Role.NODE)) == (
+        credentials.identity,
+        node.identity,
+    )
 
 
 def test_only_the_credentials_module_calls_load_cert_chain():

@@ -13,7 +13,7 @@ import trio
 from journal.errors import DataFolderError, FolderDamaged, JournalError
 from journal.paxos.messages import Reached
 from journal.program.logs import get_logger
-from journal.repair.old_copies import Course
+from journal.repair.old_copies import StoragePositions
 from journal.snapshots.file import reading
 from journal.storage.identity import identity_write, read_identity
 from journal.storage.leveldb import LevelDBStorage
@@ -56,7 +56,7 @@ def test_directories_restored_from_old_copies_do_not_count_towards_a_majority(tm
 
     async def went_on() -> None:
         storage = LevelDBStorage(three, create=False)
-        course = Course(storage, NodeId(3), 30, get_logger())
+        course = StoragePositions(storage, NodeId(3), 30, get_logger())
         positions = [Reached(NodeId(1), 10, 99), Reached(NodeId(2), 20, 3)]
         await storage.write(course.hear(positions, [NodeId(1), NodeId(2)]), sync=True)
         storage.close()

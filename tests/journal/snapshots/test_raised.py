@@ -10,7 +10,7 @@ import pytest
 from journal.errors import RevisionCompacted, SnapshotDamaged
 from journal.offers import Expired, Offer, Put, Reason, Rejected
 from journal.snapshots.format import read_end
-from journal.snapshots.restore import comes_back, past
+from journal.snapshots.restore import past, reuses_address
 from journal.storage.memory import MemoryStorage
 from journal.types import Revision
 from tests.journal.space.world import World
@@ -66,8 +66,8 @@ def test_restore_detects_reuse_of_the_old_clusters_addresses(tmp_path: Path) -> 
     file = tmp_path / "saved"
     save(old_world().storage, file)
     [member] = FIRST.voters
-    assert comes_back(file, ["other:1", member.endpoint])
-    assert not comes_back(file, ["other:1"])
+    assert reuses_address(file, ["other:1", member.endpoint])
+    assert not reuses_address(file, ["other:1"])
     data = file.read_bytes()
     for damaged in (data[:-1], data[:-1] + b"?", data[:40], b"", b"nothing of ours"):
         with pytest.raises(SnapshotDamaged):

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from journal.paxos.membership import Membership
 from journal.paxos.messages import AcceptedValue, LostValue
-from journal.snapshots.survivors import Survivor, could_agree_without, furthest, rest
+from journal.snapshots.survivors import Survivor, could_agree_without, furthest, recover_suffix
 from journal.types import Ballot, NodeId, Slot
 from tests.journal.paxos.harness import Cluster, members
 from tests.journal.paxos.storm import Storm
@@ -31,7 +31,7 @@ def survivor(node: int, applied: int, *accepted: AcceptedValue, lost: tuple[Lost
 def storm(seed: int) -> None:
     """Assert that any set of disks that intersects every quorum recovers all acknowledged slots."""
     run = Storm(seed, nodes=5 if seed % 2 else 3, memberships=seed % 3 == 0)
-    run.rage(250)
+    run.inject_faults(250)
     cluster = run.cluster
     for host in cluster.hosts.values():
         host.crash()
@@ -45,7 +45,7 @@ def storm(seed: int) -> None:
     checked = 0
     for count in range(1, len(survivors) + 1):
         for subset in combinations(survivors, count):
-            best, more = furthest(subset), rest(subset).entries
+            best, more = furthest(subset), recover_suffix(subset).entries
             end = Slot(best.applied + len(more))
             if could_agree_without(
                 [member.node for member in subset], best.memberships, Slot(best.applied + 1)
@@ -79,7 +79,7 @@ def test_chosen_value_wins_over_an_old_leaders_proposal() -> None:
         for node in {1, 2, 3} - {missing}:
             disk = cluster.hosts[node].disk.recovered(window)
             survivors.append(Survivor(NodeId(node), disk.applied, disk.accepted))
-        entries = rest(survivors).entries
+        entries = recover_suffix(survivors).entries
         assert entries[slot - 1].value == b"told to a client", f"without node {missing}; {new} led"
 
 
@@ -89,15 +89,17 @@ def test_recovery_takes_the_highest_ballot_up_to_the_first_gap() -> None:
         survivor(2, 3, record(4, 1), record(5, 2), record(6, 2)),
     ]
     assert furthest(survivors).node == 1
-    recovered = rest(survivors)
+    recovered = recover_suffix(survivors)
     assert [(entry.slot, entry.value) for entry in recovered.entries] == [(5, b"2"), (6, b"3")]
     assert recovered.damaged is None
 
 
 def test_recovery_stops_where_the_highest_ballot_value_may_be_corrupt() -> None:
     lost = (LostValue(Slot(2), ballot(2)),)
-    assert rest([survivor(1, 1, record(3, 3), lost=lost), survivor(2, 1, record(2, 1))]).damaged == 2
-    whole = rest([survivor(1, 1, record(3, 3), lost=lost), survivor(2, 1, record(2, 2))])
+    assert (
+        recover_suffix([survivor(1, 1, record(3, 3), lost=lost), survivor(2, 1, record(2, 1))]).damaged == 2
+    )
+    whole = recover_suffix([survivor(1, 1, record(3, 3), lost=lost), survivor(2, 1, record(2, 2))])
     assert (len(whole.entries), whole.damaged) == (2, None)
 
 

@@ -35,8 +35,8 @@ from journal.storage.records import (
     family_end,
     number_key,
     number_of,
-    seal,
-    unseal,
+    verify_checksum,
+    with_checksum,
 )
 from journal.types import Ballot, NodeId, Revision, Slot
 from tests.harness.sets import long
@@ -160,31 +160,36 @@ async def test_wrong_records_with_valid_checksums_are_detected() -> None:
         key, value = b"", b""
         if forge == "value":
             key = CURRENT + b"key1"
-            value = unseal(key, storage.get(key) or b"")[:-1] + b"X"
+            value = verify_checksum(key, storage.get(key) or b"")[:-1] + b"X"
         elif forge == "entry":
             key = number_key(ACCEPTED, 7)
-            value = unseal(key, storage.get(key) or b"")[:12] + entry(7, Offer((Put(b"key2", b"other"),)))
+            value = verify_checksum(key, storage.get(key) or b"")[:12] + entry(
+                7, Offer((Put(b"key2", b"other"),))
+            )
         elif forge == "outcome":
             key = number_key(OUTCOME, 9)
-            payload = bytearray(unseal(key, storage.get(key) or b""))
+            payload = bytearray(verify_checksum(key, storage.get(key) or b""))
             payload[3] ^= 1
             value = bytes(payload)
         elif forge == "state":
             key = STATE
-            payload = bytearray(unseal(key, storage.get(key) or b""))
+            payload = bytearray(verify_checksum(key, storage.get(key) or b""))
             payload[10] ^= 1
             value = bytes(payload)
         elif forge == "history":
             key = HISTORY + (1000).to_bytes(8, "big") + b"key1"
-            value = unseal(CURRENT + b"key1", storage.get(CURRENT + b"key1") or b"")
+            value = verify_checksum(CURRENT + b"key1", storage.get(CURRENT + b"key1") or b"")
         elif forge == "junk":
-            key, value = CURRENT + b"never", unseal(CURRENT + b"key1", storage.get(CURRENT + b"key1") or b"")
+            key, value = (
+                CURRENT + b"never",
+                verify_checksum(CURRENT + b"key1", storage.get(CURRENT + b"key1") or b""),
+            )
         elif forge == "unknown":
             key, value = b"Zthing", b"x"
         else:
             key = number_key(OUTCOME, 900)
-            value = unseal(number_key(OUTCOME, 9), storage.get(number_key(OUTCOME, 9)) or b"")
-        storage.write_now([(key, seal(key, value))], sync=True)
+            value = verify_checksum(number_key(OUTCOME, 9), storage.get(number_key(OUTCOME, 9)) or b"")
+        storage.write_now([(key, with_checksum(key, value))], sync=True)
         assert (await looked(storage)).findings, forge
 
 

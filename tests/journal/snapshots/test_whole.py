@@ -15,11 +15,11 @@ from journal.errors import ProtocolViolation, RecordDamaged, SnapshotDamaged
 from journal.limits import Limits
 from journal.offers import Expired, Offer, Put
 from journal.paxos.messages import SnapshotAsk, SnapshotChunk, SnapshotRefused
-from journal.snapshots.fetch import Check, Fetch
+from journal.snapshots.fetch import Fetch, StagedVerifier
 from journal.snapshots.file import SnapshotWriter, reading
 from journal.snapshots.format import FORMAT, Header
 from journal.snapshots.install import clearing, installation
-from journal.snapshots.records import End, check_chunk, unpack_records
+from journal.snapshots.records import Trailer, check_chunk, unpack_records
 from journal.snapshots.restore import past
 from journal.snapshots.serve import Server
 from journal.space import Space, sessions
@@ -46,11 +46,11 @@ from tests.support.examples import examples
 from tests.support.journal.snapshots import FIRST, LIMITS, save
 
 
-def send(source: MemoryStorage, target: MemoryStorage) -> End:
+def send(source: MemoryStorage, target: MemoryStorage) -> Trailer:
     """Send all of ``source`` and install it in ``target``, without a node."""
     server = Server(source, LIMITS, FIRST, 32)
     fetch = Fetch(NodeId(1), 7, b"", 0.0, 0.0)
-    end: End | None = None
+    end: Trailer | None = None
     while end is None:
         answer = server.answer(NodeId(2), SnapshotAsk(7, fetch.after), 0.0)
         assert isinstance(answer, SnapshotChunk), answer
@@ -59,7 +59,7 @@ def send(source: MemoryStorage, target: MemoryStorage) -> End:
         writes, end = taken
         target.write_now(writes, sync=False)
         fetch.ask_at = 0.0
-    check = Check(target, end)
+    check = StagedVerifier(target, end)
     while not check.step(3):
         pass
     for writes in installation(target, end, 5):

@@ -30,12 +30,11 @@ from journal.errors import RecordDamaged, RevisionCompacted
 from journal.offers import EXPIRED, PUT, Reason, Rejected
 from journal.space import Space, plain
 from journal.space.attempt import Attempt
-from journal.space.conditions import Changed, Conditions, bad_at
-from journal.space.ground import _Over
-from journal.space.leases import LeaseDraft, LeaseTable
+from journal.space.conditions import ChangedKeys, Conditions, reject_revision
+from journal.space.leases import LeaseOverlay, LeaseTable
 from journal.space.mutations import Refused
 from journal.space.older import OlderVersions
-from journal.space.reached import Reached
+from journal.space.reached import RangeIndex
 from journal.space.recent import RecentKeys
 from journal.space.record import (
     ABSENT,
@@ -51,8 +50,9 @@ from journal.space.record import (
 )
 from journal.space.sessions import Session, Sessions
 from journal.space.slots import Slots
-from journal.space.unstored import Unstored
+from journal.space.unstored import DeferredWrites
 from journal.space.versions import Versions
+from journal.space.view import _VersionsOverlay
 from journal.storage.records import CURRENT, ENDED, HISTORY, NUMBER, family_end
 from journal.types import Revision
 from tests.journal.space.stories import take_small_steps
@@ -110,7 +110,7 @@ def bug_with(**needs: bool) -> Callable[[Plant], Plant]:
     return add
 
 
-def instead_of(patch: pytest.MonkeyPatch, owner: Any, name: str) -> Callable[[Callable[..., Any]], None]:
+def wrap(patch: pytest.MonkeyPatch, owner: Any, name: str) -> Callable[[Callable[..., Any]], None]:
     """Return a decorator that replaces ``owner.name`` with a wrapper. Its first argument is the original."""
     original = getattr(owner, name)
 
@@ -121,7 +121,7 @@ def instead_of(patch: pytest.MonkeyPatch, owner: Any, name: str) -> Callable[[Ca
 
 
 @contextmanager
-def having(owner: Any, name: str, value: Any) -> Iterator[None]:
+def overridden(owner: Any, name: str, value: Any) -> Iterator[None]:
     """Temporarily override an attribute of ``owner``."""
     before = getattr(owner, name)
     setattr(owner, name, value)
@@ -131,7 +131,7 @@ def having(owner: Any, name: str, value: Any) -> Iterator[None]:
         setattr(owner, name, before)
 
 
-def remade(record: Stored, version: int) -> Stored:
+def with_version(record: Stored, version: int) -> Stored:
     """Return ``record`` with a different version number."""
     create, modified, _version, lease, payload, ordinal = record
     head = HEAD.pack(create, modified, version, lease, ordinal)
@@ -143,40 +143,40 @@ def remade(record: Stored, version: int) -> Stored:
 
 @bug
 def a_read_may_have_changed_after_at(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Conditions, "_check_reads")
+    @wrap(patch, Conditions, "_check_reads")
     def check_reads(original: Any, self: Conditions, at: int, reads: Any) -> Any:
         return original(self, at + 1, reads)
 
 
 @bug
 def reads_may_be_compacted(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Conditions, "check")
+    @wrap(patch, Conditions, "check")
     def check(original: Any, self: Conditions, offer: Any, compacted: int, revision: int) -> Any:
         return original(self, offer, compacted if offer[4] else 0, revision)
 
 
 @bug
 def reads_may_be_of_the_future(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Conditions, "check")
+    @wrap(patch, Conditions, "check")
     def check(original: Any, self: Conditions, offer: Any, compacted: int, revision: int) -> Any:
         return original(self, offer, compacted, revision if offer[4] else EVER)
 
 
 @bug
 def ranges_are_not_checked(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Conditions, "check_ranges")
+    @wrap(patch, Conditions, "check_ranges")
     def check_ranges(_original: Any, *_args: Any) -> Iterator[int]:
         yield 0
 
 
 @bug
 def a_range_does_not_see_its_own_slot(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Changed, "within", lambda self, start, end, keys_max=None: [])
+    patch.setattr(ChangedKeys, "within", lambda self, start, end, keys_max=None: [])
 
 
 @bug
 def of_a_range_any_changed_key_is_named(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Conditions, "_changed_lately")
+    @wrap(patch, Conditions, "_changed_recently")
     def changed_lately(original: Any, self: Conditions, at: int, start: bytes, end: bytes) -> Any:
         lowest = yield from original(self, at, start, end)
         older = yield from self._recent.changed_after(at, start, end, self._modified)
@@ -190,7 +190,7 @@ def expectations_are_not_checked(patch: pytest.MonkeyPatch) -> None:
 
 @bug
 def a_deleted_key_is_at_a_revision(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Conditions, "_check_expected")
+    @wrap(patch, Conditions, "_check_expected")
     def check_expected(_original: Any, self: Conditions, index: int, key: bytes, expected: int) -> Any:
         present = self._modified(key)
         return None if present == expected else Rejected(Reason.EXPECT, f"expect[{index}]", key, present)
@@ -198,24 +198,24 @@ def a_deleted_key_is_at_a_revision(patch: pytest.MonkeyPatch) -> None:
 
 @bug_with(short_memory=True)
 def the_scan_for_a_change_misses_it(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Conditions, "_scan_for_change")
+    @wrap(patch, Conditions, "_scan_for_change")
     def scan(original: Any, self: Conditions, at: int, *args: Any) -> Any:
         return original(self, at + 1, *args)
 
 
 @bug
 def an_offer_is_doomed_by_what_may_pass(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Conditions, "doomed")
+    @wrap(patch, Conditions, "doomed")
     def doomed(original: Any, self: Conditions, offer: Any, compacted: int, revision: int) -> Any:
         return original(self, offer, compacted, revision) or self.check_expect(offer[5])
 
 
 @bug
 def an_offer_is_doomed_by_the_future(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Conditions, "doomed")
+    @wrap(patch, Conditions, "doomed")
     def doomed(original: Any, self: Conditions, offer: Any, compacted: int, revision: int) -> Any:
         if (offer[3] or offer[4]) and offer[2] > revision:
-            return bad_at(offer[2], compacted, revision)
+            return reject_revision(offer[2], compacted, revision)
         return original(self, offer, compacted, revision)
 
 
@@ -224,14 +224,14 @@ def an_offer_is_doomed_by_the_future(patch: pytest.MonkeyPatch) -> None:
 
 @bug
 def recent_keys_do_not_reach_back_to_at(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, RecentKeys, "changed_after")
+    @wrap(patch, RecentKeys, "changed_after")
     def changed_after(original: Any, self: RecentKeys, at: int, *args: Any) -> Any:
         return original(self, at + 1, *args)
 
 
 @bug
 def recent_keys_are_not_asked_for_their_revision(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, RecentKeys, "changed_after")
+    @wrap(patch, RecentKeys, "changed_after")
     def changed_after(
         original: Any, self: RecentKeys, at: int, start: bytes, end: bytes, _modified: Any
     ) -> Any:
@@ -240,7 +240,7 @@ def recent_keys_are_not_asked_for_their_revision(patch: pytest.MonkeyPatch) -> N
 
 @bug
 def recent_keys_do_not_end_before_the_end(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, RecentKeys, "changed_after")
+    @wrap(patch, RecentKeys, "changed_after")
     def changed_after(
         original: Any, self: RecentKeys, at: int, start: bytes, _end: bytes, modified: Any
     ) -> Any:
@@ -249,7 +249,7 @@ def recent_keys_do_not_end_before_the_end(patch: pytest.MonkeyPatch) -> None:
 
 @bug_with(merging=True)
 def merged_keys_are_not_sorted(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, RecentKeys, "_merge")
+    @wrap(patch, RecentKeys, "_merge")
     def merge(original: Any, self: RecentKeys) -> None:
         original(self)
         for run in self._runs:
@@ -258,7 +258,7 @@ def merged_keys_are_not_sorted(patch: pytest.MonkeyPatch) -> None:
 
 @bug_with(merging=True)
 def a_merged_run_ends_with_the_older(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, RecentKeys, "_merge")
+    @wrap(patch, RecentKeys, "_merge")
     def merge(original: Any, self: RecentKeys) -> None:
         ends = iter([run.last for run in self._runs])
         original(self)
@@ -271,7 +271,7 @@ def a_merged_run_ends_with_the_older(patch: pytest.MonkeyPatch) -> None:
 
 @bug_with(short_memory=True)
 def a_short_memory_does_not_know_where_it_ends(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, RecentKeys, "add")
+    @wrap(patch, RecentKeys, "add")
     def add(original: Any, self: RecentKeys, *args: Any) -> Any:
         floor = self.floor
         dropped = original(self, *args)
@@ -282,7 +282,7 @@ def a_short_memory_does_not_know_where_it_ends(patch: pytest.MonkeyPatch) -> Non
 # -- plain offers ----------------------------------------------------------------------
 
 
-def seen_otherwise(
+def tamper_with_offers(
     patch: pytest.MonkeyPatch, name: str, change: Callable[[list[Any], int, int], None]
 ) -> None:
     """Tamper with the offers that a loop of ``plain`` sees. ``change`` gets each offer as a list, the
@@ -295,14 +295,14 @@ def seen_otherwise(
 
     if name == "accept":
 
-        @instead_of(patch, plain, name)
+        @wrap(patch, plain, name)
         def accept(original: Any, offers: Any, index: int, revision: int, compacted: int, *args: Any) -> Any:
             seen = [other(offer, compacted, revision) for offer in offers]
             return original(seen, index, revision, compacted, *args)
 
     else:
 
-        @instead_of(patch, plain, name)
+        @wrap(patch, plain, name)
         def may_propose(original: Any, offers: Any, compacted: int, *args: Any) -> Any:
             return original([other(offer, compacted, EVER) for offer in offers], compacted, *args)
 
@@ -312,7 +312,7 @@ def what_a_plain_offer_read_may_have_changed(patch: pytest.MonkeyPatch) -> None:
     def change(offer: list[Any], _compacted: int, revision: int) -> None:
         offer[2] = min(offer[2] + 1, max(offer[2], revision))
 
-    seen_otherwise(patch, "accept", change)
+    tamper_with_offers(patch, "accept", change)
 
 
 @bug
@@ -320,7 +320,7 @@ def the_reads_of_a_plain_offer_may_be_compacted(patch: pytest.MonkeyPatch) -> No
     def change(offer: list[Any], compacted: int, _revision: int) -> None:
         offer[3] = offer[3] if offer[2] >= compacted else ()
 
-    seen_otherwise(patch, "accept", change)
+    tamper_with_offers(patch, "accept", change)
 
 
 @bug
@@ -328,7 +328,7 @@ def the_reads_of_a_plain_offer_may_be_of_the_future(patch: pytest.MonkeyPatch) -
     def change(offer: list[Any], _compacted: int, revision: int) -> None:
         offer[3] = offer[3] if offer[2] <= revision else ()
 
-    seen_otherwise(patch, "accept", change)
+    tamper_with_offers(patch, "accept", change)
 
 
 @bug
@@ -336,7 +336,7 @@ def a_plain_offer_may_have_ranges(patch: pytest.MonkeyPatch) -> None:
     def change(offer: list[Any], _compacted: int, _revision: int) -> None:
         offer[4] = ()
 
-    seen_otherwise(patch, "accept", change)
+    tamper_with_offers(patch, "accept", change)
 
 
 @bug
@@ -344,7 +344,7 @@ def a_plain_offer_may_have_expectations(patch: pytest.MonkeyPatch) -> None:
     def change(offer: list[Any], _compacted: int, _revision: int) -> None:
         offer[5] = ()
 
-    seen_otherwise(patch, "accept", change)
+    tamper_with_offers(patch, "accept", change)
 
 
 @bug
@@ -352,7 +352,7 @@ def a_plain_offer_may_have_several_mutations(patch: pytest.MonkeyPatch) -> None:
     def change(offer: list[Any], _compacted: int, _revision: int) -> None:
         offer[6] = offer[6][:1]
 
-    seen_otherwise(patch, "accept", change)
+    tamper_with_offers(patch, "accept", change)
 
 
 @bug
@@ -360,7 +360,7 @@ def a_plain_offer_may_have_a_lease(patch: pytest.MonkeyPatch) -> None:
     def change(offer: list[Any], _compacted: int, _revision: int) -> None:
         offer[6] = tuple((*put[:3], 0) if put[0] == PUT else put for put in offer[6])
 
-    seen_otherwise(patch, "accept", change)
+    tamper_with_offers(patch, "accept", change)
 
 
 @bug
@@ -368,12 +368,12 @@ def an_offer_of_which_something_is_to_be_said_is_proposed(patch: pytest.MonkeyPa
     def change(offer: list[Any], compacted: int, _revision: int) -> None:
         offer[3] = offer[3] if offer[2] < compacted else ()
 
-    seen_otherwise(patch, "may_propose", change)
+    tamper_with_offers(patch, "may_propose", change)
 
 
 @bug
 def also_one_with_compacted_reads(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, plain, "may_propose")
+    @wrap(patch, plain, "may_propose")
     def may_propose(original: Any, offers: Any, _compacted: int, *args: Any) -> Any:
         return original(offers, 0, *args)
 
@@ -383,12 +383,12 @@ def an_offer_that_is_not_plain_is_proposed_unseen(patch: pytest.MonkeyPatch) -> 
     def change(offer: list[Any], _compacted: int, _revision: int) -> None:
         offer[6] = tuple((PUT, *mutation[1:]) for mutation in offer[6])
 
-    seen_otherwise(patch, "may_propose", change)
+    tamper_with_offers(patch, "may_propose", change)
 
 
 @bug
 def a_plain_put_does_not_unbind(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, plain, "accept")
+    @wrap(patch, plain, "accept")
     def accept(
         original: Any,
         offers: Any,
@@ -417,7 +417,7 @@ def a_plain_put_does_not_unbind(patch: pytest.MonkeyPatch) -> None:
 
 @bug
 def an_older_version_is_not_kept(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, plain, "accept")
+    @wrap(patch, plain, "accept")
     def accept(original: Any, *args: Any) -> Any:
         *others, _superseded, verdicts = args
         return original(*others, [], verdicts)
@@ -425,7 +425,7 @@ def an_older_version_is_not_kept(patch: pytest.MonkeyPatch) -> None:
 
 @bug
 def a_tombstone_that_may_be_gone_is_kept(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, plain, "accept")
+    @wrap(patch, plain, "accept")
     def accept(original: Any, offers: Any, index: int, revision: int, compacted: int, *args: Any) -> Any:
         has_reads = any(offer[3] for offer in offers)
         return original(offers, index, revision, compacted if has_reads else 0, *args)
@@ -433,7 +433,7 @@ def a_tombstone_that_may_be_gone_is_kept(patch: pytest.MonkeyPatch) -> None:
 
 @bug
 def what_is_created_anew_is_stored_late(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, plain, "end")
+    @wrap(patch, plain, "end")
     def end(original: Any, superseded: Any, index: int, before: int, changed: Any, *args: Any) -> Any:
         seen = [
             (key, end, (changed[key][CREATED], *record[1:]) if changed[key][VERSION] else record)
@@ -444,7 +444,7 @@ def what_is_created_anew_is_stored_late(patch: pytest.MonkeyPatch) -> None:
 
 @bug
 def also_a_key_that_is_new_in_the_slot(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, plain, "end")
+    @wrap(patch, plain, "end")
     def end(original: Any, superseded: Any, index: int, _before: int, *args: Any) -> Any:
         return original(superseded, index, EVER, *args)
 
@@ -454,7 +454,7 @@ def also_a_key_that_is_new_in_the_slot(patch: pytest.MonkeyPatch) -> None:
 
 @bug
 def something_of_a_rejected_offer_remains(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Attempt, "apply")
+    @wrap(patch, Attempt, "apply")
     def apply(original: Any, self: Attempt, mutations: Any) -> Any:
         rejected = yield from original(self, mutations)
         if rejected is not None:
@@ -470,26 +470,26 @@ def later_mutations_do_not_see_earlier_ones(patch: pytest.MonkeyPatch) -> None:
 
 @bug
 def an_offer_makes_several_versions_of_a_key(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Attempt, "_stage")
+    @wrap(patch, Attempt, "_stage")
     def stage(original: Any, self: Attempt, key: bytes, value: bytes, lease: int) -> None:
         before = self._staged.get(key, ABSENT)
         original(self, key, value, lease)
         if before[VERSION] and before[MODIFIED] == self.revision:
-            self._staged[key] = remade(self._staged[key], before[VERSION] + 1)
+            self._staged[key] = with_version(self._staged[key], before[VERSION] + 1)
 
 
 @bug
 def a_new_key_is_at_version_2(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Attempt, "_stage")
+    @wrap(patch, Attempt, "_stage")
     def stage(original: Any, self: Attempt, key: bytes, value: bytes, lease: int) -> None:
         original(self, key, value, lease)
         if self._staged[key][VERSION] == 1:
-            self._staged[key] = remade(self._staged[key], 2)
+            self._staged[key] = with_version(self._staged[key], 2)
 
 
 @bug
 def deletions_are_no_modifications(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Attempt, "_bury")
+    @wrap(patch, Attempt, "_stage_tombstone")
     def bury(original: Any, self: Attempt, key: bytes) -> None:
         original(self, key)
         create, modified, *rest = self._staged[key]
@@ -499,7 +499,7 @@ def deletions_are_no_modifications(patch: pytest.MonkeyPatch) -> None:
 
 @bug
 def what_came_and_went_within_an_offer_was_there(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Attempt, "_bury")
+    @wrap(patch, Attempt, "_stage_tombstone")
     def bury(_original: Any, self: Attempt, key: bytes) -> None:
         old, compacted = self._space.versions.current(key), self._space.compacted
         self._staged[key] = succeed(old, 0, self.revision, 0, 0, b"", compacted)
@@ -507,24 +507,24 @@ def what_came_and_went_within_an_offer_was_there(patch: pytest.MonkeyPatch) -> N
 
 @bug
 def delete_range_does_not_see_the_puts_of_its_offer(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Reached, "_look")
-    def look(original: Any, self: Reached, *args: Any) -> Any:
-        with having(self, "_staged", {}):
+    @wrap(patch, RangeIndex, "_scan")
+    def look(original: Any, self: RangeIndex, *args: Any) -> Any:
+        with overridden(self, "_staged", {}):
             yield from original(self, *args)
 
 
 @bug
 def a_range_misses_what_was_put_behind_the_one_before(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Reached, "staged")
-    def staged(original: Any, self: Reached, key: bytes, record: Stored) -> None:
+    @wrap(patch, RangeIndex, "staged")
+    def staged(original: Any, self: RangeIndex, key: bytes, record: Stored) -> None:
         if not record[VERSION]:
             original(self, key, record)
 
 
 @bug
 def a_range_reaches_what_the_one_before_deleted(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Reached, "deleted")
-    def deleted(original: Any, self: Reached, *args: Any) -> None:
+    @wrap(patch, RangeIndex, "deleted")
+    def deleted(original: Any, self: RangeIndex, *args: Any) -> None:
         live = list(self._live)
         original(self, *args)
         self._live[:] = live
@@ -532,27 +532,27 @@ def a_range_reaches_what_the_one_before_deleted(patch: pytest.MonkeyPatch) -> No
 
 @bug
 def also_what_was_deleted_alone(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Reached, "staged")
-    def staged(original: Any, self: Reached, key: bytes, record: Stored) -> None:
+    @wrap(patch, RangeIndex, "staged")
+    def staged(original: Any, self: RangeIndex, key: bytes, record: Stored) -> None:
         if record[VERSION]:
             original(self, key, record)
 
 
 @bug
 def a_range_misses_what_was_put_where_nobody_had_looked(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Reached, "_gather", lambda self: None)
+    patch.setattr(RangeIndex, "_merge_staged", lambda self: None)
 
 
 @bug
 def a_number_passes_its_minimum(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, journal.space.attempt, "adjust")
+    @wrap(patch, journal.space.attempt, "adjust")
     def adjust(original: Any, value: Any, deltas: Any, _minimum: Any, maximum: Any) -> Any:
         return original(value, deltas, {}, maximum)
 
 
 @bug
 def a_number_passes_its_maximum(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, journal.space.attempt, "adjust")
+    @wrap(patch, journal.space.attempt, "adjust")
     def adjust(original: Any, value: Any, deltas: Any, minimum: Any, _maximum: Any) -> Any:
         return original(value, deltas, minimum, {})
 
@@ -564,7 +564,7 @@ def a_number_passes_64_bits(patch: pytest.MonkeyPatch) -> None:
 
 @bug
 def a_flag_is_a_number(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, journal.space.attempt, "adjust")
+    @wrap(patch, journal.space.attempt, "adjust")
     def adjust(original: Any, value: Any, deltas: Any, *args: Any) -> Any:
         for name in deltas:
             if type(value.map.get(name)) is bool:
@@ -574,7 +574,7 @@ def a_flag_is_a_number(patch: pytest.MonkeyPatch) -> None:
 
 @bug
 def a_member_is_added_twice(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, journal.space.attempt, "set_add")
+    @wrap(patch, journal.space.attempt, "set_add")
     def set_add(original: Any, value: Any, field: str, members: Any) -> Any:
         value.members(field)[1].clear()
         return original(value, field, members)
@@ -582,7 +582,7 @@ def a_member_is_added_twice(patch: pytest.MonkeyPatch) -> None:
 
 @bug
 def a_member_that_is_not_there_is_removed(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, journal.space.attempt, "set_remove")
+    @wrap(patch, journal.space.attempt, "set_remove")
     def set_remove(original: Any, value: Any, field: str, members: Any) -> Any:
         value.members(field)[1].update(members)
         return original(value, field, members)
@@ -598,7 +598,7 @@ def a_put_names_any_lease(patch: pytest.MonkeyPatch) -> None:
 
 @bug
 def a_revoked_lease_leaves_its_keys(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Attempt, "_revoke")
+    @wrap(patch, Attempt, "_revoke")
     def revoke(_original: Any, self: Attempt, index: int, lease: int) -> Any:
         if not self._exists(lease):
             raise Refused(Reason.LEASE, actual=lease)
@@ -608,17 +608,17 @@ def a_revoked_lease_leaves_its_keys(patch: pytest.MonkeyPatch) -> None:
 
 @bug
 def a_revoked_lease_takes_keys_along_that_are_not_bound_any_more(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Attempt, "_revoke")
+    @wrap(patch, Attempt, "_revoke")
     def revoke(original: Any, self: Attempt, index: int, lease: int) -> Any:
         found = self._space.lease_table.leases.get(lease)
         yield from original(self, index, lease)
         for key in found.keys if found else ():
-            self._bury(key)
+            self._stage_tombstone(key)
 
 
 @bug
 def bindings_are_not_durable(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, LeaseTable, "rebind")
+    @wrap(patch, LeaseTable, "rebind")
     def rebind(original: Any, self: LeaseTable, key: bytes, old: int, new: int, writes: Any) -> None:
         written: list[Any] = []
         original(self, key, old, new, written)
@@ -627,7 +627,7 @@ def bindings_are_not_durable(patch: pytest.MonkeyPatch) -> None:
 
 @bug
 def leases_are_not_durable(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, LeaseTable, "grant")
+    @wrap(patch, LeaseTable, "grant")
     def grant(original: Any, self: LeaseTable, lease: int, ttl_ms: int, revision: int, _writes: Any) -> None:
         original(self, lease, ttl_ms, revision, [])
 
@@ -637,30 +637,30 @@ def leases_are_not_durable(patch: pytest.MonkeyPatch) -> None:
 
 @bug_with(in_steps=True)
 def a_slot_does_not_see_what_it_has_changed(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(_Over, "current", lambda self, key: self.load(key))
+    patch.setattr(_VersionsOverlay, "current", lambda self, key: self.load(key))
 
 
 @bug_with(in_steps=True)
 def also_not_in_order(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(_Over, "rows", lambda self, *args: self._versions.rows(*args))
+    patch.setattr(_VersionsOverlay, "rows", lambda self, *args: self._versions.rows(*args))
 
 
 @bug_with(in_steps=True)
 def others_see_what_a_slot_has_changed(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, _Over, "__init__")
-    def init(original: Any, self: _Over, versions: Versions, _young: Any) -> None:
+    @wrap(patch, _VersionsOverlay, "__init__")
+    def init(original: Any, self: _VersionsOverlay, versions: Versions, _young: Any) -> None:
         original(self, versions, versions.young)
 
 
 @bug_with(in_steps=True)
 def others_see_its_leases(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(LeaseDraft, "_begin", lambda self: None)
+    patch.setattr(LeaseOverlay, "_begin", lambda self: None)
 
 
 @bug_with(in_steps=True)
 def others_see_what_is_bound_to_them(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, LeaseDraft, "rebind")
-    def rebind(original: Any, self: LeaseDraft, *args: Any) -> None:
+    @wrap(patch, LeaseOverlay, "rebind")
+    def rebind(original: Any, self: LeaseOverlay, *args: Any) -> None:
         original(self, *args)
         for there, copy in self._copies.values():
             there.keys = copy.keys
@@ -668,10 +668,10 @@ def others_see_what_is_bound_to_them(patch: pytest.MonkeyPatch) -> None:
 
 @bug_with(in_steps=True)
 def others_never_see_its_leases(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, LeaseDraft, "finish")
-    def finish(original: Any, self: LeaseDraft) -> None:
+    @wrap(patch, LeaseOverlay, "finish")
+    def finish(original: Any, self: LeaseOverlay) -> None:
         table = self._table
-        with having(table, "leases", table.leases), having(table, "bindings", table.bindings):
+        with overridden(table, "leases", table.leases), overridden(table, "bindings", table.bindings):
             original(self)
 
 
@@ -682,7 +682,7 @@ def an_accepted_offer_is_told_before_its_slot_is_folded(patch: pytest.MonkeyPatc
 
 @bug_with(in_steps=True)
 def an_older_version_hides_what_a_slot_has_made_in_steps(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Versions, "_take_in")
+    @wrap(patch, Versions, "_add_to_cache")
     def take_in(original: Any, self: Versions, changed: Any) -> int:
         old = dict(self._old)
         cached: int = original(self, changed)
@@ -692,7 +692,7 @@ def an_older_version_hides_what_a_slot_has_made_in_steps(patch: pytest.MonkeyPat
 
 @bug_with(in_steps=True)
 def a_slot_that_was_never_cached_hides_later_ones_after_it_is_stored(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Versions, "flushed")
+    @wrap(patch, Versions, "flushed")
     def flushed(original: Any, self: Versions, slot: Any) -> None:
         uncached = self._uncached.copy()
         original(self, slot)
@@ -704,7 +704,7 @@ def a_slot_that_was_never_cached_hides_later_ones_after_it_is_stored(patch: pyte
 
 @bug
 def a_repeated_id_is_not_noticed(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Sessions, "open")
+    @wrap(patch, Sessions, "open")
     def open_session(original: Any, self: Sessions, *args: Any) -> Any:
         session = original(self, *args)
         if session is not None:
@@ -714,29 +714,29 @@ def a_repeated_id_is_not_noticed(patch: pytest.MonkeyPatch) -> None:
 
 @bug
 def ids_below_the_floor_are_not_expired(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Session, "find")
+    @wrap(patch, Session, "find")
     def find(original: Any, self: Session, sequence: int) -> Any:
-        with having(self, "floor", 0):
+        with overridden(self, "floor", 0):
             return original(self, sequence)
 
 
 @bug
 def what_was_accepted_is_doomed_by_itself(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Session, "find")
+    @wrap(patch, Session, "find")
     def find(original: Any, self: Session, sequence: int) -> Any:
         return EXPIRED if original(self, sequence) == EXPIRED else None
 
 
 @bug
 def verdicts_are_not_durable(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Sessions, "close")
+    @wrap(patch, Sessions, "close")
     def close(original: Any, self: Sessions, *args: Any) -> None:
         original(self, *args[:-1], [])
 
 
 @bug
 def the_floor_is_not_durable(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Sessions, "restore")
+    @wrap(patch, Sessions, "restore")
     def restore(original: Any, self: Sessions, records: Any) -> None:
         original(self, records)
         for session in self._sessions.values():
@@ -750,7 +750,7 @@ def a_repeated_offer_counts_as_a_new_one(patch: pytest.MonkeyPatch) -> None:
 
 @bug_with(few_sessions=True)
 def anybody_is_forgotten_first(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Sessions, "close")
+    @wrap(patch, Sessions, "close")
     def close(original: Any, self: Sessions, *args: Any) -> None:
         order = list(self._sessions)
         original(self, *args)
@@ -759,7 +759,7 @@ def anybody_is_forgotten_first(patch: pytest.MonkeyPatch) -> None:
 
 @bug_with(few_sessions=True)
 def idleness_does_not_survive_a_restart(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Sessions, "restore")
+    @wrap(patch, Sessions, "restore")
     def restore(original: Any, self: Sessions, records: Any) -> None:
         original(self, records)
         self._sessions = dict(sorted(self._sessions.items()))
@@ -767,7 +767,7 @@ def idleness_does_not_survive_a_restart(patch: pytest.MonkeyPatch) -> None:
 
 @bug_with(few_sessions=True)
 def what_is_forgotten_is_taken_for_new(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Sessions, "_forget")
+    @wrap(patch, Sessions, "_forget")
     def forget(original: Any, self: Sessions, client: bytes, writes: Any) -> None:
         floor, session = self.forgotten_floor, self._sessions[client]
         original(self, client, writes)
@@ -776,7 +776,7 @@ def what_is_forgotten_is_taken_for_new(patch: pytest.MonkeyPatch) -> None:
 
 @bug_with(few_sessions=True)
 def the_forgotten_floor_is_not_durable(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, journal.space.fold, "read_state")
+    @wrap(patch, journal.space.fold, "read_state")
     def read_state(original: Any, reader: Any) -> Any:
         state = original(reader)
         return None if state is None else state._replace(forgotten_floor=0)
@@ -784,7 +784,7 @@ def the_forgotten_floor_is_not_durable(patch: pytest.MonkeyPatch) -> None:
 
 @bug_with(few_sessions=True)
 def records_of_forgotten_clients_stay(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Sessions, "_forget")
+    @wrap(patch, Sessions, "_forget")
     def forget(original: Any, self: Sessions, client: bytes, _writes: Any) -> None:
         original(self, client, [])
 
@@ -804,44 +804,44 @@ def the_log_is_not_kept_for_the_older_versions_in_it(patch: pytest.MonkeyPatch) 
 
 @bug
 def also_not_for_those_that_are_not_stored_yet(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Versions, "log_needed_after")
+    @wrap(patch, Versions, "log_needed_after")
     def log_needed_after(original: Any, self: Versions, compacted: int) -> Any:
-        with having(self, "_unflushed", deque()):
+        with overridden(self, "_unflushed", deque()):
             return original(self, compacted)
 
 
 @bug
 def the_log_is_kept_longer_than_it_is_to_reach(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Slots, "floor")
+    @wrap(patch, Slots, "floor")
     def floor(original: Any, self: Slots, _bytes_max: int) -> Any:
         return original(self, EVER)
 
 
 @bug
 def what_is_put_later_counts_on_a_log_that_is_gone(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Slots, "floor", lambda self, bytes_max: self._lately.floor(bytes_max))
+    patch.setattr(Slots, "floor", lambda self, bytes_max: self._recent_slots.floor(bytes_max))
 
 
 @bug
 def also_on_one_that_goes_in_steps(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Slots, "floor", lambda self, bytes_max: max(self.base, self._lately.floor(bytes_max)))
+    patch.setattr(Slots, "floor", lambda self, bytes_max: max(self.base, self._recent_slots.floor(bytes_max)))
 
 
 @bug
 def a_version_that_a_deletion_ended_is_left_to_the_log(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(journal.space.versions, "_is_put_over", lambda record, end, present: True)
+    patch.setattr(journal.space.versions, "_is_overwritten", lambda record, end, present: True)
 
 
 @bug
 def a_page_outlives_its_slot(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Slots, "trim_step")
+    @wrap(patch, Slots, "trim_step")
     def trim_step(original: Any, self: Slots, *args: Any) -> Any:
         return [write for write in original(self, *args) if write[0][:1] != ENDED]
 
 
 @bug
 def a_tombstone_has_a_value_in_the_log(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Versions, "_ended")
+    @wrap(patch, Versions, "_ended")
     def ended(original: Any, self: Versions, key: bytes, end: int) -> Any:
         record, is_whole = original(self, key, end)
         if not is_whole and not record[VERSION]:
@@ -856,28 +856,28 @@ def a_head_lacks_its_trail(patch: pytest.MonkeyPatch) -> None:
 
 @bug
 def a_snapshot_has_what_was_compacted(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, journal.space.older, "_completed")
+    @wrap(patch, journal.space.older, "_with_values")
     def completed(original: Any, pages: Any, start: bytes, _compacted: int, older: Any) -> Any:
         return original(pages, start, 0, older)
 
 
 @bug
 def a_snapshot_does_not_go_on_where_it_was(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, journal.space.older, "_completed")
+    @wrap(patch, journal.space.older, "_with_values")
     def completed(original: Any, pages: Any, _start: bytes, compacted: int, older: Any) -> Any:
         return original(pages, b"", compacted, older)
 
 
 @bug
 def a_snapshot_is_not_in_the_order_of_keys(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, journal.space.older, "_completed")
+    @wrap(patch, journal.space.older, "_with_values")
     def completed(original: Any, *args: Any) -> Any:
         return reversed(list(original(*args)))
 
 
 @bug
 def a_value_is_that_of_another_revision_of_its_slot(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, OlderVersions, "value")
+    @wrap(patch, OlderVersions, "value")
     def value(original: Any, self: OlderVersions, key: bytes, revision: int) -> Any:
         slot, _last = self._place_of(Revision(revision))
         for earlier in range(max(1, revision - 20), revision):
@@ -891,7 +891,7 @@ def a_value_is_that_of_another_revision_of_its_slot(patch: pytest.MonkeyPatch) -
 
 @bug
 def a_version_is_not_valid_at_its_own_revision(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Versions, "at")
+    @wrap(patch, Versions, "at")
     def at(original: Any, self: Versions, key: bytes, record: Stored, revision: int) -> Any:
         return original(self, key, record, max(0, revision - 1))
 
@@ -908,7 +908,7 @@ def a_trail_does_not_know_its_ordinals(patch: pytest.MonkeyPatch) -> None:
 
 @bug
 def a_trail_keeps_the_low_ones(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, journal.space.attempt, "succeed")
+    @wrap(patch, journal.space.attempt, "succeed")
     def succeed(original: Any, old: Stored, create: int, *args: Any) -> Any:
         *numbers, payload, ordinal = original(old, create, *args)
         if ordinal > 1 and ordinal % 2 == 0:
@@ -921,7 +921,7 @@ def a_trail_keeps_the_low_ones(patch: pytest.MonkeyPatch) -> None:
 
 @bug
 def a_trail_names_another_record_than_the_one_before(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, journal.space.attempt, "succeed")
+    @wrap(patch, journal.space.attempt, "succeed")
     def succeed(original: Any, old: Stored, create: int, revision: int, *args: Any) -> Any:
         *numbers, payload, ordinal = original(old, create, revision, *args)
         if ordinal > 1 and ordinal % 2 == 1:
@@ -932,14 +932,14 @@ def a_trail_names_another_record_than_the_one_before(patch: pytest.MonkeyPatch) 
 
 @bug
 def a_tombstone_that_may_be_gone_counts(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, journal.space.attempt, "succeed")
+    @wrap(patch, journal.space.attempt, "succeed")
     def succeed(original: Any, *args: Any) -> Any:
         return original(*args[:-1], 0)
 
 
 @bug
 def there_is_a_version_where_there_was_no_key(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Versions, "at")
+    @wrap(patch, Versions, "at")
     def at(original: Any, self: Versions, key: bytes, record: Stored, revision: int) -> Any:
         found = original(self, key, record, revision)
         return record if found is ABSENT else found
@@ -947,15 +947,15 @@ def there_is_a_version_where_there_was_no_key(patch: pytest.MonkeyPatch) -> None
 
 @bug
 def what_is_not_stored_leaves_memory(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Versions, "_evict")
+    @wrap(patch, Versions, "_evict")
     def evict(original: Any, self: Versions) -> Any:
-        with having(self, "_flushed_revision", EVER):
+        with overridden(self, "_flushed_revision", EVER):
             return original(self)
 
 
 @bug
 def an_old_generation_hides_a_newer_record(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Versions, "load")
+    @wrap(patch, Versions, "load")
     def load(original: Any, self: Versions, key: bytes) -> Any:
         old = self._old.get(key)
         record = original(self, key)
@@ -967,23 +967,23 @@ def an_old_generation_hides_a_newer_record(patch: pytest.MonkeyPatch) -> None:
 
 @bug
 def scans_miss_what_is_not_stored(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Versions, "_rows")
+    @wrap(patch, Versions, "_rows")
     def rows(original: Any, self: Versions, start: bytes, end: bytes, rows_max: int, extra: Any) -> Any:
-        with having(self, "_unflushed", deque()):
+        with overridden(self, "_unflushed", deque()):
             return iter(list(islice(original(self, start, end, rows_max, extra), rows_max)))
 
 
 @bug
 def old_versions_that_are_not_stored_are_not_found(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Versions, "_ended")
+    @wrap(patch, Versions, "_ended")
     def ended(original: Any, self: Versions, key: bytes, end: int) -> Any:
-        with having(self, "_flushed_revision", EVER):
+        with overridden(self, "_flushed_revision", EVER):
             return original(self, key, end)
 
 
 @bug
 def compaction_takes_what_can_be_read(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Versions, "_sweep_end")
+    @wrap(patch, Versions, "_sweep_end")
     def sweep_end(_original: Any, self: Versions, compacted: int) -> bytes:
         return HISTORY + NUMBER.pack(min(compacted, self._flushed_revision) + 2)
 
@@ -996,7 +996,7 @@ def compaction_does_not_wait_for_what_is_not_stored(patch: pytest.MonkeyPatch) -
 def also_removed(patch: pytest.MonkeyPatch, goes: Callable[[Stored], bool]) -> None:
     """Make compaction also delete each key that loses a version, if ``goes`` holds for its current record."""
 
-    @instead_of(patch, Versions, "compact_step")
+    @wrap(patch, Versions, "compact_step")
     def compact_step(original: Any, self: Versions, *args: Any) -> Any:
         writes = original(self, *args)
         keys = {write[0][9:] for write in writes if write[0][:1] == HISTORY}
@@ -1015,14 +1015,14 @@ def compaction_takes_live_keys(patch: pytest.MonkeyPatch) -> None:
 
 @bug
 def compaction_leaves_tombstones(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Versions, "compact_step")
+    @wrap(patch, Versions, "compact_step")
     def compact_step(original: Any, self: Versions, *args: Any) -> Any:
         return [write for write in original(self, *args) if write[0][:1] != CURRENT]
 
 
 @bug
 def compaction_goes_backwards(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Space, "fold")
+    @wrap(patch, Space, "fold")
     def fold(original: Any, self: Space, slot: Any, entry: bytes, *args: Any) -> Any:
         folded = original(self, slot, entry, *args)
         if kind_of(entry) == KIND_COMPACTION:
@@ -1035,32 +1035,32 @@ def compaction_goes_backwards(patch: pytest.MonkeyPatch) -> None:
 
 @bug
 def what_is_unstored_is_read_from_storage(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Versions, "_stored")
+    @wrap(patch, Versions, "_stored")
     def stored(original: Any, self: Versions, key: bytes) -> Any:
-        with having(self.unstored, "records", {}):
+        with overridden(self.unstored, "records", {}):
             return original(self, key)
 
 
 @bug_with(short_memory=True)
 def a_scan_lacks_what_is_unstored(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Versions, "_rows")
+    @wrap(patch, Versions, "_rows")
     def rows(original: Any, self: Versions, start: bytes, end: bytes, rows_max: int, extra: Any) -> Any:
-        with having(self.unstored, "records", {}):
+        with overridden(self.unstored, "records", {}):
             return iter(list(islice(original(self, start, end, rows_max, extra), rows_max)))
 
 
 @bug
 def a_page_lacks_what_is_unstored(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Versions, "news")
-    def news(original: Any, self: Versions, *args: Any) -> Any:
-        with having(self.unstored, "records", {}):
+    @wrap(patch, Versions, "outdated_keys")
+    def outdated_keys(original: Any, self: Versions, *args: Any) -> Any:
+        with overridden(self.unstored, "records", {}):
             return original(self, *args)
 
 
 @bug
 def what_is_stored_with_its_slot_stays_unstored(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Unstored, "folded")
-    def folded(original: Any, self: Unstored, slot: Any, unstored: Any, stored: Any) -> Any:
+    @wrap(patch, DeferredWrites, "folded")
+    def folded(original: Any, self: DeferredWrites, slot: Any, unstored: Any, stored: Any) -> Any:
         before = {key: self.records[key] for key, _record in stored if key in self.records}
         settled = original(self, slot, unstored, stored)
         self.records.update(before)
@@ -1069,8 +1069,8 @@ def what_is_stored_with_its_slot_stays_unstored(patch: pytest.MonkeyPatch) -> No
 
 @bug
 def an_unstored_version_leaves_memory_before_it_is_stored(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Unstored, "folded")
-    def folded(original: Any, self: Unstored, *args: Any) -> Any:
+    @wrap(patch, DeferredWrites, "folded")
+    def folded(original: Any, self: DeferredWrites, *args: Any) -> Any:
         settled = original(self, *args)
         for key, _record in settled:
             del self.records[key]
@@ -1079,8 +1079,8 @@ def an_unstored_version_leaves_memory_before_it_is_stored(patch: pytest.MonkeyPa
 
 @bug
 def and_the_one_after_it_with_it(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Unstored, "flushed")
-    def flushed(original: Any, self: Unstored, slot: int) -> None:
+    @wrap(patch, DeferredWrites, "flushed")
+    def flushed(original: Any, self: DeferredWrites, slot: int) -> None:
         for last, settled in self._unflushed:
             for key, _record in settled if last <= slot else ():
                 self.records.pop(key, None)
@@ -1089,8 +1089,8 @@ def and_the_one_after_it_with_it(patch: pytest.MonkeyPatch) -> None:
 
 @bug
 def what_is_stored_takes_memory(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Unstored, "flushed")
-    def flushed(original: Any, self: Unstored, slot: int) -> None:
+    @wrap(patch, DeferredWrites, "flushed")
+    def flushed(original: Any, self: DeferredWrites, slot: int) -> None:
         records = dict(self.records)
         original(self, slot)
         self.records.update(records)
@@ -1098,15 +1098,15 @@ def what_is_stored_takes_memory(patch: pytest.MonkeyPatch) -> None:
 
 @bug
 def the_state_says_that_all_is_settled(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, journal.space.fold, "State")
+    @wrap(patch, journal.space.fold, "State")
     def state(original: Any, applied: int, *args: Any) -> Any:
         return original(applied, *args)._replace(settled=applied)
 
 
 @bug
 def slots_do_not_settle_in_their_order(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Unstored, "folded")
-    def folded(original: Any, self: Unstored, slot: Any, unstored: Any, stored: Any) -> Any:
+    @wrap(patch, DeferredWrites, "folded")
+    def folded(original: Any, self: DeferredWrites, slot: Any, unstored: Any, stored: Any) -> Any:
         if unstored:
             return original(self, slot, unstored, stored)
         for key, _record in stored:
@@ -1117,7 +1117,7 @@ def slots_do_not_settle_in_their_order(patch: pytest.MonkeyPatch) -> None:
 
 @bug
 def a_slot_leaves_unstored_what_it_stored_itself(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, journal.space.unstored, "_replay")
+    @wrap(patch, journal.space.unstored, "_replay")
     def replay(original: Any, view: Any, slot: Any, outcome: bytes, unstored: Any) -> Any:
         before = dict(unstored)
         found = original(view, slot, outcome, unstored)
@@ -1128,15 +1128,15 @@ def a_slot_leaves_unstored_what_it_stored_itself(patch: pytest.MonkeyPatch) -> N
 
 @bug
 def an_unstored_version_does_not_follow_the_one_that_it_ended(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, journal.space.unstored, "succeed")
+    @wrap(patch, journal.space.unstored, "succeed")
     def succeed(original: Any, old: Stored, create: int, revision: int, version: int, *args: Any) -> Any:
         return original(old, create, revision, version - 1, *args)
 
 
 @bug
 def what_compaction_settled_counts_as_stored_at_once(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Unstored, "settle")
-    def settle(original: Any, self: Unstored, *args: Any) -> Any:
+    @wrap(patch, DeferredWrites, "settle")
+    def settle(original: Any, self: DeferredWrites, *args: Any) -> Any:
         settled = original(self, *args)
         self._unflushed[-1] = 0, settled
         return settled
@@ -1144,15 +1144,15 @@ def what_compaction_settled_counts_as_stored_at_once(patch: pytest.MonkeyPatch) 
 
 @bug
 def the_log_is_not_kept_for_what_is_unstored(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Slots, "trim_step")
+    @wrap(patch, Slots, "trim_step")
     def trim_step(original: Any, self: Slots, *args: Any) -> Any:
-        with having(self._space.versions.unstored, "settled", EVER):
+        with overridden(self._space.versions.unstored, "settled", EVER):
             return original(self, *args)
 
 
 @bug
 def compaction_leaves_versions_unstored(patch: pytest.MonkeyPatch) -> None:
-    @instead_of(patch, Space, "compact_step")
+    @wrap(patch, Space, "compact_step")
     def compact_step(original: Any, self: Space, records_max: int) -> Any:
         return original(self, records_max, settles=False)
 
@@ -1169,11 +1169,11 @@ def a_snapshot_lacks_unstored_versions(patch: pytest.MonkeyPatch) -> None:
 # -- commits ---------------------------------------------------------------------------
 
 
-def told_otherwise(patch: pytest.MonkeyPatch, change: Callable[[Any, Any], tuple[Any, Any]]) -> None:
+def tamper_with_outcome(patch: pytest.MonkeyPatch, change: Callable[[Any, Any], tuple[Any, Any]]) -> None:
     """Tamper with the outcome record that ``commits`` reads. ``change`` gets its ``not_applied`` and
     ``computed`` lists."""
 
-    @instead_of(patch, tests.journal.space.stories, "commits")
+    @wrap(patch, tests.journal.space.stories, "commits")
     def commits(original: Any, slot: Any, entry: bytes, outcome: bytes) -> Any:
         body = msgpack.packb(change(*msgpack.unpackb(outcome[OUTCOME_HEAD.size :])))
         return original(slot, entry, outcome[: OUTCOME_HEAD.size] + body)
@@ -1181,12 +1181,12 @@ def told_otherwise(patch: pytest.MonkeyPatch, change: Callable[[Any, Any], tuple
 
 @bug
 def rejected_offers_are_commits(patch: pytest.MonkeyPatch) -> None:
-    told_otherwise(patch, lambda not_applied, computed: ([[] for _batch in not_applied], computed))
+    tamper_with_outcome(patch, lambda not_applied, computed: ([[] for _batch in not_applied], computed))
 
 
 @bug
 def a_delete_of_nothing_is_a_change(patch: pytest.MonkeyPatch) -> None:
-    told_otherwise(
+    tamper_with_outcome(
         patch, lambda skipped, computed: (skipped, [each for each in computed if each[3] is not None])
     )
 
@@ -1197,6 +1197,6 @@ def a_computed_value_is_not_committed(patch: pytest.MonkeyPatch) -> None:
         is_value = type(result) is list and len(result) == 2 and type(result[1]) is int
         return [b"", 0] if is_value else result
 
-    told_otherwise(
+    tamper_with_outcome(
         patch, lambda skipped, computed: (skipped, [[*place, emptied(found)] for *place, found in computed])
     )

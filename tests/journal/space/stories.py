@@ -366,7 +366,7 @@ class Play:
         late = self.rough.space.versions.unstored
         settled = self.slots[late.settled - 1][0] if late.settled else 0
         assert all(record[1] > settled for record in late.records.values()), "others are in storage"
-        assert not late.is_behind(twin.compacted)
+        assert not late.has_unsettled(twin.compacted)
         if 0 < twin.compacted < twin.revision:
             needed = min(self.floor_at(twin.compacted + 1), twin.compacted)
             outcome = slots.outcome(slots.first)
@@ -491,9 +491,9 @@ def take_small_steps(patch: pytest.MonkeyPatch) -> None:
     """Shrink the step sizes, so that a fold in steps yields as often as possible."""
     for place in ("conditions.ROWS_TOGETHER", "reached.ROWS_TOGETHER", "versions.ROWS_TOGETHER"):
         patch.setattr(f"journal.space.{place}", 2)
-    patch.setattr("journal.space.attempt.TOGETHER", 1)
-    patch.setattr("journal.space.versions.TAKEN_IN_MAX", 3)
-    patch.setattr("journal.space.recent.KEYS_TOGETHER", 1)
+    patch.setattr("journal.space.attempt.KEYS_PER_STEP", 1)
+    patch.setattr("journal.space.versions.CACHED_PER_SLOT_MAX", 3)
+    patch.setattr("journal.space.recent.LOOKUPS_PER_STEP", 1)
 
 
 # -- directed stories -------------------------------------------------------------

@@ -8,7 +8,7 @@ from __future__ import annotations
 import pytest
 
 from journal.client.submitter import WITHDRAWN
-from journal.node.floor import FLOOR_LABEL
+from journal.node.requests.floor import FLOOR_LABEL
 from journal.offers import EXPIRED, Offer, Put, Rejected
 from journal.space.sessions import Sessions
 from journal.storage import Write

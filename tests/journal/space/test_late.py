@@ -9,12 +9,21 @@ import pytest
 
 from journal.errors import DataFolderError, RecordDamaged
 from journal.offers import Delete, Offer, Put
-from journal.repair.rebuild import is_of_space
+from journal.repair.rebuild import is_key_space_damage
 from journal.space import Space
 from journal.space import unstored as late
 from journal.space.record import decode, value_of
 from journal.space.unstored import SLOT_BYTES, present
-from journal.storage.records import ACCEPTED, CURRENT, ENDED, OUTCOME, STATE, number_key, seal, unseal
+from journal.storage.records import (
+    ACCEPTED,
+    CURRENT,
+    ENDED,
+    OUTCOME,
+    STATE,
+    number_key,
+    verify_checksum,
+    with_checksum,
+)
 from journal.storage.state import State, read_state, unpack_state
 from journal.types import Revision, Slot
 from tests.journal.space.world import World
@@ -100,7 +109,7 @@ def test_deferred_writes_per_slot_are_bounded(monkeypatch: pytest.MonkeyPatch) -
         for number in range(10):
             put(world, b"key%d" % number, value)
     world.flush()
-    monkeypatch.setattr(late, "SETTLED_TOGETHER_MAX", 4)
+    monkeypatch.setattr(late, "SETTLED_PER_SLOT_MAX", 4)
     world.late_bytes = 1
     world.crash()
     written = []
@@ -137,7 +146,7 @@ def test_corruption_is_detected_on_load(harm: Callable[[World], None]) -> None:
     harm(world)
     with pytest.raises(RecordDamaged) as caught:
         Space.load(world.storage)
-    assert is_of_space(caught.value), "a node folds its space anew then"
+    assert is_key_space_damage(caught.value), "a node folds its space anew then"
     with pytest.raises(RecordDamaged):
         list(present(world.storage))
 
@@ -151,11 +160,11 @@ def test_snapshot_fails_if_base_record_of_deferred_key_is_missing() -> None:
 
 def test_fully_settled_state_uses_the_old_record_format() -> None:
     state = State(Slot(7), Revision(5), bytes(32), Revision(2), 1, 3, Slot(7), 0)
-    packed = msgpack.unpackb(unseal(STATE, state.seal()))
+    packed = msgpack.unpackb(verify_checksum(STATE, state.with_checksum()))
     assert packed == [1, *state[:6]], "so an older program can read it"
-    assert unpack_state(state.seal()) == state
+    assert unpack_state(state.with_checksum()) == state
     behind = state._replace(settled=Slot(4), pages=2)
-    assert msgpack.unpackb(unseal(STATE, behind.seal())) == [2, *behind]
-    assert unpack_state(behind.seal()) == behind
+    assert msgpack.unpackb(verify_checksum(STATE, behind.with_checksum())) == [2, *behind]
+    assert unpack_state(behind.with_checksum()) == behind
     with pytest.raises(DataFolderError, match="format 3"):
-        unpack_state(seal(STATE, msgpack.packb([3, *behind])))
+        unpack_state(with_checksum(STATE, msgpack.packb([3, *behind])))

@@ -227,7 +227,7 @@ def test_of_revision_finds_the_slot_and_rejects_future_revisions() -> None:
 @pytest.mark.parametrize("is_flushed", [False, True])
 def test_a_slot_that_deletes_more_than_the_cache_holds_never_fills_it(is_flushed, monkeypatch):
     """Any excess would be evicted in a single turn, and scanned again on every read until it is flushed."""
-    monkeypatch.setattr("journal.space.versions.TAKEN_IN_MAX", 1_000)
+    monkeypatch.setattr("journal.space.versions.CACHED_PER_SLOT_MAX", 1_000)
     world, keys = World(cache_records_max=100), [b"k/%04d" % number for number in range(5_000)]
     for start in range(0, len(keys), 50):
         world.offer(Offer(tuple(Put(key, b"1") for key in keys[start : start + 50])))

@@ -40,7 +40,7 @@ def made(act: Callable[..., bytes], fields: Fields, operands: tuple[Any, ...]) -
 @given(values, st.lists(steps, min_size=2, max_size=12), st.sampled_from([2, 64]))
 def test_reusing_decoded_value_gives_same_bytes(value: bytes, found: Any, apart_max: int) -> None:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("journal.space.mutations.FIELDS_APART_MAX", apart_max)
+        patch.setattr("journal.space.mutations.SEPARATE_FIELDS_MAX", apart_max)
         fields = Fields(value)
         for act, *operands in found:
             reused, fresh = made(act, fields, operands), made(act, Fields(value), operands)

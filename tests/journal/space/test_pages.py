@@ -13,9 +13,9 @@ from journal.errors import ProtocolViolation, RecordDamaged
 from journal.offers import Delete, Offer, Put
 from journal.pages import Page
 from journal.space.record import ABSENT, succeed
-from journal.space.scan import ROWS_TOGETHER_MAX, read_page
+from journal.space.scan import BATCH_ROWS_MAX, read_page
 from journal.space.versions import SlotChanges, Versions
-from journal.space.work import at_once
+from journal.space.work import run_to_completion
 from journal.storage.memory import MemoryStorage
 from journal.types import Revision, Slot
 from journal.versions import Record
@@ -172,7 +172,9 @@ def test_scan_omits_changed_key_without_a_record() -> None:
     old = succeed(ABSENT, 1, 1, 1, 0, b"v", 0)
     changed = {b"a": old, b"b": ABSENT, b"c": old}
     versions.young.update(changed)
-    at_once(versions.commit(SlotChanges(Slot(1), 1, changed, [], b""), [], floor=0, entry_bytes=100))
+    run_to_completion(
+        versions.commit(SlotChanges(Slot(1), 1, changed, [], b""), [], floor=0, entry_bytes=100)
+    )
     found, following = read_page(versions, b"", b"", 1, 10, 1000)
     assert ([key for key, _record in found], following) == ([b"a", b"c"], None)
 
@@ -248,7 +250,7 @@ def test_read_ahead_is_bounded_when_large_records_follow_small_ones() -> None:
     read = read_from(world)
     page, following = world.space.page(b"", b"", None, 1000, 50_000)
     assert (len(page), following) == (204, b"m004")
-    assert 205 <= len(read) <= 204 + ROWS_TOGETHER_MAX
+    assert 205 <= len(read) <= 204 + BATCH_ROWS_MAX
 
 
 def test_scan_detects_every_bit_flip_and_truncation() -> None:

@@ -19,7 +19,7 @@ from journal.program.compiled import HERE, NOTE, SOURCES, check_compiled
 from journal.space import plain
 from journal.space.older import Page
 from journal.space.record import ABSENT, HEAD, Stored, decode, succeed
-from journal.storage.records import CURRENT, seal
+from journal.storage.records import CURRENT, with_checksum
 from tests.support.examples import examples
 from tests.support.journal.offers import anything
 
@@ -27,7 +27,7 @@ SOURCE = Path(plain.__file__).with_name("plain.py")
 
 
 @pytest.fixture(scope="module")
-def as_read() -> ModuleType:
+def interpreted() -> ModuleType:
     if Path(plain.__file__) == SOURCE:
         pytest.skip("journal/space/plain.py is not compiled: `make clean setup` says why")
     module = ModuleType("journal.space.plain")
@@ -36,14 +36,14 @@ def as_read() -> ModuleType:
 
 
 @pytest.mark.system
-def test_compiled_module_matches_current_source(as_read: ModuleType) -> None:
+def test_compiled_module_matches_current_source(interpreted: ModuleType) -> None:
     assert (HERE / NOTE).exists()
     check_compiled()
 
 
 @pytest.mark.system
 @pytest.mark.parametrize("changed", SOURCES)
-def test_stale_compiled_module_is_detected(as_read: ModuleType, tmp_path: Path, changed: str) -> None:
+def test_stale_compiled_module_is_detected(interpreted: ModuleType, tmp_path: Path, changed: str) -> None:
     for name in (*SOURCES, NOTE):
         shutil.copy(HERE / name, tmp_path)
     check_compiled(tmp_path)
@@ -58,7 +58,7 @@ def test_stale_compiled_module_is_detected(as_read: ModuleType, tmp_path: Path, 
 @pytest.mark.slow
 @examples(100, 1_000)
 @given(st.data())
-def test_check_is_the_same_compiled_and_interpreted(as_read: ModuleType, data: st.DataObject) -> None:
+def test_check_is_the_same_compiled_and_interpreted(interpreted: ModuleType, data: st.DataObject) -> None:
     """Replace one part of a plain offer with an arbitrary value."""
     offer = offer_to_raw(data.draw(st.integers(0, 9)), Offer((Put(b"a", b"b"),), (b"a",), at=3, label="l"))
     raw: Any = msgpack.unpackb(msgpack.packb(offer))
@@ -69,7 +69,7 @@ def test_check_is_the_same_compiled_and_interpreted(as_read: ModuleType, data: s
     changed = msgpack.unpackb(msgpack.packb(raw), use_list=False, strict_map_key=False)
     good = offer_to_raw(4, Offer((Put(b"a", b""),)))
     arguments = ((good, changed, good), 0, 2, data.draw(st.integers(5, 12)), 1, data.draw(st.booleans()))
-    assert plain.check(*arguments) == as_read.check(*arguments)
+    assert plain.check(*arguments) == interpreted.check(*arguments)
 
 
 KEYS = [b"a", b"b", b"c"]
@@ -107,11 +107,11 @@ def history(length: int, *, deleted: bool, lease: int) -> Stored:
     st.integers(90, 110),
 )
 def test_accept_is_the_same_compiled_and_interpreted(
-    as_read: ModuleType, found: tuple[Any, ...], histories: list[Stored], compacted: int
+    interpreted: ModuleType, found: tuple[Any, ...], histories: list[Stored], compacted: int
 ) -> None:
     records = dict(zip(KEYS, histories, strict=False))
     results = []
-    for form in (plain, as_read):
+    for form in (plain, interpreted):
         state = deepcopy(records)
         changed: dict[bytes, Stored] = {}
         superseded: list[Any] = []
@@ -125,7 +125,9 @@ def test_accept_is_the_same_compiled_and_interpreted(
         results.append((index, state, changed, superseded, verdicts))
     assert results[0] == results[1]
     for key, record in results[0][2].items():
-        assert record == decode(CURRENT + key, seal(CURRENT + key, record[4])), "the payload says the same"
+        assert record == decode(CURRENT + key, with_checksum(CURRENT + key, record[4])), (
+            "the payload says the same"
+        )
 
 
 def test_record_with_truncated_trail_is_reported_as_damaged() -> None:
@@ -133,16 +135,18 @@ def test_record_with_truncated_trail_is_reported_as_damaged() -> None:
     key = CURRENT + b"a"
     for ordinal in (0, 3, 2**64 - 1):
         with pytest.raises(RecordDamaged, match="too short"):
-            decode(key, seal(key, HEAD.pack(1, 5, 3, 0, ordinal)))
+            decode(key, with_checksum(key, HEAD.pack(1, 5, 3, 0, ordinal)))
 
 
 @pytest.mark.slow
 @examples(50, 500)
 @given(st.lists(offers(), min_size=1, max_size=8).map(tuple), st.sets(st.sampled_from(KEYS), max_size=1))
-def test_compiled_propose_agrees(as_read: ModuleType, found: tuple[Any, ...], written: set[bytes]) -> None:
+def test_compiled_propose_agrees(
+    interpreted: ModuleType, found: tuple[Any, ...], written: set[bytes]
+) -> None:
     records = {key: history(3, deleted=False, lease=0) for key in KEYS}
     results = []
-    for form in (plain, as_read):
+    for form in (plain, interpreted):
         keys = [b"before"]
         may = form.may_propose(found, 95, records, lambda _key: ABSENT, dict.fromkeys(written, 1), keys)
         assert may == (len(keys) > 1), "all keys or none"
@@ -158,7 +162,7 @@ def test_compiled_propose_agrees(as_read: ModuleType, found: tuple[Any, ...], wr
     st.integers(98, 101),
 )
 def test_end_is_the_same_compiled_and_interpreted(
-    as_read: ModuleType, found: list[tuple[bytes, int, int]], floor: int, before: int
+    interpreted: ModuleType, found: list[tuple[bytes, int, int]], floor: int, before: int
 ) -> None:
     superseded, changed = [], {}
     for end, (key, length, fate) in enumerate(found, 111):
@@ -167,7 +171,7 @@ def test_end_is_the_same_compiled_and_interpreted(
         superseded.append((key, end, old))
         changed[key] = succeed(old, create, end, old[2] + 1 if create else 0, 0, b"w", 0)
     results = []
-    for form in (plain, as_read):
+    for form in (plain, interpreted):
         unstored: dict[bytes, Stored] = {}
         page = Page(floor, 0, [], [], [])
         reached = form.end(superseded, 0, before, changed, page, unstored)

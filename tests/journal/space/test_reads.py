@@ -15,7 +15,7 @@ from journal.errors import RevisionCompacted, RevisionInFuture
 from journal.offers import Delete, DeleteRange, LeaseGrant, Offer, Put
 from journal.space.recent import RecentKeys
 from journal.space.versions import Versions
-from journal.space.work import at_once
+from journal.space.work import run_to_completion
 from journal.types import Revision, Slot
 from journal.versions import Record
 from tests.journal.space.world import World
@@ -281,7 +281,7 @@ def test_recent_keys_match_a_model(slots: list[tuple[list[bytes], bool]], data: 
                 for key in sorted(modified)
                 if start <= key and (not end or key < end) and modified[key] > at
             ]
-            found = at_once(recent.changed_after(at, start, end, modified.__getitem__))
+            found = run_to_completion(recent.changed_after(at, start, end, modified.__getitem__))
             assert found == (expected[0] if expected else None)
 
 
@@ -297,4 +297,4 @@ def test_recent_keys_stay_within_byte_limit(monkeypatch: pytest.MonkeyPatch) -> 
         "even the newest, if it is too large"
     )
     assert recent.floor == 101
-    assert at_once(recent.changed_after(101, b"", b"", lambda _key: 0)) is None
+    assert run_to_completion(recent.changed_after(101, b"", b"", lambda _key: 0)) is None

@@ -84,9 +84,9 @@ class World:
                 return folded
             self.flush(1)
             assert self._seen() == before, f"slot {slot} is seen before it is folded"
-            assert not self._told_early(), f"slot {slot} is told before it is folded"
+            assert not self._premature_verdicts(), f"slot {slot} is told before it is folded"
 
-    def _told_early(self) -> list[Verdict | None]:
+    def _premature_verdicts(self) -> list[Verdict | None]:
         """Return the verdicts that report acceptance at a revision that is not visible yet."""
         space = self.space
         sessions = space._sessions._sessions.items()

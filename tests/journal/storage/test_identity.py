@@ -14,7 +14,7 @@ from journal.storage.identity import claim, open_folder, read_identity
 from journal.storage.leveldb import LevelDBStorage
 from journal.storage.memory import MemoryStorage
 from journal.storage.peers import INCARNATION_BYTES, load_peers
-from journal.storage.records import IDENTITY, PEER, number_key, seal
+from journal.storage.records import IDENTITY, PEER, number_key, with_checksum
 from journal.types import NodeId
 
 ONE = NodeId(1)
@@ -76,7 +76,7 @@ async def test_an_interrupted_first_start_can_be_repeated(tmp_path: Path) -> Non
 async def test_unknown_format_is_rejected() -> None:
     storage = MemoryStorage()
     identity = msgpack.packb({"format": 99, "cluster": "c", "node": 1})
-    await storage.write([(IDENTITY, seal(IDENTITY, identity))], sync=True)
+    await storage.write([(IDENTITY, with_checksum(IDENTITY, identity))], sync=True)
     with pytest.raises(DataFolderError, match="format 99"):
         await claim(storage, "memory", cluster="c", node=ONE, create=True)
 
@@ -92,7 +92,7 @@ async def test_corruption_of_any_identity_byte_is_detected() -> None:
         await storage.write([(IDENTITY, bytes(damaged))], sync=True)
         with pytest.raises(RecordDamaged):
             await claim(storage, "memory", cluster="c", node=ONE, create=False)
-    await storage.write([(IDENTITY, seal(IDENTITY, b"\xc1"))], sync=True)
+    await storage.write([(IDENTITY, with_checksum(IDENTITY, b"\xc1"))], sync=True)
     with pytest.raises(RecordDamaged, match="does not decode"):
         await claim(storage, "memory", cluster="c", node=ONE, create=False)
 
@@ -132,7 +132,7 @@ async def test_identity_records_that_the_node_joined() -> None:
 async def test_old_identity_gets_an_incarnation_and_first_membership_once() -> None:
     storage = MemoryStorage()
     old = msgpack.packb({"format": 1, "cluster": "c", "node": 1})
-    await storage.write([(IDENTITY, seal(IDENTITY, old))], sync=True)
+    await storage.write([(IDENTITY, with_checksum(IDENTITY, old))], sync=True)
     first = await claim(storage, "memory", cluster="c", node=ONE, create=False, first=FIRST)
     assert len(first.incarnation) == INCARNATION_BYTES and first.first == FIRST
     assert await claim(storage, "memory", cluster="c", node=ONE, create=False) == first
@@ -141,6 +141,6 @@ async def test_old_identity_gets_an_incarnation_and_first_membership_once() -> N
 async def test_malformed_peer_record_is_reported_as_corrupt() -> None:
     storage = MemoryStorage()
     key = number_key(PEER, 2)
-    await storage.write([(key, seal(key, b"short"))], sync=True)
+    await storage.write([(key, with_checksum(key, b"short"))], sync=True)
     with pytest.raises(RecordDamaged, match="not the incarnation of a peer"):
         load_peers(storage)

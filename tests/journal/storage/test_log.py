@@ -22,9 +22,9 @@ from journal.storage.records import (
     ACCEPTED,
     IDENTIFIER,
     MEMBERSHIP,
-    MEMBERSHIP_AGAIN,
+    MEMBERSHIP_COPY,
     PROMISED,
-    PROMISED_AGAIN,
+    PROMISED_COPY,
     number_key,
 )
 from journal.types import Ballot, NodeId, Slot
@@ -143,10 +143,10 @@ async def test_slot_with_corrupt_value_and_identifier_is_bounded_by_the_promise_
     recovery = log.recover(Slot(0), FIRST, 32)
     assert recovery.lost == (LostValue(Slot(2), Ballot(3, NodeId(2))),)
     # The bound is persisted, so a later promise does not raise it.
-    await storage.write(recovery.mended, sync=True)
+    await storage.write(recovery.repair_writes, sync=True)
     await storage.write(log.writes_for(Effects(promised=Ballot(9, NodeId(1)))), sync=True)
     again = log.recover(Slot(0), FIRST, 32)
-    assert (again.lost, again.mended) == (recovery.lost, ())
+    assert (again.lost, again.repair_writes) == (recovery.lost, ())
     # Accepting a new value restores the record.
     await storage.write(log.writes_for(Effects(accepted=[value(2, 9)])), sync=True)
     assert log.recover(Slot(0), FIRST, 32).accepted == (value(1), value(2, 9))
@@ -162,11 +162,11 @@ async def test_corrupt_identifier_is_rebuilt_from_the_value(storage: Storage) ->
         await storage.write([write], sync=False)
         recovery = log.recover(Slot(0), FIRST, 32)
         assert (recovery.accepted, recovery.lost) == ((value(1), value(2)), ())
-        await storage.write(recovery.mended, sync=False)
+        await storage.write(recovery.repair_writes, sync=False)
         assert storage.get(number_key(IDENTIFIER, 2)) == whole
 
 
-@pytest.mark.parametrize("key", [PROMISED, PROMISED_AGAIN])
+@pytest.mark.parametrize("key", [PROMISED, PROMISED_COPY])
 async def test_one_copy_of_the_promise_is_enough(storage: Storage, key: bytes) -> None:
     log = LogStore(storage, Limits())
     await storage.write(log.writes_for(Effects(promised=Ballot(2, NodeId(2)))), sync=True)
@@ -176,8 +176,8 @@ async def test_one_copy_of_the_promise_is_enough(storage: Storage, key: bytes) -
         await storage.write([write], sync=False)
         recovery = log.recover(Slot(0), FIRST, 32)
         assert recovery.promised == Ballot(3, NodeId(2))
-        await storage.write(recovery.mended, sync=False)
-        assert log.recover(Slot(0), FIRST, 32).mended == ()
+        await storage.write(recovery.repair_writes, sync=False)
+        assert log.recover(Slot(0), FIRST, 32).repair_writes == ()
 
 
 @pytest.mark.parametrize("gone", [False, True], ids=["damaged", "gone"])
@@ -186,13 +186,13 @@ async def test_without_either_copy_of_its_promise_a_node_does_not_vote(storage: 
     await storage.write(
         log.writes_for(Effects(promised=Ballot(3, NodeId(2)), accepted=[value(1)])), sync=True
     )
-    for key in (PROMISED, PROMISED_AGAIN):
+    for key in (PROMISED, PROMISED_COPY):
         await storage.write([(key, None) if gone else next(every_byte_damaged(storage, key))], sync=True)
     with pytest.raises(VoteLost):
         log.recover(Slot(0), FIRST, 32)
 
 
-@pytest.mark.parametrize("family", [MEMBERSHIP, MEMBERSHIP_AGAIN])
+@pytest.mark.parametrize("family", [MEMBERSHIP, MEMBERSHIP_COPY])
 async def test_one_copy_of_a_membership_is_enough(storage: Storage, family: bytes) -> None:
     log, key = LogStore(storage, Limits()), number_key(family, 7)
     await storage.write(membership_writes(Slot(7), SECOND.pack()), sync=True)
@@ -200,13 +200,13 @@ async def test_one_copy_of_a_membership_is_enough(storage: Storage, family: byte
         await storage.write([write], sync=True)
         recovery = log.recover(Slot(9), FIRST, 32)
         assert recovery.memberships == ((Slot(1), FIRST), (Slot(39), SECOND))
-        assert recovery.mended == tuple(membership_writes(Slot(7), SECOND.pack()))
+        assert recovery.repair_writes == tuple(membership_writes(Slot(7), SECOND.pack()))
 
 
 async def test_membership_with_both_copies_corrupt_is_read_from_the_log(storage: Storage) -> None:
     log = LogStore(storage, Limits())
     await storage.write(membership_writes(Slot(7), SECOND.pack()), sync=True)
-    for family in (MEMBERSHIP, MEMBERSHIP_AGAIN):
+    for family in (MEMBERSHIP, MEMBERSHIP_COPY):
         await storage.write([next(every_byte_damaged(storage, number_key(family, 7)))], sync=True)
     with pytest.raises(RecordDamaged):
         log.recover(Slot(9), FIRST, 32)

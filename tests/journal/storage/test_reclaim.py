@@ -13,9 +13,9 @@ import pytest
 import trio
 
 from journal.errors import StorageFailed
-from journal.node.full_disks import LAST_PART
-from journal.node.reclaim import Reclaimer
-from journal.node.room import Survey
+from journal.node.disk.capacity import DiskUsage
+from journal.node.disk.full_disks import EMERGENCY_FRACTION
+from journal.node.disk.reclaim import Reclaimer
 from journal.storage.ballast import Ballast
 from journal.storage.leveldb import LevelDBStorage
 from journal.storage.records import CURRENT, family_end
@@ -82,7 +82,7 @@ async def test_busy_leader_reclaims_garbage_that_inflates_the_snapshot_size_for_
 
 
 async def reclaim_until(storage, holds, *, is_quiet, replaced_bytes=0):
-    room = Mock(surveyed=Survey(), is_low=False, snapshots_cleared=0, has_resting_peer=True)
+    room = Mock(surveyed=DiskUsage(), is_low=False, snapshots_cleared=0, has_resting_peer=True)
     reclaimer = Reclaimer(Mock(), storage, room, Mock(replaced_bytes=replaced_bytes))
     reclaimer.surveyed(is_quiet=is_quiet)
     async with trio.open_nursery() as nursery:
@@ -142,7 +142,7 @@ def test_write_waits_while_a_merge_leaves_levels_0_and_1_oversized(storage, monk
 @pytest.mark.parametrize("mib", [96, 100, 112, 128, 256, 1_024, 100_000])
 def test_ballast_and_last_reserve_suffice_to_merge_levels_0_and_1(mib: int) -> None:
     capacity = mib * MIB
-    left = ballast_bytes(capacity, capacity // 2) + merge_bytes(capacity) * LAST_PART
+    left = ballast_bytes(capacity, capacity // 2) + merge_bytes(capacity) * EMERGENCY_FRACTION
     assert left >= top_bytes_max(capacity) + 2 * table_bytes(capacity)
 
 
@@ -152,14 +152,14 @@ def test_the_ballast_does_not_grow_after_a_failed_sync(tmp_path, monkeypatch):
         for _ in range(2):
             with pytest.raises(StorageFailed):
                 storage.write_now([(b"key", b"")], sync=True)
-            storage.tend_ballast(0)
+            storage.adjust_ballast(0)
     assert Ballast(tmp_path).size == 0
 
 
 def test_free_space_is_measured_during_a_sync_and_later_writes_grow_the_ballast(tmp_path, monkeypatch):
     free, sizes = [], []
     with closing(LevelDBStorage(tmp_path)) as storage:
-        monkeypatch.setattr(os, "fsync", lambda _directory: free.append(storage.tend_ballast(0)))
+        monkeypatch.setattr(os, "fsync", lambda _directory: free.append(storage.adjust_ballast(0)))
         for _ in range(3):
             storage.write_now([(b"key", b"")], sync=True)
             sizes.append(Ballast(tmp_path).size)
@@ -177,10 +177,10 @@ def test_ballast_growth_yields_to_a_waiting_writer(tmp_path, monkeypatch):
     writes = []
     with closing(LevelDBStorage(tmp_path)) as storage, ThreadPoolExecutor() as threads:
         monkeypatch.setattr(os, "posix_fallocate", allocate_while_a_write_waits)
-        storage.tend_ballast(0)
+        storage.adjust_ballast(0)
         writes[0].result()
         assert Ballast(tmp_path).size == 2 * MIB
-        storage.tend_ballast(0)
+        storage.adjust_ballast(0)
         assert Ballast(tmp_path).size == ballast_bytes(storage.capacity_bytes(), 0)
 
 
@@ -195,6 +195,6 @@ def test_shrink_never_grows_the_ballast(tmp_path):
 def test_a_ballast_that_cannot_grow_stops_trying(tmp_path, monkeypatch):
     monkeypatch.setattr(os, "posix_fallocate", Mock(side_effect=[OSError("No space left on device")]))
     with closing(LevelDBStorage(tmp_path)) as storage:
-        storage.tend_ballast(0)
+        storage.adjust_ballast(0)
         storage.write_now([(b"key", b"")], sync=True)
     assert os.posix_fallocate.call_count == 1

@@ -8,33 +8,33 @@ from hypothesis import strategies as st
 
 from journal.errors import RecordDamaged
 from journal.storage import records
-from journal.storage.records import family_end, number_key, number_of, seal, unseal
+from journal.storage.records import family_end, number_key, number_of, verify_checksum, with_checksum
 from journal.types import Slot
 
 
 @settings(deadline=None)
 @given(st.binary(max_size=50), st.binary(max_size=50))
 def test_checksummed_payload_round_trips(key: bytes, payload: bytes) -> None:
-    assert unseal(key, seal(key, payload)) == payload
+    assert verify_checksum(key, with_checksum(key, payload)) == payload
 
 
 def test_every_flipped_bit_is_detected() -> None:
-    sealed = seal(b"key", b"some payload")
+    sealed = with_checksum(b"key", b"some payload")
     for index in range(len(sealed)):
         for bit in range(8):
             damaged = bytearray(sealed)
             damaged[index] ^= 1 << bit
             with pytest.raises(RecordDamaged, match="checksum"):
-                unseal(b"key", bytes(damaged))
+                verify_checksum(b"key", bytes(damaged))
 
 
 def test_truncation_and_wrong_key_are_detected() -> None:
-    sealed = seal(b"key", b"some payload")
+    sealed = with_checksum(b"key", b"some payload")
     for length in range(len(sealed)):
         with pytest.raises(RecordDamaged):
-            unseal(b"key", sealed[:length])
+            verify_checksum(b"key", sealed[:length])
     with pytest.raises(RecordDamaged):
-        unseal(b"kez", sealed)
+        verify_checksum(b"kez", sealed)
 
 
 def test_no_two_families_share_a_letter() -> None:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from journal.offers import Offer, Put
-from journal.rpc.http2.on_trio import Socket
+from journal.rpc.http2.on_trio import TrioConnection
 from journal.rpc.http2.server import Connection
 from journal.rpc.pb import journal_pb2 as pb
-from journal.rpc.server.direct_port import Listener
+from journal.rpc.server.dispatch import Dispatcher
 from journal.rpc.server.server import Server
 from tests.journal.rpc.harness import Served, batch
 
@@ -14,9 +14,9 @@ A_PUT = Offer(mutations=(Put(b"key", b"value"),))
 SUBMIT = pb.SubmitRequest(packed=batch(A_PUT))
 
 
-def listener_of(server: Server) -> Listener:
-    assert server._listener is not None
-    return server._listener
+def listener_of(server: Server) -> Dispatcher:
+    assert server._dispatcher is not None
+    return server._dispatcher
 
 
 def at_direct_port(server: Server) -> list[Connection]:
@@ -39,5 +39,5 @@ def others_of(here: Served) -> set[Connection]:
     return {one for one in at_direct_port(here.server) if one.peer_name != name}
 
 
-def direct_of(here: Served) -> Socket | None:
+def direct_of(here: Served) -> TrioConnection | None:
     return here.connection._direct._socket

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from journal.rpc.http2 import frames
-from journal.rpc.http2.client import Caller, Failure, headers_of
+from journal.rpc.http2.client import Failure, Http2Client, headers_of
 from journal.rpc.http2.frames import DATA, END_STREAM
 
 BLOCK = headers_of("/a.Service/Method", "host:1", [("synod-cluster", "c")])
 SETTLED = frames.settings({frames.INITIAL_WINDOW_SIZE: 1 << 20}) + frames.window_update(0, 1 << 20)
 
 
-class Said:
+class CallerUnderTest:
     """An HTTP/2 client under test, with the bytes that it wrote and the outcomes of its calls."""
 
     def __init__(self, *first: bytes) -> None:
@@ -19,7 +19,7 @@ class Said:
         self.got: dict[int, list[bytes]] = {}
         self.ended: dict[int, Failure | None] = {}
         self.accepted: list[int] = []
-        self.caller = Caller(self._write, self.closing.append)
+        self.caller = Http2Client(self._write, self.closing.append)
         self.caller.begin()
         self.out = b""
         self.hear(*first)

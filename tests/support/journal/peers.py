@@ -91,7 +91,7 @@ def learn(number: int) -> Learn:
     return Learn(Slot(number), Slot(number))
 
 
-class Known:
+class FakeRegistry:
     """A fake peer registry. The test controls when it admits peers and which ones it refuses."""
 
     def __init__(self, incarnation: bytes = b"11111111") -> None:

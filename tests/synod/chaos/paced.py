@@ -7,7 +7,7 @@ from itertools import count, islice
 from pathlib import Path
 
 from synod.chaos import network, run, schedule
-from synod.chaos.arena import Arena
+from synod.chaos.harness import Harness
 
 PAUSE_S = 0.3
 SPLIT = schedule.Fault("split", 0.0, 3.0, (schedule.LEADER,), {"clients": "both"})
@@ -34,5 +34,5 @@ def enclosed(command):
 
 if __name__ == "__main__":
     run.rounds, run.enclosed = rounds, enclosed
-    Arena.start_client = partialmethod(Arena.start_client, pause_s=PAUSE_S)
+    Harness.start_client = partialmethod(Harness.start_client, pause_s=PAUSE_S)
     runpy.run_module("synod.chaos", run_name="__main__")

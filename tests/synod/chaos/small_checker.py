@@ -1,7 +1,8 @@
 """A second, minimal history checker, written only from ``docs/reference/history-format.md``.
 
-It shows that the document is sufficient, so it imports nothing from the project. ``Judge(paths).wrong`` lists
-a history's anomalies, and ``judge_keys`` the violated workload invariants. It is simple rather than fast.
+It shows that the document is sufficient, so it imports nothing from the project.
+``SmallChecker(paths).wrong`` lists a history's anomalies, and ``check_invariants`` the violated workload
+invariants. It is simple rather than fast.
 """
 
 from __future__ import annotations
@@ -189,7 +190,7 @@ class Seen:
         return self.times[bisect_left(self.highest, revision)]
 
 
-class Judge:
+class SmallChecker:
     def __init__(self, paths: Iterable[Path]) -> None:
         self.wrong: list[str] = []
         self.judged: dict[str, int] = {}
@@ -394,7 +395,7 @@ class Judge:
             self.wrong.append(f"lease {lease} expired before its term of {ttl_ms} ms was over")
 
 
-def judge_keys(history: Iterable[list[Any]]) -> list[str]:
+def check_invariants(history: Iterable[list[Any]]) -> list[str]:
     """Check the workloads' invariants after each commit of a history that starts with an empty key space."""
     space: dict[str, str] = {}
     wrong: list[str] = []

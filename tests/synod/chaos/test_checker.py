@@ -22,15 +22,15 @@ from hypothesis import strategies as st
 
 import synod.history
 from journal import retention
-from journal.node.history import DEFAULTS_LABEL
+from journal.node.fold.compaction import DEFAULTS_LABEL
 from journal.rpc.etcd.plan import LABEL as ETCD_LABEL
 from synod.history import HistoryInvalid, Recorder, Report, Rule, check, load
 from synod.history.__main__ import main
-from synod.history.format import Change, History, OfferAsked, _asked
+from synod.history.format import Change, History, OfferRequest, _parse_request
 from synod.history.model import Effects, Failure, Model, effects_of, encode, failed_conditions
 from tests.harness.sets import in_ci
 from tests.support.examples import examples
-from tests.synod.chaos.small_checker import Judge
+from tests.synod.chaos.small_checker import SmallChecker
 
 MS = 1_000_000
 
@@ -41,14 +41,14 @@ Event = dict[str, Any]
 
 
 @dataclass
-class Perfect:
+class ReferenceJournal:
     """Applies offers serially to the reference model, and stores the commits in the format of a tail."""
 
     model: Model = field(default_factory=Model)
     commits: list[list[Any]] = field(default_factory=list)
     labels: list[str] = field(default_factory=list)
 
-    def offer(self, asked: OfferAsked, client: str, sequence: int) -> dict[str, Any]:
+    def offer(self, asked: OfferRequest, client: str, sequence: int) -> dict[str, Any]:
         state = self.model.now
         failure: Failure | None = next(failed_conditions(asked, state), None)
         effects = effects_of(asked, state) if failure is None else failure
@@ -68,7 +68,7 @@ class Perfect:
         self.labels.append(label)
 
     def expire(self, lease: int) -> None:
-        asked = OfferAsked("expiry", ({"lease_revoke": lease},))
+        asked = OfferRequest("expiry", ({"lease_revoke": lease},))
         effects = effects_of(asked, self.model.now)
         assert isinstance(effects, Effects)
         self._commit(effects, "", 0, f"lease {lease} expired")
@@ -107,7 +107,7 @@ def random_offer(rng: random.Random, label: str, at: int) -> dict[str, Any]:
 def record(seed: int, steps: int = 220) -> list[Event]:
     """Return the events of a correct run: 4 clients, 2 nodes, some outcomes unknown."""
     rng = random.Random(seed)
-    journal = Perfect()
+    journal = ReferenceJournal()
     now = 0
     events: list[Event] = [{"event": "begin", "format": "synod-history", "version": 1}]
     numbers = iter(range(1, 1_000_000))
@@ -122,8 +122,8 @@ def record(seed: int, steps: int = 220) -> list[Event]:
     def do(client: str, op: int, kind: str, asked: dict[str, Any]) -> dict[str, Any] | None:
         """Execute one operation now and return its completion. Some offers lose their response."""
         if kind == "offer":
-            offer = _asked(kind, asked)
-            assert isinstance(offer, OfferAsked)
+            offer = _parse_request(kind, asked)
+            assert isinstance(offer, OfferRequest)
             answer = journal.offer(offer, client.encode().hex(), op)
             lost = rng.random() < 0.1
             return {"unknown": "the connection broke"} if lost else answer
@@ -177,7 +177,7 @@ def record(seed: int, steps: int = 220) -> list[Event]:
     return events
 
 
-def tail(emit: Callable[..., None], client: str, journal: Perfect, **asked: Any) -> None:
+def tail(emit: Callable[..., None], client: str, journal: ReferenceJournal, **asked: Any) -> None:
     emit("invoke", client=client, op=1, kind="tail", after=0, **asked)
     prefixes = tuple(asked.get("prefixes", ()))
     for first in range(1, len(journal.commits) + 1, 10):
@@ -316,7 +316,7 @@ def invented_without_client(events: list[Event]) -> None:
     everywhere(events, lambda commits: commits.append([0, "", 0, "lease 3 expired", [["k1", None, 0]], 0]))
 
 
-def invented_by_no_leader(events: list[Event]) -> None:
+def nonempty_leader_commit(events: list[Event]) -> None:
     """The leader's own commits, other than lease expiries, must be empty; this one is not."""
     floor = [0, "", 0, "above the forgotten clients", [["k1", "x", 0]], 0]
     everywhere(events, lambda commits: commits.append(floor))
@@ -334,7 +334,7 @@ def refused_but_committed(events: list[Event]) -> None:
     done["refused"] = "too large"
 
 
-def told_another_revision(events: list[Event]) -> None:
+def acknowledged_at_another_revision(events: list[Event]) -> None:
     pairs(events, "accepted")[5][1]["accepted"] += 1
 
 
@@ -515,11 +515,11 @@ def expired_too_early(events: list[Event]) -> None:
     pairs(events, "ttl_ms")[0][1]["ttl_ms"] = 1000
 
 
-def granted_for_less(events: list[Event]) -> None:
+def expired_within_granted_ttl(events: list[Event]) -> None:
     pairs(events, "accepted")[0][0]["mutations"][1]["ttl_ms"] = 1000
 
 
-def said_to_be_gone(events: list[Event]) -> None:
+def live_lease_reported_gone(events: list[Event]) -> None:
     done = pairs(events, "ttl_ms")[0][1]
     del done["ttl_ms"]
     done["lease_gone"] = True
@@ -548,10 +548,10 @@ FAULTS: list[tuple[Callable[[list[Event]], None], Rule]] = [
     (doubled_commit_under_a_new_id, Rule.DOUBLED),
     (invented_commit, Rule.INVENTED),
     (invented_without_client, Rule.INVENTED),
-    (invented_by_no_leader, Rule.INVENTED),
+    (nonempty_leader_commit, Rule.INVENTED),
     (rejected_but_committed, Rule.NOT_ACCEPTED),
     (refused_but_committed, Rule.NOT_ACCEPTED),
-    (told_another_revision, Rule.LOST),
+    (acknowledged_at_another_revision, Rule.LOST),
     (carries_another_id, Rule.IDENTITY),
     (real_time_inversion, Rule.REAL_TIME),
     (accepted_before_it_was_invoked, Rule.REAL_TIME),
@@ -578,7 +578,7 @@ FAULTS: list[tuple[Callable[[list[Event]], None], Rule]] = [
     (forgotten_outcome, Rule.OUTCOME),
     (expired_too_early, Rule.LEASE_TERM),
     (renewed_after_its_end, Rule.LEASE_TERM),
-    (said_to_be_gone, Rule.LEASE_GONE),
+    (live_lease_reported_gone, Rule.LEASE_GONE),
 ]
 
 
@@ -601,7 +601,7 @@ def test_every_rule_has_an_injected_anomaly() -> None:
 
 def test_lease_expiry_within_the_ttl_of_its_grant_is_detected(tmp_path: Path) -> None:
     events = next(events for seed in range(9) if "accepted" in (events := record(seed))[2])
-    granted_for_less(events)
+    expired_within_granted_ttl(events)
     assert Rule.LEASE_TERM in judged(events, tmp_path).rules()
 
 
@@ -772,7 +772,7 @@ def test_exit_code_distinguishes_a_violation_from_an_invalid_file(
 def test_checker_does_not_import_the_journal() -> None:
     """Only the recording client and the workloads may import ``journal``."""
     for path in sorted(Path(synod.history.__file__).parent.glob("*.py")):
-        if path.name in ("client.py", "load.py", "kinds.py", "etcd.py"):
+        if path.name in ("client.py", "load.py", "workloads.py", "etcd.py"):
             continue
         for node in ast.walk(ast.parse(path.read_text())):
             names = [alias.name for alias in node.names] if isinstance(node, ast.Import) else []
@@ -792,7 +792,7 @@ def test_clientless_etcd_commit_is_valid_only_if_empty(tmp_path, changes):
     messages(events, "tail1")[-1].update(first=1, last=1, commits=[[1, "", 0, ETCD_LABEL, changes, 0]])
     events[0]["foreign_any"] = False
     assert bool(judged(events, tmp_path).violations) == bool(changes)
-    assert bool(Judge([tmp_path / "one.jsonl"]).wrong) == bool(changes)
+    assert bool(SmallChecker([tmp_path / "one.jsonl"]).wrong) == bool(changes)
 
 
 @pytest.mark.parametrize(

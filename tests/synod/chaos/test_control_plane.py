@@ -59,7 +59,7 @@ def test_tasks_are_unaffected_by_kills_of_control_plane_processes(
 
 
 @pytest.fixture
-def told() -> Iterator[Sequence[Commit]]:
+def valid_history() -> Iterator[Sequence[Commit]]:
     """A valid history of the service ``web`` in the cluster ``default``."""
     yield history(ServiceWorld(0, cluster="default"))
 
@@ -74,8 +74,8 @@ def history(here: ServiceWorld) -> Sequence[Commit]:
     return here.history
 
 
-def test_valid_service_history_passes(told: Sequence[Commit]) -> None:
-    check_history(told)
+def test_valid_service_history_passes(valid_history: Sequence[Commit]) -> None:
+    check_history(valid_history)
 
 
 def test_unexpected_task_exit_is_detected() -> None:
@@ -100,11 +100,11 @@ def test_abandoned_task_is_reported_as_stopped_by_a_fault() -> None:
         check_history(world.history)
 
 
-def test_placement_that_claims_no_capacity_is_detected(told: Sequence[Commit]) -> None:
+def test_placement_that_claims_no_capacity_is_detected(valid_history: Sequence[Commit]) -> None:
     """Remove the capacity update from one placement's commit."""
     spoiled = []
     first = itertools.count()
-    for commit in told:
+    for commit in valid_history:
         if commit.label.startswith("service web: start") and next(first) == 0:
             changes = tuple(change for change in commit.changes if b"/capacity/" not in change.key)
             commit = commit._replace(changes=changes)

@@ -58,12 +58,12 @@ def doubled_on_all_nodes(tails: Tails) -> None:
         commits.append(_commit(4, "run-task: place t2"))
 
 
-def somebody_elses(tails: Tails) -> None:
+def replaced_by_another_commit(tails: Tails) -> None:
     for commits in tails.values():
         commits[1] = _commit(2, "run-task: place t9")
 
 
-def a_node_that_said_nothing(tails: Tails) -> None:
+def one_tail_missing(tails: Tails) -> None:
     del tails[3]
 
 
@@ -82,8 +82,8 @@ def test_placement_check_passes_if_all_nodes_have_the_acknowledged_commits(demo:
     [
         lost_on_one_node,
         doubled_on_all_nodes,
-        somebody_elses,
-        a_node_that_said_nothing,
+        replaced_by_another_commit,
+        one_tail_missing,
         differs_elsewhere,
     ],
 )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from journal.commits import Change, Commit, interest
-from journal.node.tails import TailChunk
+from journal.node.fold.tails import TailChunk
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server.tails import _encode, _Form
 from journal.types import Revision, Slot

@@ -3,7 +3,7 @@
 import pytest
 
 from synod.chaos.control import timed
-from synod.chaos.mesos.judge import REPEATED, moves, problems, unended
+from synod.chaos.mesos.judge import RECONCILED, moves, problems, without_terminal_update
 from synod.history.format import Change, Commit
 from synod.history.frameworks import FrameworkHistory
 from synod.history.model import encode
@@ -120,7 +120,7 @@ def update(state, uuid="u", reason="", message=""):
     ("heard", "written", "found"),
     [
         (
-            [update("RUNNING"), update("FINISHED", "", message=REPEATED), *[update("FINISHED")] * 2],
+            [update("RUNNING"), update("FINISHED", "", message=RECONCILED), *[update("FINISHED")] * 2],
             WRITTEN,
             "",
         ),
@@ -151,10 +151,12 @@ def test_preempted_task_may_have_any_terminal_state(commits):
 
 
 def test_task_without_a_terminal_update_is_detected():
-    assert unended([LAUNCH, update("RUNNING")]) == [TASK]
-    assert unended([LAUNCH, update("FINISHED", "", message=REPEATED)]) == [TASK]
-    assert not unended([LAUNCH, update("LOST", "", message="Reconciliation: Task is unknown")])
-    assert not unended([LAUNCH, update("FINISHED")])
+    assert without_terminal_update([LAUNCH, update("RUNNING")]) == [TASK]
+    assert without_terminal_update([LAUNCH, update("FINISHED", "", message=RECONCILED)]) == [TASK]
+    assert not without_terminal_update(
+        [LAUNCH, update("LOST", "", message="Reconciliation: Task is unknown")]
+    )
+    assert not without_terminal_update([LAUNCH, update("FINISHED")])
 
 
 def test_task_killed_by_a_machine_fault_must_be_reported_as_lost():

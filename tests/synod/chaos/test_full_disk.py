@@ -104,7 +104,7 @@ def fill(journal: SyncJournal, stop: Callable[[], bool], values: int = 400) -> i
     raise AssertionError("the disk did not fill up")
 
 
-def test_the_others_go_on_without_a_full_leader_and_it_catches_up(tmp: Path) -> None:
+def test_leader_with_a_full_disk_is_replaced_and_later_catches_up(tmp: Path) -> None:
     with (
         small_disk(tmp / "node-2", 72) as grow,
         started(tmp, "--election-timeout-ms", "3000", reserve_mib=44) as nodes,

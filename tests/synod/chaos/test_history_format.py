@@ -1,6 +1,6 @@
 """docs/reference/history-format.md is sufficient for writing an independent checker.
 
-``test_run.py`` shows this by calling ``the_page_is_enough`` on a history recorded from real nodes.
+``test_run.py`` shows this by calling ``assert_small_checker_agrees`` on a history recorded from real nodes.
 """
 
 from __future__ import annotations

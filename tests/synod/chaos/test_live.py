@@ -14,8 +14,8 @@ import pytest
 from rich.console import Console
 
 from synod.chaos import live as lives
-from synod.chaos.judge import Verdict
-from synod.chaos.live import Live, Violated, harm
+from synod.chaos.judge import RunResult
+from synod.chaos.live import Live, Violated, run_episodes
 from synod.chaos.schedule import MILD, rounds
 from synod.local import LocalCluster
 from synod.local.processes import Children, ProcessRef, wait_ended
@@ -103,9 +103,9 @@ def test_mild_schedule_never_takes_a_majority_down(nodes: int) -> None:
 def test_first_failed_episode_stops_the_run_and_keeps_its_history(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    verdicts = [Verdict("fine"), Verdict("bad", ["a commit was lost"])]
+    verdicts = [RunResult("fine"), RunResult("bad", ["a commit was lost"])]
 
-    async def episode(_cluster: Any, _live: Any, folder: Path, *_rest: Any) -> Verdict:
+    async def episode(_cluster: Any, _live: Any, folder: Path, *_rest: Any) -> RunResult:
         folder.mkdir(parents=True)  # noqa: ASYNC240
         return verdicts.pop(0)
 
@@ -113,14 +113,14 @@ def test_first_failed_episode_stops_the_run_and_keeps_its_history(
     cluster = LocalCluster.create(tmp_path / "c", nodes=3)
     output: list[str] = []
     with pytest.raises(Violated, match=r"episode 2 \(seed 9\): a commit was lost"):
-        harm(cluster, 9, tell=output.append, is_tty=False)
+        run_episodes(cluster, 9, tell=output.append, is_tty=False)
     assert [line.partition(":")[0] for line in output] == ["episode 1", "episode 2"]
     assert "VIOLATED: a commit was lost" in output[1]
     assert [path.name for path in (cluster.folder / "chaos").iterdir()] == ["0002"]
 
 
 def test_live_display_shows_episode_results() -> None:
-    live = Live(seed=4, episodes=[(1, Verdict("")), (2, Verdict("", ["lost"]))])
+    live = Live(seed=4, episodes=[(1, RunResult("")), (2, RunResult("", ["lost"]))])
     console = Console(width=120, record=True, file=(Path("/dev/null")).open("w"))  # noqa: SIM115
     console.print(lives._screen(live))
     console.file.close()

@@ -14,12 +14,12 @@ from cluster.records.tasks import MACHINE_RESTARTED, MACHINE_SHUT_DOWN
 from cluster.state import At
 from journal.errors import JournalError
 from synod.chaos import control
+from synod.chaos.invariants import REASONS, WEB_TASKS, Broken, are_services_at_full_count, check_history
 from synod.chaos.jobs import problems as job_problems
-from synod.chaos.jobs import unplanned_ends
+from synod.chaos.jobs import unexplained_failures
 from synod.chaos.machines import probes
 from synod.chaos.machines.faults import require_write, schedule
 from synod.chaos.machines.outages import GRACE_S, KEEPALIVE_S, Fault, Outage, is_casualty, lost_requests
-from synod.chaos.promises import REASONS, WEB_TASKS, Broken, check_history, is_whole
 from synod.chaos.traffic import Outcome, Route
 from synod.history.jobs import JobHistory
 from synod.local import LocalClusterError
@@ -61,9 +61,11 @@ def test_update_may_not_stop_another_task_during_an_outage():
 
 def test_service_that_has_not_recovered_is_detected():
     world, _ = rebooted()
-    assert not is_whole(world.truth)
+    assert not are_services_at_full_count(world.truth)
     world.run(30)
-    assert is_whole(world.truth) and not is_whole(world.truth, without="i0")
+    assert are_services_at_full_count(world.truth) and not are_services_at_full_count(
+        world.truth, without="i0"
+    )
 
 
 @pytest.fixture(scope="module")
@@ -163,7 +165,7 @@ def test_probe_job_outcomes_must_match_the_machine_fault(fault, outcomes, greedy
 )
 def test_unexplained_failed_or_lost_attempt_is_detected(index, attempt, is_right):
     history = JobHistory(attempts={("j", "array", index, 1): attempt})
-    assert any(unplanned_ends(history, {"casualty"}, ())) != is_right
+    assert any(unexplained_failures(history, {"casualty"}, ())) != is_right
 
 
 def test_only_the_disk_filling_job_may_fail():

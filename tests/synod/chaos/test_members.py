@@ -74,7 +74,7 @@ def test_cluster_grows_to_five_and_shrinks_to_three_under_load_removing_the_lead
 
 @pytest.mark.timeout(240)
 @pytest.mark.long
-def test_a_node_that_lost_its_folder_is_refused_and_replaced(chaos: Callable[[int], Chaos]) -> None:
+def test_node_that_lost_its_directory_is_refused_and_replaced(chaos: Callable[[int], Chaos]) -> None:
     c = chaos(3)
     c.start_client("ann", clients=1)
     c.progress()

@@ -16,7 +16,7 @@ from synod.history import Recorder
 from synod.history.client import RecordingClient, commit_json
 from synod.history.format import Change, Commit
 from synod.history.invariants import Invariants
-from synod.history.kinds import Recipes
+from synod.history.workloads import Recipes
 from tests.journal.client.wire import Wire
 from tests.journal.node.cluster import Cluster, running
 

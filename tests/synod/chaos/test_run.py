@@ -17,16 +17,16 @@ import pytest
 from synod.chaos import faults
 from synod.chaos.fuse.disk import FuseMissing
 from synod.chaos.judge import judge
-from synod.chaos.network import ChaosImpossible, enclosed, require
+from synod.chaos.network import ChaosUnsupported, enclosed, require
 from synod.chaos.page import page
-from synod.chaos.run import Options, main, with_or_without_fuse
+from synod.chaos.run import Options, drop_unavailable_fuse_faults, main
 from synod.chaos.schedule import BY_NAME, KINDS, LEADER, MILD, rounds
 from synod.chaos.timeline import draw
 from synod.history import check, load
 from synod.history.report import Rule
 from synod.local import LocalCluster
 from tests.harness.sets import in_ci
-from tests.support.history_page import the_page_is_enough
+from tests.support.history_page import assert_small_checker_agrees
 from tests.support.readme import recipe
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -101,7 +101,7 @@ def test_short_run_on_real_nodes_passes_every_check(tmp_path: Path, is_paced: bo
     assert report.counts["accepted"] > 300
     assert report.counts["reads"] > 100
     assert report.counts["keep-alives"] > 5
-    the_page_is_enough(folder / "history.jsonl", tmp_path)
+    assert_small_checker_agrees(folder / "history.jsonl", tmp_path)
     about = json.loads((folder / "run.json").read_text())
     assert about["ok"] is True
     assert about["rounds"] >= 3
@@ -184,14 +184,14 @@ def test_injectors_match_the_schedule_and_mild_faults_need_no_namespaces() -> No
 
 def test_error_for_missing_commands_names_the_packages_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("synod.chaos.network.COMMANDS", {"no-such-command": "iproute2"})
-    with pytest.raises(ChaosImpossible, match=r"chaos needs iproute2; .* apt-get install iproute2"):
+    with pytest.raises(ChaosUnsupported, match=r"chaos needs iproute2; .* apt-get install iproute2"):
         require()
 
 
 @pytest.mark.system
 def test_error_for_forbidden_namespaces_gives_the_reason(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("synod.chaos.network.PROBE", "echo 'not here' >&2; false")
-    with pytest.raises(ChaosImpossible, match=r"run it as root.*\n.*not here"):
+    with pytest.raises(ChaosUnsupported, match=r"run it as root.*\n.*not here"):
         require()
 
 
@@ -311,12 +311,12 @@ def test_fuse_faults_are_skipped_without_fuse_unless_required(monkeypatch: pytes
     monkeypatch.setattr("synod.chaos.run.python", missing)
     options = Options(60.0, 1, 3, Path("/nowhere"), ("kill", "power-loss"))
     left_out = (["power-loss"], "no /dev/fuse")
-    assert with_or_without_fuse(options) == (replace(options, kinds=("kill",)), left_out)
+    assert drop_unavailable_fuse_faults(options) == (replace(options, kinds=("kill",)), left_out)
     for impossible in (replace(options, fuse="yes"), replace(options, kinds=("power-loss",))):
         with pytest.raises(FuseMissing):
-            with_or_without_fuse(impossible)
+            drop_unavailable_fuse_faults(impossible)
     without = replace(options, kinds=("kill",))
-    assert with_or_without_fuse(without) == (without, None)
+    assert drop_unavailable_fuse_faults(without) == (without, None)
 
 
 # -- the result and the report page --------------------------------------------------------
@@ -365,7 +365,7 @@ def test_timeline_counts_what_was_recorded() -> None:
     assert sum(bucket.outcomes["unknown"] for bucket in timeline.buckets) == 1
     assert timeline.latencies_s == [0.02]
     assert [(s.begin, s.end, s.what) for s in timeline.faults] == [(0.5, 1.5, "kill")]
-    assert [(s.silence_s, s.back_s) for s in timeline.faults] == [(1.0, None)]
+    assert [(s.longest_stall_s, s.recovered_after_s) for s in timeline.faults] == [(1.0, None)]
     assert [(s.what, s.begin) for s in timeline.states["2"]] == [
         ("follower", 0.0),
         ("down", 0.6),
@@ -383,7 +383,7 @@ def test_timeline_reports_downtime_per_fault_and_outcomes_per_workload() -> None
         )
     timeline = draw(more, samples(), {"c": "bank"})
     [kill] = timeline.faults
-    assert [kill.silence_s, kill.back_s] == pytest.approx([0.6, 0.2])
+    assert [kill.longest_stall_s, kill.recovered_after_s] == pytest.approx([0.6, 0.2])
     bank = timeline.kinds["bank"]
     assert (bank.clients, bank.outcomes["accepted"], bank.outcomes["unknown"]) == ({"c"}, 3, 1)
     assert bank.latencies_s == pytest.approx([0.02, 0.2, 0.7])

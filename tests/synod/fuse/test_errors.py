@@ -125,7 +125,7 @@ def test_read_error_stops_a_running_node(cluster: FuseCluster, journal: SyncJour
     cluster.wait_ready(DEADLINE_S)
     disk = cluster.disks[node]
     disk.fail("read", errno.EIO, files="*.ldb")
-    disk.forget_pages()
+    disk.drop_page_cache()
     with connect([cluster.endpoint(node)], config=ClientConfig(timeout_s=1.0)) as local:
         for number in range(200):
             if cluster.pid(node) is None:

@@ -60,7 +60,7 @@ def test_a_growing_ballast_writes_nothing_after_a_failed_sync(disks) -> None:
     [disk] = disks(1).values()
     with closing(LevelDBStorage(disk.folder / "data")) as storage, ThreadPoolExecutor() as threads:
         disk.fail("sync", files=LOG_FILES, times=1)
-        growth = threads.submit(storage.tend_ballast, 0)
+        growth = threads.submit(storage.adjust_ballast, 0)
         until((disk.folder / "data/BALLAST").exists, "the ballast grows")
         with pytest.raises(StorageFailed, match="Input/output"):
             storage.write_now([(b"key", b"")], sync=True)

@@ -84,8 +84,8 @@ def test_nodes_that_skip_their_syncs_are_caught(stormy: Callable[..., Chaos]) ->
 def test_power_loss_just_after_log_rotation_keeps_both_log_files(
     disks: Callable[[int], dict[int, FuseDisk]],
 ) -> None:
-    """LevelDB fsyncs a new log file's contents, but neither its directory entry (see ``_sync_names``)
-    nor the end of the previous log file (see ``_ends_its_log``)."""
+    """LevelDB fsyncs a new log file's contents, but neither its directory entry (see ``_sync_directory``)
+    nor the end of the previous log file (see ``_is_last_batch_of_log``)."""
     [disk] = disks(1).values()
     folder = disk.folder / "data"
     folder.mkdir()

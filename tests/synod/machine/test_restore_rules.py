@@ -190,7 +190,7 @@ def test_the_copy_of_the_keys_follows_a_rotation_and_overwrites_nothing(
 def test_a_copy_of_the_keys_signs_with_none_that_a_failed_rotation_has_left(server, tmp_path):
     ring = Keyring(server.identity("node"))
     [trusted] = ring.authorities().values()
-    ring.take_in([Authority.new(server.read().cluster, before=trusted).pack()])
+    ring.add_authorities([Authority.new(server.read().cluster, before=trusted).pack()])
     backups.copy_keys(server, tmp_path / "keys")
     assert Registrar(tmp_path / "keys").signer(Role.NODE, None).fingerprint == trusted.fingerprint
 

@@ -150,7 +150,7 @@ def test_keepalive_detects_a_silently_dead_connection() -> None:
 
     with pytest.MonkeyPatch.context() as patch:
         quick_keepalive(patch)
-        patch.setattr("journal.rpc.server.direct_port.REQUEST_S", 0.5)
+        patch.setattr("journal.rpc.server.dispatch.REQUEST_S", 0.5)
         run()
 
 

@@ -19,7 +19,7 @@ from journal.rpc.client import direct_port as direct_client
 from journal.rpc.client.connection import GrpcConnection
 from journal.rpc.http2 import frames
 from journal.rpc.http2.frames import Code
-from journal.rpc.http2.on_trio import Socket
+from journal.rpc.http2.on_trio import TrioConnection
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.peers.outgoing import DirectStream
 from journal.rpc.server.edge import EdgeLimits
@@ -160,14 +160,14 @@ async def test_connection_to_an_unresponsive_port_is_closed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(direct_client, "OPEN_S", 0.1)
-    closed: list[Socket] = []
-    lost = direct_client.DirectClient._lost
+    closed: list[TrioConnection] = []
+    lost = direct_client.DirectPortLink._lost
 
-    def note(client: direct_client.DirectClient, which: Socket) -> None:
+    def note(client: direct_client.DirectPortLink, which: TrioConnection) -> None:
         closed.append(which)
         lost(client, which)
 
-    monkeypatch.setattr(direct_client.DirectClient, "_lost", note)
+    monkeypatch.setattr(direct_client.DirectPortLink, "_lost", note)
     async with silent_port(frames.settings({})) as port, served(direct=False) as here:
         here.server.edge.direct_port = port
         assert await here.connection.submit(batch(A_PUT)) == [1]
@@ -181,7 +181,7 @@ async def test_closing_an_older_connection_keeps_the_current_one() -> None:
         await here.connection.submit(batch(A_PUT))
         present = direct_of(here)
         assert present is not None
-        older = await Socket.open("127.0.0.1", here.server.direct_port, here.connection._direct._lost)
+        older = await TrioConnection.open("127.0.0.1", here.server.direct_port, here.connection._direct._lost)
         older.close()
         await eventually(lambda: older.caller.is_spent)
         assert direct_of(here) is present and not present.is_closed

@@ -11,7 +11,7 @@ from journal.connection import LINEARIZABLE, LOCAL, NotSent, NotTrusted
 from journal.errors import LeaseNotFound
 from journal.offers import LeaseGrant, Offer, Put
 from journal.rpc.client.ask import ask
-from journal.rpc.client.secure import SecureConnector
+from journal.rpc.client.http2_connection import Http2Connector
 from journal.rpc.methods import STATUS
 from journal.rpc.pb import journal_pb2 as pb
 from journal.security.access import Access
@@ -32,7 +32,7 @@ def test_every_kind_of_call_works_over_tls(tmp_path):
     @guest
     async def run():
         async with served(access=Access(node, Tls.REQUIRE)) as here:
-            connector = SecureConnector(Access(agent, Tls.REQUIRE))
+            connector = Http2Connector(Access(agent, Tls.REQUIRE))
             connection = await connector.connect(here.endpoint)
             assert await connection.submit(batch(A_PUT)) == [1]
             reply = await connection.get([b"key"], at=None, consistency=LINEARIZABLE)
@@ -80,7 +80,7 @@ def test_certificate_failure_raises_not_trusted_with_the_reason(tmp_path):
     async def run():
         for server, client, why in cases:
             async with served(access=Access(server, Tls.ALLOW)) as here:
-                connector = SecureConnector(Access(client, Tls.ALLOW))
+                connector = Http2Connector(Access(client, Tls.ALLOW))
                 connection = await connector.connect(here.endpoint)
                 with pytest.raises(NotTrusted, match=why):
                     await connection.get([b"key"], at=None, consistency=LOCAL)
@@ -98,7 +98,7 @@ def test_client_falls_back_to_plaintext_unless_tls_is_required(tmp_path):
             # Both ports, without TLS, as on nodes of an earlier version.
             for endpoint in (here.endpoint, f"127.0.0.1:{here.server.direct_port}"):
                 for tls in (Tls.ALLOW, Tls.LOCAL):
-                    connector = SecureConnector(Access(agent, tls))
+                    connector = Http2Connector(Access(agent, tls))
                     connection = await connector.connect(endpoint)
                     assert isinstance((await connection.submit(batch(A_PUT)))[0], int)
                     with pytest.raises(LeaseNotFound):
@@ -108,7 +108,7 @@ def test_client_falls_back_to_plaintext_unless_tls_is_required(tmp_path):
                             assert message.first == 1
                             break
                     await connector.aclose()
-                connector = SecureConnector(Access(agent, Tls.REQUIRE))
+                connector = Http2Connector(Access(agent, Tls.REQUIRE))
                 connection = await connector.connect(endpoint)
                 with pytest.raises(NotTrusted, match=r"has no TLS.*--tls allow"):
                     await connection.status()
@@ -128,7 +128,7 @@ def test_closed_connection_does_not_trigger_plaintext_fallback(tmp_path):
     @guest
     async def run():
         async with tcp_server(hang_up) as endpoint:
-            connector = SecureConnector(access)
+            connector = Http2Connector(access)
             connection = await connector.connect(endpoint)
             with pytest.raises(NotSent, match="closed the connection"):
                 await connection.status()

@@ -299,7 +299,7 @@ def test_long_read_times_out(node, monkeypatch):
 
 @on_a_node(edge=EdgeLimits(direct_unread_bytes_max=20 * 2**20))
 def test_large_reads_that_finish_together_do_not_close_the_connection(node, monkeypatch):
-    monkeypatch.setattr(backend, "ROOM_S", 600)
+    monkeypatch.setattr(backend, "BUFFER_WAIT_S", 600)
     monkeypatch.setattr(backend, "LONG_READ_S", 600)
     for number in range(10):
         node.etcd.put(b"%d" % number, bytes(10**6))

@@ -154,7 +154,7 @@ def test_call_that_requires_a_leader_fails_without_one(node, monkeypatch):
 
 @on_a_node(edge=EdgeLimits(direct_stream_bytes_max=4 * 2**20))
 def test_large_value_reaches_many_watches_within_the_buffer_limit(node, monkeypatch):
-    monkeypatch.setattr(backend, "ROOM_S", 600)
+    monkeypatch.setattr(backend, "BUFFER_WAIT_S", 600)
     with ExitStack() as stack, ThreadPoolExecutor(20) as readers:
         streams = [stack.enter_context(node.etcd.watch(key=b"a")) for _ in range(20)]
         assert all(next(stream).created for stream in streams)
@@ -173,7 +173,7 @@ def test_large_value_reaches_many_watches_within_the_buffer_limit(node, monkeypa
 
 @on_a_node(edge=EdgeLimits(direct_stream_bytes_max=4 * 2**20))
 def test_large_previous_value_reaches_many_watches_within_the_buffer_limit(node, monkeypatch):
-    monkeypatch.setattr(backend, "ROOM_S", 600)
+    monkeypatch.setattr(backend, "BUFFER_WAIT_S", 600)
     node.etcd.put(b"a", bytes(10**6))
     with ExitStack() as stack, ThreadPoolExecutor(20) as readers:
         streams = [stack.enter_context(node.etcd.watch(key=b"a", prev_kv=True)) for _ in range(20)]
@@ -186,13 +186,13 @@ def test_large_previous_value_reaches_many_watches_within_the_buffer_limit(node,
 def test_stalled_reader_is_waited_for_only_once(monkeypatch):
     async def waits(unsent_mib):
         edge.loop, edge.unsent_bytes = asyncio.get_running_loop(), Mock(return_value=unsent_mib << 20)
-        await served.await_room(2**20)
+        await served.await_buffer_space(2**20)
         return edge.unsent_bytes.call_count > 1
 
     async def sequence():
         return [await waits(unsent_mib) for unsent_mib in (40, 40, 45, 0, 40)]
 
-    monkeypatch.setattr(backend, "ROOM_S", 0.2)
+    monkeypatch.setattr(backend, "BUFFER_WAIT_S", 0.2)
     edge = Mock(limits=EdgeLimits(), **{"node.config.cluster": "c"})
     served = backend.Backend(edge)
     assert asyncio.run(sequence()) == [True, False, False, False, True]
@@ -200,12 +200,12 @@ def test_stalled_reader_is_waited_for_only_once(monkeypatch):
 
 @on_a_node
 def test_commit_while_a_watch_waits_for_buffer_space_is_delivered_once(node, monkeypatch):
-    async def await_room(self, _size):
+    async def await_buffer_space(self, _size):
         monkeypatch.setattr(watch, "LARGE_BYTES", 10**9)
         await self.commit(Offer((Put(b"etcd/b", b""),)), NOBODY)
 
     monkeypatch.setattr(watch, "LARGE_BYTES", 0)
-    monkeypatch.setattr(backend.Backend, "await_room", await_room)
+    monkeypatch.setattr(backend.Backend, "await_buffer_space", await_buffer_space)
     with node.etcd.watch(**EVERYTHING) as stream:
         assert next(stream).created
         node.offer(Put(b"etcd/a", b"1"))

@@ -24,7 +24,7 @@ from journal.rpc.http2.frames import (
     frame,
 )
 from journal.rpc.pb import journal_pb2 as pb
-from journal.rpc.server import direct_port as listener_module
+from journal.rpc.server import dispatch as listener_module
 from journal.rpc.server.edge import EdgeLimits
 from tests.journal.rpc.harness import Counted, guest, served
 from tests.support.journal.direct_port import is_idle, others_of

@@ -12,7 +12,7 @@ from journal.errors import NotLeader
 from journal.rpc.errors import trailers
 from journal.rpc.http2 import client as caller_module
 from journal.rpc.http2 import frames
-from journal.rpc.http2.client import Caller, Failure
+from journal.rpc.http2.client import Failure, Http2Client
 from journal.rpc.http2.frames import (
     ACK,
     CONTINUATION,
@@ -31,11 +31,11 @@ from journal.rpc.http2.frames import (
     frame,
 )
 from tests.journal.rpc.harness import Counted
-from tests.support.journal.http2_server import BLOCK, SETTLED, Said, framed
+from tests.support.journal.http2_server import BLOCK, SETTLED, CallerUnderTest, framed
 
 
 def test_client_first_sends_the_preface_and_settings() -> None:
-    wire = Said()
+    wire = CallerUnderTest()
     wire.caller.begin()
     assert wire.out.startswith(frames.PREFACE)
     wire.out = wire.out[len(frames.PREFACE) :]
@@ -43,7 +43,7 @@ def test_client_first_sends_the_preface_and_settings() -> None:
 
 
 def test_unary_call_is_headers_and_one_message_with_end_stream() -> None:
-    wire = Said(SETTLED)
+    wire = CallerUnderTest(SETTLED)
     stream = wire.call(b"request")
     (head, body) = wire.frames()
     assert head[:3] == (HEADERS, END_HEADERS, stream)
@@ -63,7 +63,7 @@ def test_unary_call_is_headers_and_one_message_with_end_stream() -> None:
 
 
 def test_response_may_be_split_at_any_byte() -> None:
-    wire = Said(SETTLED)
+    wire = CallerUnderTest(SETTLED)
     stream = wire.call(b"")
     message = bytes(range(256)) * 100
     head = frames.reply_head(stream)
@@ -77,7 +77,7 @@ def test_response_may_be_split_at_any_byte() -> None:
 
 
 def test_a_failure_has_its_status_text_and_trailers() -> None:
-    wire = Said(SETTLED)
+    wire = CallerUnderTest(SETTLED)
     stream = wire.call(b"")
     error = NotLeader(None, None)
     error_trailers = tuple(trailers(error))
@@ -89,7 +89,7 @@ def test_a_failure_has_its_status_text_and_trailers() -> None:
 
 
 def test_failure_is_truncated_to_fit_the_header_size_limit() -> None:
-    wire = Said(SETTLED)
+    wire = CallerUnderTest(SETTLED)
     stream = wire.call(b"")
     reply = frames.failure(stream, 9, "ä" * 100_000, [("long-bin", bytes(100_000)), ("retry-after-ms", "50")])
     assert len(reply) < 8 * 1024, "gRPC's own clients take no more"
@@ -105,7 +105,7 @@ def test_headers_on_a_closed_stream_still_update_the_hpack_table() -> None:
     first = encoder.encode([status, message])
     second = encoder.encode([status, message])
     assert len(second) < len(first), "the second is two places in the table"
-    wire = Said(SETTLED)
+    wire = CallerUnderTest(SETTLED)
     over, stream = wire.call(b""), wire.call(b"")
     wire.hear(frames.reset(over, Code.CANCEL))
     wire.hear(frame(HEADERS, END_HEADERS | END_STREAM, over, first))
@@ -115,7 +115,7 @@ def test_headers_on_a_closed_stream_still_update_the_hpack_table() -> None:
 
 
 def test_failure_split_across_continuation_frames_is_decoded() -> None:
-    wire = Said(SETTLED)
+    wire = CallerUnderTest(SETTLED)
     stream = wire.call(b"")
     block = frames.pack_headers([(b":status", b"200"), (b"grpc-status", b"14")])
     wire.hear(
@@ -140,7 +140,7 @@ def test_failure_split_across_continuation_frames_is_decoded() -> None:
 def test_abnormal_end_of_a_call_reports_whether_it_was_certainly_unprocessed(
     answer: Callable[[int], bytes], is_unserved: bool
 ) -> None:
-    wire = Said(SETTLED)
+    wire = CallerUnderTest(SETTLED)
     stream = wire.call(b"")
     wire.hear(answer(stream))
     failure = wire.ended[stream]
@@ -148,7 +148,7 @@ def test_abnormal_end_of_a_call_reports_whether_it_was_certainly_unprocessed(
 
 
 def test_after_goaway_accepted_calls_finish_and_no_new_ones_start() -> None:
-    wire = Said(SETTLED)
+    wire = CallerUnderTest(SETTLED)
     first, second = wire.call(b""), wire.call(b"")
     wire.hear(frames.goaway(first, Code.NO_ERROR))
     assert list(wire.ended) == [second]
@@ -158,7 +158,7 @@ def test_after_goaway_accepted_calls_finish_and_no_new_ones_start() -> None:
 
 
 def test_all_calls_end_with_the_connection() -> None:
-    wire = Said(frames.settings({frames.INITIAL_WINDOW_SIZE: 10}))
+    wire = CallerUnderTest(frames.settings({frames.INITIAL_WINDOW_SIZE: 10}))
     streams = [wire.call(bytes(20)), wire.call(None)]
     assert wire.caller.has_unsent
     wire.caller.lost("gone")
@@ -168,7 +168,7 @@ def test_all_calls_end_with_the_connection() -> None:
 
 
 def test_client_respects_max_concurrent_streams() -> None:
-    wire = Said(frames.settings({frames.MAX_CONCURRENT_STREAMS: 2}))
+    wire = CallerUnderTest(frames.settings({frames.MAX_CONCURRENT_STREAMS: 2}))
     first = wire.call(b"")
     wire.call(b"")
     assert wire.caller.call(BLOCK, b"", lambda _m: None, lambda _f: None) is None
@@ -180,7 +180,7 @@ def test_client_respects_max_concurrent_streams() -> None:
 
 
 def test_a_message_waits_for_the_streams_window() -> None:
-    wire = Said(frames.settings({frames.INITIAL_WINDOW_SIZE: 10}))
+    wire = CallerUnderTest(frames.settings({frames.INITIAL_WINDOW_SIZE: 10}))
     stream = wire.call(bytes(20))
     assert wire.data() == (framed(bytes(20))[:10], False) and wire.caller.has_unsent
     wire.hear(frames.window_update(stream, 14))
@@ -190,8 +190,8 @@ def test_a_message_waits_for_the_streams_window() -> None:
 
 
 def test_messages_wait_for_the_connections_window_and_keep_their_order() -> None:
-    wire = Said(frames.settings({frames.INITIAL_WINDOW_SIZE: 1 << 20}))
-    large = bytes(frames.WINDOW_AT_FIRST - 5)
+    wire = CallerUnderTest(frames.settings({frames.INITIAL_WINDOW_SIZE: 1 << 20}))
+    large = bytes(frames.DEFAULT_WINDOW_BYTES - 5)
     first = wire.call(None)
     outgoing = wire.caller._calls[first]
     wire.caller.send(outgoing, large)
@@ -210,7 +210,7 @@ def test_messages_wait_for_the_connections_window_and_keep_their_order() -> None
 
 @pytest.mark.parametrize("of_call", [False, True])
 def test_flood_of_window_updates_scans_blocked_calls_at_most_once(of_call: bool) -> None:
-    wire = Said(frames.settings({frames.INITIAL_WINDOW_SIZE: 0}))
+    wire = CallerUnderTest(frames.settings({frames.INITIAL_WINDOW_SIZE: 0}))
     streams = [wire.call(bytes(1_000)) for _ in range(10)]
     unsent = wire.caller._unsent = Counted(wire.caller._unsent)
     wire.hear(*[frames.window_update(streams[0] * of_call, 1)] * 100)
@@ -219,7 +219,7 @@ def test_flood_of_window_updates_scans_blocked_calls_at_most_once(of_call: bool)
 
 
 def test_smaller_initial_window_applies_to_open_streams() -> None:
-    wire = Said(frames.settings({frames.INITIAL_WINDOW_SIZE: 100}))
+    wire = CallerUnderTest(frames.settings({frames.INITIAL_WINDOW_SIZE: 100}))
     stream = wire.call(None)
     outgoing = wire.caller._calls[stream]
     wire.caller.send(outgoing, bytes(75))
@@ -234,7 +234,7 @@ def test_smaller_initial_window_applies_to_open_streams() -> None:
 def test_a_stream_may_carry_more_than_a_window_can_hold(monkeypatch: pytest.MonkeyPatch) -> None:
     """A peer's stream lasts for days, and 2 GiB of parcels are soon sent."""
     monkeypatch.setattr(frames, "WINDOW_MAX", 100_000)
-    wire = Said(frames.settings({frames.INITIAL_WINDOW_SIZE: 1_000}))
+    wire = CallerUnderTest(frames.settings({frames.INITIAL_WINDOW_SIZE: 1_000}))
     stream = wire.call(None)
     outgoing = wire.caller._calls[stream]
     for _ in range(300):
@@ -245,8 +245,8 @@ def test_a_stream_may_carry_more_than_a_window_can_hold(monkeypatch: pytest.Monk
 
 
 def test_received_data_replenishes_the_connection_window(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Caller, "receive_window_bytes", 100)
-    wire = Said(SETTLED)
+    monkeypatch.setattr(Http2Client, "receive_window_bytes", 100)
+    wire = CallerUnderTest(SETTLED)
     stream = wire.call(b"")
     wire.frames()
     wire.hear(frames.reply_head(stream), frame(DATA, 0, stream, framed(bytes(20))))
@@ -257,7 +257,7 @@ def test_received_data_replenishes_the_connection_window(monkeypatch: pytest.Mon
 
 def test_received_data_replenishes_the_stream_window(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(caller_module, "STREAM_WINDOW_BYTES", 100)
-    wire = Said(SETTLED)
+    wire = CallerUnderTest(SETTLED)
     stream = wire.call(b"")
     wire.frames()
     wire.hear(frames.reply_head(stream), frame(DATA, 0, stream, framed(bytes(40))))
@@ -270,7 +270,7 @@ def test_paced_call_replenishes_its_window_only_as_messages_are_consumed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(caller_module, "STREAM_WINDOW_BYTES", 100)
-    wire = Said(SETTLED)
+    wire = CallerUnderTest(SETTLED)
     got: list[bytes] = []
     call = wire.caller.call(BLOCK, b"", got.append, lambda _failure: None, is_paced=True)
     assert call is not None
@@ -297,7 +297,7 @@ def test_paced_call_replenishes_its_window_only_as_messages_are_consumed(
 
 def test_client_resets_a_call_that_fails_before_its_request_is_complete() -> None:
     """Otherwise the stream would stay open on the node and count toward its stream limit."""
-    wire = Said(frames.settings({frames.INITIAL_WINDOW_SIZE: 10}))
+    wire = CallerUnderTest(frames.settings({frames.INITIAL_WINDOW_SIZE: 10}))
     for message in (None, bytes(20)):
         stream = wire.call(message)
         wire.frames()
@@ -310,7 +310,7 @@ def test_client_resets_a_call_that_fails_before_its_request_is_complete() -> Non
 
 
 def test_informational_response_is_ignored() -> None:
-    wire = Said(SETTLED)
+    wire = CallerUnderTest(SETTLED)
     stream = wire.call(b"")
     wire.hear(frames.headers(stream, frames.pack_headers([(b":status", b"103")]), is_last=False))
     assert not wire.ended and not wire.accepted
@@ -319,7 +319,7 @@ def test_informational_response_is_ignored() -> None:
 
 
 def test_cancelled_call_is_reset_and_its_late_frames_are_ignored() -> None:
-    wire = Said(frames.settings({frames.INITIAL_WINDOW_SIZE: 10}))
+    wire = CallerUnderTest(frames.settings({frames.INITIAL_WINDOW_SIZE: 10}))
     stream = wire.call(bytes(20))
     outgoing = wire.caller._calls[stream]
     wire.frames()
@@ -331,7 +331,7 @@ def test_cancelled_call_is_reset_and_its_late_frames_are_ignored() -> None:
 
 
 def test_reset_call_discards_its_unsent_data() -> None:
-    wire = Said(frames.settings({frames.INITIAL_WINDOW_SIZE: 10}))
+    wire = CallerUnderTest(frames.settings({frames.INITIAL_WINDOW_SIZE: 10}))
     stream = wire.call(bytes(20))
     wire.hear(frames.reset(stream, Code.CANCEL))
     assert not wire.caller.has_unsent
@@ -346,7 +346,7 @@ def test_reset_call_discards_its_unsent_data() -> None:
 
 
 def test_a_ping_is_answered() -> None:
-    wire = Said(SETTLED)
+    wire = CallerUnderTest(SETTLED)
     wire.hear(frame(PING, 0, 0, b"12345678"), frame(PING, ACK, 0, b"87654321"))
     assert wire.frames() == [(PING, ACK, 0, b"12345678")]
 
@@ -377,7 +377,7 @@ def test_a_ping_is_answered() -> None:
     ids=range(14),
 )
 def test_protocol_violation_closes_the_connection(heard: bytes) -> None:
-    wire = Said(SETTLED)
+    wire = CallerUnderTest(SETTLED)
     stream = wire.call(None)
     wire.hear(heard)
     assert len(wire.closing) == 1 and [kind for kind, *_rest in wire.frames()][-1] == GOAWAY
@@ -388,13 +388,13 @@ def test_protocol_violation_closes_the_connection(heard: bytes) -> None:
 
 
 def test_server_that_does_not_begin_with_settings_is_disconnected() -> None:
-    wire = Said()
+    wire = CallerUnderTest()
     wire.hear(frames.whole_reply(1, b""))
     assert wire.closing == ["expected SETTINGS first (PROTOCOL_ERROR)"]
 
 
 def test_connection_with_exhausted_stream_ids_takes_no_more_calls() -> None:
-    wire = Said(SETTLED)
+    wire = CallerUnderTest(SETTLED)
     wire.caller._next_stream = 2**31 - 1
     stream = wire.call(b"")
     assert wire.caller.is_spent and not wire.caller.is_full
@@ -404,7 +404,7 @@ def test_connection_with_exhausted_stream_ids_takes_no_more_calls() -> None:
 
 
 def test_call_frees_its_stream_however_it_ends() -> None:
-    wire = Said(frames.settings({frames.MAX_CONCURRENT_STREAMS: 1}))
+    wire = CallerUnderTest(frames.settings({frames.MAX_CONCURRENT_STREAMS: 1}))
     freed: list[bool] = []
     wire.caller.freed = lambda: freed.append(wire.caller.is_full)
     endings: list[Callable[[int], None]] = [
@@ -422,7 +422,7 @@ def test_call_frees_its_stream_however_it_ends() -> None:
 
 
 def test_default_stream_limit_applies_before_the_servers_settings() -> None:
-    wire = Said()
-    for _ in range(caller_module._STREAMS_MAX_AT_FIRST):
+    wire = CallerUnderTest()
+    for _ in range(caller_module._DEFAULT_STREAMS_MAX):
         wire.call(None)
     assert wire.caller.call(BLOCK, None, lambda _m: None, lambda _f: None) is None

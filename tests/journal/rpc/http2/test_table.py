@@ -20,7 +20,7 @@ from journal.rpc.http2.frames import (
 from journal.rpc.http2.table import UPDATES_BYTES_MAX, TableSize
 from tests.journal.rpc.harness import guest, served
 from tests.support.journal.http2_client import A_TAIL, BEGIN, VALUE, Client, call, client_of, head
-from tests.support.journal.http2_server import SETTLED, Said, framed
+from tests.support.journal.http2_server import SETTLED, CallerUnderTest, framed
 
 NONE, HUNDRED, ALL = b"\x20", b"\x3f\x45", b"\x3f\xe1\x1f"
 """The updates to 0, 100 and 4,096 bytes."""
@@ -51,8 +51,8 @@ def test_smallest_and_final_table_sizes_are_signalled_once(sizes: list[int], upd
     table = TableSize()
     for size in sizes:
         table.allow(size)
-    assert table.is_news is bool(updates)
-    assert (table.updates(), table.updates(), table.is_news) == (updates, b"", False)
+    assert table.needs_update is bool(updates)
+    assert (table.updates(), table.updates(), table.needs_update) == (updates, b"", False)
 
 
 def test_table_size_increase_is_a_single_update() -> None:
@@ -141,7 +141,7 @@ def test_size_update_fits_into_a_large_header_block() -> None:
 
 
 def test_next_call_carries_the_size_update() -> None:
-    wire = Said(SETTLED + allowing(0, 4_096))
+    wire = CallerUnderTest(SETTLED + allowing(0, 4_096))
     first = wire.call(b"request")
     second = wire.call(None)
     first_head, body, second_head = wire.frames()
@@ -150,7 +150,7 @@ def test_next_call_carries_the_size_update() -> None:
 
 
 def test_client_accepts_size_updates_from_the_node() -> None:
-    wire = Said(SETTLED)
+    wire = CallerUnderTest(SETTLED)
     stream = wire.call(b"")
     trailers = frames.pack_headers([(b"grpc-status", b"0")])
     wire.hear(

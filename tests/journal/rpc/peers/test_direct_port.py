@@ -24,7 +24,7 @@ from journal.rpc.http2.client import headers_of
 from journal.rpc.http2.frames import DATA, HEADERS, RST_STREAM, Code, frame
 from journal.rpc.http2.on_asyncio import UNWRITTEN_BYTES
 from journal.rpc.pb import paxos_pb2 as px
-from journal.rpc.peers import outgoing, pulse
+from journal.rpc.peers import outgoing, pings
 from journal.rpc.peers.codec import pack_message
 from journal.rpc.peers.outgoing import DirectStream
 from journal.rpc.peers.send_queue import PARCEL_BYTES_MAX
@@ -49,7 +49,7 @@ def ways(node: Peer) -> list[str]:
 async def test_parcels_are_written_to_the_direct_port_synchronously(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(pulse, "PING_INTERVAL_S", 600.0)
+    monkeypatch.setattr(pings, "PING_INTERVAL_S", 600.0)
     sent: list[bytes] = []
     real_send = DirectStream.send
 
@@ -135,7 +135,7 @@ async def test_a_node_that_stops_ends_the_direct_stream_too() -> None:
 async def test_under_backpressure_messages_queue_in_the_link_and_arrive_in_order(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(pulse, "PING_INTERVAL_S", 600.0)  # pings would also flush the queue
+    monkeypatch.setattr(pings, "PING_INTERVAL_S", 600.0)  # pings would also flush the queue
     async with peer(1, queue=64 << 20) as one, peer(2, direct=True) as two:
         one.transport.set_peers({NodeId(2): two.endpoint})
         await eventually(lambda: one.log.named("peer.connected"))
@@ -162,7 +162,7 @@ async def test_under_backpressure_messages_queue_in_the_link_and_arrive_in_order
 async def test_parcels_wait_for_the_connections_window_and_arrive_in_order(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(pulse, "PING_INTERVAL_S", 600.0)
+    monkeypatch.setattr(pings, "PING_INTERVAL_S", 600.0)
     monkeypatch.setattr(connection_module, "RECEIVE_WINDOW_BYTES", 100_000)
     monkeypatch.setattr(connection_module.Connection, "receive_window_bytes", 100_000)
     async with peer(1, queue=64 << 20) as one, peer(2, direct=True) as two:
@@ -448,7 +448,7 @@ async def test_a_client_may_end_a_stream_with_a_message_or_with_trailers() -> No
 async def test_messages_sent_during_a_write_are_batched_into_the_next_parcel(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(pulse, "PING_INTERVAL_S", 600.0)
+    monkeypatch.setattr(pings, "PING_INTERVAL_S", 600.0)
     begun: list[bytes] = []
     write = outgoing.GrpcStream.send
 

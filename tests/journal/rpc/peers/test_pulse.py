@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from journal.rpc.pb import paxos_pb2 as px
-from journal.rpc.peers import pulse
-from journal.rpc.peers.pulse import PING_INTERVAL_S, PONG_PATIENCE_S, Pulse
+from journal.rpc.peers import pings
+from journal.rpc.peers.pings import PING_INTERVAL_S, PONG_TIMEOUT_S, PeerPings
 from journal.types import NodeId
 from tests.journal.rpc.harness import guest
 from tests.support.journal.peers import peer
@@ -24,12 +24,12 @@ class FakeTime:
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> FakeTime:
     fake = FakeTime()
-    monkeypatch.setattr(pulse, "time", fake)
+    monkeypatch.setattr(pings, "time", fake)
     return fake
 
 
 def test_ping_is_sent_each_second_and_its_pong_measures_the_round_trip(clock: FakeTime) -> None:
-    here, there = Pulse(), Pulse()
+    here, there = PeerPings(), PeerPings()
     assert here.due and here.heard_ago_s is None and here.round_trip_s is None
     ping = px.Parcel()
     here.stamp(ping)
@@ -51,11 +51,11 @@ def test_ping_is_sent_each_second_and_its_pong_measures_the_round_trip(clock: Fa
 
 
 def test_round_trip_is_unknown_once_pongs_stop(clock: FakeTime) -> None:
-    here = Pulse()
+    here = PeerPings()
     parcel = px.Parcel()
     here.stamp(parcel)
     here.heard(px.Parcel(pong=parcel.ping))
-    clock.now += PONG_PATIENCE_S + 0.1
+    clock.now += PONG_TIMEOUT_S + 0.1
     here.heard(px.Parcel())
     assert here.round_trip_s is None, "it is heard, but does not hear"
     assert here.heard_ago_s == 0
@@ -64,7 +64,7 @@ def test_round_trip_is_unknown_once_pongs_stop(clock: FakeTime) -> None:
 
 
 def test_pending_pong_is_dropped_when_the_stream_is_lost(clock: FakeTime) -> None:
-    here = Pulse()
+    here = PeerPings()
     here.stamp(px.Parcel())
     here.heard(px.Parcel(ping=7))
     here.lost()

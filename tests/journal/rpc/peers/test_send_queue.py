@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from journal.node.leader_calls import Kind
+from journal.node.requests.leader_calls import Kind
 from journal.paxos.messages import (
     Accept,
     AcceptedValue,

@@ -17,12 +17,12 @@ from journal.paxos.messages import Accept, AcceptedValue, Envelope, Heartbeat, P
 from journal.rpc import bridge, methods
 from journal.rpc.channels import channel_options
 from journal.rpc.pb import paxos_pb2 as px
-from journal.rpc.peers import link, pulse
+from journal.rpc.peers import link, pings
 from journal.rpc.peers.codec import pack_message
 from journal.rpc.peers.transport import MD_REACHED, GrpcTransport
 from journal.types import Ballot, NodeId, Slot
 from tests.journal.rpc.harness import CLUSTER, DIRECT, guest, make_transport
-from tests.support.journal.peers import Known, Peer, access_of, learn, peer, send
+from tests.support.journal.peers import FakeRegistry, Peer, access_of, learn, peer, send
 from tests.support.waiting import eventually
 
 BALLOT = Ballot(3, NodeId(1))
@@ -73,8 +73,8 @@ async def test_commit_notice_is_piggybacked_on_the_next_message(
         deliver_parcel(self, sender, parcel)
 
     monkeypatch.setattr(GrpcTransport, "_deliver_parcel", count)
-    monkeypatch.setattr(link, "_NEWS_DELAY_S", 60.0)
-    monkeypatch.setattr(pulse, "PING_INTERVAL_S", 600.0)  # a ping would carry the notice
+    monkeypatch.setattr(link, "_COMMIT_NOTICE_DELAY_S", 60.0)
+    monkeypatch.setattr(pings, "PING_INTERVAL_S", 600.0)  # a ping would carry the notice
     news, probe = Heartbeat(BALLOT, Slot(1), 0), Heartbeat(BALLOT, Slot(1), 7)
     async with peer(1) as one, peer(2) as two:
         one.transport.set_peers({NodeId(2): two.endpoint})
@@ -85,7 +85,7 @@ async def test_commit_notice_is_piggybacked_on_the_next_message(
         send(one.transport, 2, probe)
         await eventually(lambda: two.got)
         assert [envelope.message for envelope in two.got] == [news, probe]
-        monkeypatch.setattr(link, "_NEWS_DELAY_S", 0.001)
+        monkeypatch.setattr(link, "_COMMIT_NOTICE_DELAY_S", 0.001)
         send(one.transport, 2, news)  # with no following message, it is sent after the delay
         await eventually(lambda: len(two.got) == 3)
     assert parcels == [2, 1]
@@ -93,7 +93,7 @@ async def test_commit_notice_is_piggybacked_on_the_next_message(
 
 @guest
 async def test_commit_notice_made_redundant_by_an_accept_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(link, "_NEWS_DELAY_S", 60.0)
+    monkeypatch.setattr(link, "_COMMIT_NOTICE_DELAY_S", 60.0)
     other, probe = Ballot(2, NodeId(2)), Heartbeat(BALLOT, Slot(1), 7)
     accept = Accept(BALLOT, Slot(9), b"value", Slot(5), inherited=True)
     kept = [Heartbeat(other, Slot(5), 0), Heartbeat(BALLOT, Slot(6), 0), probe, learn(1)]
@@ -114,15 +114,15 @@ async def test_commit_notice_made_redundant_by_an_accept_is_dropped(monkeypatch:
 async def test_commit_notice_is_not_delayed_if_no_message_followed_the_last_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(link, "_NEWS_DELAY_S", 0.001)
-    monkeypatch.setattr(pulse, "PING_INTERVAL_S", 600.0)
+    monkeypatch.setattr(link, "_COMMIT_NOTICE_DELAY_S", 0.001)
+    monkeypatch.setattr(pings, "PING_INTERVAL_S", 600.0)
     news, probe = Heartbeat(BALLOT, Slot(1), 0), Heartbeat(BALLOT, Slot(1), 7)
     async with peer(1) as one, peer(2) as two:
         one.transport.set_peers({NodeId(2): two.endpoint})
         await eventually(lambda: one.log.named("peer.connected"))
         send(one.transport, 2, news)
         await eventually(lambda: len(two.got) == 1)
-        monkeypatch.setattr(link, "_NEWS_DELAY_S", 60.0)
+        monkeypatch.setattr(link, "_COMMIT_NOTICE_DELAY_S", 60.0)
         send(one.transport, 2, news)  # at once
         await eventually(lambda: len(two.got) == 2)
         send(one.transport, 2, probe)  # soon enough that the notice could have been piggybacked
@@ -413,9 +413,9 @@ async def test_stopping_is_quick_on_both_sides() -> None:
 
 
 @contextlib.asynccontextmanager
-async def known_pair() -> AsyncIterator[tuple[Peer, Known, Peer, Known]]:
+async def known_pair() -> AsyncIterator[tuple[Peer, FakeRegistry, Peer, FakeRegistry]]:
     async with peer(1) as one, peer(2) as two:
-        registries = Known(b"11111111"), Known(b"22222222")
+        registries = FakeRegistry(b"11111111"), FakeRegistry(b"22222222")
         one.transport.identify(registries[0])
         two.transport.identify(registries[1])
         yield one, registries[0], two, registries[1]
@@ -482,7 +482,7 @@ async def test_opener_of_a_stream_receives_its_recorded_storage_positions_before
 )
 async def test_malformed_storage_position_is_refused(told: str) -> None:
     transport = make_transport(2)
-    transport.identify(Known())
+    transport.identify(FakeRegistry())
     metadata = {methods.MD_INCARNATION: "11" * 8, MD_REACHED: told}
     with pytest.raises(WrongCluster, match=r"synod-reached: .* is not a valid storage position"):
         await transport.admit(NodeId(1), metadata)
@@ -492,7 +492,7 @@ async def test_malformed_storage_position_is_refused(told: str) -> None:
 @pytest.mark.parametrize("told", [None, "", "11", "no hex", "11" * 9])
 async def test_a_stream_without_an_incarnation_is_refused(told: str | None) -> None:
     transport = make_transport(2)
-    transport.identify(Known())
+    transport.identify(FakeRegistry())
     with pytest.raises(WrongCluster, match="synod-incarnation must be 8 bytes in hex"):
         await transport.admit(NodeId(1), {} if told is None else {methods.MD_INCARNATION: told})
 
@@ -504,7 +504,7 @@ MARK, LATER_MARK = "6800000000.0a0a0a0a", "6800000000.0b0b0b0b"
 @pytest.mark.parametrize(("here", "there"), [(MARK, ""), ("", MARK), (MARK, LATER_MARK), (MARK, MARK)])
 async def test_peers_with_different_histories_refuse_each_other(here: str, there: str) -> None:
     async with peer(1, mark=here) as one, peer(2, mark=there) as two:
-        first, second = Known(b"11111111"), Known(b"22222222")
+        first, second = FakeRegistry(b"11111111"), FakeRegistry(b"22222222")
         one.transport.identify(first)
         two.transport.identify(second)
         one.transport.set_peers({NodeId(2): two.endpoint})
@@ -518,7 +518,7 @@ async def test_peers_with_different_histories_refuse_each_other(here: str, there
 @pytest.mark.parametrize("told", [None, LATER_MARK, "1.0a0a0a0a", "9" * 99])
 async def test_storage_positions_from_another_history_are_ignored(told: str | None) -> None:
     """The same check covers the response of an earlier release, which accepts every history mark."""
-    transport, known = make_transport(2, mark=MARK), Known()
+    transport, known = make_transport(2, mark=MARK), FakeRegistry()
     transport.identify(known)
     metadata = {methods.MD_INCARNATION: "11" * 8, MD_REACHED: "a.7"}
     with pytest.raises(WrongCluster, match=r"was restored|is not the mark"):

@@ -222,14 +222,14 @@ async def test_connection_window_limits_response_streams() -> None:
             assert await status_of(client) == "none"
             got, sent = len((await client.frame())[3]), 0
             # Messages consume the window until it is exhausted; the rest waits.
-            while got < frames.WINDOW_AT_FIRST:
+            while got < frames.DEFAULT_WINDOW_BYTES:
                 await here.put(b"k", bytes(20_000))
                 sent += 20_000
-                while got < min(sent, frames.WINDOW_AT_FIRST):
+                while got < min(sent, frames.DEFAULT_WINDOW_BYTES):
                     kind, _flags, _stream, payload = await client.frame()
                     assert kind == DATA
                     got += len(payload)
-            assert got == frames.WINDOW_AT_FIRST < sent
+            assert got == frames.DEFAULT_WINDOW_BYTES < sent
             await client.send(frame(frames.PING, 0, 0, bytes(8)))
             assert (await client.frame())[0] == frames.PING
 

@@ -17,10 +17,11 @@ import trio.lowlevel
 from journal.connection import NotSent
 from journal.offers import Offer, Put
 from journal.rpc import bridge, methods
-from journal.rpc.client.secure import SecureConnector
-from journal.rpc.http2.seal import Seal
+from journal.rpc.client.http2_connection import Http2Connector
+from journal.rpc.http2.tls import TlsSession
 from journal.rpc.pb import journal_pb2 as pb
-from journal.rpc.server import direct_port, door, generic, strangers
+from journal.rpc.server import dispatch, generic, unauthenticated
+from journal.rpc.server import listener as door
 from journal.security.access import Access
 from journal.security.authority import Authority, new_key, write_identity
 from journal.security.credentials import Credentials, Tls, host_name_of
@@ -53,7 +54,7 @@ def agent(tmp_path, authority):
 
 
 def callers(here):
-    return [str(each.caller) for each in listener_of(here.server)._connections if each.caller.is_secret]
+    return [str(each.caller) for each in listener_of(here.server)._connections if each.caller.is_tls]
 
 
 def test_tls_and_plaintext_clients_are_served_on_one_port(node, agent):
@@ -111,7 +112,7 @@ def test_tls_local_accepts_plaintext_only_from_loopback(node):
     async def run():
         async with served(access=Access(node, Tls.LOCAL)) as here:
             assert await here.put(b"k") == 1
-            entrance = listener_of(here.server)._door
+            entrance = listener_of(here.server)._listener
             assert entrance is not None
             assert "TLS only with other machines" in entrance.refusal(Caller(address="10.0.0.1:5"))
             assert not entrance.refusal(Caller(address="[::1]:5"))
@@ -180,7 +181,7 @@ def test_certificate_renewal_under_load_loses_no_offer(tmp_path, node, agent, au
     @guest
     async def run():
         async with served(access=Access(node, Tls.REQUIRE)) as here:
-            connector = SecureConnector(Access(agent, Tls.REQUIRE))
+            connector = Http2Connector(Access(agent, Tls.REQUIRE))
             client = await connector.connect(here.endpoint)
             assert await client.submit(batch(A_PUT)) == [1]
             listener = listener_of(here.server)
@@ -188,7 +189,7 @@ def test_certificate_renewal_under_load_loses_no_offer(tmp_path, node, agent, au
             for round_ in range(5):
                 made(tmp_path / "agent", authority)
                 made(tmp_path / "node", authority, "node", "1")
-                (connection,) = [each for each in listener._connections if each.caller.is_secret]
+                (connection,) = [each for each in listener._connections if each.caller.is_tls]
                 serials.add(connection.caller.serial)
                 async with trio.open_nursery() as offers:
                     for number in range(50):
@@ -215,7 +216,7 @@ async def offer(there):
 
 
 def test_connection_is_closed_before_its_certificate_expires(tmp_path, node, authority, monkeypatch):
-    monkeypatch.setattr(direct_port, "REQUEST_S", 0.05)
+    monkeypatch.setattr(dispatch, "REQUEST_S", 0.05)
     soon = made(tmp_path / "soon", authority, life=timedelta(seconds=20))
 
     @guest
@@ -247,13 +248,13 @@ async def said_to(port, data):
 
 
 def test_silent_or_garbage_connections_do_not_affect_other_clients(node, agent, monkeypatch):
-    monkeypatch.setattr(door, "ENTERING_MAX", 20)
+    monkeypatch.setattr(door, "PENDING_MAX", 20)
 
     @guest
     async def run():
         async with served(access=Access(node, Tls.REQUIRE)) as here, trio.open_nursery() as others:
             port = here.server.port
-            hello = Seal(agent.client_context(), host_name_of(Role.NODE))
+            hello = TlsSession(agent.client_context(), host_name_of(Role.NODE))
             hello.received(b"")
             begun = hello.unsent
             for number in range(60):  # silent, or stalled within the ClientHello
@@ -271,7 +272,7 @@ def test_silent_or_garbage_connections_do_not_affect_other_clients(node, agent, 
             await said_to(port, b"\x16" + bytes(99))
             assert (await call(by_tls, methods.SUBMIT_ONCE, SUBMIT)).packed
             await bridge.host().run(by_tls.close)
-            monkeypatch.setattr(door, "ENTRY_S", 0.01)
+            monkeypatch.setattr(door, "PENDING_TIMEOUT_S", 0.01)
             assert await said_to(port, b"") == b""
             others.cancel_scope.cancel()
 
@@ -282,7 +283,7 @@ def test_unauthenticated_connections_are_limited_in_number_request_size_and_call
     node, agent, authority, monkeypatch
 ):
     """They use TLS without a certificate, and take no capacity from authenticated clients."""
-    monkeypatch.setattr(strangers, "STRANGERS_MAX", 3)
+    monkeypatch.setattr(unauthenticated, "UNAUTHENTICATED_MAX", 3)
 
     @guest
     async def run():
@@ -301,7 +302,7 @@ def test_unauthenticated_connections_are_limited_in_number_request_size_and_call
             async def watch():
                 watches = [
                     anonymous_channels[-1].unary_stream(generic.HEALTH_WATCH.path)(b"")
-                    for _ in range(strangers.STRANGER_CALLS_MAX + 1)
+                    for _ in range(unauthenticated.UNAUTHENTICATED_CALLS_MAX + 1)
                 ]
                 with pytest.raises(grpc.aio.AioRpcError, match="calls open"):
                     for each in watches:
@@ -317,7 +318,7 @@ def test_unauthenticated_connections_are_limited_in_number_request_size_and_call
 
 def test_under_load_newest_hellos_alternate_with_handshakes_in_progress(node):
     async def rush():
-        entrance = door.Door(Access(node, Tls.REQUIRE), Mock(), lambda _caller: False)
+        entrance = door.Listener(Access(node, Tls.REQUIRE), Mock(), lambda _caller: False)
         for name in ("hello 1", "hello 2", "hello 3", "finish 1", "finish 2"):
             entrance.turn(partial(done.put_nowait, name), is_first=name.startswith("hello"))
         return [await done.get() for _ in range(5)]

@@ -18,8 +18,8 @@ from trio.testing import MockClock
 
 from cluster.access.policy import Roles
 from journal.client import ClientConfig, OffersUnresolved, connect
+from journal.client.cert_renewal import CertificateRenewer
 from journal.client.join_tokens import new_token
-from journal.client.keeper import Keeper
 from journal.errors import InvalidRequest, NotLeader, PermissionDenied, Unavailable
 from journal.offers import Offer, Put, prefix_range
 from journal.program import retired
@@ -29,7 +29,7 @@ from journal.rpc.client import identity as client
 from journal.rpc.client.identity import NotJoined
 from journal.rpc.pb import identity_pb2 as pb
 from journal.rpc.pb import journal_pb2
-from journal.rpc.server import direct_port
+from journal.rpc.server import dispatch
 from journal.rpc.server.edge import Edge
 from journal.rpc.server.guard import Guard
 from journal.rpc.server.identity import IdentityService
@@ -42,7 +42,7 @@ from journal.security.keyring import Keyring
 from journal.security.records import (
     AUTHORITIES,
     BINDINGS,
-    FOR_GOOD,
+    PERMANENT_SERIAL,
     Authorities,
     pack_revoked,
     revoked_key,
@@ -76,7 +76,7 @@ async def founded(folder, life=timedelta(days=90)):
 
 
 async def joined(here, folder, token, **more):
-    await trio.to_thread.run_sync(partial(client.join, folder, token, [here.at], patience_s=0, **more))
+    await trio.to_thread.run_sync(partial(client.join, folder, token, [here.at], timeout_s=0, **more))
     return Credentials(folder)
 
 
@@ -243,7 +243,7 @@ def test_certificate_is_renewed_between_half_and_four_fifths_of_its_lifetime(see
 
         monkeypatch.setattr(trio.to_thread, "run_sync", look)
         with trio.move_on_after(life.lasts_s) as scope:
-            await Keeper(own, list, rng=Random(seed)).run()
+            await CertificateRenewer(own, list, rng=Random(seed)).run()
 
     trio.run(run, clock=clock)
     assert 0.5 < shares[0] < 0.8
@@ -251,7 +251,7 @@ def test_certificate_is_renewed_between_half_and_four_fifths_of_its_lifetime(see
 
 @guest
 async def test_client_renews_automatically_while_submitting_offers(tmp_path, monkeypatch):
-    monkeypatch.setattr("journal.client.keeper.SOON_S", 0.2)
+    monkeypatch.setattr("journal.client.cert_renewal.INITIAL_DELAY_S", 0.2)
     async with founded(tmp_path / "node-1") as here:
         own = issue(here.home, "operator", "ann", (), tmp_path / "ann", timedelta(seconds=60))
         first, offers = own.life, 0
@@ -282,8 +282,8 @@ async def test_denied_offer_gets_its_own_error_and_does_not_fail_the_others(tmp_
 
 @guest
 async def test_renewal_failure_is_logged_once(tmp_path, monkeypatch):
-    monkeypatch.setattr("journal.security.life.ALARM_LEFT", 2.0)  # from the start
-    monkeypatch.setattr("journal.client.keeper.SOON_S", 0.001)
+    monkeypatch.setattr("journal.security.lifetime.ALARM_LEFT", 2.0)  # from the start
+    monkeypatch.setattr("journal.client.cert_renewal.INITIAL_DELAY_S", 0.001)
     async with founded(tmp_path / "node-1") as here:
         agent, log, attempts = await joined(here, tmp_path / "agent", await tokened(here)), Log(), []
 
@@ -292,7 +292,7 @@ async def test_renewal_failure_is_logged_once(tmp_path, monkeypatch):
             return ["127.0.0.1:1"]
 
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(Keeper(agent, endpoints, log.logger).run)
+            nursery.start_soon(CertificateRenewer(agent, endpoints, log.logger).run)
             await eventually(lambda: len(attempts) > 3)
             nursery.cancel_scope.cancel()
         [log_entry] = log.named("identity.not_renewed")
@@ -342,7 +342,7 @@ async def test_a_key_that_was_never_recorded_signs_nothing(tmp_path):
         stray = Authority.new(
             CLUSTER, before=Authority.new(CLUSTER, before=old)
         )  # cross-signed by a CA that no longer exists
-        Keyring(here.home).take_in([stray.pack()])
+        Keyring(here.home).add_authorities([stray.pack()])
         await refreshed(here, issue(here.home, "operator", "ann", (), tmp_path / "ann", timedelta(days=1)))
 
 
@@ -397,7 +397,7 @@ async def test_backup_from_before_a_rotation_does_not_restore_the_old_ca(tmp_pat
 
 @guest
 async def test_rotation_closes_connections_authenticated_by_the_old_ca(tmp_path, monkeypatch):
-    monkeypatch.setattr(direct_port, "REQUEST_S", 0.2)
+    monkeypatch.setattr(dispatch, "REQUEST_S", 0.2)
     async with founded(tmp_path / "node-1") as here:
         forged = issue(here.home, "operator", "forged", (), tmp_path / "forged", timedelta(days=1))
         kept_open = channel(here.at, forged)
@@ -426,7 +426,7 @@ async def test_a_retired_identity_is_locked_out_until_all_its_certificates_have_
             await trio.to_thread.run_sync(client.renew, agent, [here.at])
         who = agent.identity.short
         await here.put(BINDINGS + who.encode(), b"prod")
-        await here.put(revoked_key(who), pack_revoked(FOR_GOOD))
+        await here.put(revoked_key(who), pack_revoked(PERMANENT_SERIAL))
         status = await journal.status()
 
         async def left_after(days):
@@ -490,7 +490,7 @@ async def test_unparsable_revocation_locks_out_only_its_identity(tmp_path):
 async def test_revoked_caller_gets_the_revocation_error_even_if_a_sweep_follows_its_connect(
     tmp_path, monkeypatch
 ):
-    opened = direct_port.Listener.opened
+    opened = dispatch.Dispatcher.opened
 
     def opened_and_swept(port, connection):
         is_open = opened(port, connection)
@@ -500,7 +500,7 @@ async def test_revoked_caller_gets_the_revocation_error_even_if_a_sweep_follows_
     async with founded(tmp_path / "node-1") as here:
         agent = await joined(here, tmp_path / "agent", await tokened(here, name="a1"))
         await here.put(revoked_key("agent/a1"), b"yes")
-        monkeypatch.setattr(direct_port.Listener, "opened", opened_and_swept)
+        monkeypatch.setattr(dispatch.Dispatcher, "opened", opened_and_swept)
         with pytest.raises(PermissionDenied, match="was revoked"):
             await refreshed(here, agent)
 

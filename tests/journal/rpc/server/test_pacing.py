@@ -14,11 +14,11 @@ from journal.connection import Deferred
 from journal.fleet import DEFERRAL_S_MAX
 from journal.rpc import bridge
 from journal.rpc.client.dial import Dial
-from journal.rpc.client.secure import SecureLink
+from journal.rpc.client.http2_connection import MainPortLink
 from journal.rpc.http2.deferral import Deferrals, pack_deferral, unpack_deferral
-from journal.rpc.http2.on_asyncio import Dialed
-from journal.rpc.http2.tunnel import Tunnel
-from journal.rpc.server import door, pacing
+from journal.rpc.http2.on_asyncio import AsyncioConnection
+from journal.rpc.http2.tls_client import ClientTlsSession
+from journal.rpc.server import listener, pacing
 from journal.rpc.server.pacing import HANDSHAKES_MAX, Pacing
 from journal.security.access import Access
 from journal.security.authority import Authority
@@ -78,14 +78,14 @@ def identities(tmp_path):
 
 def test_a_full_window_defers_quiet_clients_only_and_without_cryptography(identities, monkeypatch):
     node, agent = identities
-    monkeypatch.setattr(door, "HANDSHAKES_MAX", 1)
-    monkeypatch.setattr(door, "Seal", seal := Mock(wraps=door.Seal))
+    monkeypatch.setattr(listener, "HANDSHAKES_MAX", 1)
+    monkeypatch.setattr(listener, "TlsSession", seal := Mock(wraps=listener.TlsSession))
     monkeypatch.setattr(pacing, "STALLED_FACTOR", 10**6)
 
     @guest
     async def run():
         async def dial_as_peer():
-            (await Dialed.through(Tunnel(node, here.endpoint), here.endpoint)).close()
+            (await AsyncioConnection.through(ClientTlsSession(node, here.endpoint), here.endpoint)).close()
 
         async with (
             served(access=Access(node, Tls.REQUIRE)) as here,
@@ -94,7 +94,7 @@ def test_a_full_window_defers_quiet_clients_only_and_without_cryptography(identi
             connect([here.endpoint], identity=agent) as ordinary,
         ):
             monkeypatch.setattr(here.node.parts.leases, "note_deferred", noted := Mock())
-            await stalled.send_all(Tunnel(agent, here.endpoint, is_deferrable=True).unsent)
+            await stalled.send_all(ClientTlsSession(agent, here.endpoint, is_deferrable=True).unsent)
             await stalled.receive_some()
             with pytest.raises(Deferred):
                 await quiet.status(here.endpoint)
@@ -110,9 +110,9 @@ def test_a_full_window_defers_quiet_clients_only_and_without_cryptography(identi
 def test_a_handshake_outlasts_the_call_that_began_it(identities, monkeypatch):
     node, agent = identities
     monkeypatch.setattr(Dial, "is_starved", False)
-    steps, paced_turn = [], door.Door.paced_turn
-    monkeypatch.setattr(door.Door, "paced_turn", lambda *arguments: steps.append(arguments))
-    monkeypatch.setattr(door, "Seal", seal := Mock(wraps=door.Seal))
+    steps, paced_turn = [], listener.Listener.paced_turn
+    monkeypatch.setattr(listener.Listener, "paced_turn", lambda *arguments: steps.append(arguments))
+    monkeypatch.setattr(listener, "TlsSession", seal := Mock(wraps=listener.TlsSession))
 
     @guest
     async def run():
@@ -120,7 +120,7 @@ def test_a_handshake_outlasts_the_call_that_began_it(identities, monkeypatch):
             paced_turn(*steps.pop())
 
         async with served(access=Access(node, Tls.REQUIRE)) as here:
-            link = SecureLink(here.endpoint, Pin(None), Access(agent, Tls.REQUIRE), is_deferrable=True)
+            link = MainPortLink(here.endpoint, Pin(None), Access(agent, Tls.REQUIRE), is_deferrable=True)
             with closing(link):
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(link.open)
@@ -129,7 +129,7 @@ def test_a_handshake_outlasts_the_call_that_began_it(identities, monkeypatch):
                 await bridge.host().run(next_step)
                 await eventually(lambda: steps)
                 assert 0 < link.handshake_age_s() < inf, "it ages while the node is silent"
-                monkeypatch.setattr(door.Door, "paced_turn", paced_turn)
+                monkeypatch.setattr(listener.Listener, "paced_turn", paced_turn)
                 await bridge.host().run(next_step)
                 await link.status()
                 assert seal.call_count == 1 and link.handshake_age_s() > 0
@@ -140,12 +140,12 @@ def test_a_handshake_outlasts_the_call_that_began_it(identities, monkeypatch):
 def test_a_hello_is_sent_again_only_after_a_deferral_and_by_the_same_identity(identities, monkeypatch):
     node, agent = identities
     monkeypatch.setattr(Pacing, "admit", Mock(side_effect=[1, 1, 0, 0]))
-    monkeypatch.setattr(door, "is_deferrable", hellos := Mock(return_value=True))
+    monkeypatch.setattr(listener, "is_deferrable", hellos := Mock(return_value=True))
 
     @guest
     async def run():
         async with served(access=Access(node, Tls.REQUIRE)) as here:
-            link = SecureLink(here.endpoint, Pin(None), Access(agent, Tls.REQUIRE), is_deferrable=True)
+            link = MainPortLink(here.endpoint, Pin(None), Access(agent, Tls.REQUIRE), is_deferrable=True)
             for changed_at in (1, 2):
                 os.utime(agent.folder / OWN, (changed_at, changed_at))
                 with pytest.raises(Deferred):
@@ -165,7 +165,7 @@ def test_repeatedly_deferred_client_is_admitted_as_an_ordinary_one(identities, m
     @guest
     async def run():
         async with served(access=Access(node, Tls.REQUIRE)) as here:
-            link = SecureLink(here.endpoint, Pin(None), Access(agent, Tls.REQUIRE), is_deferrable=True)
+            link = MainPortLink(here.endpoint, Pin(None), Access(agent, Tls.REQUIRE), is_deferrable=True)
             for _ in range(2):
                 for _ in range(8):
                     with pytest.raises(Deferred):

@@ -385,7 +385,7 @@ async def test_a_bug_in_the_node_is_internal_to_the_client_and_logged(direct_por
         with pytest.raises(Unavailable):
             await here.connection.submit(batch(A_PUT))
         assert len(here.log.named("rpc.bug")) == 2
-        assert not here.server._listener._calls
+        assert not here.server._dispatcher._calls
 
 
 @BOTH_WAYS

@@ -114,7 +114,7 @@ async def test_filtered_out_revisions_are_reported_with_the_next_matching_commit
     """A message per slot would defeat the filter, which should spare its reader irrelevant traffic."""
     slots = 50
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(tails, "UNTOLD_S", 60.0)
+        patch.setattr(tails, "PROGRESS_DELAY_S", 60.0)
         async with served() as here, here.connection.tail(ZERO, [b"mine"], progress_interval_s=60) as tail:
             await anext(tail)  # the tail is open
             for _ in range(slots):
@@ -163,7 +163,7 @@ async def test_filtered_tail_does_not_read_non_matching_commits() -> None:
 async def test_progress_messages_to_many_tails_are_rate_limited_round_robin() -> None:
     """Each round notifies only as many tails as the total rate allows, and every tail is reached."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(tails, "TOLD_PER_S", 2 / tails.UNTOLD_S)  # two per round
+        patch.setattr(tails, "PROGRESS_PER_S_MAX", 2 / tails.PROGRESS_DELAY_S)  # two per round
         async with served() as here, contextlib.AsyncExitStack() as stack:
             readers = [
                 await stack.enter_async_context(here.connection.tail(ZERO, [b"mine"], progress_interval_s=60))
@@ -172,14 +172,14 @@ async def test_progress_messages_to_many_tails_are_rate_limited_round_robin() ->
             for tail in readers:
                 await anext(tail)
             due: list[int] = []
-            go = tails._Round._go
+            go = tails._ProgressScheduler._go
 
             def turn(self: Any) -> None:
-                before = {waiter for waiter in self._bells if waiter.is_due}
+                before = {waiter for waiter in self._waiters if waiter.is_due}
                 go(self)
-                due.append(len({waiter for waiter in self._bells if waiter.is_due} - before))
+                due.append(len({waiter for waiter in self._waiters if waiter.is_due} - before))
 
-            patch.setattr(tails._Round, "_go", turn)
+            patch.setattr(tails._ProgressScheduler, "_go", turn)
             last = await here.put(b"others")
             for tail in readers:
                 message = await anext(tail)
@@ -278,7 +278,7 @@ async def test_long_filtered_out_backlog_reports_progress_and_yields_between_rea
 
         for untold_s in (0.0, 60.0):
             with pytest.MonkeyPatch.context() as patch:
-                patch.setattr(tails, "UNTOLD_S", untold_s)
+                patch.setattr(tails, "PROGRESS_DELAY_S", untold_s)
                 patch.setattr(here.node.tails, "read", read)
                 async with here.connection.tail(ZERO, [b"mine"], progress_interval_s=60) as tail:
                     spans: list[int] = []
@@ -520,7 +520,7 @@ async def test_a_quiet_tail_that_resumes_reads_only_its_own_commits_and_misses_n
         read, original = [], here.node.tails.read
         monkeypatch.setattr(here.node.tails, "read", lambda *asked: read.append(asked) or original(*asked))
         for after, changes_max in ((0, 64), (33, 64), (70, 64), (0, 5)):
-            monkeypatch.setattr("journal.node.tails.SKIP_CHANGES_MAX", changes_max)
+            monkeypatch.setattr("journal.node.fold.tails.SKIP_CHANGES_MAX", changes_max)
             read.clear()
             async with here.connection.tail(after, prefixes, progress_interval_s=0.1, is_quiet=True) as tail:
                 missed = [commit for commit in own if commit.revision > after]

@@ -1,0 +1,124 @@
+"""Background renewal of a process's certificate and its list of trusted CAs.
+
+The process keeps running. New connections use the new certificate; established connections are not
+affected.
+"""
+
+from __future__ import annotations
+
+import logging
+import random
+import time
+from collections.abc import Callable, Sequence
+
+import structlog
+import trio
+from structlog.processors import KeyValueRenderer
+from structlog.typing import FilteringBoundLogger
+
+from journal.errors import JournalError
+from journal.fleet import Fleet
+from journal.security.credentials import Credentials
+from journal.security.lifetime import RENEWED_AT
+
+POLL_S_MAX = 60.0
+POLLS_PER_LIFETIME = 40
+"""Polls for changes per certificate lifetime. The interval is capped at ``POLL_S_MAX``."""
+QUIET_POLL_S, POLLS_PER_S = 300.0, 1
+"""An agent's poll interval and the fleet's poll rate while the CAs are unchanged: a poll is a handshake."""
+INITIAL_DELAY_S = 2.0
+"""Delay before the first poll, which registers an identity that was issued offline with the journal. Also
+the initial retry delay, which doubles after each failure."""
+
+
+class CertificateRenewer:
+    """Renews the certificate of one process. Call ``run`` for the lifetime of the process."""
+
+    def __init__(
+        self,
+        credentials: Credentials,
+        endpoints: Callable[[], Sequence[str]],
+        log: FilteringBoundLogger | None = None,
+        rng: random.Random | None = None,
+        news: Callable[[], object] | None = None,
+        fleet: Fleet | None = None,
+    ) -> None:
+        """``endpoints`` returns the nodes' current endpoints. ``news`` returns a value that changes when the
+        CAs change, for processes that can detect this without polling."""
+        self._credentials = credentials
+        self._thread_credentials = Credentials(credentials.folder)
+        """A separate instance, used only by the polling thread."""
+        self._endpoints = endpoints
+        self._log = log or structlog.wrap_logger(logging.getLogger("journal.client"), [KeyValueRenderer()])
+        self._rng = rng or random.Random()
+        self._last_error = ""
+        self._news = news
+        self._fleet = fleet or Fleet()
+        self._last_news: object = None
+        self._life = credentials.life
+
+    async def run(self) -> None:
+        """Poll and renew until cancelled."""
+        share, pause_s, failures = self._rng.uniform(*RENEWED_AT), INITIAL_DELAY_S, 0
+        looked_for, skips_until = 0, 0.0
+        while True:
+            try:
+                await self._sleep(min(pause_s, POLL_S_MAX, self._life.lasts_s / POLLS_PER_LIFETIME))
+                generation, now = self._fleet.generation, trio.current_time()
+                if self._fleet.is_overloaded or (
+                    generation and generation == looked_for and now < skips_until
+                ):
+                    continue
+                self._life = self._credentials.life
+                # Set before the poll, so that it holds after a failure too: else polls pile up in an outage.
+                skips_until = now + min(
+                    self._fleet.interval_s(QUIET_POLL_S, POLLS_PER_S),
+                    self._life.lasts_s / POLLS_PER_LIFETIME - POLL_S_MAX,
+                )
+                # Renew at the last poll before the target time: the next one could be past the alarm.
+                is_due = self._life.passed(time.time()) > max(share - 2 / POLLS_PER_LIFETIME, RENEWED_AT[0])
+                if await trio.to_thread.run_sync(
+                    self._poll, list(self._endpoints()), is_due, abandon_on_cancel=True
+                ):
+                    share, self._life = self._rng.uniform(*RENEWED_AT), self._credentials.life
+                    self._log.info(
+                        "identity.renewed",
+                        who=self._credentials.identity.short,
+                        made_at=round(self._life.made_at, 3),
+                        until=time.strftime("%F %T", time.gmtime(self._life.ends_at)),
+                    )
+                self._last_error, pause_s, failures = "", POLL_S_MAX, 0
+                # Poll twice after a change: the first node may not have had the new CA's key yet.
+                looked_for = generation if looked_for in (0, generation) else 0
+            except (JournalError, OSError) as error:
+                self._log_failure(error)
+                pause_s, failures = INITIAL_DELAY_S * 2 ** min(failures, 8), failures + 1
+
+    async def _sleep(self, about_s: float) -> None:
+        """Sleep for at most ``about_s``, or until the value of ``news`` changes."""
+        with trio.move_on_after(self._rng.uniform(0.5, 1.0) * about_s):
+            while self._news is not None:
+                await trio.sleep(INITIAL_DELAY_S)
+                before, self._last_news = self._last_news, self._news()
+                if self._last_news != before:
+                    return
+            await trio.sleep_forever()
+
+    def _poll(self, endpoints: list[str], is_due: bool) -> bool:
+        """Poll a node for changes; return whether the certificate was renewed. Raises ``JournalError``."""
+        # Imported lazily: a process without an identity does not need it.
+        from journal.rpc.client.identity import refresh
+
+        self._rng.shuffle(endpoints)
+        return refresh(self._thread_credentials, endpoints, is_due=is_due)
+
+    def _log_failure(self, error: Exception) -> None:
+        """Log each new renewal error once, but only near expiry: transient node failures are normal."""
+        alarm = self.alarm()
+        if alarm and str(error) != self._last_error:
+            self._last_error = str(error)
+            self._log.error("identity.not_renewed", alarm=alarm, reason=self._last_error)
+
+    def alarm(self) -> str:
+        """Return a warning about the certificate's expiry, or an empty string."""
+        return self._life.alarm(self._credentials.identity.short, time.time())

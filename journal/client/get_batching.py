@@ -1,0 +1,126 @@
+"""Batching of concurrent single-key gets.
+
+Up to ``CALLS_INFLIGHT_MAX`` requests are in flight; gets that arrive meanwhile queue for the next one
+(natural batching: a lone get never waits). A request is sent after every get in it has started, so each
+result is as fresh as an unbatched one. There is no background task: the caller that finishes a request wakes
+the first waiter, which sends the other waiters' keys along with its own.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from dataclasses import field
+
+import trio
+
+from journal.connection import LINEARIZABLE, LOCAL, Consistency, GetReply
+from journal.errors import Unavailable
+from journal.lazy import dataclass
+from journal.versions import Record
+
+CALLS_INFLIGHT_MAX = 4
+"""Requests in flight per consistency level."""
+CALL_KEYS_MAX = 128
+
+GetMany = Callable[[Sequence[bytes], int | None, Consistency, float | None], Awaitable[GetReply]]
+
+
+@dataclass(slots=True, eq=False)
+class _QueuedGet:
+    """One queued get. It is woken with its result, to send a batch, or (neither flag set) to retry alone."""
+
+    key: bytes
+    deadline: float
+    woken: trio.Event = field(default_factory=trio.Event)
+    record: Record | None = None
+    is_answered: bool = False
+    sends_batch: bool = False
+
+
+@dataclass(slots=True)
+class _Lane:
+    """The queue of gets for one consistency level."""
+
+    calls: int = 0
+    waiting: deque[_QueuedGet] = field(default_factory=deque)
+
+    def wake_next_sender(self) -> None:
+        """Hand a finished request's place to the first waiter, which sends the next batch."""
+        if self.waiting:
+            first = self.waiting.popleft()
+            first.sends_batch = True
+            first.woken.set()
+        else:
+            self.calls -= 1
+
+
+class GetBatcher:
+    """Batches single-key gets into ``get_many`` calls."""
+
+    def __init__(self, get_many: GetMany) -> None:
+        self._get_many = get_many
+        self._lanes = {LINEARIZABLE: _Lane(), LOCAL: _Lane()}
+
+    async def get(self, key: bytes, consistency: Consistency, timeout_s: float | None) -> Record | None:
+        """Return the record of ``key``. Errors as ``Reads.get_many``."""
+        lane = self._lanes.get(consistency)
+        if lane is None:
+            return await self._get_unbatched(key, consistency, timeout_s)
+        deadline = math.inf if timeout_s is None else trio.current_time() + timeout_s
+        request = _QueuedGet(key, deadline)
+        if lane.calls < CALLS_INFLIGHT_MAX:
+            lane.calls += 1
+            await self._send_batch(lane, request, consistency)
+        elif await self._wait(lane, request):
+            await self._send_batch(lane, request, consistency)
+        if not request.is_answered:  # the batch failed: retry alone, so that any error is about this key
+            return await self._get_unbatched(key, consistency, _time_left(deadline))
+        return request.record
+
+    async def _wait(self, lane: _Lane, request: _QueuedGet) -> bool:
+        """Wait until woken; return whether to send a batch. Raises ``Unavailable`` at the deadline."""
+        lane.waiting.append(request)
+        try:
+            with trio.move_on_at(request.deadline):
+                await request.woken.wait()
+        except trio.Cancelled:
+            if request.sends_batch:  # woken and cancelled at the same time
+                lane.wake_next_sender()
+            raise
+        finally:
+            if not request.woken.is_set():
+                with suppress(ValueError):  # already taken into another caller's batch
+                    lane.waiting.remove(request)
+        if not request.woken.is_set():
+            raise Unavailable("no node answered in time: earlier reads used up the timeout")
+        return request.sends_batch
+
+    async def _send_batch(self, lane: _Lane, own: _QueuedGet, consistency: Consistency) -> None:
+        """Send one request for ``own`` and the waiting gets, and store their results. A failure is raised
+        only if ``own`` was alone in the batch; otherwise all are left without a result."""
+        others = [lane.waiting.popleft() for _ in range(min(len(lane.waiting), CALL_KEYS_MAX - 1))]
+        batch = [own, *others]
+        try:
+            keys = [request.key for request in batch]
+            reply = await self._get_many(keys, None, consistency, _time_left(own.deadline))
+            for request, record in zip(batch, reply.records, strict=True):
+                request.record, request.is_answered = record, True
+        except Exception:  # even TypeError: the key that is not bytes may be another caller's
+            if not others:
+                raise
+        finally:
+            for request in others:
+                request.woken.set()
+            lane.wake_next_sender()
+
+    async def _get_unbatched(
+        self, key: bytes, consistency: Consistency, timeout_s: float | None
+    ) -> Record | None:
+        return (await self._get_many([key], None, consistency, timeout_s)).records[0]
+
+
+def _time_left(deadline: float) -> float | None:
+    return None if deadline == math.inf else max(0.0, deadline - trio.current_time())

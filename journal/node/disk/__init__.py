@@ -1,0 +1,1 @@
+"""A node's disk: group commit, recovery, snapshots, free space and background maintenance."""

@@ -1,0 +1,184 @@
+"""Background maintenance: disk scrubbing, space measurement, and deletion of compacted data.
+
+``DiskRepair`` finds and repairs damage, ``DiskSpace`` tracks free space, and ``AutoCompactor`` decides what
+the leader compacts. Compacted records are deleted in small steps between other work; ``reclaim`` then returns
+their space to the file system.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import closing
+from functools import partial
+
+import trio
+
+from journal.node.config import Environment
+from journal.node.disk.capacity import DiskSpace
+from journal.node.disk.reclaim import Reclaimer
+from journal.node.disk.snapshots import SnapshotHost
+from journal.node.disk.writer import Writer
+from journal.node.fold.compaction import AutoCompactor
+from journal.node.membership.leader_state import LeaderState
+from journal.node.requests.commands import CommandReply
+from journal.paxos.core import Paxos
+from journal.paxos.messages import Envelope
+from journal.repair.disk_repair import DiskRepair
+from journal.space import Space
+from journal.storage import Write
+from journal.types import Revision, Slot
+
+COMPACT_RECORDS_PER_STEP = 200
+COMPACT_STEPS_PER_TURN = 5
+SURVEY_QUIET_BYTES = 1024 * 1024
+"""If no more than this is logged between two disk measurements, even a little garbage is reclaimed."""
+QUIET_BYTES = 16 * 1024
+"""If no more than this is logged between two ticks, deferred current versions are stored, so that the
+compacted log can be trimmed. Under load they wait: most are overwritten before they must be stored."""
+COMPACT_TURN_S = 0.001
+"""Time budget per tick for deleting compacted records. Deletion thus takes at most 4% of the loop's time, and
+removes up to 40,000 records a second on an otherwise idle machine."""
+
+
+class Maintenance:
+    """A node's maintenance work, driven by its ticks."""
+
+    def __init__(
+        self,
+        env: Environment,
+        care: DiskRepair,
+        core: Paxos,
+        space: Space,
+        leader_state: LeaderState,
+        writer: Writer,
+        snapshots: SnapshotHost,
+        history: AutoCompactor,
+        disk_space: DiskSpace,
+    ) -> None:
+        config = env.config
+        self._config = config
+        self._storage = env.storage
+        self._care = care
+        self._core = core
+        self._space = space
+        self._leader_state = leader_state
+        self._writer = writer
+        self._snapshots = snapshots
+        self._clock = env.clock
+        self._disk = env.disk
+        self._history = history
+        self._disk_space = disk_space
+        self._reclaimer = None if env.disk is None else Reclaimer(env, env.disk, disk_space, writer)
+        self._is_due = trio.Event()
+        self._logged_at_survey = 0
+        self._is_trimming = False
+        self._deleted_at_batch = 0
+        self._logged_at_tick = 0
+
+    # -- the disk ---------------------------------------------------------------------
+
+    def check_disk(self, now: float, *, is_silent: bool) -> list[Envelope]:
+        """Repair damage and schedule scrubs and space measurements; return the repair requests for peers.
+
+        ``is_silent``: this node is disowned and sends nothing. Raises ``RecordDamaged`` if it must stop.
+        """
+        care, core = self._care, self._core
+        installing = self._snapshots.catch_up.is_installing
+        self._writer.log(care.tick(now, core, self._space))
+        if care.failure is not None:
+            raise care.failure
+        requests: list[Envelope] = []
+        if care.repair.damaged and not is_silent:
+            requests = care.ask(now, core.membership.nodes)
+        self._history.tick(now)
+        self._disk_space.update_core()
+        if self._disk_space.is_measurement_due(now) or (care.is_scrub_due(now) and not installing):
+            self._is_due.set()
+        return requests
+
+    async def run(self) -> None:
+        """Measure and scrub the disk when due, outside the loop, because the file system may be slow."""
+        async with trio.open_nursery() as nursery:
+            if self._reclaimer is not None:
+                nursery.start_soon(self._reclaimer.run)
+            await self._measure_and_scrub()
+
+    async def _measure_and_scrub(self) -> None:
+        care, storage = self._care, self._storage
+        while True:
+            await self._is_due.wait()
+            self._is_due = trio.Event()
+            if self._disk_space.is_measurement_due(self._clock.now()):
+                await self._measure()
+            catch_up = self._snapshots.catch_up
+            if care.is_scrub_due(self._clock.now()) and not catch_up.is_installing:
+                # Open the view now: a moment later a snapshot may have partly replaced the key space.
+                with closing(storage.view()) as view:
+                    damaged = await storage.aside(partial(care.scrub_step, view))
+                care.scrubbed([] if catch_up.is_installing else damaged, self._clock.now())
+
+    async def _measure(self) -> None:
+        storage, disk_space, history = self._storage, self._disk_space, self._history
+        disk_space.begin_measurement()
+        disk_space.record_measurement(*await storage.aside(disk_space.measure))
+        if self._snapshots.catch_up.is_installing:
+            return
+        retention = history.retention
+        if self._disk is None and not history.needs_past_ages:
+            return
+        with closing(storage.view()) as view:
+            if history.needs_past_ages:
+                history.load_past(await storage.aside(partial(history.sample, view)))
+            if self._disk is not None:
+                disk_space.surveyed = await storage.aside(
+                    partial(disk_space.survey, view, self._disk, retention)
+                )
+                disk_space.update_core()
+        if self._reclaimer is not None and self._snapshots.catch_up.is_idle:
+            logged, self._logged_at_survey = self._logged_at_survey, self._writer.logged_bytes
+            is_quiet = self._logged_at_survey - logged <= SURVEY_QUIET_BYTES and not self.is_compacting
+            self._reclaimer.surveyed(is_quiet=is_quiet)
+
+    # -- compaction -------------------------------------------------------------------
+
+    def propose_compaction(
+        self, now: float, compact: Callable[[Revision, CommandReply], None], *, may_propose: bool
+    ) -> None:
+        """As leader, propose a compaction of the history that exceeds the retention limits."""
+        if may_propose and self._leader_state.leads:
+            disk_space = self._disk_space
+            asked, is_full = disk_space.requested_compaction(now), disk_space.needs_space(now)
+            self._history.propose(now, compact, asked=asked, is_full=is_full)
+
+    def delete_compacted(self, now: float) -> None:
+        """Delete a bounded amount of compacted history and of log entries that are no longer needed."""
+        is_quiet = self._writer.logged_bytes - self._logged_at_tick <= QUIET_BYTES or self._disk_space.is_low
+        self._logged_at_tick = self._writer.logged_bytes
+        if self._writer.is_holding_back:
+            return
+        if self._writer.space_writes and self._writer.batches == self._deleted_at_batch:
+            return  # the previous deletions have not been submitted to the disk yet
+        self._deleted_at_batch, began = self._writer.batches, self._clock.now()
+        for _ in range(COMPACT_STEPS_PER_TURN):
+            removed = self._space.compact_step(COMPACT_RECORDS_PER_STEP, settles=is_quiet)
+            self._writer.space(removed, now)
+            if not removed or self._clock.now() - began > COMPACT_TURN_S:
+                break
+        trimmed = self._trim_step()
+        self._writer.space(trimmed, now)
+        self._is_trimming = bool(trimmed)
+
+    @property
+    def is_compacting(self) -> bool:
+        """True while compacted history or unneeded log entries are still being deleted."""
+        return (self._is_trimming or self._space.is_compacting) and not self._writer.is_holding_back
+
+    def _trim_step(self) -> list[Write]:
+        """Return deletions for a few log slots that are folded, stored, compacted and not kept for peers."""
+        limits = self._config.limits
+        retained = self._space.slots.retained_from(limits.log_slots_retained, limits.log_bytes_retained)
+        keep_from = min(self._writer.flushed + 1, max(retained, self._disk_space.surveyed.log_from))
+        view = self._snapshots.peers_views.oldest_slot
+        if view is not None:  # the peer that installs this snapshot needs the slots after it
+            keep_from = min(keep_from, view + 1)
+        return self._space.slots.trim_step(Slot(keep_from), limits.log_trim_step_slots)

@@ -1,0 +1,276 @@
+"""Group commit: writes a node's records in batches, then releases the messages that waited for them.
+
+**Sync before send.** ``log`` queues promises and accepted values, and ``when_durable`` the messages that
+depend on them. A batch with log records is always synced, and only ``_finish`` releases its messages.
+
+One batch is written at a time, and new records collect for the next: batches grow under load, and a lone
+offer is not delayed. Log records precede key-space records in a batch, and batches are stored in order. So on
+disk the applied slot is never ahead of the log, nor a snapshot marker ahead of its promise.
+
+A few key-space records do not trigger a write: they join the next log write, or go after
+``flush_interval_s``. Many go at once if the disk is idle, so that they do not delay the next log write.
+
+**Holding back.** A deletion moves values into the history, so it temporarily takes more space. If that does
+not fit on disk, key-space records stay in memory and only the log is written. The node runs as usual, and a
+crash only means folding those slots again. The records are written once there is space, or once a compaction
+has made the old values obsolete.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from math import inf
+from typing import Protocol
+
+from journal.lazy import dataclass
+from journal.node.config import Environment
+from journal.paxos.effects import SendEntries
+from journal.paxos.messages import Envelope
+from journal.paxos.timeouts import DiskTimes
+from journal.ports import Driver
+from journal.space.versions import without_history
+from journal.storage import Write
+from journal.types import Slot
+
+SPACE_RECORDS_ALONE = 64
+"""This many key-space records trigger a write of their own."""
+
+
+class Host(Protocol):
+    """The node's interface to its writer."""
+
+    def folded(self) -> Slot:
+        """Return the last slot whose records have been queued."""
+        ...
+
+    def flushed(self, slot: Slot) -> None:
+        """Record that the fold results of all slots up to ``slot`` are in storage."""
+        ...
+
+    def is_durable(self, envelopes: Sequence[Envelope]) -> None:
+        """Send these messages: the records that they depend on are now synced."""
+        ...
+
+    def answer_learners(self, requests: list[SendEntries]) -> None: ...
+
+    def wake(self) -> None:
+        """Schedule a turn."""
+        ...
+
+
+class Writer:
+    """A node's write queue. The loop calls ``begin_write`` at the end of each turn to start the next
+    write."""
+
+    def __init__(
+        self,
+        env: Environment,
+        driver: Driver,
+        host: Host,
+        folded: Slot,
+    ) -> None:
+        """``folded``: the last slot whose fold results are in storage."""
+        self.storage = env.storage
+        self.log_writes: list[Write] = []
+        """Queued records that need an fsync, such as the acceptor's promise and accepted values."""
+        self.log_bytes = 0
+        """Size of the values in ``log_writes``."""
+        self.logged_bytes = 0
+        """Total size of the log values and old versions submitted for writing since startup."""
+        self.space_writes: list[Write] = []
+        self.held_bytes = 0
+        """Size of the old versions in ``space_writes``."""
+        self.is_holding_back = False
+        self.moved_bytes = 0
+        """Total size of the old versions submitted for writing since startup."""
+        self.replaced_bytes = 0
+        """The same, plus old versions that a compaction made obsolete before they were written."""
+        self._needless_bytes = 0
+        self._room_bytes: float = inf
+        self.learners: list[SendEntries] = []
+        """Learn requests to serve from the log, once the records drained with them are written."""
+        self.is_writing = False
+        self.batches = 0
+        """Number of batches submitted since startup."""
+        self.flushed = self.durable = folded
+        """Last slot whose fold results are written, and last slot whose results survive a power loss."""
+        self._space_writes_since = 0.0
+        self._after_write: list[Envelope] = []
+        self._when_written: list[Callable[[], None]] = []
+        self._write_since = 0.0
+        self.last_sync_s, self._last_sync_ended_at = 0.0, -inf
+        self._flush_wanted = False
+        self._sync_wanted = False
+        self._is_ready = False
+        self._driver = driver
+        self._clock = env.clock
+        self._counters = env.counters
+        self._flush_interval_s = env.config.flush_interval_s
+        self._host = host
+
+    @property
+    def under_way_s(self) -> float:
+        """Elapsed time of the disk write in progress; 0 if there is none."""
+        return self._clock.now() - self._write_since if self.is_writing else 0.0
+
+    @property
+    def disk_times(self) -> DiskTimes:
+        return DiskTimes(self.under_way_s, self.last_sync_s, self._last_sync_ended_at)
+
+    # -- queueing ---------------------------------------------------------------------
+
+    def log(self, writes: Iterable[Write]) -> None:
+        """Queue log records, which are written with an fsync. Call it within a turn."""
+        queued = len(self.log_writes)
+        self.log_writes.extend(writes)
+        self.log_bytes += sum(len(value) for _key, value in self.log_writes[queued:] if value is not None)
+        if self.log_writes:
+            self._is_ready = True
+
+    def space(self, writes: Iterable[Write], now: float) -> None:
+        """Queue key-space records, after those of all earlier slots."""
+        if not self.space_writes:
+            self._space_writes_since = now
+        self.space_writes.extend(writes)
+
+    def add_old_versions(self, older_bytes: int) -> None:
+        """Account for ``older_bytes`` of old versions in the key-space records just queued."""
+        self.held_bytes += older_bytes
+        self.is_holding_back = self.held_bytes > self._room_bytes
+
+    def set_space_left(self, room_bytes: float) -> None:
+        """Set how many bytes of old versions still fit on disk."""
+        was_holding_back, self._room_bytes = self.is_holding_back, room_bytes
+        self.add_old_versions(0)
+        if was_holding_back and not self.is_holding_back:
+            self.flush()
+
+    def compacted(self, revision: int) -> None:
+        """Drop held-back values that the compaction just queued has made obsolete."""
+        if self.is_holding_back:
+            self.space_writes, left = without_history(self.space_writes, revision)
+            self._needless_bytes += self.held_bytes - left
+            self.held_bytes = left
+            self.set_space_left(self._room_bytes)
+
+    def when_durable(self, envelopes: Sequence[Envelope], learners: Sequence[SendEntries]) -> None:
+        """Hold these messages and Learn requests until all queued log records are synced. Within a turn."""
+        self._after_write.extend(envelopes)
+        for request in learners:
+            self.learners = [earlier for earlier in self.learners if earlier.to != request.to]
+            if self.is_writing and request.first <= self.flushed:  # stored slots need not wait for the disk
+                self._host.answer_learners([request._replace(last=min(request.last, self.flushed))])
+            else:
+                self.learners.append(request)
+        self._is_ready = True
+
+    def batch(self, writes: list[Write], *, sync: bool, written: Callable[[], None]) -> None:
+        """Write records soon, along with any that are held back, then call ``written``."""
+        (self.log_writes if sync else self.space_writes).extend(writes)
+        self._when_written.append(written)
+        self.flush()
+
+    def flush(self) -> None:
+        """Request a write of everything queued."""
+        self._flush_wanted = True
+        self._is_ready = True
+        self._host.wake()
+
+    def make_durable(self, slot: Slot) -> None:
+        """Request an fsync of the fold results up to ``slot``, once it is folded. Call it in each turn."""
+        if self.durable < slot <= self._host.folded() and not (self.is_writing or self.is_holding_back):
+            self._sync_wanted = True
+            self.flush()
+
+    def tick(self, now: float) -> None:
+        """Flush key-space records that have waited ``flush_interval_s`` for a log write."""
+        is_due = self.space_writes and now - self._space_writes_since >= self._flush_interval_s
+        if is_due and not self.is_holding_back:
+            self.flush()
+
+    # -- writing ----------------------------------------------------------------------
+
+    def begin_write(self) -> None:
+        """Start writing the queued records, unless a write is in progress."""
+        if len(self.space_writes) >= SPACE_RECORDS_ALONE and not self.is_holding_back:
+            self._flush_wanted = self._is_ready = True
+        if not self._is_ready or self.is_writing:
+            return
+        self._is_ready = False
+        batch = self._take()
+        if batch.writes is None:
+            self._finish(batch)
+            self._host.wake()
+            return
+        self.is_writing = True
+        self._write_since = self._clock.now()
+        self._driver.write(self.storage, batch.writes, sync=batch.sync, written=lambda: self._written(batch))
+
+    async def write_rest(self) -> None:
+        """Write the remaining records after the driver has stopped. Raises ``StorageFailed``."""
+        batch = self._take()
+        if batch.writes is not None:
+            await self.storage.write(batch.writes, sync=batch.sync)
+        self._finish(batch)
+
+    def _take(self) -> _Batch:
+        sync = bool(self.log_writes) or self._sync_wanted
+        batch = _Batch(None, sync, self.flushed, self._after_write, self.learners, self._when_written)
+        self._after_write, self.learners, self._when_written = [], [], []
+        if batch.sync or self._flush_wanted:
+            if self.is_holding_back and not batch.written:
+                batch.writes, self.log_writes = self.log_writes, []
+            else:
+                batch.writes = self.log_writes + self.space_writes
+                batch.folded = self._host.folded()
+                self.log_writes, self.space_writes = [], []
+                if self.held_bytes or self._needless_bytes:
+                    self._count_moved()
+            self.logged_bytes += self.log_bytes
+            self.log_bytes = 0
+            self._flush_wanted = self._sync_wanted = False
+            self.batches += 1
+        return batch
+
+    def _count_moved(self) -> None:
+        self.moved_bytes += self.held_bytes
+        self.logged_bytes += self.held_bytes
+        self.replaced_bytes += self.held_bytes + self._needless_bytes
+        self._room_bytes = max(0, self._room_bytes - self.held_bytes)
+        self.held_bytes = self._needless_bytes = 0
+        self.is_holding_back = False
+
+    def _written(self, batch: _Batch) -> None:
+        self.is_writing = False
+        if batch.sync:
+            self._last_sync_ended_at = self._clock.now()
+            self.last_sync_s = self._last_sync_ended_at - self._write_since
+            self._counters.sync_s.observe(self.last_sync_s)
+        self._finish(batch)
+
+    def _finish(self, batch: _Batch) -> None:
+        """Complete a stored batch: run its callbacks, and release the messages that waited for it."""
+        if batch.writes is not None:
+            self.flushed = batch.folded
+            if batch.sync:
+                self.durable = batch.folded
+            self._host.flushed(batch.folded)
+        for call in batch.written:
+            call()
+        if batch.after:
+            self._host.is_durable(batch.after)
+        self._host.answer_learners(batch.learners)
+
+
+@dataclass(slots=True)
+class _Batch:
+    """One atomic write, and the messages and callbacks that wait for it."""
+
+    writes: list[Write] | None
+    """None: nothing to write; the waiters only had to follow the previous batch."""
+    sync: bool
+    folded: Slot
+    """The last slot whose fold results are in storage after this batch."""
+    after: list[Envelope]
+    learners: list[SendEntries]
+    written: list[Callable[[], None]]

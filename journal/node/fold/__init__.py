@@ -1,0 +1,1 @@
+"""Applying chosen entries to the key space, streaming commits to tails, and automatic compaction."""

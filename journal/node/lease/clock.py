@@ -1,0 +1,169 @@
+"""The leader's lease deadlines, and why a lease cannot expire early. PURE.
+
+A lease is replicated state: offers grant it, attach keys to it and revoke it. Only its deadline is kept here,
+in the leader's memory, so a renewal costs no journal write. Late expiry is harmless; three rules prevent
+early expiry:
+
+* A new leader does not know its predecessor's deadlines, so it gives every lease a full TTL, and more while
+  holders are still reconnecting (``GracePeriod``).
+* A renewal's TTL runs from its response, which is sent only after a quorum has confirmed the leadership since
+  the request arrived (a read-index round, no disk write). So a deposed leader cannot acknowledge a TTL that
+  its successor does not honour.
+* Time during which this process was paused or its loop was stuck is not counted, because the renewals of that
+  time sit unread in the sockets. A slow disk delays neither this clock nor renewals, which wait for no write.
+  Nor does a long fold, unless it may revoke the lease; and no lease expires while its renewal is pending.
+
+Expiry is itself an offer, ``LeaseRevoke``; the lease exists until that is folded.
+
+There may be very many leases, and after a leader change all may fall due at once. So the work is incremental:
+each tick scans a bounded number of leases, and overdue ones can still be renewed until ``take`` returns them,
+in batches.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Container, Iterable, Iterator, Mapping
+from itertools import chain, islice
+from typing import Protocol
+
+from journal.node.lease.grace import GracePeriod
+
+STALL_S = 0.5
+"""A gap between ticks longer than this means that the process was paused."""
+ROUND_S, CHECKS_MIN = 1.0, 100
+"""Target duration of a full scan of many leases, whatever the tick rate, and the least checked per tick."""
+
+
+class LeaseRecord(Protocol):
+    """The fields of ``journal.space``'s lease record that this module needs."""
+
+    @property
+    def ttl_ms(self) -> int: ...
+
+    @property
+    def keys(self) -> Collection[bytes]: ...
+
+
+class LeaseClock:
+    """The deadlines of all leases, while this node leads; empty otherwise."""
+
+    def __init__(self, checks_max: int) -> None:
+        """``checks_max``: maximum number of leases checked per tick."""
+        self._checks_max = checks_max
+        self._deadlines: dict[int, tuple[LeaseRecord, float]] = {}
+        """Grant and deadline by lease id; an id may be granted again. Deadlines exclude process pauses:
+        compare them with ``now`` minus ``_paused_s``."""
+        self._overdue: dict[int, LeaseRecord] = {}
+        """Overdue grants that have not been renewed since, in order of detection."""
+        self._expiring: set[int] = set()
+        self._round: Iterator[int] = iter(())
+        self._ticked: float | None = None
+        self._paused_s = 0.0
+        self._grace = GracePeriod()
+
+    def lead(self, now: float, inherited: Iterable[int] = ()) -> None:
+        """Start the clock on election. Each lease gets a full TTL from when a tick first scans it."""
+        self.follow()
+        self._grace = GracePeriod(now - self._paused_s, inherited)
+        self._ticked = now
+
+    def follow(self) -> None:
+        self._deadlines.clear()
+        self._overdue.clear()
+        self._expiring.clear()
+        self._round = iter(())
+        self._ticked = None
+        self._grace = GracePeriod()
+
+    def note_client_delayed(self, now: float) -> None:
+        """Record that a client, which may hold a lease, has to wait for a connection."""
+        self._grace.note_client_delayed(now - self._paused_s)
+
+    def is_expiring(self, lease: int) -> bool:
+        return lease in self._expiring
+
+    def renew(self, lease: int, term: LeaseRecord, since: float) -> None:
+        """Give ``lease`` a full TTL from ``since``. Never moves a deadline earlier."""
+        if lease in self._expiring:
+            return
+        self._grace.note_renewal(lease, term.ttl_ms / 1000, since - self._paused_s)
+        deadline = since - self._paused_s + term.ttl_ms / 1000
+        tracked = self._deadlines.get(lease)
+        if tracked is None or tracked[0] is not term or tracked[1] < deadline:
+            self._deadlines[lease] = term, deadline
+        self._overdue.pop(lease, None)
+
+    def left_ms(self, lease: int, term: LeaseRecord, now: float) -> int:
+        """Return the remaining TTL; the full TTL if no tick has scanned the lease yet."""
+        tracked = self._deadlines.get(lease)
+        if tracked is None or tracked[0] is not term:
+            return term.ttl_ms
+        deadline = max(tracked[1], self._grace.ends_at(term.ttl_ms / 1000))
+        return max(0, round((deadline - (now - self._paused_s)) * 1000))
+
+    def settled(self, lease: int) -> None:
+        """Clear the expiring state: the revocation was folded, or it failed and a later scan retries it."""
+        self._expiring.discard(lease)
+
+    def tick(self, leases: Mapping[int, LeaseRecord], now: float) -> None:
+        """Continue the scan of the leases, and record the overdue ones."""
+        if self._ticked is None:
+            return
+        stalled = now - self._ticked
+        self._ticked = now
+        if stalled > STALL_S:
+            self._paused_s += stalled
+        lived = now - self._paused_s
+        checks_max = min(
+            self._checks_max, CHECKS_MIN + int((len(leases) + len(self._deadlines)) * stalled / ROUND_S)
+        )
+        looks = self._scan(leases, lived, checks_max)
+        if looks < checks_max:
+            # Start the next scan: existing leases, then tracked ones, to drop those that were revoked.
+            self._round = chain(list(leases), list(self._deadlines))
+            self._scan(leases, lived, checks_max - looks)
+
+    def _scan(self, leases: Mapping[int, LeaseRecord], lived: float, checks_max: int) -> int:
+        """Check up to ``checks_max`` further leases; return how many were checked."""
+        deadlines, looks = self._deadlines, 0
+        for lease in islice(self._round, checks_max):
+            looks += 1
+            term, tracked = leases.get(lease), deadlines.get(lease)
+            if term is None:
+                deadlines.pop(lease, None)
+            elif tracked is None or tracked[0] is not term:
+                deadlines[lease] = term, lived + term.ttl_ms / 1000
+            elif tracked[1] <= lived and lease not in self._expiring and not self._is_in_grace(term, lived):
+                self._overdue[lease] = term
+        return looks
+
+    def _is_in_grace(self, term: LeaseRecord, lived: float) -> bool:
+        return lived < self._grace.ends_at(term.ttl_ms / 1000)
+
+    def take(
+        self,
+        leases: Mapping[int, LeaseRecord],
+        *,
+        leases_max: int,
+        keys_max: int,
+        spared: Container[int] = (),
+    ) -> list[int]:
+        """Return the overdue leases to revoke now, within both limits; the first may exceed ``keys_max``.
+        Each is then *expiring* until ``settled``, and cannot be renewed."""
+        taken: list[int] = []
+        keys = 0
+        while self._overdue and len(taken) < leases_max:
+            lease = next(iter(self._overdue))
+            term = leases.get(lease)
+            if term is not None and self._is_same_grant(lease, term) and lease not in spared:
+                keys += len(term.keys)
+                if taken and keys > keys_max:
+                    break
+                taken.append(lease)
+            del self._overdue[lease]
+        self._expiring.update(taken)
+        return taken
+
+    def _is_same_grant(self, lease: int, term: LeaseRecord) -> bool:
+        """Return whether ``term`` is the overdue grant. Its id may be granted again before ``take``."""
+        return self._overdue[lease] is term

@@ -1,0 +1,1 @@
+"""Leader state, leadership transfer, membership changes and peer incarnations."""

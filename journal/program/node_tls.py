@@ -1,0 +1,91 @@
+"""A node's TLS identity: locating, checking and renewing its certificate."""
+
+from __future__ import annotations
+
+import time
+from datetime import timedelta
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from structlog.typing import FilteringBoundLogger
+
+from journal.client.cert_renewal import CertificateRenewer
+from journal.security.access import Access
+from journal.security.authority import LIFE, new_key, write_identity
+from journal.security.credentials import OWN, TRUSTED, Credentials, CredentialsUnusable, Tls
+from journal.security.identity import Identity, Role
+from journal.security.keyring import Keyring
+from journal.security.lifetime import ALARM_LEFT, Lifetime
+from journal.security.records import AUTHORITIES
+from journal.security.registrar import Registrar, hosts_in
+from journal.types import NodeId
+
+if TYPE_CHECKING:
+    from journal.node import Node
+
+IDENTITY = "identity"
+"""Default certificate directory, inside a process's data directory."""
+OPEN_TO_ALL = "it serves plaintext: anyone who reaches its ports may read, change and delete everything"
+GIVE_IDENTITY = "give it an identity: docs/guides/security.md"
+
+
+def find_identity(named: Path | None, folder: Path) -> Path | None:
+    """Return a process's certificate directory; None if it has none."""
+    if named is not None:
+        return named
+    return folder / IDENTITY if (folder / IDENTITY).exists() else None
+
+
+def node_access(
+    identity: Path | None, tls: str, *, cluster: str, node: NodeId, life: timedelta = LIFE
+) -> Access | None:
+    """Return a node's TLS settings; None: plaintext. ``tls``: a ``Tls`` mode; empty: require if there is an
+    identity, otherwise off. ``life``: validity period, if it has to issue its own certificate.
+
+    Raises ``ValueError`` or ``CredentialsUnusable``.
+    """
+    mode = Tls(tls) if tls else Tls.OFF if identity is None else Tls.REQUIRE
+    if mode is Tls.OFF:
+        return None
+    if identity is None:
+        raise ValueError(f"--tls {mode} needs an identity: give its directory with --identity")
+    credentials = Credentials(identity)
+    who, expected = credentials.identity, Identity(cluster, Role.NODE, str(node))
+    signs = Keyring(identity).is_there and (who.cluster, who.role) == (cluster, Role.NODE)
+    if who != expected and not signs:
+        raise ValueError(f"the identity in {identity} is {who}, expected that of node {node} of {cluster}")
+    if signs and (who != expected or credentials.life.passed(time.time()) > 1 - ALARM_LEFT):
+        _reissue(credentials, expected, life)
+        credentials = Credentials(identity)
+    return Access(credentials, mode)
+
+
+def life_of(access: Access | None) -> Lifetime | None:
+    """Return a node's certificate validity; None if it has no certificate, or cannot read it now."""
+    try:
+        return access.credentials.life if access is not None else None
+    except CredentialsUnusable:  # the listeners report this, and keep the certificate that they loaded
+        return None
+
+
+def keeper_of(node: Node, access: Access, log: FilteringBoundLogger) -> CertificateRenewer:
+    """Return a ``CertificateRenewer`` that renews a node's certificate, and does so at once after a CA
+    rotation."""
+
+    def endpoints() -> list[str]:
+        """Return the other voters, which may have keys that this node lacks; if none, all members."""
+        members = node.newest_members
+        others = [member for member in members if member.voter and member.node != node.config.node]
+        return [member.endpoint for member in others or members]
+
+    return CertificateRenewer(access.credentials, endpoints, log, news=lambda: node.space.get(AUTHORITIES))
+
+
+def _reissue(credentials: Credentials, who: Identity, life: timedelta) -> None:
+    """Issue the node's own certificate, so that it can connect after rejoining under a new id or after a long
+    downtime. Without this, a cluster whose certificates have all expired could not start."""
+    registrar = Registrar(credentials.folder, life)
+    private, public = new_key()
+    hosts = hosts_in((credentials.folder / OWN).read_bytes())
+    certificate, _issued = registrar.grant(who, public, hosts)
+    write_identity(credentials.folder, private, certificate, [(credentials.folder / TRUSTED).read_bytes()])

@@ -1,0 +1,259 @@
+"""A client that sends all its calls over one built-in HTTP/2 connection to a node's main port.
+
+Clients with an identity use it, over TLS. Every node accepts this client (``rpc.http2``) on that port,
+including nodes of earlier versions, so grpcio is not imported at all. A client without an identity that must
+avoid grpcio (``connector``) uses it too, in plaintext.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, closing
+from functools import partial
+from math import inf
+from typing import Any
+
+import trio
+from google.protobuf.message import DecodeError, Message
+
+from journal.connection import Deferred, NotAdmitted, NotSent, TailMessage
+from journal.endpoints import host_of, parse_endpoint
+from journal.errors import Unavailable
+from journal.fleet import HANDSHAKE_S
+from journal.pages import Page
+from journal.rpc import methods
+from journal.rpc.client.dial import Dial
+from journal.rpc.client.link import Link
+from journal.rpc.client.requests import Requests
+from journal.rpc.client.streamed import decoded
+from journal.rpc.http2.deferral import Deferrals
+from journal.rpc.http2.on_trio import TrioConnection
+from journal.rpc.http2.tls_client import ClientTlsSession, PlaintextServer
+from journal.rpc.methods import Method
+from journal.rpc.pb import journal_pb2 as pb
+from journal.security.access import Access
+from journal.security.credentials import Credentials
+from journal.witness import Pin
+
+OPEN_S = 2.5
+"""How long a call waits for a node's first response. The handshake itself has ``HANDSHAKE_S``."""
+
+
+class Http2Connector:
+    """``journal.connection.Connector`` over the built-in HTTP/2: with TLS, or plaintext without ``access``.
+    ``cluster``: as for ``GrpcConnector``; by default the identity's. ``is_deferrable``: a busy node may
+    defer its handshakes."""
+
+    def __init__(
+        self, access: Access | None, cluster: str | None = None, *, is_deferrable: bool = False
+    ) -> None:
+        self._is_deferrable = is_deferrable
+        self._access = access
+        self.pin = Pin(cluster or (access.credentials.identity.cluster if access else None))
+        self._connections: set[Http2Connection] = set()
+        self._is_closed = False
+
+    @property
+    def credentials(self) -> Credentials | None:
+        return self._access.credentials if self._access else None
+
+    async def connect(self, endpoint: str) -> Http2Connection:
+        """Return a connection, which connects on first use. Raises ``InvalidRequest``."""
+        endpoint = parse_endpoint(endpoint)
+        if self._is_closed:
+            raise NotSent("the connector is closed")
+        connection = Http2Connection(
+            endpoint, self.pin, self._access, self._connections.discard, is_deferrable=self._is_deferrable
+        )
+        self._connections.add(connection)
+        return connection
+
+    async def aclose(self) -> None:
+        """Close the connections that are still open. Idempotent."""
+        self._is_closed = True
+        for connection in list(self._connections):
+            await connection.aclose()
+
+
+class MainPortLink(Link):
+    """A link to a node's main port: over TLS, or plaintext if either side has no TLS and that is allowed."""
+
+    def __init__(
+        self, endpoint: str, pin: Pin, access: Access | None, *, is_deferrable: bool = False
+    ) -> None:
+        super().__init__(endpoint, pin)
+        self._access = access
+        self._is_deferrable = is_deferrable
+        self._dial: Dial | None = None
+        self._tcp_connected = trio.Event()
+        self._tunnel: ClientTlsSession | None = None
+        self._deferred: ClientTlsSession | None = None
+        self._deferrals = Deferrals()
+        self._advanced_at = -inf
+
+    def handshake_age_s(self) -> float:
+        if self._dial is not None and not self._dial.done.is_set() and self._dial.is_starved:
+            return 0.0
+        return trio.current_time() - self._advanced_at
+
+    def _note_advance(self) -> None:
+        self._advanced_at = trio.current_time()
+
+    def _is_promising(self) -> bool:
+        """Return whether the node has responded to this attempt, or this process was starved of CPU."""
+        if self._dial is None or self._dial.is_stale:
+            return False
+        return self._dial.is_starved or (self._tunnel is not None and self._tunnel.has_answered)
+
+    def close(self) -> None:
+        super().close()
+        self._hang_up()
+
+    def _hang_up(self) -> None:
+        if self._dial is not None:
+            self._dial.close()
+
+    async def open(self) -> bool:
+        if not await super().open():
+            raise NotSent(f"the connection to {self._endpoint} is closed")
+        return True
+
+    async def status(self) -> pb.NodeStatus:
+        """Fetch the node's status. Raises ``WrongCluster`` if it belongs to another cluster."""
+        await self.open()
+        status: pb.NodeStatus = await self.ask(methods.STATUS, pb.StatusRequest())
+        self._pin.observe(status.cluster, status.history)
+        return status
+
+    async def _opened(self) -> TrioConnection:
+        if self._dial is None or not self._may_resume(self._dial):
+            self._hang_up()
+            self._tcp_connected, self._tunnel = trio.Event(), None
+            self._dial = Dial(partial(self._handshake, self._tcp_connected), OPEN_S)
+        dial = self._dial
+        while not dial.done.is_set():
+            with trio.move_on_after(OPEN_S):
+                await dial.done.wait()
+            if not (dial.done.is_set() or self._is_promising()):
+                failure = NotAdmitted if self._tcp_connected.is_set() else NotSent
+                raise failure(f"{self._endpoint}: no answer within {OPEN_S:g} s")
+        self._dial = self._tunnel = None
+        try:
+            return dial.result()
+        except Deferred:
+            raise
+        except trio.TooSlowError:
+            raise NotAdmitted(f"{self._endpoint}: no handshake within {HANDSHAKE_S:g} s") from None
+        except (OSError, DecodeError) as error:
+            raise NotSent(f"{self._endpoint}: {getattr(error, 'strerror', None) or error}") from None
+        except Unavailable as error:
+            raise NotSent(str(error)) from None
+
+    def _may_resume(self, dial: Dial) -> bool:
+        """Return whether to reuse an earlier call's attempt. A stuck TCP connect retries too rarely."""
+        return not dial.is_stale and (self._tcp_connected.is_set() or not dial.is_overdue)
+
+    async def _handshake(self, tcp_connected: trio.Event) -> TrioConnection:
+        with trio.fail_after(HANDSHAKE_S):
+            opened = await self._reached(tcp_connected)
+            try:
+                status = await self._status_at(opened)
+                self._pin.observe(status.cluster, status.history)
+                self._blocks.clear()
+            except BaseException:
+                opened.close()
+                raise
+            self._note_advance()
+            self._deferrals = Deferrals()
+            return opened
+
+    def _next_tunnel(self, credentials: Credentials) -> ClientTlsSession:
+        """Return a TLS session: the last deferred one, to reuse its key, unless the identity has changed."""
+        is_deferrable = self._is_deferrable and self._deferrals.begin_attempt()
+        tunnel = ClientTlsSession(credentials, self._endpoint, is_deferrable=is_deferrable)
+        deferred, self._deferred = self._deferred, None
+        if deferred is None or deferred.tls.context is not tunnel.tls.context:
+            return tunnel
+        deferred.rewind()
+        return deferred
+
+    async def _reached(self, reached: trio.Event) -> TrioConnection:
+        host, port = host_of(self._endpoint), int(self._endpoint.rpartition(":")[2])
+        if self._access is None:
+            return await TrioConnection.open(host, port, self._lost, None, reached, self._note_advance)
+        tunnel = self._tunnel = self._next_tunnel(self._access.credentials)
+        try:
+            return await TrioConnection.open(host, port, self._lost, tunnel, reached, self._note_advance)
+        except Deferred as deferral:
+            self._deferrals.note(deferral.delay_s)
+            self._deferred = tunnel
+            raise
+        except PlaintextServer as no_tls:
+            if not no_tls.is_sure:  # a stopping node also hangs up; a plaintext-only node sends something
+                raise OSError(str(no_tls)) from None
+            no_tls.check_allowed(self._access, self._endpoint)
+        return await TrioConnection.open(host, port, self._lost)
+
+
+class Http2Connection(Requests):
+    """``journal.connection.Connection`` over the built-in HTTP/2."""
+
+    def __init__(
+        self,
+        endpoint: str,
+        pin: Pin,
+        access: Access | None,
+        closed: Callable[[Http2Connection], None],
+        *,
+        is_deferrable: bool = False,
+    ) -> None:
+        self._endpoint = endpoint
+        self._link = MainPortLink(endpoint, pin, access, is_deferrable=is_deferrable)
+        self._on_close = closed
+        self.transfer_listeners = self._link.transfer_listeners
+        self._order_lock = trio.StrictFIFOLock()
+
+    async def aclose(self) -> None:
+        self._on_close(self)
+        self._link.close()
+
+    def handshake_age_s(self) -> float:
+        return self._link.handshake_age_s()
+
+    async def _submit(self, data: bytes) -> pb.SubmitResult:
+        request = pb.SubmitRequest(packed=data, forward=self.forwards)
+        if self._order_lock.locked() or not self._link.is_open:
+            async with self._order_lock:  # keeps batches in call order, even while connecting
+                await self._link.open()
+                reply = self._link.begin(methods.SUBMIT_ONCE, request)
+        else:
+            reply = self._link.begin(methods.SUBMIT_ONCE, request)
+        return await self._link.submitted(reply)
+
+    async def _get(self, request: pb.GetRequest) -> pb.GetReply:
+        reply: pb.GetReply = await self._call(methods.GET, request)
+        return reply
+
+    async def _scan(self, request: pb.ScanRequest, page: Page) -> pb.ScanReply:
+        await self._link.open()
+        return await self._link.scan(request, page)
+
+    @asynccontextmanager
+    async def _tail(self, request: pb.TailRequest) -> AsyncIterator[AsyncIterator[TailMessage]]:
+        await self._link.open()
+        with closing(self._link.tail(request)) as messages:
+            yield messages
+
+    async def _call(self, method: Method, request: Message) -> Any:
+        await self._link.open()
+        return await self._link.ask(method, request)
+
+    async def _call_stream(self, method: Method, request: Message) -> Any:
+        await self._link.open()
+        with closing(self._link.stream(method, request)) as replies:
+            async for data in replies:
+                return decoded(method, data)
+        raise Unavailable(f"{self._endpoint} closed the stream without a response")
+
+    async def _status(self) -> pb.NodeStatus:
+        return await self._link.status()

@@ -1,0 +1,76 @@
+"""Pings between nodes, which measure reachability and round-trip time.
+
+Paxos messages say little about a link, since followers rarely talk to each other. So each
+link carries one ping per second: the sender's clock, which the peer echoes over its own
+stream. A pong shows that both directions work and gives their combined latency, including
+the peer's loop. The result is only reported to operators; no behaviour depends on it.
+"""
+
+from __future__ import annotations
+
+import time
+
+from journal.rpc.pb import paxos_pb2 as px
+from journal.status import LATENCY_BOUNDS_S, Histogram
+
+PING_INTERVAL_S = 1.0
+PONG_TIMEOUT_S = 3.0
+
+
+class PeerPings:
+    """Ping state for one peer: the ping or pong due to it, and the measurements so far."""
+
+    def __init__(self) -> None:
+        self.round_trips = Histogram(LATENCY_BOUNDS_S)
+        self._round_trip_s = 0.0
+        self._pong_at: float | None = None
+        self._heard_at: float | None = None
+        self._ping_at = 0.0
+        self._pong: int | None = None
+
+    @property
+    def heard_ago_s(self) -> float | None:
+        return None if self._heard_at is None else time.monotonic() - self._heard_at
+
+    @property
+    def round_trip_s(self) -> float | None:
+        """The latest round-trip time, or None without a recent pong, which means a direction is down."""
+        if self._pong_at is None or time.monotonic() - self._pong_at > PONG_TIMEOUT_S:
+            return None
+        return self._round_trip_s
+
+    def heard(self, parcel: px.Parcel) -> bool:
+        """Record a parcel from the peer; return whether it contains a ping to answer."""
+        self._heard_at = now = time.monotonic()
+        if parcel.pong:
+            self._pong_at = now
+            self._round_trip_s = max(0.0, now - parcel.pong / 1e9)
+            self.round_trips.observe(self._round_trip_s)
+        if parcel.ping:
+            self._pong = parcel.ping
+        return bool(parcel.ping)
+
+    def lost(self) -> None:
+        """Reset after the stream to the peer has ended, since a pending pong would arrive too late."""
+        self._pong = None
+        self._ping_at = 0.0
+        self._pong_at = None
+
+    @property
+    def due(self) -> bool:
+        """True if a ping or pong should be sent now."""
+        return self._pong is not None or time.monotonic() >= self._ping_at
+
+    @property
+    def next_in_s(self) -> float:
+        return max(0.0, self._ping_at - time.monotonic())
+
+    def stamp(self, parcel: px.Parcel) -> None:
+        """Add any due ping and pong to ``parcel``."""
+        now = time.monotonic()
+        if now >= self._ping_at:
+            self._ping_at = now + PING_INTERVAL_S
+            parcel.ping = int(now * 1e9)
+        if self._pong is not None:
+            parcel.pong = self._pong
+            self._pong = None

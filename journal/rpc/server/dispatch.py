@@ -1,0 +1,507 @@
+"""Dispatch of calls to their handlers, and the resource limits shared by all connections.
+
+The main port and the direct port are served alike. Offers need no task or future of their own: a client's
+batch goes straight to the node, and the responses from one turn of the node are sent together.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import time
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from typing import Any, NamedTuple
+
+from google.protobuf.message import Message
+from grpc_health.v1 import health_pb2  # type: ignore[import-untyped]
+
+from journal.errors import JournalError, Overloaded, PermissionDenied, WrongCluster
+from journal.open_files import allowed
+from journal.rpc import methods
+from journal.rpc.errors import status_of, trailers
+from journal.rpc.http2.call import Call, CallFailed
+from journal.rpc.http2.compression import ENCODINGS, PLAIN, Decompressor
+from journal.rpc.http2.server import LINGER_S, Connection
+from journal.rpc.http2.streams import Http2BidiStream, ResponseWriter
+from journal.rpc.methods import Method
+from journal.rpc.pb.journal_pb2 import LeaseKeepAliveReply
+from journal.rpc.server.connections import LIMIT, Connections
+from journal.rpc.server.dialect import BridgedStream, Http1
+from journal.rpc.server.edge import BidiStream, Edge, Writer, decoded
+from journal.rpc.server.generic import HEALTH_CHECK
+from journal.rpc.server.listener import Listener, PendingConnection
+from journal.rpc.server.peers import Peers
+from journal.rpc.server.submissions import Answer, Submissions
+from journal.rpc.server.unauthenticated import UnauthenticatedConnections
+from journal.security.identity import Role
+from journal.security.policy import Caller
+
+RETRY_AFTER_MS = 50
+CONNECT_AFTER_MS = 500
+REQUEST_S = 60.0
+"""A request that is still incomplete after this long (at most twice this) is aborted."""
+_CHECKS_PER_LIMIT = 64
+"""Unread responses are summed whenever 1/N of ``direct_unread_bytes_max`` has been added."""
+
+Handler = Callable[[Any, Caller], Awaitable[Message]]
+"""Handler of a unary call."""
+StreamHandler = Callable[[Any, Writer], Awaitable[None]]
+"""Handler of a server-streaming call."""
+DuplexHandler = Callable[[BidiStream], Awaitable[None]]
+"""Handler of a bidirectional streaming call."""
+
+_NOT_FOUND, _FAILED_PRECONDITION, _UNIMPLEMENTED, _INTERNAL = 5, 9, 12, 13
+_BACKLOG = 1_024
+_ACCEPTS_MAX, _ACCEPTS_SHARE = 100, 1 / 128
+"""Accepts per loop iteration. Each holds a descriptor for a few iterations before any limit counts it."""
+_ANY = ("", "0.0.0.0", "::")
+
+
+class _Route(NamedTuple):
+    """The handling of calls that have a given set of headers."""
+
+    serve: Callable[[Call, bytes], None] | None = None
+    """Starts serving a call whose request is a single message."""
+    begin: Callable[[Call], None] | None = None
+    """Runs as soon as the headers arrive, to reject the call or to start reading a request stream."""
+    is_of_peers: bool = False
+    is_for_operators: bool = False
+    """The call is short, and is served even on a connection over the limit."""
+    has_priority: bool = False
+    """The call is admitted until twice the call limit is reached."""
+
+
+def _refused(status: int, text: str, *trailers: tuple[str, str]) -> _Route:
+    return _Route(begin=lambda call: call.fail(status, text, trailers))
+
+
+def _has_priority(call: Call) -> bool:
+    """Return whether a call is a lease renewal or a peer's stream, which client load must not crowd out."""
+    identity = call.caller.identity
+    return bool(
+        call.route.has_priority
+        or (call.route.is_of_peers and (identity is None or identity.role is Role.NODE))
+    )
+
+
+class Dispatcher:
+    """Serves the ports of one node, as the ``CallDispatcher`` of their connections."""
+
+    def __init__(
+        self,
+        edge: Edge,
+        submissions: Submissions,
+        handlers: Mapping[Method, Handler],
+        stream_handlers: Mapping[Method, StreamHandler],
+        duplex_handlers: Mapping[Method, DuplexHandler],
+        *,
+        request_bytes_max: int,
+        health: Callable[[str], int | None],
+        peers: Peers,
+        listener: Listener | None = None,
+        http1: Http1 | None = None,
+    ) -> None:
+        """``handlers``: the unary methods, except SubmitOnce. ``health``: returns a service's serving
+        status, or None if it is unknown. ``listener``: None admits every caller, in plaintext.
+        ``http1``: holds the dialect served in addition to the journal's own API, if any."""
+        self._edge = edge
+        self._submissions = submissions
+        self._routes = {
+            methods.SUBMIT_ONCE.path: _Route(self._submit),
+            methods.LEASE_RENEW.path: _Route(self._renew, has_priority=True),
+            HEALTH_CHECK.path: _Route(self._check_health, is_for_operators=True),
+        }
+        for method, handler in handlers.items():
+            self._routes[method.path] = _Route(
+                partial(self._answer_one, method, handler),
+                is_for_operators=method.service == methods.ADMIN or method is methods.STATUS,
+            )
+        for method, stream_handler in stream_handlers.items():
+            self._routes[method.path] = _Route(partial(self._answer_stream, method, stream_handler))
+        for method, duplex_handler in duplex_handlers.items():
+            self._routes[method.path] = _Route(begin=partial(self._converse, method, duplex_handler))
+        self._health = health
+        self._peers = peers
+        self._listener = listener
+        self._http1 = http1
+        if http1 is not None and listener is not None:
+            http1.refusal = listener.refusal
+        self._unauthenticated = UnauthenticatedConnections()
+        self._counted = Connections(edge.limits.connections_max)
+        self._servers: list[asyncio.Server] = []
+        self._connections: set[Connection] = set()
+        self._plain: set[Connection] = set()  # those served without TLS
+        edge.unsent_bytes = self._unsent_bytes
+        self._calls: set[Call] = set()  # in progress, including those that the client has abandoned
+        self._waiting = 0  # calls that a client is waiting for
+        self._is_closing = False
+        self._expiry: asyncio.TimerHandle | None = None
+        self._held_bytes = 0
+        self._stream_bytes = 0
+        self._unseen_bytes = 0  # response bytes added since the unread total was last computed
+        self._answers: list[tuple[Call, Answer]] = []
+        self._decompressor = Decompressor(edge.loop, request_bytes_max)
+        self.streams_max = edge.limits.streams_per_connection_max
+        self.request_bytes_max = request_bytes_max
+
+    async def listen(self, host: str, port: int) -> int:
+        """Listen on a port and return its number. Raises ``OSError``."""
+        loop = self._edge.loop
+        accepts = allowed(_ACCEPTS_MAX, _ACCEPTS_SHARE)
+        if host in _ANY and socket.has_dualstack_ipv6():  # like grpcio: IPv4 and IPv6 on one port
+            both = socket.create_server(("", port), family=socket.AF_INET6, dualstack_ipv6=True)
+            server = await loop.create_server(self._accepted, sock=both, backlog=accepts)
+        else:
+            server = await loop.create_server(
+                self._accepted, host or None, port, backlog=accepts, reuse_address=True
+            )
+        # asyncio uses ``backlog`` for accepts per iteration and for the kernel's queue, which costs no fds.
+        for listening in server.sockets:
+            with listening.dup() as same:
+                same.listen(_BACKLOG)
+        self._servers.append(server)
+        if self._expiry is None:
+            self._expiry = loop.call_later(REQUEST_S, self._expire)
+        number: int = server.sockets[0].getsockname()[1]
+        return number
+
+    def _accepted(self) -> asyncio.Protocol:
+        connection = Connection(self, self._edge.loop)
+        return connection if self._listener is None else PendingConnection(self._listener, connection)
+
+    async def aclose(self) -> None:
+        """Fail all calls with ``Unavailable`` and close all connections. Idempotent."""
+        servers, self._servers = self._servers, []
+        if not servers:
+            return
+        self._is_closing = True
+        if self._expiry is not None:
+            self._expiry.cancel()
+        for listening in [listening for server in servers for listening in server.sockets]:
+            self._edge.loop.remove_reader(listening.fileno())
+        for _turn in range(4):
+            # Let ``opened`` reject connections that were just accepted. Once closed, asyncio's server
+            # would leak their sockets.
+            await asyncio.sleep(0)
+        for server in servers:
+            server.close()
+        if self._listener is not None:
+            self._listener.close()
+        self._answer()
+        self._edge.close()  # streams flush their responses and then end
+        streams = [call.work for call in self._calls if call.is_paced and call.work is not None]
+        if streams:
+            await asyncio.wait(streams, timeout=LINGER_S)
+        for call in list(self._calls):
+            self._fail(call, Edge.stopping(), taken_in=True)
+            call.leave()
+        self._end_http1(lambda _connection: True)
+        connections = list(self._connections)
+        for connection in connections:
+            connection.close()
+        if connections:
+            await asyncio.wait([connection.done for connection in connections], timeout=2 * LINGER_S)
+
+    def _expire(self) -> None:
+        soon = time.time() + 2 * REQUEST_S
+        is_rotated = self._listener is not None and self._listener.has_dropped_authority()
+        for connection in list(self._connections):
+            connection.end_unfinished()
+            connection.check_alive()
+            if connection.trusted_until < soon:
+                connection.leave(f"the certificate of {connection.caller} expires: reconnect with a new one")
+            elif is_rotated and connection.caller.is_tls:
+                connection.leave("the CA was rotated: reconnect with a certificate from the new one")
+        self._end_http1(lambda conn: conn.trusted_until < soon or (is_rotated and conn.caller.is_tls))
+        self._unauthenticated.end_old()
+        self._expiry = self._edge.loop.call_later(REQUEST_S, self._expire)
+
+    @property
+    def plain_callers(self) -> int:
+        """The number of admitted plaintext connections."""
+        by_http2 = len(self._plain)
+        if self._http1 is None:
+            return by_http2
+        callers = [bridged.caller for bridged in self._http1.connections]
+        return by_http2 + sum(not (caller.is_tls or self._http1.refusal(caller)) for caller in callers)
+
+    def disconnect(self, chosen: Callable[[Caller], bool], error: JournalError) -> None:
+        """Close the connections of the callers that match ``chosen``, failing their calls with ``error``."""
+        for connection in list(self._connections):
+            # A connection that is already refused gets no service, and stays open to receive the reason.
+            if chosen(connection.caller) and connection not in self._unauthenticated:
+                connection.dismiss(status_of(error).value[0], str(error), trailers(error, taken_in=True))
+        self._end_http1(lambda bridged: chosen(bridged.caller))
+
+    def _end_http1(self, chosen: Callable[[BridgedStream], bool]) -> None:
+        for connection in list(filter(chosen, self._http1.connections if self._http1 else ())):
+            connection.abort()
+
+    # -- callbacks from connections ---------------------------------------------------------------
+
+    def opened(self, connection: Connection) -> bool:
+        if self._is_closing:
+            return False
+        if self._listener is not None:
+            caller = connection.caller
+            why = self._listener.refusal(caller)
+            if why:
+                self._listener.log_refusal(caller, why)
+            elif caller.identity is not None:
+                self._edge.audit.login(caller)
+            if why or (caller.is_tls and caller.identity is None):
+                self._unauthenticated.opened(connection, why)
+                self._connections.add(connection)
+                return True
+        if not self._counted.opened(connection):
+            self._edge.counters.limits_hit[LIMIT] += 1
+        if not connection.caller.is_tls:
+            self._plain.add(connection)
+        self._connections.add(connection)
+        return True
+
+    def closed(self, connection: Connection) -> None:
+        self._connections.discard(connection)
+        self._plain.discard(connection)
+        self._unauthenticated.closed(connection)
+        self._counted.closed(connection)
+
+    def hand_over(self, connection: Connection, transport: asyncio.Transport, data: bytes) -> bool:
+        if self._http1 is None:
+            return False
+        bridged = BridgedStream(transport, connection.caller, connection.trusted_until)
+        bridged.data_received(data)
+        self._http1.take(bridged, is_unauthenticated=connection in self._unauthenticated)
+        return True
+
+    def begun(self, call: Call) -> None:
+        self._waiting += 1
+        limit = self._edge.limits.direct_calls_max
+        begin = call.route.begin
+        if refusal := self._unauthenticated.refusal(call):
+            # Nodes of earlier versions take this error as the signal not to reconnect at once.
+            self._fail(call, (WrongCluster if call.route.is_of_peers else PermissionDenied)(refusal))
+        elif self._counted.overflow and not self._has_place(call):
+            self._fail(call, Overloaded(LIMIT, self._counted.clients_max, CONNECT_AFTER_MS))
+        elif (self._waiting > limit or len(self._calls) >= limit) and not (
+            _has_priority(call) and self._waiting <= 2 * limit
+        ):
+            self._fail(call, Overloaded("direct_calls_max", limit, RETRY_AFTER_MS))
+        elif begin is not None:
+            begin(call)
+
+    def _has_place(self, call: Call) -> bool:
+        route: _Route = call.route
+        return self._counted.admit(call, is_of_peers=route.is_of_peers) or route.is_for_operators
+
+    def ended(self, call: Call) -> None:
+        self._waiting -= 1
+
+    def route(self, path: str, metadata: Mapping[str, str]) -> _Route:
+        try:
+            self._edge.check_cluster_id(metadata.get(methods.MD_CLUSTER))
+            self._edge.check_history(metadata.get(methods.MD_HISTORY))
+        except JournalError as error:
+            return _Route(begin=partial(self._fail, error=error))
+        encoding = metadata.get("grpc-encoding", PLAIN)
+        if encoding not in ENCODINGS:
+            supported = ",".join(ENCODINGS)
+            why = f"this port does not support grpc-encoding {encoding!r}, only {supported}"
+            return _refused(_UNIMPLEMENTED, why, ("grpc-accept-encoding", supported))
+        if path == methods.EXCHANGE.path:
+            return self._route_of_peer(metadata)
+        return self._routes.get(path) or self._route_of_dialect(path, metadata)
+
+    def _route_of_dialect(self, path: str, metadata: Mapping[str, str]) -> _Route:
+        try:
+            served = self._http1.dialect.serving(path, metadata) if self._http1 is not None else None
+        except CallFailed as failure:
+            return _refused(failure.status, failure.text)
+        if served is None:
+            return _refused(_UNIMPLEMENTED, f"this node has no method {path!r}")
+        if served.method.client_streams:
+            return _Route(begin=partial(self._converse, *served))
+        return _Route(partial(self._answer_in_dialect, *served))
+
+    def _route_of_peer(self, metadata: Mapping[str, str]) -> _Route:
+        invitation = metadata.get(methods.MD_INVITATION)
+        if invitation is None:
+            return _Route(begin=partial(self._take_peer, metadata), is_of_peers=True)
+        invited = self._peers.invited(invitation)
+        if invited is None:
+            return _refused(_NOT_FOUND, f"no stream has this {methods.MD_INVITATION}")
+        return _Route(begin=invited, is_of_peers=True)
+
+    def _take_peer(self, metadata: Mapping[str, str], call: Call) -> None:
+        def too_early(_parcel: bytes) -> None:
+            call.abandon(_FAILED_PRECONDITION, "a peer must wait until its stream is accepted")
+
+        def left() -> None:
+            call.end()
+            call.leave()
+
+        call.receive, call.finished = too_early, left
+        self._work_on(call, partial(self._peers.serve, call, metadata))
+
+    def serve(self, call: Call, message: bytes) -> None:
+        try:
+            call.route.serve(call, message)
+        except JournalError as error:
+            self._fail(call, error)
+        except Exception:
+            self._bug(call)
+
+    def unpack(self, call: Call, message: bytes) -> None:
+        def serve(unpacked: bytes) -> None:
+            if call.hold(len(unpacked)):
+                self.serve(call, unpacked)
+
+        self._decompressor.unpack(call, message, serve)
+
+    def hold(self, call: Call, more: int) -> None:
+        self._held_bytes += more
+        limit = self._edge.limits.direct_request_bytes_max
+        if more > 0 and self._held_bytes > limit:
+            self._fail(call, Overloaded("direct_request_bytes_max", limit, RETRY_AFTER_MS))
+        elif self._unauthenticated.is_too_large(call):
+            self._fail(call, PermissionDenied(f"{call.caller} may not send a request this large"))
+
+    def unread(self, more: int) -> None:
+        """Disconnect the slowest reader if unread responses on all connections exceed the limit."""
+        limit = self._edge.limits.direct_unread_bytes_max
+        self._unseen_bytes += more
+        if self._unseen_bytes < limit // _CHECKS_PER_LIMIT:
+            return
+        self._unseen_bytes = 0
+        waiting = {connection: connection.unread_bytes for connection in self._connections}
+        if waiting and sum(waiting.values()) > limit:
+            self._edge.counters.limits_hit["direct_unread_bytes_max"] += 1
+            max(waiting, key=lambda connection: waiting[connection]).abort()
+
+    def _unsent_bytes(self) -> int:
+        unsent = (connection.unread_bytes + connection.unflushed_bytes for connection in self._connections)
+        return self._stream_bytes + sum(unsent)
+
+    def count_stream_bytes(self, more: int) -> None:
+        """While stream buffers exceed the limit, fail the largest stream of the connection with the most."""
+        self._stream_bytes += more
+        limit = self._edge.limits.direct_stream_bytes_max
+        while more > 0 and self._stream_bytes > limit:
+            call = max(self._connections, key=lambda connection: connection.stream_bytes).largest_stream()
+            self._fail(call, Overloaded("direct_stream_bytes_max", limit, RETRY_AFTER_MS))
+            call.leave()
+
+    # -- calls ------------------------------------------------------------------------------------
+
+    def _submit(self, call: Call, message: bytes) -> None:
+        request = self._request(methods.SUBMIT_ONCE, call, message)
+
+        def reply(answer: Answer, _weight: int) -> None:
+            # The node is in mid-turn. Send all of the turn's responses together once it ends.
+            if not self._answers:
+                self._edge.loop.call_soon(self._answer)
+            self._answers.append((call, answer))
+
+        self._submissions.take(request, reply, call.caller)
+        self._calls.add(call)  # the response is sent after this turn at the earliest
+
+    def _answer(self) -> None:
+        answers, self._answers = self._answers, []
+        for call, answer in answers:
+            self._calls.discard(call)
+            if call.is_over:
+                continue
+            try:
+                if isinstance(answer.result, JournalError):
+                    self._fail(call, answer.result, taken_in=answer.taken_in)
+                else:
+                    call.reply(self._submissions.result(answer).SerializeToString())
+            except Exception:
+                self._bug(call)
+
+    def _renew(self, call: Call, message: bytes) -> None:
+        lease = self._request(methods.LEASE_RENEW, call, message).lease
+        generation = self._edge.node.generation
+
+        def answer(result: int | JournalError) -> None:
+            if call.is_over:
+                return
+            if isinstance(result, JournalError):
+                self._fail(call, result)
+            else:
+                renewed = LeaseKeepAliveReply(lease=lease, ttl_ms=result, generation=generation)
+                call.reply(renewed.SerializeToString())
+
+        def reply(result: int | JournalError) -> None:
+            self._edge.loop.call_soon(answer, result)  # after the node's turn
+
+        self._edge.node.renew(lease, reply, call.caller)
+
+    def _request(self, method: Method, call: Call, message: bytes) -> Any:
+        """Decode and authorize a request. Raises ``InvalidRequest``, ``PermissionDenied``."""
+        request = decoded(method.decode_request(message))
+        self._edge.check_allowed(call.caller, method, request)
+        return request
+
+    def _answer_one(self, method: Method, handler: Handler, call: Call, message: bytes) -> None:
+        async def answer() -> None:
+            reply = await handler(self._request(method, call, message), call.caller)
+            call.reply(reply.SerializeToString())
+
+        self._work_on(call, answer)
+
+    def _answer_in_dialect(self, method: Method, handler: Handler, call: Call, message: bytes) -> None:
+        async def answer() -> None:
+            reply = await handler(method.decode_request(message), call.caller)
+            call.reply(reply.SerializeToString())
+
+        self._work_on(call, answer)
+
+    def _answer_stream(self, method: Method, handler: StreamHandler, call: Call, message: bytes) -> None:
+        async def answer() -> None:
+            await handler(self._request(method, call, message), ResponseWriter(call))
+            call.end()
+
+        self._work_on(call, answer)
+
+    def _converse(self, method: Method, handler: DuplexHandler, call: Call) -> None:
+        conversation = Http2BidiStream(call, method.decode_request, self._decompressor)
+
+        async def converse() -> None:
+            await handler(conversation)
+            call.end()
+
+        self._work_on(call, converse)
+
+    def _work_on(self, call: Call, work: Callable[[], Awaitable[None]]) -> None:
+        self._calls.add(call)
+        call.work = self._edge.loop.create_task(self._run(call, work))
+        call.work.add_done_callback(lambda _work: self._calls.discard(call))
+
+    async def _run(self, call: Call, work: Callable[[], Awaitable[None]]) -> None:
+        try:
+            await work()
+        except CallFailed as failure:
+            call.fail(failure.status, failure.text)
+        except JournalError as error:
+            self._fail(call, error)
+        except Exception:
+            self._bug(call)
+
+    def _check_health(self, call: Call, message: bytes) -> None:
+        request = self._request(HEALTH_CHECK, call, message)
+        status = self._health(request.service)
+        if status is None:
+            call.fail(_NOT_FOUND, "unknown service")
+        else:
+            call.reply(health_pb2.HealthCheckResponse(status=status).SerializeToString())
+
+    def _fail(self, call: Call, error: JournalError, *, taken_in: bool = False) -> None:
+        self._edge.refused(error)
+        status: int = status_of(error).value[0]
+        call.fail(status, str(error), trailers(error, taken_in=taken_in))
+
+    def _bug(self, call: Call) -> None:
+        self._edge.log.exception("rpc.bug")
+        call.fail(_INTERNAL, "internal error of the node; its log has the details")

@@ -1,0 +1,73 @@
+"""Connections that lack a required certificate, or whose certificate is not valid in this cluster.
+
+They may only receive the reason for their refusal, or join the cluster (over TLS, without a certificate).
+They have their own limits, so they take no capacity from other callers.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import NamedTuple, cast
+
+from journal.open_files import allowed
+from journal.rpc.http2.call import Call, CallConnection
+from journal.rpc.http2.server import Connection
+
+UNAUTHENTICATED_MAX, UNAUTHENTICATED_SHARE = 128, 1 / 16
+"""Cap on these connections; the oldest is dropped for a new one."""
+UNAUTHENTICATED_LIFETIME_S = 30.0
+"""Minimum lifetime of such a connection, unless it is dropped for a new one."""
+UNAUTHENTICATED_CALLS_MAX = 8
+"""Open calls allowed on one such connection."""
+UNAUTHENTICATED_REQUEST_BYTES_MAX = 64 * 1024
+
+
+class _Unauthenticated(NamedTuple):
+    why: str
+    """The reason to refuse all its calls; empty if it may join."""
+    since: float
+
+
+class UnauthenticatedConnections:
+    """Tracks a node's unauthenticated connections and enforces their limits."""
+
+    def __init__(self) -> None:
+        self._connections: dict[CallConnection, _Unauthenticated] = {}
+
+    def opened(self, connection: Connection, why: str) -> None:
+        """Track a connection. ``why`` is the reason to refuse all its calls; empty if it may join."""
+        if len(self._connections) >= allowed(UNAUTHENTICATED_MAX, UNAUTHENTICATED_SHARE):
+            oldest = next(iter(self._connections))
+            del self._connections[oldest]
+            cast(Connection, oldest).abort()
+        self._connections[connection] = _Unauthenticated(why, time.monotonic())
+
+    def __len__(self) -> int:
+        return len(self._connections)
+
+    def __contains__(self, connection: Connection) -> bool:
+        return connection in self._connections
+
+    def closed(self, connection: Connection) -> None:
+        self._connections.pop(connection, None)
+
+    def refusal(self, call: Call) -> str:
+        """Return the reason to refuse a new call; empty if it is allowed or its connection is not tracked."""
+        stranger = self._connections.get(call.connection)
+        if stranger is None:
+            return ""
+        if stranger.why:
+            return stranger.why
+        is_busy = cast(Connection, call.connection).calls_open > UNAUTHENTICATED_CALLS_MAX
+        return f"{call.caller} may have {UNAUTHENTICATED_CALLS_MAX} calls open" if is_busy else ""
+
+    def is_too_large(self, call: Call) -> bool:
+        """Return whether an unauthenticated caller's request has exceeded the size limit."""
+        return call.held > UNAUTHENTICATED_REQUEST_BYTES_MAX and call.connection in self._connections
+
+    def end_old(self) -> None:
+        """Close the connections older than ``UNAUTHENTICATED_LIFETIME_S``."""
+        since = time.monotonic() - UNAUTHENTICATED_LIFETIME_S
+        for connection, stranger in list(self._connections.items()):
+            if stranger.since < since:
+                cast(Connection, connection).leave("connections without an identity are closed")

@@ -1,0 +1,78 @@
+"""Storage position records, for detecting a data directory that was restored from an old copy. PURE.
+
+They hold this node's recent starts and the known position of each member (``journal.repair.old_copies``).
+Like the records of ``peers``, they are local to this node and not part of a snapshot.
+"""
+
+from __future__ import annotations
+
+from struct import Struct
+
+from journal.errors import RecordDamaged
+from journal.storage import Storage, Write
+from journal.storage.records import (
+    KNOWN,
+    STARTS,
+    family_end,
+    number_key,
+    number_of,
+    verify_checksum,
+    with_checksum,
+)
+from journal.types import NodeId
+
+_ENTRY = Struct(">QQ")
+_MAINTENANCE = 0
+"""The start id for batches that offline tools write while the node is stopped."""
+
+Entries = tuple[tuple[int, int], ...]
+"""(random id of a process start, number of synced batches), oldest first."""
+
+
+def load_starts(storage: Storage) -> Entries:
+    """Return this node's recent starts, each with the number of synced batches at that time."""
+    sealed = storage.get(STARTS)
+    return () if sealed is None else entries(STARTS, sealed)
+
+
+def starts_write(starts: Entries) -> Write:
+    return _write(STARTS, starts)
+
+
+def maintenance_writes(storage: Storage) -> list[Write]:
+    """Return the writes to include in the first batch written while the node is stopped.
+
+    Without them, offline batches would count as part of the node's last run, and an old copy could reach the
+    position that peers recorded for that run."""
+    try:
+        starts = load_starts(storage)
+    except RecordDamaged:
+        return []  # the next start reports it
+    is_needed = starts and starts[-1][0] != _MAINTENANCE
+    return [starts_write((*starts, (_MAINTENANCE, storage.synced)))] if is_needed else []
+
+
+def load_known(storage: Storage) -> dict[NodeId, Entries]:
+    """Return the known storage positions of each member. Raises ``RecordDamaged``."""
+    records = storage.iterate(KNOWN, family_end(KNOWN))
+    return {NodeId(number_of(key)): entries(key, sealed) for key, sealed in records}
+
+
+def known_write(node: NodeId, known: Entries) -> Write:
+    return _write(number_key(KNOWN, node), known)
+
+
+def forgotten_write(node: NodeId) -> Write:
+    return number_key(KNOWN, node), None
+
+
+def _write(key: bytes, positions: Entries) -> Write:
+    return key, with_checksum(key, b"".join(_ENTRY.pack(*entry) for entry in positions))
+
+
+def entries(key: bytes, sealed: bytes) -> Entries:
+    """Decode a storage position record. Raises ``RecordDamaged``."""
+    packed = verify_checksum(key, sealed)
+    if len(packed) % _ENTRY.size:
+        raise RecordDamaged(key, "it is not a valid storage position")
+    return tuple((start, batches) for start, batches in _ENTRY.iter_unpack(packed))
