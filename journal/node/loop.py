@@ -149,43 +149,13 @@ class NodeLoop:
         ``Limits`` allows per turn, however long its queue, and requests another turn for the rest.
         """
         now = self._clock.now()
-        self._record_identities()
-        self._course.advance()
-        self._core.durable = self._writer.durable
-        self._core.is_backlogged = self._folding.bytes >= self.config.limits.learned_bytes_max and (
-            bool(self._folding) or not self._writer.is_holding_back  # else keep learning, up to a compaction
-        )
-        self._inbox.step(now)
-        if self._hung_up and not self._inbox:
-            for peer in self._hung_up:
-                self._core.hung_up(peer, now)
-            self._hung_up.clear()
-        if self._tick_due or now >= self._tick_late_at:
-            if self._inbox and self._late_turns < LATE_TURNS_MAX:
-                self._late_turns += 1
-            else:
-                self._tick_due, self._late_turns = False, 0
-                self._tick(now)
-        if now >= self._renewals.due_at:
-            self._renewals.send_batches(self._serve if self._leader_state.leads else self._forwarder.add)
-        if (number := self._reads.next_round()) is not None:
-            # Linearizable reads: request a read index. ``drain`` receives it; reads then wait for its fold.
-            self._core.read(number, now)
-        if self._arrivals.work_done:
-            self._arrivals.work()
-            if self._arrivals:
-                self.wake()
+        self._receive(now)
+        self._run_timers(now)
+        self._admit_requests(now)
         self._propose(now)
         self.drain(now)
-        self._fold(now)
-        if self._catch_up.work(now) or (self._folding and not self._catch_up.is_installing):
-            self.wake()
-        self._reads.answer(self.space.applied, self.space.revision)
-        if self._reads.ready or self._reads.is_due:
-            self._driver.wake()
-        if self._admission.failed:
-            self._admission.answer_failed(self.config.limits.turn_answers_max)
-            self.wake()
+        self._apply(now)
+        self._respond()
         if self._admission.waiting or self._commands:
             # Folding may have freed a slot or unparked an offer.
             self._propose(now)
@@ -197,6 +167,57 @@ class NodeLoop:
         self._writer.begin_write()
         if not self._tick_due:
             self._schedule_tick(now)
+
+    # -- the phases of a turn -----------------------------------------------------------
+
+    def _receive(self, now: float) -> None:
+        """Give the core the local storage's progress, the peers' messages, and then their disconnections."""
+        self._record_identities()
+        self._course.advance()
+        is_backlogged = self._folding.bytes >= self.config.limits.learned_bytes_max and (
+            bool(self._folding) or not self._writer.is_holding_back  # else keep learning, up to a compaction
+        )
+        self._core.note_applied(self._writer.durable, is_backlogged=is_backlogged)
+        self._inbox.step(now)
+        if self._hung_up and not self._inbox:
+            for peer in self._hung_up:
+                self._core.hung_up(peer, now)
+            self._hung_up.clear()
+
+    def _run_timers(self, now: float) -> None:
+        if self._tick_due or now >= self._tick_late_at:
+            if self._inbox and self._late_turns < LATE_TURNS_MAX:
+                self._late_turns += 1
+            else:
+                self._tick_due, self._late_turns = False, 0
+                self._tick(now)
+
+    def _admit_requests(self, now: float) -> None:
+        """Take in the clients' lease renewals, reads and offers."""
+        if now >= self._renewals.due_at:
+            self._renewals.send_batches(self._serve if self._leader_state.leads else self._forwarder.add)
+        if (number := self._reads.next_round()) is not None:
+            # Linearizable reads: request a read index. ``drain`` receives it; reads then wait for its fold.
+            self._core.read(number, now)
+        if self._arrivals.work_done:
+            self._arrivals.work()
+            if self._arrivals:
+                self.wake()
+
+    def _apply(self, now: float) -> None:
+        """Fold the chosen entries, which delivers their verdicts, or go on installing a snapshot."""
+        self._fold(now)
+        if self._catch_up.work(now) or (self._folding and not self._catch_up.is_installing):
+            self.wake()
+
+    def _respond(self) -> None:
+        """Release the reads whose read index is applied, and fail the offers that cannot be proposed."""
+        self._reads.answer(self.space.applied, self.space.revision)
+        if self._reads.ready or self._reads.is_due:
+            self._driver.wake()
+        if self._admission.failed:
+            self._admission.answer_failed(self.config.limits.turn_answers_max)
+            self.wake()
 
     def _forward(self, now: float) -> None:
         """Send this turn's forwarded calls and responses together."""
@@ -216,7 +237,7 @@ class NodeLoop:
         if done or self._identities.disowned or now >= self._stop_deadline:
             self._stopped()
 
-    # -- a turn's steps, in their order -----------------------------------------
+    # -- their steps --------------------------------------------------------------------
 
     def _peer_hung_up(self, peer: NodeId) -> None:
         """Record that a peer's connection has closed. Its queued messages are processed first."""

@@ -372,7 +372,7 @@ class Node(NodeLoop):
     def check_following(self) -> None:
         """Raise ``NotLeader`` if a full disk has made this node miss entries. One of them may revoke the
         caller, so it serves no data. The error names the leader, for clients that know no other node."""
-        if self._core.rests and self._report.lag:
+        if self._core.disk_state.rests and self._report.lag:
             why = f"the disk of node {self.config.node} is full, so it has fallen behind"
             raise NotLeader(*self.leader_endpoint, why)
 
@@ -525,7 +525,7 @@ class Node(NodeLoop):
 
     def not_ready(self) -> str:
         """Return why clients should not be routed to this node now; empty if it is ready."""
-        return not_ready(self.alarms(), self._report.lag) or (RESTS if self._core.rests else "")
+        return not_ready(self.alarms(), self._report.lag) or (RESTS if self._core.disk_state.rests else "")
 
     def status(self) -> NodeStatus:
         return self._report.status(stopping=self._stopping)

@@ -110,7 +110,7 @@ def build(
     identities = Identities(storage, config.node, incarnation, env.log)
     run = env.rng.getrandbits(64)
     course = StoragePositions(storage, config.node, run, env.log)
-    core.reached = course.reached
+    core.note_positions(course.reached)
     leader_state = LeaderState(config, core, identities)
     driver = driver or TrioDriver(clock)
     writes = Writer(env, driver, node, space.applied)

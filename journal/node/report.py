@@ -55,7 +55,7 @@ class Report:
             disowned=self._parts.identities.disowned,
             removed=node in core.newest_membership[1].retired,
             leaderless=leaderless,
-            lag=0 if core.rests else self.lag,
+            lag=0 if core.disk_state.rests else self.lag,
             lag_max=self._config.limits.window_slots_max,
             snapshot="" if self._parts.catch_up.is_paused else self._parts.catch_up.described,
             disk_free_bytes=self._parts.disk_space.free_bytes,
@@ -77,7 +77,7 @@ class Report:
     def _disk_full_text(self) -> str:
         disk_space, now = self._parts.disk_space, self._parts.env.clock.now()
         full = disk_space.full(now)
-        if self._parts.core.rests:
+        if self._parts.core.disk_state.rests:
             return RESTS
         if full is None:
             nodes = ", ".join(

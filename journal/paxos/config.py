@@ -40,6 +40,19 @@ class PeerProgress(NamedTuple):
     """This and the fields above are copied from the peer's last ``HeartbeatReply``."""
 
 
+class DiskState(NamedTuple):
+    """The space on this node's disk. The core passes it on to the leader in each ``HeartbeatReply``."""
+
+    full: bool = False
+    """The disk is full except for the reserve."""
+    overfull: bool = False
+    rests: bool = False
+    """A follower has no space for entries. It ignores new values in Accept and Learned, which is as safe as
+    message loss, and starts no election. It still promises."""
+    compact_to: int = 0
+    for_room: int = 0
+
+
 class Recovered(NamedTuple):
     """State read from storage at startup. A new node has ``Ballot.ZERO``, slot 0 and its first membership."""
 

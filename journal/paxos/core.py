@@ -1,8 +1,14 @@
 """One Multi-Paxos node, as a deterministic function of messages and time. PURE.
 
-The inputs are ``step`` (a peer's message), ``tick`` (time), ``propose``, ``read`` and ``transfer``. The
-output is ``drain``, whose ``Effects`` the caller (the *shell*) executes. The core has no clock, no I/O, and
-no randomness except the ``rng`` passed in. It dispatches messages, by ballot and role, to:
+The core has no clock, no I/O, and no randomness except the ``rng`` passed in. Its caller (the *shell*)
+executes the ``Effects`` that ``drain`` returns, and gives it all its inputs through these methods:
+
+* Events: ``step`` (a peer's message), ``tick`` (time), ``hung_up``, ``install`` (a snapshot).
+* Requests: ``propose``, ``read``, ``transfer``, ``excuse``, ``abstain``.
+* Measurements: ``note_applied``, ``note_disk_state``, ``note_positions``, ``note_disk``,
+  ``note_round_trips``.
+
+It dispatches messages, by ballot and role, to:
 
 * ``Acceptor``: the promise and the accepted values.
 * ``PreVoteRound``, ``Phase1``: elections. ``Leadership``: phase 2.
@@ -34,7 +40,15 @@ from typing import Any
 from journal.errors import ProtocolViolation
 from journal.paxos.acceptor import Acceptor
 from journal.paxos.commit_watch import CommitWatch
-from journal.paxos.config import FAR_BYTES_MAX, FAR_SLOTS_MAX, PaxosConfig, PeerProgress, Recovered, Role
+from journal.paxos.config import (
+    FAR_BYTES_MAX,
+    FAR_SLOTS_MAX,
+    DiskState,
+    PaxosConfig,
+    PeerProgress,
+    Recovered,
+    Role,
+)
 from journal.paxos.effects import Effects
 from journal.paxos.election import ElectionTimer, Phase1, PreVoteRound
 from journal.paxos.leader import Leadership
@@ -64,11 +78,12 @@ from journal.paxos.messages import (
 from journal.paxos.outbox import Outbox
 from journal.paxos.quorum import is_quorum
 from journal.paxos.reads import FollowerReads
+from journal.paxos.released import ReleasedAttributes
 from journal.paxos.timeouts import BULK_BYTES, DiskTimes, Timeouts
 from journal.types import Ballot, NodeId, Slot
 
 
-class Paxos:
+class Paxos(ReleasedAttributes):
     """One Multi-Paxos node. Not thread-safe. All times are seconds on one monotonic clock."""
 
     def __init__(
@@ -117,27 +132,17 @@ class Paxos:
         """The reason why this node last stepped down as leader."""
         self._prepared = (Ballot.ZERO, Slot(0))
         """(ballot, first slot) of the most advanced Prepare answered, to recognize retransmissions."""
-        self.abstains = False
-        """Set by the shell while this node cannot lead because it has no key space yet. It still votes, but
-        starts no election."""
-        self.is_backlogged = False
-        """Set by the shell while many chosen entries await the fold. Pauses Learn requests (backpressure)."""
-        self.durable: Slot | None = None
-        """Set by the shell: the chosen prefix that this node would recover from its own disk after a restart.
-        None means the same as ``chosen``."""
-        self.full = False
-        """Set by the shell while the disk is full except for the reserve. Reported to the leader."""
-        self.compact_to, self.for_room, self.overfull = 0, 0, False
-        """Set by the shell and reported to the leader: see ``HeartbeatReply``."""
-        self.rests = False
-        """Set by the shell on a follower with no disk space for entries. It ignores new values in Accept and
-        Learned, which is as safe as message loss, and starts no election. It still promises."""
+        self.disk_state = DiskState()
+        self._abstains = self._is_backlogged = False
+        self._durable: Slot | None = None
+        """See ``note_applied``. None means the same as ``chosen``."""
+        self._positions: Mapping[NodeId, Reached] = {}
         self.excused_at = now
         """The last time a leader excused this node from storing entries. Assumed at startup."""
         self.leader_snapshot_bytes = 0
         """The snapshot size that the leader reported with that excuse."""
-        self.reached: Mapping[NodeId, Reached] = {}
-        """Set by the shell: the known storage position of each member, including this node."""
+        self._checked = (recovered.promised, recovered.applied)
+        """The promise and the chosen prefix at the last check of the invariants."""
         self._handlers: dict[type, Callable[[NodeId, Any], None]] = {
             PreVote: self.on_pre_vote,
             PreVoteReply: self.on_pre_vote_reply,
@@ -158,15 +163,6 @@ class Paxos:
             self._election_timer.drawn_timeout_s = 0.0  # the only voter elects itself on the first tick
 
     # -- status, read by the shell ------------------------------------------------------
-
-    @property
-    def sated(self) -> bool:
-        """Alias of ``is_backlogged``, kept for compatibility."""
-        return self.is_backlogged
-
-    @sated.setter
-    def sated(self, is_backlogged: bool) -> None:
-        self.is_backlogged = is_backlogged
 
     @property
     def role(self) -> Role:
@@ -190,7 +186,7 @@ class Paxos:
         durably applied all slots before the change. Until then removed voters may still be needed: if all
         remaining nodes restarted, choosing those slots again would take the votes of the old membership."""
         first, _newest = self.newest_membership
-        if self.durable is None or self.durable >= first - 1:
+        if self._durable is None or self._durable >= first - 1:
             return self.chosen
         return min(self.chosen, Slot(first - 2))
 
@@ -340,6 +336,25 @@ class Paxos:
             raise ValueError(f"node {self._node} is not the leader")
         self._lead.start_transfer(to, now)
 
+    def abstain(self, abstains: bool) -> None:
+        """Start no election, but still vote. For a node that cannot lead because it has no key space yet."""
+        self._abstains = abstains
+
+    def note_applied(self, durable: Slot, *, is_backlogged: bool) -> None:
+        """Record the progress of the state machine.
+
+        ``durable`` is the chosen prefix that this node would recover from its own disk after a restart.
+        ``is_backlogged`` pauses Learn requests while many chosen entries await the fold (backpressure).
+        """
+        self._durable, self._is_backlogged = durable, is_backlogged
+
+    def note_disk_state(self, state: DiskState) -> None:
+        self.disk_state = state
+
+    def note_positions(self, positions: Mapping[NodeId, Reached]) -> None:
+        """Give the core a live view of all members' storage positions, which heartbeats carry."""
+        self._positions = positions
+
     def note_disk(self, disk: DiskTimes) -> None:
         """Record this node's disk latencies. Call before ``tick``."""
         self._timeouts.disk = disk
@@ -406,6 +421,7 @@ class Paxos:
             self._send_pre_votes(self._pre_vote)
         self._request_missing()
         self._reads.tick(self.leader, now)
+        self.check_invariants()
 
     def next_deadline(self) -> float:
         """Return the time at which ``tick`` next has work to do, unless a message arrives first."""
@@ -420,7 +436,7 @@ class Paxos:
             deadlines.append(self._phase1.retry_at)
         if self._pre_vote is not None:
             deadlines.append(self._pre_vote.retry_at)
-        if (self.leader is None or self._learner.is_behind) and not self.rests:
+        if (self.leader is None or self._learner.is_behind) and not self.disk_state.rests:
             deadlines.append(self._learner.retry_at)
         return min(deadlines)
 
@@ -435,6 +451,22 @@ class Paxos:
             self._timeouts.ballots_without_progress = 0
         return effects
 
+    def check_invariants(self) -> None:
+        """Assert the rules that hold between any two inputs. Each tick calls this; it takes constant time."""
+        promised, chosen = self._acceptor.promised, self._learner.chosen
+        assert promised >= self._checked[0], "the promise was lowered"
+        assert chosen >= self._checked[1], "the chosen prefix has shrunk"
+        self._checked = promised, chosen
+        phases = [phase for phase in (self._pre_vote, self._phase1, self._lead) if phase is not None]
+        assert len(phases) <= 1, "pre-vote, phase 1 and phase 2 exclude each other"
+        if (own := self._lead or self._phase1) is not None:
+            assert own.ballot == promised, "a proposer's ballot is its promise"
+        assert self.leader in (None, promised.node), "only the owner of the promised ballot is followed"
+        assert (self.leader == self._node) == (self._lead is not None), "a node leads only in phase 2"
+        assert chosen not in self._acceptor.log, "a chosen value has left the acceptor"
+        following = self._acceptor.log.get(Slot(chosen + 1))
+        assert following is None or following.ballot <= promised, "accepting a ballot implies promising it"
+
     # -- roles --------------------------------------------------------------------------
 
     @property
@@ -447,14 +479,15 @@ class Paxos:
 
     @property
     def _can_campaign(self) -> bool:
-        return self._is_voter and not (self.abstains or self.rests or self._timeouts.disk_hangs)
+        return self._is_voter and not (self._abstains or self.disk_state.rests or self._timeouts.disk_hangs)
 
     @property
     def _is_healthy(self) -> bool:
         """True if a new leader could rely on this node to store its fence (see ``leader.py``)."""
         if self.known_chosen > self.chosen + self.config.accept_ahead_slots_max:
             return False
-        return not (self.full or self.rests) and self._timeouts.is_disk_healthy(self._now)
+        disk = self.disk_state
+        return not (disk.full or disk.rests) and self._timeouts.is_disk_healthy(self._now)
 
     def _promise(self, ballot: Ballot) -> None:
         """Promise ``ballot``, ending any leadership or candidacy at a lower one."""
@@ -498,8 +531,8 @@ class Paxos:
             self._step_down(f"no peer sends the chosen slot {self.chosen + 1}")
             self._start_pre_vote()
         else:
-            lead.is_full = self.full
-            lead.tick(now, tuple(self.reached.values()))
+            lead.is_full = self.disk_state.full
+            lead.tick(now, tuple(self._positions.values()))
 
     def hung_up(self, node: NodeId, now: float) -> None:
         """Note that the connection from ``node`` has closed, as it does when its process dies.
@@ -704,7 +737,7 @@ class Paxos:
     def _is_within_accept_limit(self, message: Accept) -> bool:
         """Limit the accepted values, which stay in memory until they are known to be chosen. A lagging node
         still accepts inherited slots: reads and lease renewals may be waiting for the leader's fence."""
-        if self.rests:
+        if self.disk_state.rests:
             return False
         slot_limit = self._learner.chosen + self.config.accept_ahead_slots_max
         if message.slot <= slot_limit or not message.inherited:
@@ -737,17 +770,22 @@ class Paxos:
             self.excused_at, self.leader_snapshot_bytes = self._now, message.snapshot_bytes
         if message.probe:
             # The reply confirms "I have promised nothing above this ballot", as a read index requires.
-            reached = [self.reached[node] for node in (self._node, sender) if node in self.reached]
+            reached = [self._positions[node] for node in (self._node, sender) if node in self._positions]
             positions = tuple(reached) if message.reached else ()
-            disk = (
-                self.compact_to,
-                self.overfull,
-                self.full,
-                self.rests,
-                self.for_room,
-                self._timeouts.disk_hangs,
+            disk = self.disk_state
+            reply = HeartbeatReply(
+                ballot,
+                message.probe,
+                self.chosen_for_good,
+                full=disk.full,
+                reached=positions,
+                compact_to=disk.compact_to,
+                overfull=disk.overfull,
+                can_rest=disk.full,
+                rests=disk.rests,
+                for_room=disk.for_room,
+                disk_hangs=self._timeouts.disk_hangs,
             )
-            reply = HeartbeatReply(ballot, message.probe, self.chosen_for_good, self.full, positions, *disk)
             self._outbox.send(sender, reply)
 
     def on_heartbeat_reply(self, sender: NodeId, message: HeartbeatReply) -> None:
@@ -787,7 +825,7 @@ class Paxos:
 
     def _request_missing(self) -> None:
         """Request missing chosen values from a peer, if a request is due."""
-        if self.is_backlogged or self.rests:
+        if self._is_backlogged or self.disk_state.rests:
             return
         anybody = self.leader is None or (self._lead is not None and self._lead.must_learn)
         if anybody or self._learner.is_behind:
@@ -806,7 +844,7 @@ class Paxos:
         for record in message.entries:
             self._acceptor.check_value(record.value)
         self._learner.heard(sender, message.chosen)
-        if self.rests:
+        if self.disk_state.rests:
             return
         before = self.chosen
         for record in message.entries:

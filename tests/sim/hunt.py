@@ -20,6 +20,7 @@ from pathlib import Path
 
 import pytest
 
+from journal.paxos import Paxos
 from tests.journal.paxos.planted import BUGS
 from tests.sim.options import Options, draw
 from tests.sim.run import Result, simulate
@@ -95,6 +96,7 @@ def hunt(name: str, *, seeds: int | None = None, first: int = 1) -> Catch:
     for seed in range(first, first + (seeds or planted.seeds)):
         with pytest.MonkeyPatch.context() as patch:
             planted.plant(patch)
+            patch.setattr(Paxos, "check_invariants", lambda _: None)  # the checkers must catch it
             result: Result = simulate(planted.options(seed))
         if not result.ok:
             cpu_s = time.process_time() - began

@@ -204,15 +204,19 @@ class DiskSpace:
 
     def update_core(self) -> None:
         core, writer = self._core, self._writer
-        core.full = self._care.is_full or writer.is_holding_back or self.resting.lacks_room_for_snapshot
-        core.overfull = writer.is_holding_back and writer.held_bytes > HELD_BYTES_MAX
         if writer.is_holding_back and self._history.retention.disk_percent:
-            core.compact_to = self._space.revision
+            compact_to: int = self._space.revision
         elif self.is_low or core.known_chosen - self._space.applied <= READY_LAG_SLOTS_MAX:
-            core.compact_to = self.surveyed.compact_to
+            compact_to = self.surveyed.compact_to
         else:
-            core.compact_to = 0  # this node lags, so its retention policy may be outdated
-        core.for_room = max(core.compact_to - (self.surveyed.compact_to - self.surveyed.for_room), 0)
+            compact_to = 0  # this node lags, so its retention policy may be outdated
+        state = core.disk_state._replace(
+            full=self._care.is_full or writer.is_holding_back or self.resting.lacks_room_for_snapshot,
+            overfull=writer.is_holding_back and writer.held_bytes > HELD_BYTES_MAX,
+            compact_to=compact_to,
+            for_room=max(compact_to - (self.surveyed.compact_to - self.surveyed.for_room), 0),
+        )
+        core.note_disk_state(state)
         now = self._clock.now()
         self.resting.update(now, self.free_bytes, self.size_bytes)
         planned = self.plan(now)
@@ -224,7 +228,7 @@ class DiskSpace:
         """As leader, return the revision to which the members' disks need the history compacted."""
         core, compacted = self._core, self._space.compacted
         peers = core.peers_progress.values()
-        if core.compact_to <= compacted and all(peer.compact_to <= compacted for peer in peers):
+        if core.disk_state.compact_to <= compacted and all(peer.compact_to <= compacted for peer in peers):
             return 0
         members = self._expected(now)
         return compaction(members, core.membership.voter_ids, compacted, self._plan_with(members))
@@ -240,9 +244,9 @@ class DiskSpace:
         return {node: peer for node, peer in peers if now - peer.last_heard < absence_s} | self._alive(now)
 
     def _alive(self, now: float) -> dict[NodeId, PeerProgress]:
-        core, progress = self._core, self._core.peers_progress
+        disk, progress = self._core.disk_state, self._core.peers_progress
         own = PeerProgress(
-            core.chosen, now, core.full, core.compact_to, can_rest=True, for_room=core.for_room
+            self._core.chosen, now, disk.full, disk.compact_to, can_rest=True, for_room=disk.for_room
         )
         return {**{peer: progress[peer] for peer in self._leader_state.alive(now)}, self._config.node: own}
 
@@ -250,7 +254,7 @@ class DiskSpace:
         """Return the current plan for full disks. A non-leader knows only about its own disk."""
         core = self._core
         progress = core.peers_progress
-        if not core.full and not any(peer.full for peer in progress.values()):
+        if not core.disk_state.full and not any(peer.full for peer in progress.values()):
             return Plan()
         return self._plan_with(self._alive(now))
 
@@ -288,7 +292,7 @@ class DiskSpace:
     def _is_overfull(self, now: float) -> bool:
         progress = self._core.peers_progress
         alive = self._leader_state.alive(now).difference(self.plan(now).excused)
-        return self._core.overfull or any(progress[node].overfull for node in alive)
+        return self._core.disk_state.overfull or any(progress[node].overfull for node in alive)
 
     # -- monitoring -------------------------------------------------------------------
 

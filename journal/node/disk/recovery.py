@@ -74,6 +74,6 @@ def recover(
         now=now,
         check_value=checked.check,
     )
-    core.abstains = space.applied < applied
-    needed = applied if core.abstains else Slot(0)
+    needed = applied if space.applied < applied else Slot(0)
+    core.abstain(needed > 0)
     return RecoveredState(log, space, core, transfer, needed, recovered.repair_writes)

@@ -58,11 +58,11 @@ class RestPolicy:
         lacks_room = self._holds_too_much() or self._is_spent or self.lacks_room_for_snapshot
         rests = lacks_room and self.is_excused(now)
         rests = rests or (is_at_end and is_far_behind and core.role is Role.FOLLOWER)
-        if rests and not core.rests:
+        if rests and not core.disk_state.rests:
             self._log.error("disk.resting", slot=core.chosen, action="no entry is stored until there is room")
-        elif core.rests and not rests:
+        elif core.disk_state.rests and not rests:
             self._log.info("disk.following", slot=core.chosen, behind=core.known_chosen - core.chosen)
-        core.rests = rests
+        core.note_disk_state(core.disk_state._replace(rests=rests))
         if self._catch_up.is_idle or not rests or is_at_end:
             self._is_making_room = False
         if rests and free_bytes is not None and not self._is_making_room:

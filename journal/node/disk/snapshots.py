@@ -237,7 +237,7 @@ class SnapshotHost:
 
     def begin_install(self, end: Trailer, marker: Write, written: Callable[[], None]) -> None:
         now = self._clock.now()
-        self._core.abstains = True
+        self._core.abstain(True)
         self._core.install(end.slot, end.ballot, end.memberships, now)
         # Queue the core's earlier records and its new promise ahead of the marker, so that a recovery that
         # finds the marker also finds the promise.
@@ -261,5 +261,5 @@ class SnapshotHost:
         if self._reading is not None:
             self._reading.close()
             self._reading = None
-        self._core.abstains = False
+        self._core.abstain(False)
         self._node.wake()

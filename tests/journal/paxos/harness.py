@@ -146,6 +146,7 @@ class Host:
     def drain(self) -> None:
         assert self.core is not None
         effects = self.core.drain()
+        self.core.check_invariants()
         self.cluster.drained(self.node, effects)
         checker = self.cluster.checker
         for record in effects.accepted:

@@ -9,7 +9,7 @@ import pytest
 
 from journal.entries import KIND_MEMBERSHIP
 from journal.errors import ProtocolViolation
-from journal.paxos.config import PaxosConfig, Recovered, Role
+from journal.paxos.config import DiskState, PaxosConfig, Recovered, Role
 from journal.paxos.core import Paxos
 from journal.paxos.membership import Membership
 from journal.paxos.messages import (
@@ -79,6 +79,47 @@ def test_recovery_raises_the_promise_to_the_highest_accepted_ballot() -> None:
     held = (AcceptedValue(Slot(1), Ballot(7, NodeId(3)), b"v"),)
     paxos = core(Recovered(Ballot(4, NodeId(2)), Slot(0), held, ((Slot(1), membership),)))
     assert paxos.ballot == Ballot(7, NodeId(3))
+
+
+HIGH = Ballot(99, NodeId(2))
+UNPROMISED = AcceptedValue(Slot(1), HIGH, b"")
+
+
+@pytest.mark.parametrize(
+    ("rule", "violate"),
+    [
+        ("was lowered", lambda paxos: setattr(paxos._acceptor, "promised", Ballot.ZERO)),
+        ("has shrunk", lambda paxos: setattr(paxos._learner, "chosen", -1)),
+        ("exclude each other", lambda paxos: setattr(paxos, "_pre_vote", object())),
+        ("is its promise", lambda paxos: setattr(paxos._acceptor, "promised", HIGH)),
+        ("is followed", lambda paxos: setattr(paxos, "leader", 2)),
+        ("only in phase 2", lambda paxos: setattr(paxos, "_lead", None)),
+        ("has left", lambda paxos: paxos._acceptor.log.update({paxos.chosen: None})),
+        ("implies", lambda paxos: paxos._acceptor.log.update({paxos.chosen + 1: UNPROMISED})),
+    ],
+)
+def test_violated_invariant_is_asserted(rule, violate) -> None:
+    cluster = Cluster(1)
+    assert cluster.run(1, until=lambda: cluster.leader() == 1)
+    violate(cluster[1])
+    with pytest.raises(AssertionError, match=rule):
+        cluster[1].check_invariants()
+
+
+def test_tick_checks_the_invariants() -> None:
+    paxos = Cluster(3)[1]
+    paxos.leader = NodeId(2)
+    with pytest.raises(AssertionError, match="is followed"):
+        paxos.tick(0.0)
+
+
+def test_released_attributes_are_the_inputs_of_the_methods() -> None:
+    paxos = Cluster(3)[1]
+    paxos.full, paxos.compact_to, paxos.sated = True, 7, True
+    assert paxos.disk_state == DiskState(full=True, compact_to=7) and paxos.is_backlogged
+    paxos.note_applied(Slot(3), is_backlogged=False)
+    paxos.abstain(True)
+    assert (paxos.durable, paxos.sated, paxos.abstains, paxos.rests) == (3, False, True, False)
 
 
 def test_malformed_membership_cannot_be_proposed() -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from journal.paxos import Paxos
 from tests.journal.paxos.planted import BUGS
 from tests.journal.paxos.scenarios import SCENARIOS
 
@@ -22,5 +23,6 @@ def test_scenario_passes_on_the_unmodified_core(name: str) -> None:
 @pytest.mark.parametrize("name", sorted(BUGS))
 def test_scenario_detects_its_planted_bug(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     BUGS[name](monkeypatch)
+    monkeypatch.setattr(Paxos, "check_invariants", lambda _: None)  # the scenario must catch it
     with pytest.raises(AssertionError):
         SCENARIOS[name]()
