@@ -48,8 +48,9 @@ async def run_round(harness: Harness, each: Round) -> float:
             nursery.start_soon(attempt, fault)
     await harness.heal()
     # A stall is legitimate while another fault is active. Progress is required once all are healed.
-    if not all(isinstance(failure, NoProgress) for failure in failures):
-        raise failures[0]
+    for failure in failures:
+        if not isinstance(failure, NoProgress):
+            raise failure
     after_s = await harness.progress()
     await harness.wait_for_rejoins()
     harness.recorder.note(f"round {each.number} is over", recovery_s=round(after_s, 3))

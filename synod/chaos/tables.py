@@ -17,6 +17,8 @@ WORKLOAD_DESCRIPTIONS = {
     "sets": "adds to and removes from sets",
     "leases": "grants, keeps alive, revokes or forgets",
     "schedulers": "several schedulers claim cpu and ports of the same instances",
+    "recipes": "takes locks, and repeats a fenced write after it has lost one",
+    "etcd": "transactions through etcd's API",
     "readers": "asks each node by itself, leader or not",
     "tails": "follows from anywhere, with and without filters",
 }
