@@ -353,6 +353,7 @@ def test_call_cancelled_before_it_began_never_runs(arrangement: Arrangement) -> 
         await side.run(asyncio.sleep, 0)
 
     arrangement.run(main)
+    assert not ran
 
 
 def test_exception_during_cancellation_is_dropped_without_logging(arrangement: Arrangement) -> None:

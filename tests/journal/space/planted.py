@@ -1061,7 +1061,7 @@ def a_page_lacks_what_is_unstored(patch: pytest.MonkeyPatch) -> None:
 def what_is_stored_with_its_slot_stays_unstored(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, DeferredWrites, "folded")
     def folded(original: Any, self: DeferredWrites, slot: Any, unstored: Any, stored: Any) -> Any:
-        before = {key: self.records[key] for key, _record in stored if key in self.records}
+        before = {key: self.records[key] for key in stored if key in self.records}
         settled = original(self, slot, unstored, stored)
         self.records.update(before)
         return settled
@@ -1109,7 +1109,7 @@ def slots_do_not_settle_in_their_order(patch: pytest.MonkeyPatch) -> None:
     def folded(original: Any, self: DeferredWrites, slot: Any, unstored: Any, stored: Any) -> Any:
         if unstored:
             return original(self, slot, unstored, stored)
-        for key, _record in stored:
+        for key in stored:
             self.records.pop(key, None)
         self.settled = slot.slot
         return []

@@ -56,6 +56,7 @@ def test_planted_bug_is_caught(bug: Bug, monkeypatch: pytest.MonkeyPatch) -> Non
         all_survive()
     if os.environ.get("SYNOD_REWRITE"):
         WITNESSES.write_text(json.dumps(witnesses() | {str(bug): tried[-1]}, indent=1, sort_keys=True) + "\n")
+    assert "values to unpack" not in str(caught.value)
     assert not isinstance(caught.value, NameError | AttributeError | TypeError), (
         "the bug is not even a program"
     )

@@ -96,8 +96,7 @@ def test_disk_error_stops_its_node_immediately_and_the_cluster_continues(
         assert 1 <= seen["counts"][f"failed {operation}"] - earlier <= times
         assert set(seen["after_failed_sync"]) <= {"write audit.log"}
         journal.put(b"without it", b"1")
-        lost = cluster.lose_power(node)
-        assert operation == "sync" or lost >= 0
+        cluster.lose_power(node)
         start_again(cluster, node, journal)
 
 
