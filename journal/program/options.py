@@ -51,7 +51,7 @@ class NodeOptions:
     election_timeout_s: float = 1.0
     heartbeat_interval_s: float = 0.1
     direct_listen: str = ""
-    """Listen address of the direct port (``rpc.direct``), ``host:port``. Empty: none."""
+    """Listen address of the direct port (``rpc.http2``), ``host:port``. Empty: none."""
     identity: Path | None = None
     """Certificate directory. None: ``dir/identity`` if that exists, otherwise no identity."""
     tls: str = ""

@@ -15,5 +15,5 @@ a grpcio call has discovered that port and identified the node.
 * ``server``: the server side, with flow control. ``call`` and ``streams``: one call, and its streams as
   a handler sees them. ``compression``: decompression of messages.
 
-``rpc.server.direct_port`` dispatches calls to their handlers.
+``rpc.server.dispatch`` dispatches calls to their handlers.
 """

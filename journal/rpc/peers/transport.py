@@ -14,7 +14,7 @@ stream, and control messages overtake entries. Nothing here blocks or grows with
 Both ends of a stream send their incarnation, and no message passes until each end's ``Registry`` has
 admitted the other (``node.membership.incarnations``). The response also carries the opener's last known
 storage positions; if they show that it runs on a stale copy of its data, it goes silent
-(``storage.old_copies``).
+(``repair.old_copies``).
 
 All of it runs on the asyncio side of guest mode, in the node's own thread.
 """
@@ -50,7 +50,7 @@ from journal.witness import check_mark, is_mark
 _PACKED_KEPT_MAX = 4
 """Encoded Accepts cached for reuse, since the same Accept goes to all peers at about the same time."""
 MD_REACHED = "synod-reached"
-"""Metadata key for the receiver's storage positions as known to the sender (``storage.old_copies``)."""
+"""Metadata key for the receiver's storage positions as known to the sender (``repair.old_copies``)."""
 CALLERS_MAX = 64
 """Cap on the calling nodes, members or not, that get a stream back; far above the membership limit."""
 
