@@ -102,14 +102,29 @@ async def compose_containers(api: DockerApi) -> tuple[ComposeContainer, ...]:
     listed = sorted(
         _outside(await api.containers([OF_PROJECTS])), key=lambda it: (it["State"] in _IDLE, it["Id"])
     )
-    return tuple([await _described(api, container) for container in listed[:REPORTED_MAX]])
+    del listed[REPORTED_MAX:]
+    images = await _images(api, {container["ImageID"] for container in listed})
+    return tuple([await _described(api, container, images[container["ImageID"]]) for container in listed])
 
 
-async def _described(api: DockerApi, listed: Mapping[str, Any]) -> ComposeContainer:
+async def _images(api: DockerApi, ids: Collection[str]) -> dict[str, Mapping[str, Any]]:
+    """Return images by id; an empty one if it is gone.
+
+    With containerd's store, an image is missing for a moment while a pull moves its tag. A takeover without
+    its digest would run the newer image on the old data.
+    """
+    images = {image_id: await api.image(image_id) for image_id in ids}
+    if None in images.values():
+        await trio.sleep(LOOK_S)
+    return {image_id: image or await api.image(image_id) or {} for image_id, image in images.items()}
+
+
+async def _described(
+    api: DockerApi, listed: Mapping[str, Any], cached: Mapping[str, Any]
+) -> ComposeContainer:
     # The list has an id in place of a tag that has moved.
     image = ((await api.inspect(listed["Id"]) or {}).get("Config") or {}).get("Image") or ""
     try:
-        cached = await api.image(listed["ImageID"]) or {}
         digest = digest_of(spec.Image.parse(image), cached)
         if cached and not digest and has_containerd_store(await api.info()):
             digest = cached["Id"]  # there it loses its digests with its tag, but its id is one
