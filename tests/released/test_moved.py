@@ -115,7 +115,8 @@ def test_mypy_resolves_old_paths_in_an_installation(build: str, tmp_path: Path) 
         for marker in (f"{directory}/__init__.py", f"{top}/__init__.py", f"{top}/py.typed"):
             shutil.copy(ROOT / marker, source / marker)
         program += [f"import {old}, {new}", f"assert_type({old}.Moved(), {new}.Moved)"]
-        program += [f"from {package} import {name}", f"assert_type({name}.Moved(), {new}.Moved)"]
+        alias = old.replace(".", "_")
+        program += [f"from {package} import {name} as {alias}", f"assert_type({alias}.Moved(), {new}.Moved)"]
     for name in ("pyproject.toml", "setup.py", "README.md", "LICENSE", "journal/moved.py"):
         shutil.copy(ROOT / name, source / name)
     without_cython = "import sys; sys.modules['Cython'] = None"

@@ -54,6 +54,7 @@ BY_TYPE: dict[Any, st.SearchStrategy[Any]] = {
 BY_NAME: dict[str, st.SearchStrategy[Any]] = {
     "checksum": st.integers(0, 2**32 - 1),
     "kind": st.integers(0, 2**32 - 1),
+    "is_express": st.just(False),  # it is not sent
     "error": st.none(),  # errors are never equal: test_forwarding.py sends them
 }
 

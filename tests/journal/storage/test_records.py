@@ -41,6 +41,7 @@ def test_no_two_families_share_a_letter() -> None:
     families = {
         name: value for name, value in vars(records).items() if name.isupper() and type(value) is bytes
     }
+    del families["PROMISED_AGAIN"], families["MEMBERSHIP_AGAIN"]  # aliases, from journal.moved
     assert len(families) >= 13
     assert len(set(families.values())) == len(families), families
     assert all(len(value) == 1 for value in families.values())
