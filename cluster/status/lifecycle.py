@@ -96,7 +96,7 @@ def _released_at(state: ClusterState, view: ServiceView) -> float:
     """Return when the primary was asked for. A restart of what has never run is no new release."""
     definition = view.service.task_definition
     same = [deployment for deployment in view.service.deployments if deployment.task_definition == definition]
-    has_run = any(
+    has_run = any(deployment.task_definition == definition for deployment in view.rollout.retired) or any(
         (known := view.rollout.deployment(deployment.id)) and known.was_running for deployment in same
     )
     registered = None if has_run else state.definition(definition)

@@ -65,20 +65,18 @@ def cancel_job(
             run_operation(target, "WaitJob", cluster_name, {"job": each})
 
 
-def _require_jobs(
-    target: AnyTarget, cluster: str, names: tuple[str, ...], done: str, hint: str
-) -> tuple[str, ...]:
-    """Return the id for each name, or refuse them all.
+def _require_jobs(target: AnyTarget, cluster: str, names: tuple[str, ...], done: str, hint: str) -> set[str]:
+    """Return the ids of the cluster's jobs, or refuse all the names if one is unknown.
 
     Other commands take a step after the job: that slip must not hit the whole job.
     """
     rows = list[Json]()
     call(target, "synod", "ListJobs", {"cluster": cluster}, on_part=lambda page: rows.extend(page["jobs"]))
-    ids = {row[field]: row["job"] for field in ("name", "job") for row in rows}  # the newest comes last
-    if missing := [name for name in names if name not in ids]:
+    known = {row[field] for field in ("name", "job") for row in rows}
+    if missing := [name for name in names if name not in known]:
         said = printable(f"cluster {cluster} has no job {missing[0]}; nothing was {done}")
         raise CommandFailed(said, hint=hint)
-    return tuple(ids[name] for name in names)
+    return {row["job"] for row in rows}
 
 
 @click.command("hold", epilog=examples("synod job hold nightly"))
@@ -162,11 +160,15 @@ def remove_jobs(target: AnyTarget, names: tuple[str, ...], cluster_name: str) ->
     Outputs, checkpoints and files are deleted permanently; logs follow when their tasks expire, by default
     within 3 hours. A name means only its newest job.
     """
-    if len(names) > 1:  # after one deletion, a name could mean an older job
-        names = _require_jobs(target, cluster_name, names, "deleted", "Only whole jobs can be deleted.")
-    for name in dict.fromkeys(names):
-        result = call(target, "synod", "DeleteJob", {"cluster": cluster_name, "job": name})
-        emit(target.as_json, result, f"job {result['removed']} is deleted")
+    ids, removed = set[str](), set[str]()
+    if len(names) > 1:
+        ids = _require_jobs(target, cluster_name, names, "deleted", "Only whole jobs can be deleted.")
+    # Names go first: after a deletion by id, a name could mean an older job.
+    for name in sorted(dict.fromkeys(names), key=ids.__contains__):
+        if name not in removed:
+            result = call(target, "synod", "DeleteJob", {"cluster": cluster_name, "job": name})
+            removed.add(result["removed"])
+            emit(target.as_json, result, f"job {result['removed']} is deleted")
 
 
 COMMANDS = (cancel_job, hold_job, release_job, update_job, retry_job, remove_jobs)

@@ -229,3 +229,18 @@ async def test_a_rollback_to_a_forgotten_release_that_never_ran_runs_the_command
         await update(shop, "rollback", 2)
         await end_command(shop, 1)
         assert running(shop) == ["migrate 2", "x 1"]
+
+
+async def test_a_dependent_service_rolls_back_to_a_release_that_has_run(tmp_path, autojump_clock):
+    async with site(tmp_path, KINDS) as shop:
+        await shop.apply(migrated("1", ()), worker("1"))
+        await shop.apply(migrated("2"), worker("1"))
+        await update(shop, "rollback", 1)
+        await end_command(shop, 1)
+        await shop.aws("admin", "RegisterTaskDefinition", **worker("2")("shop")["definition"])
+        for revision in (2, 1):
+            await shop.aws(
+                "admin", "UpdateService", service="shop-worker", taskDefinition=f"shop-worker:{revision}"
+            )
+            await trio.sleep(SETTLED_S)
+            assert running(shop) == [f"work {revision}", "x 1"]
