@@ -13,6 +13,9 @@ early expiry:
   time sit unread in the sockets. A slow disk delays neither this clock nor renewals, which wait for no write.
   Nor does a long fold, unless it may revoke the lease; and no lease expires while its renewal is pending.
 
+The rules assume that the leader's and the holder's clocks run at nearly the same rate. A holder allows for
+the difference by relying on only a part of its TTL (``journal.client.leases``).
+
 Expiry is itself an offer, ``LeaseRevoke``; the lease exists until that is folded.
 
 There may be very many leases, and after a leader change all may fall due at once. So the work is incremental:
