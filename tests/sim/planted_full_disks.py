@@ -11,6 +11,7 @@ import pytest
 from journal.node.disk import full_disks
 from journal.node.disk.full_disks import Plan
 from journal.node.membership.manager import MembershipManager
+from journal.paxos.config import DiskState
 from journal.paxos.core import Paxos
 from journal.paxos.messages import Accept
 from journal.types import NodeId
@@ -61,10 +62,10 @@ def a_full_node_never_rests(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(20, shape=short)
 def a_node_rests_for_ever(patch: pytest.MonkeyPatch) -> None:
-    def rests(self: Paxos, value: bool) -> None:
-        self.__dict__["rests"] = value or self.__dict__.get("rests", False)
+    def note_disk_state(self: Paxos, state: DiskState) -> None:
+        self.disk_state = state._replace(rests=state.rests or self.disk_state.rests)
 
-    patch.setattr(Paxos, "rests", property(lambda self: self.__dict__["rests"], rests), raising=False)
+    patch.setattr(Paxos, "note_disk_state", note_disk_state)
 
 
 @mutant(40, shape=short)
