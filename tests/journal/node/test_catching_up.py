@@ -70,7 +70,7 @@ async def test_planted_without_backpressure_the_backlog_is_unbounded(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
-        Paxos, "is_backlogged", property(lambda _self: False, lambda _self, _value: None), raising=False
+        Paxos, "_is_backlogged", property(lambda _self: False, lambda _self, _value: None), raising=False
     )
     assert await _learned_at_most(monkeypatch) > 40 * BYTES
 
