@@ -80,11 +80,11 @@ from cluster.network.aliases import FOR_CONTAINERS
 from cluster.records import ContainerInstance, VersionInfo, attributes, resources
 from cluster.records.names import DNS_ATTRIBUTE, DnsMode
 from journal.client import ClientConfig, Journal
-from journal.lazy import dataclass
 from journal.program.monitoring import version
 from journal.program.process import leaves
 from journal.program.skeleton import Program
 from journal.security.audit import Audit
+from journal.util.lazy import dataclass
 
 
 async def assemble(

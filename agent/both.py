@@ -14,7 +14,7 @@ from agent.docker.api import DockerError
 from agent.process import ProcessRuntime
 from agent.volumes.both import BothStores
 from agent.volumes.store import VolumeError
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 ENGINE_S_MAX = 10.0
 """How long a process's start waits for an engine that hangs."""

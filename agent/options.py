@@ -33,9 +33,9 @@ from cluster.keys import DEFAULT_CLUSTER, check_name
 from cluster.measure.history import INTERVAL_S
 from cluster.records.instances import NOT_NAMED
 from journal.fleet import TTL_S_DEFAULT
-from journal.lazy import dataclass
 from journal.program.skeleton import ProgramOptions
 from journal.security.access import Access, find_access
+from journal.util.lazy import dataclass
 
 _CGROUP = re.compile(r"[A-Za-z0-9_.-]+(/[A-Za-z0-9_.-]+)*")
 

@@ -14,7 +14,7 @@ import trio
 
 from agent.decide.model import ContainerState, LocalTask, Phase
 from cluster.records import HealthStatus
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 
 class Runtime(Protocol):

@@ -39,7 +39,7 @@ from cluster.containers.sandbox import ATTRIBUTE, UNAVAILABLE
 from cluster.fit.demands import LINUX, SECURITY_GROUPS, escape_by_engine
 from cluster.peers import address_if_known
 from cluster.syntax.networks import REACH
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,9 +21,9 @@ from agent.decide.resolvers import Resolvers
 from agent.decide.statuses import with_reason
 from agent.runtime import Runtime
 from cluster.records import TaskStatus
-from journal.lazy import dataclass
 from journal.program.logs import get_logger
 from journal.program.process import leaves
+from journal.util.lazy import dataclass
 
 RETRY_S = 1.0
 

@@ -31,15 +31,15 @@ from cluster.controller.runtime import Runtime
 from cluster.feed import SharedFeed, share
 from journal.client import Journal
 from journal.collector import calm_the_collector
-from journal.endpoints import endpoint_of
 from journal.http import Door, HttpServer, Limits, listeners
-from journal.lazy import dataclass
 from journal.program.clock import Clock
 from journal.program.logs import get_logger
 from journal.program.monitoring import Monitoring
 from journal.program.skeleton import ProgramOptions, open_program, run_with
 from journal.security.access import Access
 from journal.security.audit import AUDIT_LOG_PATH
+from journal.util.endpoints import endpoint_of
+from journal.util.lazy import dataclass
 
 HEAD_BYTES_MAX = 64 * 1024
 BURST_S = 5

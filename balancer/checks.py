@@ -15,9 +15,9 @@ from hpack import Decoder, Encoder, HPACKError
 from balancer.slots import Address
 from cluster.records import TargetGroup
 from cluster.records.balancing import CHECK_USER_AGENT
-from journal.endpoints import endpoint_of
-from journal.lazy import dataclass
 from journal.rpc.http2 import frames
+from journal.util.endpoints import endpoint_of
+from journal.util.lazy import dataclass
 
 TIMED_OUT = "L7TOUT"
 MALFORMED = "L7RSP"

@@ -23,7 +23,7 @@ from balancer.clients import FOLDER, patterns
 from balancer.config import FRONTEND, LIST_SUFFIX, MAP_SUFFIX, NO_AUTHORITIES, Config
 from balancer.routing import BACKEND
 from balancer.slots import Address, Slot
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 VERSION_MIN = (2, 6)
 """The first with ``fd-hard-limit``."""

@@ -45,9 +45,9 @@ from cluster.reports.invalid import logging_invalid
 from journal.client import Journal, LeaseLost, OfferRejected
 from journal.client.reachability import delayed
 from journal.errors import JournalError, PermissionDenied
-from journal.files import write_synced
-from journal.lazy import dataclass
 from journal.offers import Offer, Put
+from journal.util.files import write_synced
+from journal.util.lazy import dataclass
 
 LOOK_S = 1.0
 """HAProxy says nothing by itself: it is asked so often how its targets are..."""

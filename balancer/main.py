@@ -32,13 +32,13 @@ from cluster.measure.history import INTERVAL_S
 from cluster.measure.recorder import Recorder
 from cluster.measure.shapes import TRAFFIC
 from journal.client import Journal
-from journal.files import write_synced
-from journal.lazy import dataclass
 from journal.offers import Delete, Offer
 from journal.program.skeleton import ProgramOptions, Refused, open_program, run_with
 from journal.security.access import Access
 from journal.security.credentials import Tls
 from journal.security.identity import Role
+from journal.util.files import write_synced
+from journal.util.lazy import dataclass
 
 NAME = "name"
 """In the folder: what the balancer is called in the journal."""

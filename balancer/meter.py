@@ -27,7 +27,7 @@ from cluster.measure.traffic import balancer_dimension, forwarded, group_dimensi
 from cluster.network.shifts import TWIN, group_named
 from cluster.records import TargetState
 from cluster.state import ClusterState
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 FILE = "counted.json"
 LATENCIES_MAX = 10_000

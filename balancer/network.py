@@ -13,7 +13,7 @@ import psutil
 
 from cluster.peers import address_towards
 from cluster.records.memberships import ipv4_or_empty
-from journal.endpoints import endpoint_of
+from journal.util.endpoints import endpoint_of
 
 ROUTES = Path("/proc/self/net/route")
 TUNNEL = re.compile(r"sytn[0-9a-f]{5}w")

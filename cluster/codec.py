@@ -21,8 +21,8 @@ from typing import Any, Self
 
 import msgpack
 
-from journal.lazy import dataclass
 from journal.offers import INT64_MAX, INT64_MIN
+from journal.util.lazy import dataclass
 
 T = typing.TypeVar("T")
 

@@ -13,7 +13,7 @@ from functools import cached_property
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Self
 
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 if TYPE_CHECKING:
     from cluster.codec import Record

@@ -32,9 +32,9 @@ from cluster.status.health import Health, State, task_health, tasks_health
 from cluster.update import R, Table, change, transact
 from journal.client import Journal
 from journal.client.transactions import Transaction
-from journal.lazy import dataclass
 from journal.offers import Offer
 from journal.types import Revision
+from journal.util.lazy import dataclass
 
 INSTANCE_SHOWN = 8
 """Letters of an instance's id that lists show."""

@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import trio
 
 from cluster.ops import ClusterError
-from journal.endpoints import endpoint_of, host_of, host_port
 from journal.security.access import Access
 from journal.security.identity import Role
+from journal.util.endpoints import endpoint_of, host_of, host_port
 
 if TYPE_CHECKING:
     import httpx

@@ -19,9 +19,9 @@ from cluster.offers.common import label_of
 from journal.client import Journal, OfferRejected
 from journal.client.transactions import RETRIED, Transaction
 from journal.errors import JournalError, Unavailable
-from journal.lazy import dataclass
 from journal.offers import Delete, Offer, Put, Reason, prefix_range
 from journal.types import Revision
+from journal.util.lazy import dataclass
 
 T = TypeVar("T")
 R = TypeVar("R", bound=Record)

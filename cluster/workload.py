@@ -1,12 +1,12 @@
-"""The cluster's implementation of ``journal.workload``: hints to journal nodes about its records. PURE."""
+"""The cluster's ``journal.model.workload`` hooks: hints to journal nodes about its records. PURE."""
 
 from __future__ import annotations
 
 import re
 from typing import Final
 
+from journal.model.workload import Keys, Workload
 from journal.offers import prefix_range
-from journal.workload import Keys, Workload
 
 _CHANGED: Final = re.compile(
     rb"(cluster|taskdef|balancer|names|secret|identity|blox)/|sqs/(queue|size|envelope)/|events/(rule|routed)"

@@ -17,10 +17,12 @@ The packages, from the top layer down; each may use those below it:
 * ``space``: PURE. The state machine: versioned keys, precondition checks and the fold.
 * ``storage``: durable records, in LevelDB or in memory.
 * ``paxos``: PURE. Consensus on the value of each slot. ``http``: the HTTP server of every process.
+* ``security``: certificates, roles and permissions.
+* ``model``: PURE. Rules and records that nodes and clients share. ``util``: general helpers.
 
 The top-level modules hold shared definitions: ``types``, ``errors``, ``limits``; data formats (``offers``,
 ``entries``, ``commits``, ``pages``, ``versions``, ``status``); the interfaces that a node (``ports``) and a
-client (``connection``) depend on; and ``witness``, ``endpoints``, ``text``, ``files``, ``collector``.
+client (``connection``) depend on; and ``fleet`` (timings that scale with the number of clients).
 """
 
 from journal import moved as _moved  # noqa: F401  # keeps the released import paths

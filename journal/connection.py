@@ -29,12 +29,12 @@ from enum import Enum
 from typing import TYPE_CHECKING, NamedTuple, Protocol, runtime_checkable
 
 from journal.errors import Unavailable, WrongCluster
-from journal.lazy import dataclass
 from journal.types import NodeId, Revision, Slot
+from journal.util.lazy import dataclass
 
 if TYPE_CHECKING:
     from journal.commits import Commit
-    from journal.heartbeats import Heartbeat
+    from journal.model.heartbeats import Heartbeat
     from journal.offers import Verdict
     from journal.pages import Page
     from journal.paxos.changes import MemberChange

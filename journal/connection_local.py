@@ -16,14 +16,14 @@ import trio
 from journal.commits import Commit, Interest, interest
 from journal.connection import Connection, Consistency, GetReply, Level, NotSent, ScanReply, TailMessage
 from journal.errors import InvalidRequest, JournalError, RevisionInFuture, Unavailable, VaultClosed
-from journal.heartbeats import Heartbeat
+from journal.model.heartbeats import Heartbeat
+from journal.model.witness import Pin
 from journal.node import Node
 from journal.offers import Verdict
 from journal.paxos.changes import MemberChange
 from journal.snapshots.serve import SnapshotPart
 from journal.status import Activity, NodeMember, NodeStatus
 from journal.types import NodeId, Revision, Slot
-from journal.witness import Pin
 
 if TYPE_CHECKING:
     from journal.security.vault import Vault

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 if TYPE_CHECKING:
     from journal.status import NodeStatus

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from dataclasses import fields
 
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 FOLD_SESSIONS_MAX = 10_000
 """Maximum number of client sessions; the longest idle is evicted first."""

@@ -32,7 +32,10 @@ _MOVED_INTO = {
     "cluster.storage": "handover image_volumes log_homes mesos_paths volumes",
     "cluster.syntax": "dns_names index_sets networks",
     "journal.client": "replica",
+    "journal.model": "heartbeats retention witness workload",
+    "journal.program": "clocks",
     "journal.storage": "checksum",
+    "journal.util": "endpoints files lazy open_files text",
 }
 """By package, the modules that were released directly under its top-level package."""
 
@@ -81,7 +84,6 @@ _RENAMED_NAMES = {
     ),
     "journal.client.router": "StaleAnswer=StaleResponse NoAnswer=AttemptTimeout ANOTHER_NODE=FAILOVER_ERRORS",
     "journal.client.vault": "where_keys_are=call_node_with_keys",
-    "journal.clocks": "Repairs=RepairSchedule",
     "journal.fleet": "TERMS_PER_S=CLIENTS_PER_TTL_S TERM_S_DEFAULT=TTL_S_DEFAULT TERM_SLACK=TTL_SLACK",
     "journal.http.server": "GOODBYE_S=CLOSE_TIMEOUT_S",
     "journal.intake.arrivals": "JUDGED_OFFERS=AUTHORIZE_STEP_OFFERS Judge=Authorizer",
@@ -90,6 +92,7 @@ _RENAMED_NAMES = {
         "COMPANY_WAIT_S=DELAY_PER_CALL_S COMPANY_WAIT_S_MAX=DELAY_S_MAX COMPANY_MIN=CONCURRENCY_MIN"
         " COMPANY_KEPT=CONCURRENCY_DECAY Pace=BatchingPolicy"
     ),
+    "journal.model.retention": "SET_IT=SET_COMMAND in_force=effective_retention",
     "journal.node.disk.capacity": (
         "KEPT_PART=KEPT_FRACTION PATIENCE_S=RETRYABLE_FOR_S Survey=DiskUsage Room=DiskSpace"
     ),
@@ -118,8 +121,8 @@ _RENAMED_NAMES = {
     ),
     "journal.node.requests.leader_calls": "ABOUT_LEASES=LEASE_CALLS",
     "journal.once": "TRY_S=ATTEMPT_TIMEOUT_S",
-    "journal.open_files": "EVICTION_LOOKS_MAX=EVICTION_SCAN_MAX",
     "journal.paxos.election": "Silence=ElectionTimer",
+    "journal.program.clocks": "Repairs=RepairSchedule",
     "journal.program.issued": "list_issued=record_issued",
     "journal.program.monitoring": "Watched=Monitoring",
     "journal.program.node": "DISOWNED_LOOK_S=DISOWNED_POLL_S WAITING_LOOK_S=LEADERLESS_POLL_S",
@@ -136,7 +139,6 @@ _RENAMED_NAMES = {
     "journal.repair.old_copies": "Course=StoragePositions",
     "journal.repair.rebuild": "is_of_space=is_key_space_damage",
     "journal.repair.scrub": "gone=missing_records",
-    "journal.retention": "SET_IT=SET_COMMAND in_force=effective_retention",
     "journal.rpc.channels": "notice_silence=enable_keepalive",
     "journal.rpc.client.blocking": "Line=BlockingConnection",
     "journal.rpc.client.blocking_tls": "SealedLine=BlockingTlsConnection sealed_line=blocking_tls",
@@ -226,6 +228,7 @@ _RENAMED_NAMES = {
     ),
     "journal.storage.relocation": "Noted=RelocationResult",
     "journal.storage.sizing": "fitted=scaled_limits",
+    "journal.util.open_files": "EVICTION_LOOKS_MAX=EVICTION_SCAN_MAX",
 }
 """By present module, old=new."""
 

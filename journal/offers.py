@@ -43,8 +43,8 @@ from typing import Any, Final, NamedTuple
 import msgpack
 
 from journal.errors import OfferInvalid, ProtocolViolation
-from journal.lazy import dataclass
-from journal.text import printable
+from journal.util.lazy import dataclass
+from journal.util.text import printable
 
 INT64_MAX: Final = 2**63 - 1
 INT64_MIN: Final = -(2**63)

@@ -9,12 +9,12 @@ from collections.abc import Iterable, Sequence
 from dataclasses import field
 from typing import TYPE_CHECKING, NamedTuple
 
-from journal.lazy import dataclass
-from journal.retention import Retention
+from journal.model.retention import Retention
 from journal.types import NodeId, Revision, Slot
+from journal.util.lazy import dataclass
 
 if TYPE_CHECKING:
-    from journal.heartbeats import Heartbeat
+    from journal.model.heartbeats import Heartbeat
     from journal.offers import Verdict
 
 LATENCY_BOUNDS_S = (
@@ -277,7 +277,7 @@ class NodeStatus:
     restored_from: str = ""
     """The cluster whose snapshot its data directory was restored from; empty if none or unknown."""
     history: str = ""
-    """The id of its history (``journal.witness``); empty if it has none yet or does not report it."""
+    """The id of its history (``journal.model.witness``); empty if it has none yet or does not report it."""
     quiet_tails: int = 0
     """The number of ``tails`` that belong to quiet clients."""
 

@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from cluster.fit.feasible import VOLUME, Judge, Need, Refusal, over_quota
 from cluster.fit.strategies import allowed_pools
 from cluster.state import ClusterState, InstanceView
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 from schedulers.placement import ZONE_ATTRIBUTE, Plan, Request, place, registered
 
 CHANGES_MAX = 5

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 
 from cluster.controller import Controller, program
 from cluster.controller.runtime import Runtime
-from journal.lazy import dataclass
 from journal.program.skeleton import ProgramOptions
+from journal.util.lazy import dataclass
 from schedulers.job.controller import JobController
 from schedulers.job.quotas import QuotaController
 from schedulers.losses import GRACE_S_DEFAULT

@@ -7,7 +7,7 @@ from functools import cached_property
 
 from cluster.records.shares import Amounts, charge_of
 from cluster.state import TaskView
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 PREEMPTIONS_MAX = 10
 """A task that has been preempted this often is left to finish."""

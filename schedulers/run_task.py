@@ -38,9 +38,9 @@ from cluster.state import ClusterState
 from cluster.syntax.networks import NETWORKS_LABEL, networks_label
 from journal.client import Journal, OffersUnresolved, OfferUnknown
 from journal.errors import JournalError
-from journal.lazy import dataclass
 from journal.offers import Offer, Reason, Rejected, Verdict
 from journal.types import Revision
+from journal.util.lazy import dataclass
 from schedulers.placement import Plan, Refusal, Request, need_of
 from schedulers.placement.offered import place_over_offers, with_rescinds
 

@@ -26,8 +26,8 @@ from cluster.secrets.references import FAILED, SecretMissing, find, parse, text_
 from cluster.storage.backups import BackupRefused
 from journal.client import SnapshotPage
 from journal.errors import JournalError
-from journal.lazy import dataclass
 from journal.program.process import leaves
+from journal.util.lazy import dataclass
 
 RETRY_S = 1.0
 FOLLOW_AGAIN_S = 10.0

@@ -29,7 +29,7 @@ import trio
 from agent.volumes.archive import piped
 from agent.volumes.store import Export, Receive, Send, VolumeError
 from cluster.records.backups import SNAPSHOT_ID, BackupPlan, Snapshot
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 T = TypeVar("T")
 

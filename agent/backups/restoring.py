@@ -31,7 +31,7 @@ from cluster.records.definitions import PINNED
 from cluster.storage.snapshots import to_restore
 from cluster.storage.volumes import SHOWN
 from cluster.update import Table
-from journal.witness import is_same_history
+from journal.model.witness import is_same_history
 
 
 class Restore(Work):

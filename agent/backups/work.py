@@ -28,7 +28,7 @@ from cluster.storage.snapshots import listed, with_baselines
 from cluster.storage.volumes import SHOWN
 from journal.client import Journal, OfferUnknown
 from journal.errors import Overloaded, Unavailable
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 T = TypeVar("T")
 

@@ -14,8 +14,8 @@ from agent.client.sessions import upgraded
 from agent.sessions.frames import FROM_AGENT
 from agent.volumes.channel import Channel
 from cluster.codec import Record
-from journal.lazy import dataclass
 from journal.security.access import Access
+from journal.util.lazy import dataclass
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,7 +15,7 @@ import trio
 from agent.client.logs import ASKED_AT_ONCE, LogReader, LogsAway
 from agent.logs.lines import LINES_MAX, Line, Lines, Wanted
 from cluster.state import ClusterState, TaskView
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 Read = Callable[[Wanted], Awaitable[Lines]]
 

@@ -13,7 +13,7 @@ from cluster.ops import ClusterError
 from cluster.records import ContainerDefinition
 from cluster.records.containers import is_listed
 from cluster.state import ClusterState, TaskView
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 
 class TaskElsewhere(ClusterError):

@@ -9,10 +9,10 @@ import trio
 from agent.net.keepalive import notice_loss
 from cluster.peers import SPEAKS_PLAIN, check_peer
 from cluster.peers import AgentAway as AgentAway
-from journal.endpoints import host_of, host_port
 from journal.security.access import Access
 from journal.security.credentials import Credentials, host_name_of
 from journal.security.identity import Role
+from journal.util.endpoints import host_of, host_port
 
 OPEN_S_MAX = 10.0
 

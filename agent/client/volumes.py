@@ -20,9 +20,9 @@ from agent.volumes.serve import PATH, Operation, VolumeRequest
 from agent.volumes.store import Receive, Send, VolumeError
 from cluster.ops import ClusterError
 from cluster.state import InstanceView
-from journal.lazy import dataclass
 from journal.program.process import leaves
 from journal.security.access import Access
+from journal.util.lazy import dataclass
 
 INSPECT_S_MAX = 60.0
 ANSWER_BYTES_MAX = 1024 * 1024

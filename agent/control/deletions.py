@@ -13,8 +13,8 @@ from agent.decide.actions import ForgetRecords
 from cluster import offers
 from journal.client import Journal, OfferRejected
 from journal.errors import JournalError
-from journal.lazy import dataclass
 from journal.offers import Offer
+from journal.util.lazy import dataclass
 
 TASKS_AT_ONCE_MAX = 100
 URGENT_RETRY_S, RETRY_S = 0.5, 60.0

@@ -34,7 +34,7 @@ from cluster.state import ClusterState
 from journal.client import Journal
 from journal.commits import Commit
 from journal.errors import JournalError
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 GATHER_S = 0.2
 RETRY_S = 2.0

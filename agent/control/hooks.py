@@ -22,7 +22,7 @@ from agent.sessions.frames import Kind
 from agent.supervision.state import read_json, write_json
 from cluster.records import StopCode
 from cluster.records.container_hooks import DRAIN_ON_NOTICE_S_MAX, Hook, drain_step, idle_probe
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 NOTE = "drain.json"
 PROBE_S_MAX = 10.0

@@ -22,7 +22,7 @@ from agent.host.folder import container_folder
 from agent.runtime import Runtime, TellsStarts
 from agent.supervision.state import TERMINATED
 from agent.task_hooks import HookRunner
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 SIGNAL_RETRY_S = 0.05
 MACHINE_RETRY_S = 1.0

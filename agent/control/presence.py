@@ -28,9 +28,9 @@ from journal.client import Journal, Lease, OfferRejected, OfferUnknown
 from journal.client.reachability import delayed
 from journal.connection import NotTrusted
 from journal.errors import JournalError, PermissionDenied, SpaceFull, WrongCluster
-from journal.lazy import dataclass
 from journal.offers import Offer, Reason, prefix_range
 from journal.types import Revision
+from journal.util.lazy import dataclass
 
 BACKOFF_S_MIN = 0.2
 BACKOFF_S_MAX = 5.0

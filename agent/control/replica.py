@@ -18,8 +18,8 @@ from cluster.records.pools import MACHINE_ATTRIBUTE
 from cluster.state import At
 from journal.client import Journal, SnapshotPage
 from journal.errors import RevisionInFuture, WrongCluster
-from journal.lazy import dataclass
 from journal.types import Revision
+from journal.util.lazy import dataclass
 
 R = TypeVar("R", bound=Record)
 

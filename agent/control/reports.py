@@ -14,9 +14,9 @@ from cluster.state import At
 from journal.client import Journal, OfferRejected
 from journal.client.reachability import delayed
 from journal.errors import JournalError
-from journal.lazy import dataclass
 from journal.offers import Offer, Reason
 from journal.types import Revision
+from journal.util.lazy import dataclass
 
 REPORTS_MAX = 32
 """In one offer. One that is too large for the journal all the same is split, like one that is rejected."""

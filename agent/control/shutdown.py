@@ -12,7 +12,7 @@ from agent.decide.machine_end import REPORT_S_MAX
 from agent.host.boots import shutdown_at
 from agent.supervision.boot_notes import note_sigterm
 from cluster.containers.runtimes import DOCKER
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 POLL_S = 0.1
 

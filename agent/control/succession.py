@@ -7,7 +7,7 @@ container instance and its tasks: what both histories know runs on under the sam
 does not know is stopped, as every task that the journal has forgotten, or taken in.
 
 Where the id stays (``synod machine restore``), that word is in every later backup, and old nodes may still
-have it. So there the agent moves only forwards: to a history with a later mark (``journal.witness``).
+have it. So there the agent moves only forwards: to a history with a later mark (``journal.model.witness``).
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ from cluster.records import Succession, UnknownTasks
 from journal.client import Journal, OfferRejected, connect
 from journal.connection import NotTrusted
 from journal.errors import JournalError, WrongCluster
+from journal.model.witness import mark_of
 from journal.once import statuses
 from journal.security.access import Access, terms
-from journal.witness import mark_of
 
 LOOK_S = 2.0
 """How often an agent that waits looks whether its journal has a successor."""

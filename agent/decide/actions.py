@@ -5,8 +5,8 @@ from __future__ import annotations
 from agent.decide.model import LocalTask
 from cluster.records import Task, TaskStatus
 from cluster.state import At
-from journal.lazy import dataclass
 from journal.types import Revision
+from journal.util.lazy import dataclass
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,7 +14,7 @@ from agent.decide.lifecycle import States, states_of
 from agent.decide.model import ContainerState, LocalTask, Phase
 from agent.decide.traffic import Held
 from cluster.records import DesiredStatus, Protocol
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 Port = tuple[Protocol, int]
 

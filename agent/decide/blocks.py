@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable
 from ipaddress import IPv4Address, IPv4Network
 
 from cluster.state.names import NameTable
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 BITS = 26
 """61 containers."""

@@ -8,7 +8,7 @@ from dataclasses import replace
 from agent.decide.model import LocalTask
 from cluster.codec import Record, empty_map
 from cluster.records import ContainerStatus, StopCode, TaskStatus
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 RESTARTED = "ContainerVanishedError: the machine was restarted before SYNOD_OUTPUT was saved"
 

@@ -34,8 +34,8 @@ from cluster.records import StopCode, TaskStatus
 from cluster.records.disk import DISK_LIMIT, DISK_PRESSURE, is_eviction
 from cluster.records.instances import LOW_DISK, workload_name
 from cluster.records.tasks import SERVICE_GROUP
-from journal.lazy import dataclass
 from journal.storage.sizing import free_bytes_needed
+from journal.util.lazy import dataclass
 
 K = TypeVar("K")
 MIB = 1 << 20

@@ -24,7 +24,7 @@ from typing import NamedTuple
 from agent.decide.model import ContainerState
 from agent.decide.network import OF_ENGINE
 from cluster.records import ContainerDefinition
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 Rules = Mapping[str, Sequence[str]]
 """By table."""

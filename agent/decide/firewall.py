@@ -15,7 +15,7 @@ from typing import Any
 from agent.decide.network import OF_ENGINE, PREFIX
 from agent.decide.ruleset import Packet, Ruleset
 from agent.decide.subnets import UNTOLD
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 EFFECTS = {
     "forward": "tasks cannot reach other machines, or be reached from them",

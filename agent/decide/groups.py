@@ -18,7 +18,7 @@ from cluster.records import NetworkMode
 from cluster.records.memberships import Member
 from cluster.records.vpcs import ALL_PROTOCOLS, ANY, EVERYWHERE, PROTOCOL_NUMBERS, SecurityGroupRule
 from cluster.state import ClusterState
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 TABLE = "inet synod"
 _NOT_BY_NAT = f"ip ttl > {NAT_TTL_MAX}"

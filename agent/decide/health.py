@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from cluster.records import HealthCheck, HealthStatus
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 STARTING_PROBE_S = 1.0
 """How often a probe is made in the start period, where failures do not count: a task is ready sooner."""

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 
 from agent.decide.model import ContainerState, LocalTask, Phase
 from cluster.records.container_hooks import IDLE_LABEL
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 PASSES_UNTIL_IDLE = 3
 

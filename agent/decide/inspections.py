@@ -10,7 +10,7 @@ from dataclasses import field, replace
 
 from agent.decide.model import LocalTask
 from cluster.records import LastStatus, TaskStatus
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 PATIENCE_S = 10.0
 """Inspections may fail for so long, as while Docker restarts, before the task is unseen."""

@@ -22,7 +22,7 @@ from cluster.records import (
     HealthStatus,
     StopCode,
 )
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 States = Mapping[str, ContainerState]
 """By the container's name; every container of the task is there."""

@@ -16,7 +16,7 @@ from agent.decide.model import LEFT, ContainerState, LocalTask, Signalled
 from cluster.records import ContainerStatus, LastStatus, TaskStatus
 from cluster.records.tasks import MACHINE_RESTARTED, MACHINE_SHUT_DOWN
 from cluster.state import At
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 NOTICE_S_MAX = 3.0
 """For the journal to accept that a task is about to stop. Without a quorum, no balancer will hear of it."""

@@ -18,8 +18,8 @@ from cluster.records import (
 )
 from cluster.records.tasks import is_machine_end
 from cluster.secrets.task_keys import task_role
-from journal.lazy import dataclass
 from journal.types import Revision
+from journal.util.lazy import dataclass
 
 PID_DIGITS_MAX = 10
 PREPARATION = "prepare:"

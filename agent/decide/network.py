@@ -19,7 +19,7 @@ from agent.decide.blocks import BITS, Pair
 from agent.decide.sources import pinning
 from agent.decide.subnets import UNTOLD
 from cluster.records import NetworkMode, TaskDefinition
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 PREFIX = "sytn"
 INSIDE = PREFIX + "0"

@@ -11,7 +11,7 @@ from dataclasses import field
 from typing import NamedTuple
 
 from agent.decide.disk import BRISK_S, Gauge, Lines, Workload, explaining, printable
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 
 class NewFiles(NamedTuple):

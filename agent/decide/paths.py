@@ -22,7 +22,7 @@ from typing import NamedTuple
 from agent.decide.subnets import ways
 from cluster.records import ContainerInstance, InstanceStatus
 from cluster.records.instances import Tunnel
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 AUTO, ALWAYS, OFF = MODES = ("auto", "always", "off")
 """The values of ``--wireguard``."""

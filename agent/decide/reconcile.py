@@ -77,7 +77,7 @@ from cluster.records.disk import EVICTED, is_eviction
 from cluster.records.pins import with_replaced_volumes
 from cluster.secrets.references import needs
 from cluster.state import At
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 KILL_AGAIN_S = 5.0
 PORT_LOOK_S = 0.25

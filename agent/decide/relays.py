@@ -18,8 +18,8 @@ from agent.decide.model import ContainerState, LocalTask, Phase
 from cluster.records import DesiredStatus, Task
 from cluster.records.tasks import RELAY_S
 from cluster.state import At
-from journal.lazy import dataclass
 from journal.types import Revision
+from journal.util.lazy import dataclass
 
 
 @dataclass(slots=True, eq=False)

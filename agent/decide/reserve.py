@@ -8,7 +8,7 @@ from typing import NamedTuple
 from agent.decide.memory import task_limit
 from agent.decide.model import LocalTask
 from cluster.records import ContainerDefinition
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 PROCESSES_ALL_PERCENT, PROCESSES_EACH_PERCENT = 75, 15
 """Of the machine's processes and threads. The second is systemd's default for a service."""

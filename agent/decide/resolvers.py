@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from agent.decide.model import LocalTask
 from cluster.records import NetworkMode
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -12,7 +12,7 @@ from fnmatch import fnmatchcase
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any, NamedTuple
 
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 JUMPS_MAX = 16
 """The kernel's limit too."""

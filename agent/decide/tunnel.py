@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 from agent.decide.network import OWN_SOURCE, PROTOCOL, Command, metric_of, tunnel_of
 from agent.decide.paths import PORT, Counters, Path, Stage
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 OVERHEAD_BYTES = 60
 """IPv4, UDP and WireGuard."""

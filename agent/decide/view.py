@@ -12,8 +12,8 @@ from agent.decide.model import ContainerState, Given, LocalTask, Signalled
 from cluster.containers.confinement import Confinement
 from cluster.records import Task, TaskDefinition, TaskStatus
 from cluster.state import At
-from journal.lazy import dataclass
 from journal.types import Revision
+from journal.util.lazy import dataclass
 
 KEEP_STOPPED_S_DEFAULT = 3 * 3600.0
 

@@ -20,7 +20,7 @@ from agent.host.trees import remove
 from agent.store.manifest import ENTRIES_MAX, PATH_BYTES_MAX, stays_inside
 from agent.volumes.archive import TOP, extract, write_tar
 from agent.volumes.store import VolumeError
-from journal.files import sync_path
+from journal.util.files import sync_path
 
 MIB = 1 << 20
 CHECKSUM_BYTES = 4

@@ -31,10 +31,10 @@ from cluster import keys
 from cluster.records.jobs import Attempt
 from journal.errors import JournalError, Unavailable
 from journal.http import Reply, Request
-from journal.lazy import dataclass
 from journal.security.audit import Audit
 from journal.security.identity import Role
 from journal.security.policy import Caller
+from journal.util.lazy import dataclass
 
 PATH = "/job-copies"
 SENDING_S_MIN, BYTES_PER_S_MIN = 15.0, 1 << 20

@@ -23,9 +23,9 @@ from cluster import keys
 from cluster.codec import RecordInvalid
 from cluster.records import ContainerInstance, InstanceStatus
 from journal.client import Journal
-from journal.lazy import dataclass
 from journal.program.process import leaves
 from journal.security.access import Access
+from journal.util.lazy import dataclass
 
 T = TypeVar("T")
 Lost = dict[Source, str]

@@ -56,8 +56,8 @@ from cluster.codec import RecordInvalid
 from cluster.records import StopCode, TaskStatus
 from cluster.records.tasks import JobTask
 from cluster.syntax import index_sets
-from journal.files import sync_path
-from journal.lazy import dataclass
+from journal.util.files import sync_path
+from journal.util.lazy import dataclass
 
 T = TypeVar("T")
 SAVED = "saved.json"

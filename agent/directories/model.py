@@ -12,7 +12,7 @@ from cluster.kinds import NAME
 from cluster.records.bundles import Bundle
 from cluster.records.jobs import ATTEMPT_NUMBERS, Attempt, Outcome, Step, StepProgress
 from cluster.syntax.index_sets import COUNT_MAX, unpacked
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 BATCH_ARCHIVES_MAX = 500
 """Of one request."""

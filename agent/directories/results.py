@@ -37,11 +37,11 @@ from cluster.codec import RecordInvalid
 from cluster.records.bundles import Bundle
 from journal.errors import JournalError
 from journal.http import Reply, Request
-from journal.lazy import dataclass
 from journal.offers import prefix_range
 from journal.security.audit import Audit
 from journal.security.identity import Role
 from journal.security.policy import Caller
+from journal.util.lazy import dataclass
 
 VERIFY_S = 86_400.0
 """How often results are read to find damage that no download has met."""

@@ -33,7 +33,7 @@ from cluster.kinds import Kind
 from cluster.records.bundles import Bundle
 from cluster.records.tasks import CHECKPOINT_EVERY_S
 from journal.errors import JournalError
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 LOOK_S = 1.0
 AGAIN_S = 10.0

@@ -23,10 +23,10 @@ from cluster.records.bundles import Bundle
 from cluster.records.jobs import Attempt, recent_job
 from journal.client import Journal
 from journal.http import Reply, Request
-from journal.lazy import dataclass
 from journal.security.audit import Audit
 from journal.security.identity import Role
 from journal.security.policy import Caller
+from journal.util.lazy import dataclass
 
 PATH = "/job-archives"
 MISSING = 1

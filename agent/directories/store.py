@@ -26,7 +26,7 @@ from agent.host.trees import remove
 from agent.store.blobs import Blobs, Owner
 from agent.volumes.archive import PIECE_BYTES
 from cluster.kinds import NAME
-from journal.files import sync_path
+from journal.util.files import sync_path
 
 T = TypeVar("T")
 _FILE = re.compile(r"([0-9]{1,6})\.([0-9]{1,4})\.(checkpoint|output)\.tar")

@@ -12,7 +12,7 @@ from contextlib import suppress
 
 from agent.disk.writers import OpenFile, open_files
 from agent.host.trees import BLOCK_BYTES
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 Inode = tuple[int, int]
 

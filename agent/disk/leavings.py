@@ -21,7 +21,7 @@ from agent.decide.model import LocalTask
 from agent.disk import created
 from agent.disk.meter import BLOCK_BYTES, Amounts, entries
 from agent.host.folder import volume_directory
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 K = TypeVar("K")
 SEARCH_S = 3.0

@@ -23,7 +23,7 @@ from agent.disk.writers import OpenFile, open_files, written_bytes
 from agent.host.counters import Processes
 from agent.host.trees import BLOCK_BYTES as BLOCK_BYTES
 from agent.host.trees import entries as entries
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 PAGE_BYTES = 4096
 SLICE_S_MIN = 0.002

@@ -26,7 +26,7 @@ from agent.net.network import run
 from agent.serve.task_metadata import BACKLOG
 from cluster.network.aliases import FOR_CONTAINERS
 from cluster.records.names import PORT_MAX, DnsMode
-from journal.endpoints import endpoint_of
+from journal.util.endpoints import endpoint_of
 
 LOOPBACK = IPv4Interface("127.0.0.1/8")
 ON_LOOPBACK, ROUTED = IPv4Network("127.53.0.0/16"), RESOLVERS

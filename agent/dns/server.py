@@ -19,8 +19,8 @@ from agent.dns.answers import answer_alias, answer_members, answer_name, members
 from agent.dns.upstream import Address, Upstream, receive_message, send_message
 from agent.dns.wire import Answer, Code, Query, code_of, read_query, write_reply
 from cluster.state.names import NameTable
-from journal.lazy import dataclass
-from journal.open_files import allowed
+from journal.util.lazy import dataclass
+from journal.util.open_files import allowed
 
 FORWARDS_MAX = 256
 CONNECTIONS_MAX = 128

@@ -16,8 +16,8 @@ from agent.dns.handover import QUIT, SERVING, SOCKET, address_of, send_sockets
 from agent.dns.updates import Change, Setting, pack
 from cluster import keys
 from journal.commits import Commit
-from journal.lazy import dataclass
 from journal.types import Revision
+from journal.util.lazy import dataclass
 
 LOG = "dns.log"
 """In the agent's directory: a stand-in's standard error."""

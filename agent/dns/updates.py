@@ -10,8 +10,8 @@ import msgpack
 
 from agent.decide.blocks import Block
 from cluster.state import ClusterState
-from journal.lazy import dataclass
 from journal.types import Revision
+from journal.util.lazy import dataclass
 
 Change = tuple[bytes, bytes | None]
 """A key below ``names/``, and its value; None if it was deleted."""

@@ -22,7 +22,7 @@ from typing import Any, Protocol, cast
 import httpx
 import trio
 
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 SOCKET_DEFAULT = Path("/var/run/docker.sock")
 VERSION_MAX = (1, 47)

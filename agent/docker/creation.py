@@ -35,7 +35,7 @@ from agent.net.network import TaskNetwork
 from agent.task_hooks import Link
 from cluster.records import ContainerDefinition, NetworkBinding
 from cluster.syntax.networks import ROUTED, names_in
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 
 @dataclass(kw_only=True)

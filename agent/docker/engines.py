@@ -13,7 +13,7 @@ from typing import Any
 import trio
 
 from agent.docker.api import DockerApi
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 OPEN_FILES = 65_535
 """As on Fargate."""

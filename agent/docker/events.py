@@ -18,7 +18,7 @@ from agent.docker import spec
 from agent.docker.api import DockerApi, DockerAway, DockerError, DockerTimeout
 from agent.docker.pause import Pauses
 from agent.docker.restarts import Restarts
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 RETRY_S = 1.0
 PING_S = 10.0

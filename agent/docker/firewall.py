@@ -32,7 +32,7 @@ from agent.docker.bridges import OPTION, gateway_of
 from agent.net.engine import apply, has_other_backend, read_rules
 from agent.net.tables import Table
 from agent.supervisor import write_json
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 NOTE = "docker-rules.json"
 """In the agent's directory: Docker's rules, for a flush that happens while the agent is down."""

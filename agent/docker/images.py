@@ -23,9 +23,9 @@ from agent.docker.api import BAD_REQUEST, DockerApi, DockerError, DockerRefused
 from agent.docker.storage import layers_directory
 from agent.repeat import repeat
 from agent.supervisor import write_json
-from journal.clocks import is_future
-from journal.lazy import dataclass
 from journal.program.clock import Clock
+from journal.program.clocks import is_future
+from journal.util.lazy import dataclass
 
 LEDGER = "docker-pulled.json"
 KEEP_S_DEFAULT = 7 * 24 * 3600.0

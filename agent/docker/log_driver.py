@@ -9,7 +9,7 @@ from typing import Any
 from agent.process.spec import LogLimits
 from cluster.records import LogConfiguration
 from cluster.records.logs import AWSLOGS
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 JSON_FILE = "json-file"
 """The one driver whose files grow without a limit by default."""

@@ -32,7 +32,7 @@ from agent.supervisor import write_json
 from agent.task_hooks import Link
 from cluster.containers.images import is_built
 from cluster.records import ContainerDefinition
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 IMAGES_PULLED_MAX = 10_000
 """Images that the behaviour ``once`` remembers; the oldest are forgotten, and pulled again."""

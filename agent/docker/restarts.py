@@ -23,7 +23,7 @@ from agent.docker import spec
 from agent.docker.answers import parse_time
 from agent.docker.api import SECOND_NS, DockerApi, DockerError, DockerRefused
 from agent.docker.notes import Notes
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 MISSED = "ContainerVanishedError: it ended while Docker was away, which lost its exit code"
 STOPPED = "ContainerVanishedError: Docker was shut down, and has no live-restore"

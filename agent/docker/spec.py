@@ -29,7 +29,7 @@ from cluster.records import (
 )
 from cluster.records.container_options import port_key
 from cluster.records.pins import pinned_volumes
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 LABEL = "io.synod."
 INSTANCE, TASK, CONTAINER = LABEL + "instance", LABEL + "task", LABEL + "container"

@@ -42,7 +42,7 @@ from cluster.containers.runtimes import ATTACH_LABEL
 from cluster.records.pins import RUNS_BEFORE
 from cluster.records.tasks import INTERRUPTED
 from cluster.syntax.entry_points import entry_point_for
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 EXIT_NOT_STARTED = 128
 REFUSALS_MAX = 5

@@ -26,7 +26,7 @@ from cluster.records import DesiredStatus
 from cluster.records.disk import is_eviction
 from cluster.records.frameworks import ExecutorEvent
 from journal.errors import JournalError
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 LOOK_S = 0.25
 """Nothing tells of an executor that is given up before its start."""

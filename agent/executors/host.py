@@ -29,7 +29,7 @@ from agent.supervision.state import put_text, read_json
 from cluster.codec import Record, RecordInvalid
 from cluster.records import NetworkMode
 from journal.client import Journal
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 R = TypeVar("R", bound=Record)
 NOTE = "executor.json"

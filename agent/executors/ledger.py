@@ -15,7 +15,7 @@ from agent.decide.model import ContainerState, Phase
 from agent.executors import wire
 from agent.executors.wire import Update
 from cluster.codec import Record
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 UUIDS_MAX = 256
 """The newest of a task, by which duplicates are recognized."""

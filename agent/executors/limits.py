@@ -10,7 +10,7 @@ from agent.decide.model import ContainerState, LocalTask
 from agent.executors import wire
 from agent.executors.ledger import Ending
 from cluster.records import Task, TaskOverride
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 SUBSCRIBE_S = 60.0
 """From an executor's start, from the agent's, and from the loss of its stream."""

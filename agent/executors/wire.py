@@ -6,7 +6,7 @@ import base64
 import json
 from typing import Any
 
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 Json = dict[str, Any]
 

@@ -25,10 +25,10 @@ from agent.task_hooks import TaskHooks
 from agent.volumes.store import Store
 from cluster.records import ContainerInstance
 from journal.client import Journal
-from journal.lazy import dataclass
 from journal.program.monitoring import Monitoring
 from journal.security.access import Access
 from journal.security.audit import Audit
+from journal.util.lazy import dataclass
 
 F = TypeVar("F", bound="Feature")
 

@@ -25,8 +25,8 @@ from agent.repeat import repeat
 from agent.serve.introspection import OFF
 from agent.serve.task_metadata import engine_bridge
 from cluster.records.names import DNS_ATTRIBUTE
-from journal.endpoints import endpoint_of
-from journal.lazy import dataclass
+from journal.util.endpoints import endpoint_of
+from journal.util.lazy import dataclass
 
 ENGINE_S_MAX = 30.0
 """How long a predecessor's stand-in goes on answering because Docker has not listed its networks."""

@@ -19,8 +19,8 @@ from agent.net.repair import SetTrouble
 from agent.serve.introspection import OFF
 from agent.serve.task_metadata import engine_bridge
 from cluster.peers import address_if_known, has_route, listen_for_peers
-from journal.endpoints import host_port
-from journal.lazy import dataclass
+from journal.util.endpoints import host_port
+from journal.util.lazy import dataclass
 
 LOOK_S, WAITING_S = 5.0, 1.0
 """How often the facts are read: usually, and while the address or the port is missing."""

@@ -28,8 +28,8 @@ from cluster.records import ContainerInstance, InstanceStatus
 from cluster.records.instances import Tunnel
 from cluster.records.memberships import ipv4_or_empty
 from cluster.records.names import is_ipv4
-from journal.endpoints import address_of
 from journal.errors import JournalError
+from journal.util.endpoints import address_of
 
 LOOK_AGAIN_S = 30.0
 """So often missing tools are looked for."""

@@ -21,7 +21,7 @@ from cluster.measure import shapes
 from cluster.measure.recorder import READERS, Recorder
 from cluster.records import TaskStatus
 from journal.http import Reply, Request, json_reply, text
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 PATH = "/usage"
 """Only the console of release 0.2.0 asks for it, during an upgrade."""

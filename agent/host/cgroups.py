@@ -29,7 +29,7 @@ from agent.host.counters import Counters
 from agent.host.size import CPU_UNITS_A_CORE, MOUNTS, OWN_GROUPS, mounts, read_or_empty
 from cluster.containers.sandbox import memory_mib
 from cluster.records import ContainerDefinition
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 PARENT_DEFAULT = "synod"
 MEMORY_MIB_MIN = 6

@@ -44,8 +44,8 @@ from agent.supervisor import SPOOL, write_json
 from cluster.codec import RecordInvalid
 from cluster.keys import NameInvalid, check_name
 from cluster.records import Task, TaskDefinition
-from journal.lazy import dataclass
 from journal.types import Revision
+from journal.util.lazy import dataclass
 
 VOLUMES = "volumes"
 VOLUME_DATA = "data"

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 CPU_UNITS_A_CORE = 1024
 MEMORY_MIB_DEFAULT = 8192

@@ -35,7 +35,7 @@ from cluster.secrets.references import (
 )
 from journal.client import Journal
 from journal.errors import JournalError, PermissionDenied, VaultClosed
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 FILE_BYTES_MAX: Final = 1024 * 1024
 LOGIN_S_MAX: Final = 3.0

@@ -19,8 +19,8 @@ from agent.images.serve import Operation
 from cluster.containers.images import keepers
 from journal.client import Journal
 from journal.errors import JournalError
-from journal.lazy import dataclass
 from journal.security.access import Access
+from journal.util.lazy import dataclass
 
 ASKED_AT_ONCE = 16
 

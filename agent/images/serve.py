@@ -20,10 +20,10 @@ from agent.volumes.store import VolumeError
 from cluster.codec import Record
 from cluster.containers.images import is_built
 from journal.http import Reply, Request
-from journal.lazy import dataclass
 from journal.security.audit import Audit
 from journal.security.identity import Role
 from journal.security.policy import Caller
+from journal.util.lazy import dataclass
 
 PATH = "/image"
 

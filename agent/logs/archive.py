@@ -18,7 +18,7 @@ from typing import Any
 
 from agent.logs.lines import DAMAGED, Batch, Line, notice
 from agent.logs.store import Stream
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 ARCHIVE = "streams"
 """The archive's directory in the agent's."""

@@ -15,7 +15,7 @@ import trio
 from agent.logs.lines import NO_ROOM, Batch, Line, notice
 from agent.logs.multiline import OPEN_MS, Joiner
 from agent.logs.store import About, Store
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 Batches = Callable[[Any], Generator[Batch, None, None]]
 """Yields what is in a buffer after a cursor. It blocks, and raises ``OSError``."""

@@ -17,7 +17,7 @@ from cluster.codec import Record
 from cluster.kinds import digest
 from cluster.query.automaton import WORK_MAX, Budget
 from cluster.records.logs import LogCursor, MetricFilter, StreamMark
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 SEARCHED_BYTES_MAX = 32 << 20
 """Of one request. A line counts once for each pass of the patterns, with ``LINE_COST_BYTES`` more."""

@@ -39,7 +39,7 @@ from agent.logs.lines import (
     piece_end,
 )
 from agent.logs.overflow import PART_BYTES
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 MILLISECOND_NS = 1_000_000
 PLACE_STEP = 1000

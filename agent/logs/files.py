@@ -29,7 +29,7 @@ from agent.logs.lines import (
 )
 from agent.process.files import attempt_folder
 from agent.supervisor import MARK_BYTES, SPOOL, TIMES
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 TRIES = 10
 """How often files are opened again that were being rotated."""

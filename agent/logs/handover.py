@@ -30,8 +30,8 @@ from cluster.keys import NameInvalid, check_name
 from cluster.peers import why_not
 from journal.errors import JournalError
 from journal.http import Reply, Request, Respond, json_reply, text
-from journal.lazy import dataclass
 from journal.security.identity import Role
+from journal.util.lazy import dataclass
 
 NAME_CHARACTERS_MAX = 2048
 JOB_LOGS_MAX = 3_000

@@ -33,8 +33,8 @@ from cluster.records.logs import PushedStream
 from journal.client import Journal
 from journal.errors import JournalError
 from journal.http import Reply, Request, Respond, json_reply, text
-from journal.lazy import dataclass
 from journal.security.identity import Role
+from journal.util.lazy import dataclass
 
 SWEEP_S = 60.0
 STREAMS_A_READ = 100

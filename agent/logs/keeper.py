@@ -32,7 +32,7 @@ from cluster.query.pattern import PatternInvalid
 from cluster.records import ContainerDefinition
 from cluster.records.logs import GroupRules, group_of, stream_name
 from journal.errors import JournalError
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 LOOK_S = 0.25
 IDLE_S_MAX = 4.0

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 LINES_MAX = 10_000
 """Of one answer."""

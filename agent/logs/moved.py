@@ -19,7 +19,7 @@ from agent.logs.retention import Limits, Retention
 from agent.logs.store import BLOCK_BYTES, About, Key, Store
 from cluster.kinds import digest
 from cluster.records.logs import GroupRules
-from journal.files import sync_path
+from journal.util.files import sync_path
 
 MOVED = "moved-logs"
 """The store's directory in the agent's."""

@@ -19,7 +19,7 @@ from agent.logs.archive import Kept
 from agent.logs.lines import Line, Lines, Wanted, page_of
 from agent.logs.retention import Retention
 from agent.logs.store import PUSHED, About, Store, Stream
-from journal.files import sync_path
+from journal.util.files import sync_path
 
 ZONE_BYTES = 1 << 18
 PLACE_DIGITS = 56

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from agent.logs.eviction import Holding, to_drop
 from agent.logs.store import PUSHED, Key, Store, Stream
 from cluster.records.logs import GroupRules
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 REWRITE_MS = 3600 * 1000
 """Expired lines are hidden at once, and leave the disk within this time: removing them rewrites a file."""

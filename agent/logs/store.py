@@ -21,8 +21,8 @@ from typing import Any, NamedTuple
 from agent.logs import segments
 from agent.logs.lines import DAMAGED, Line, Lines, Wanted, notice, page_of
 from agent.supervisor import write_json
-from journal.files import sync_path, write_synced
-from journal.lazy import dataclass
+from journal.util.files import sync_path, write_synced
+from journal.util.lazy import dataclass
 
 STORE = "logs"
 """The store's directory in the agent's."""

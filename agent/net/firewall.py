@@ -8,7 +8,7 @@ from ipaddress import IPv4Network
 
 from agent.decide.firewall import Block, blocks, drops_outsiders, pattern_of
 from agent.net.network import links, run
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,7 @@ import trio
 
 from agent.net.namespaces import OpenNetwork, within
 from cluster.records.health_checks import HTTPS, TCP, Probe
-from journal.endpoints import endpoint_of
+from journal.util.endpoints import endpoint_of
 
 LOOPBACK = "127.0.0.1"
 HEALTHY = range(200, 400)

@@ -35,7 +35,7 @@ from agent.supervisor import SPOOL
 from cluster.records import ContainerDefinition, NetworkBinding, NetworkMode, Protocol, Volume
 from cluster.records.logs import group_of
 from cluster.records.pins import pinned_volumes
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 LOG_BYTES_MAX_DEFAULT = 10 * 1024 * 1024
 LOG_FILES_MAX_DEFAULT = 2

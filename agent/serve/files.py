@@ -18,7 +18,7 @@ from agent.mesos import reading
 from agent.mesos.sandbox import STREAMS, sandbox_of
 from cluster.storage.mesos_paths import Run, parse
 from journal.http import Reply, Request, json_reply, text
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 VERBS = ("debug", "browse", "read", "download")
 PATHS = {f"/files/{verb}{suffix}": verb for verb in VERBS for suffix in ("", ".json")}

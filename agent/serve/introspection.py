@@ -23,8 +23,8 @@ from agent.decide.model import LocalTask
 from agent.decide.statuses import task_status
 from cluster.records import ContainerStatus, DesiredStatus, TaskStatus
 from journal.http import HttpServer, Page, Reply, Request, by_path, listeners
-from journal.lazy import dataclass
 from journal.program.monitoring import LISTEN_AGAIN_S
+from journal.util.lazy import dataclass
 
 OFF = "off"
 DOCKER_ID_CHARACTERS_MIN = 12

@@ -23,9 +23,9 @@ from cluster.update import Table
 from journal.client import Journal
 from journal.errors import JournalError
 from journal.http import Reply, Request, text
-from journal.open_files import allowed
 from journal.security.credentials import Credentials, CredentialsUnusable, host_name_of
 from journal.security.identity import Role
+from journal.util.open_files import allowed
 
 if TYPE_CHECKING:
     import httpx

@@ -17,7 +17,7 @@ from agent.host.counters import Counted, Counters, Processes, counters_of_proces
 from agent.host.size import CPU_UNITS_A_CORE
 from cluster.measure.history import Labels, Sample
 from cluster.measure.shapes import MACHINE, OFFERED, RESERVED, TASK, USED, Use
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 ENGINE_S = 1.0
 """How long a round waits for Docker, each of the two times that it may ask."""

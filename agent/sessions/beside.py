@@ -21,7 +21,7 @@ from agent.sessions import on_terminal
 from agent.sessions.command import CannotRun, Command, Say, Start, Wanted
 from agent.sessions.frames import DATA_MAX, Kind
 from agent.sessions.processes import end_session, signal_process
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 END_OF_INPUT = b"\x04"
 """What Ctrl-D sends."""

@@ -11,7 +11,7 @@ from typing import Protocol
 from agent.sessions.frames import Kind
 from cluster.keys import check_name
 from cluster.ops import ClusterError
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 ROWS, COLUMNS = 24, 80
 TERM_MAX = 100

@@ -22,7 +22,7 @@ from agent.sessions.command import NOT_CREATED, CannotRun, Command, Say, Start, 
 from agent.sessions.frames import DATA_MAX, Kind
 from agent.sessions.processes import POLL_S, end_session, members, signal_process
 from cluster.containers.runtimes import ATTACH_LABEL
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 END_S_MAX = 15.0
 CREATED_S_MAX = 5.0

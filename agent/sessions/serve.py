@@ -31,9 +31,9 @@ from agent.sessions.frames import (
     numbered,
 )
 from journal.http import Reply, Request, text
-from journal.lazy import dataclass
 from journal.security.audit import Audit
 from journal.security.policy import Caller
+from journal.util.lazy import dataclass
 
 PATH = "/v1/exec"
 SESSIONS_MAX = 64

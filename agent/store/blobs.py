@@ -27,7 +27,7 @@ from agent.store.manifest import Entry, StoreError, Type, on_disk, shown
 from agent.store.transfer import Changed, copy_checked
 from cluster.records.bundles import BYTES_MAX_DEFAULT
 from cluster.storage.bundles import team_id
-from journal.files import sync_path
+from journal.util.files import sync_path
 
 LISTED, LINKED, MANIFESTS = "blobs", "linked", "manifests"
 SYNCS_AT_ONCE = 16

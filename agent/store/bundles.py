@@ -23,7 +23,7 @@ from agent.store.modes import unpack_modes
 from agent.store.request import Name
 from cluster.kinds import digest
 from journal.errors import JournalError
-from journal.files import sync_path, write_synced
+from journal.util.files import sync_path, write_synced
 
 STORE = "store"
 """In the agent's directory."""

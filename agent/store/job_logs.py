@@ -29,7 +29,7 @@ from agent.logs.store import DROPPED
 from agent.store.blobs import Blobs, Owner
 from agent.store.manifest import BLOCK_BYTES
 from cluster.kinds import digest
-from journal.files import sync_path, write_synced
+from journal.util.files import sync_path, write_synced
 
 OF_JOBS = "job-logs"
 """The directory in the agent's."""

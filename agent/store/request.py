@@ -9,7 +9,7 @@ from cluster.codec import Record
 from cluster.kinds import NAME, Kind
 from cluster.records.bundles import DIGEST, Bundle
 from cluster.records.jobs import Attempt, Job
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 PATH = "/bundle"
 RESULTS_PATH = "/job-results"

@@ -21,10 +21,10 @@ from cluster.records.jobs import Attempt, Job, recent_job
 from cluster.records.preparations import Preparation
 from journal.errors import JournalError
 from journal.http import Reply, Request
-from journal.lazy import dataclass
 from journal.security.audit import Audit
 from journal.security.identity import Role
 from journal.security.policy import Caller
+from journal.util.lazy import dataclass
 
 
 @dataclass

@@ -42,8 +42,8 @@ from cluster.update import transact
 from journal.client import Journal
 from journal.client.transactions import Transaction
 from journal.errors import JournalError, PermissionDenied
-from journal.lazy import dataclass
 from journal.offers import prefix_range
+from journal.util.lazy import dataclass
 from journal.versions import Record as Stored
 
 R = TypeVar("R", bound=Record)

@@ -26,10 +26,10 @@ from cluster.records import DockerVolume
 from cluster.records.definitions import VOLUME_NAME
 from journal.errors import JournalError
 from journal.http import Reply, Request
-from journal.lazy import dataclass
 from journal.security.audit import Audit
 from journal.security.identity import Role
 from journal.security.policy import Caller
+from journal.util.lazy import dataclass
 
 PATH = "/volume"
 

@@ -12,7 +12,7 @@ import trio
 
 from agent.decide.model import LocalTask
 from cluster.records import DockerVolume
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 Send = Callable[[bytes], Awaitable[None]]
 Receive = Callable[[], Awaitable[bytes]]

@@ -10,7 +10,7 @@ from itertools import pairwise
 from typing import Any, NamedTuple
 
 from cluster.records.container_options import OPTIONS_LABEL, options_in
-from journal.text import printable
+from journal.util.text import printable
 
 SHOWN_MAX = 200
 HIDDEN = "(hidden)"

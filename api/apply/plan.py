@@ -15,8 +15,8 @@ from api.compose.project import ProjectSpec
 from cluster.deployments.projects import projects_of, service_name
 from cluster.records import Deployment, Service, TaskDefinition
 from cluster.state import ServiceView
-from journal.lazy import dataclass
 from journal.offers import Offer
+from journal.util.lazy import dataclass
 
 
 @dataclass(slots=True)

@@ -24,8 +24,8 @@ from api.ecs.services import created, updated
 from cluster import keys, offers
 from cluster.records import Service, TaskDefinition, deployment_id
 from cluster.state import ClusterState, ServiceView
-from journal.lazy import dataclass
 from journal.offers import Offer
+from journal.util.lazy import dataclass
 
 Json = Mapping[str, Any]
 

@@ -14,7 +14,7 @@ from api.aws import model
 from api.ecs.definitions import cpu_units, memory_mib
 from cluster.records import TaskDefinition
 from cluster.records.shares import TEAM_TAG
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 REGISTER, CREATE, UPDATE, KEEP, REMOVE = "register", "create", "update", "keep", "remove"
 

@@ -12,8 +12,8 @@ from cluster.kinds import Kind
 from cluster.peers import address_towards, own_address
 from cluster.records.api_processes import ApiProcess
 from journal.client import Journal
-from journal.endpoints import endpoint_of
 from journal.errors import JournalError
+from journal.util.endpoints import endpoint_of
 
 LEASE_S = 30.0
 RETRY_S = 5.0

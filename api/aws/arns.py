@@ -6,7 +6,7 @@ that region is what the answer's ARNs name. Each service has a class of its own 
 
 from __future__ import annotations
 
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 
 @dataclass(frozen=True, slots=True)

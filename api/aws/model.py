@@ -17,7 +17,7 @@ from botocore.loaders import JSONFileLoader, Loader
 from botocore.model import ServiceModel
 
 from api.aws import sqs
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 T = TypeVar("T")
 

@@ -20,7 +20,7 @@ from botocore.exceptions import DataNotFoundError
 from botocore.loaders import Loader
 
 from api.aws.errors import BAD_TOKEN, ApiError, invalid
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 T = TypeVar("T")
 

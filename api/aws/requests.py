@@ -23,7 +23,7 @@ from api.aws.protocols.rest import find
 from api.aws.signature import ALGORITHM
 from api.aws.sqs import with_queue
 from journal.http.messages import Request
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 FORM = "application/x-www-form-urlencoded"
 PARAMETERS_MAX = 10_000

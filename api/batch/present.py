@@ -21,7 +21,7 @@ from cluster.records.jobs import Attempt, Outcome
 from cluster.records.logs import group_of, stream_name
 from cluster.state import ClusterState
 from cluster.syntax.index_sets import unpacked
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 DEPENDENCY_FAILED = "Dependent Job failed"
 CHILD_FAILED = "Array Child Job failed"

@@ -33,8 +33,8 @@ from cluster.records.environments import ENVIRONMENTS, Deployed, Environment, Re
 from cluster.state import ClusterState
 from cluster.update import SetAside, Table
 from journal.http import Reply
-from journal.lazy import dataclass
 from journal.offers import Offer
+from journal.util.lazy import dataclass
 
 TABLE = Table(Environment, environment_key, ENVIRONMENTS)
 ENVIRONMENTS_MAX = 1_000

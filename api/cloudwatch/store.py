@@ -29,8 +29,8 @@ from cluster.records.metrics import Metric
 from cluster.update import change, transact
 from journal.client import Journal
 from journal.client.transactions import Transaction
-from journal.lazy import dataclass
 from journal.offers import Delete, DeleteRange, Offer, Put, prefix_range
+from journal.util.lazy import dataclass
 
 T = TypeVar("T")
 

@@ -41,7 +41,7 @@ from cluster.secrets import store
 from cluster.secrets.references import SecretMissing
 from cluster.state import ServiceView
 from cluster.status.lifecycle import progress_of
-from journal.heartbeats import LATEST_LEVEL
+from journal.model.heartbeats import LATEST_LEVEL
 
 COUNTS = range(COUNT_MAX + 1)
 SECONDS = range(3_601)

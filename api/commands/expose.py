@@ -73,8 +73,8 @@ from cluster.records.certificates import SECRETS, host_refusal
 from cluster.state import ClusterState, ServiceView
 from cluster.status.lifecycle import progress_of
 from cluster.storage.volumes import volumes_of_service
-from journal.lazy import dataclass
 from journal.offers import Delete, Mutation
+from journal.util.lazy import dataclass
 
 DRAIN_S = 30
 PORTS = range(1, 65_536)

@@ -27,8 +27,8 @@ from cluster.records.jobs import ATTEMPT_NUMBERS, Attempt, Outcome, Step
 from cluster.state import At, ClusterState, JobView, TaskView
 from cluster.syntax import index_sets
 from journal.errors import Unavailable
-from journal.lazy import dataclass
 from journal.types import Revision
+from journal.util.lazy import dataclass
 
 LAST_LINES, LINE_CHARACTERS_MAX = 10, 500
 LAST_LINES_TIMEOUT_S = 2.0

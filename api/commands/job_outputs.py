@@ -20,7 +20,7 @@ from cluster.records.jobs import Step
 from cluster.state import ClusterState, InstanceView
 from cluster.storage.bundles import results_name, results_of
 from cluster.syntax import index_sets
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 PART_BYTES = 192 * 1024
 LISTED_AT_ONCE = 500

@@ -56,7 +56,7 @@ async def submit_job(
     """Submit a job, and send its row as ``submitted``. With ``wait``, go on as ``wait_job``.
 
     ``after``: jobs that must succeed before it starts. ``level``: the least that the API must have
-    (``journal.heartbeats.LEVEL``); the first ones refuse it as an unknown parameter.
+    (``journal.model.heartbeats.LEVEL``); the first ones refuse it as an unknown parameter.
     With ``dry_run``, check it likewise, write nothing, and return its ``steps``.
     """
     from api.commands.submission import check_storable, prepare, store

@@ -18,7 +18,7 @@ from cluster.codec import Record
 from cluster.network.targets import balanced_services
 from cluster.records import LoadBalancer
 from cluster.state import ClusterState
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 APPEAR_S_MAX = 2.0
 """How long a balancer gets that was started just now, as by ``synod up``."""

@@ -46,7 +46,7 @@ from cluster.records.projects import Project
 from cluster.state import ClusterState, ServiceView
 from cluster.status.health import running_count, service_health
 from cluster.status.processes import may_have_older_scheduler, older_schedulers
-from journal.heartbeats import LATEST_LEVEL, LEVEL
+from journal.model.heartbeats import LATEST_LEVEL, LEVEL
 from journal.offers import Offer
 from journal.status import NodeStatus
 from schedulers.service.placing import desired_count

@@ -19,7 +19,7 @@ from cluster.records import container_hooks as hooks
 from cluster.records.container_options import OPTIONS_LABEL, options_in
 from cluster.records.definitions import PINNED, VOLUME_NAME, YES
 from cluster.syntax.networks import NETWORK_MODES, NETWORKS_LABEL, is_network, names_in, networks_label
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 IMAGE_CHARACTERS_MAX = 512
 HEALTH_INTERVAL_S = 5

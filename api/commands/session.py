@@ -26,7 +26,7 @@ from cluster.keys import DEFAULT_CLUSTER
 from cluster.ops import ClusterError, find_cluster, near
 from journal.client import Journal
 from journal.errors import JournalError
-from journal.heartbeats import LEVEL
+from journal.model.heartbeats import LEVEL
 
 if TYPE_CHECKING:
     from agent.client.logs import LogReader

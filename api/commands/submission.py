@@ -66,10 +66,10 @@ from cluster.records.shares import Share
 from cluster.state import At, ClusterState
 from cluster.storage.bundles import FRESH_S, files_key, files_of
 from cluster.update import change
-from journal.heartbeats import LEVEL
-from journal.lazy import dataclass
 from journal.limits import Limits
+from journal.model.heartbeats import LEVEL
 from journal.offers import Offer, prefix_range
+from journal.util.lazy import dataclass
 from schedulers.job.pending import need_of_run, with_memory
 
 T = TypeVar("T")

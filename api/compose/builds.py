@@ -9,7 +9,7 @@ from typing import Any
 
 from api.compose.load.values import is_remote
 from api.files.shape import Unfit, join, said
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 _OF_SERVICE = "service:"
 _VALUES = {"target": "target", "network": "network", "shm_size": "shm-size"}

@@ -9,7 +9,7 @@ from typing import Any
 from cluster.codec import Record
 from cluster.records.bundles import ProjectFiles
 from cluster.records.services import Dependency, Restart
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 GRACE, GRACE_S = "healthCheckGracePeriodSeconds", 600
 """Compose never stops an unhealthy container, so many files have a check that gives up before their program

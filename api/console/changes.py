@@ -28,8 +28,8 @@ from cluster.state import ClusterState
 from journal.client import Journal
 from journal.errors import RevisionCompacted
 from journal.http import Reply
+from journal.model.witness import is_same_history
 from journal.types import Revision
-from journal.witness import is_same_history
 
 WAIT_S = 20.0
 PART_ROWS = 500

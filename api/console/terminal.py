@@ -26,7 +26,7 @@ from api.console.rows import Json
 from api.core.routes import Visit
 from cluster.ops import ClusterError
 from journal.http import Reply
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 if TYPE_CHECKING:
     from api.console.screen import Screen

@@ -43,9 +43,9 @@ from cluster.access.upgrades import needs_upgrade, with_advice
 from cluster.update import Contended, SetAside
 from journal.errors import JournalError, SpaceFull, VaultClosed
 from journal.http import Reply, Request, text
-from journal.lazy import dataclass
 from journal.program.clock import Clock
 from journal.status import LATENCY_BOUNDS_S, Histogram
+from journal.util.lazy import dataclass
 
 OK = "OK"
 """The result of a request that was answered as asked."""

@@ -32,8 +32,8 @@ from cluster.controller import Controller
 from cluster.state import ClusterState
 from journal.client import Journal, OfferRejected
 from journal.errors import JournalError, OfferInvalid
-from journal.lazy import dataclass
 from journal.offers import Offer
+from journal.util.lazy import dataclass
 
 if TYPE_CHECKING:
     from prometheus_client import Metric

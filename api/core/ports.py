@@ -20,7 +20,7 @@ from api.core.client_limiter import ClientLimiter
 from api.core.routes import Route, Visit
 from journal.http import Reply, Request, text
 from journal.http.messages import Respond
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 PROBES = ("/livez", "/readyz")
 NOT_FOR_PAGES = {

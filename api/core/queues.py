@@ -19,9 +19,9 @@ from cluster.messages.offers import Stored
 from cluster.messages.records import Envelope, Message, Queue, Upload
 from journal.client import Journal
 from journal.client.replica import Replica
-from journal.clocks import FUTURE_MIN_S
-from journal.lazy import dataclass
 from journal.offers import Offer
+from journal.program.clocks import FUTURE_MIN_S
+from journal.util.lazy import dataclass
 from journal.versions import Record
 
 INDEXED_AT_ONCE = 100

@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 SHARE_RULE = "a team may hold no more than what is still free for the others"
 

@@ -19,7 +19,7 @@ from api.auth.policy.principals import Principal
 from api.aws.errors import ApiError
 from api.core.calls import Api
 from journal.http import Reply, Request
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 RECHECK_S = 0.5
 """How often the rights behind an upgraded connection are looked at."""

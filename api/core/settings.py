@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 from dataclasses import fields
 
-from journal.endpoints import host_port
-from journal.lazy import dataclass
 from journal.security.access import TLS_CHOICES
+from journal.util.endpoints import host_port
+from journal.util.lazy import dataclass
 
 ACCOUNT_DEFAULT = "123456789012"
 EXEC_PATH, LOGS_PATH = "/_synod/exec", "/_synod/logs"
@@ -19,7 +19,7 @@ _REGION = re.compile(r"[a-z0-9-]{1,32}")
 
 USER_SHARE = 4
 CONNECTIONS_SHARE, EVENT_READERS_SHARE = 0.25, 0.5
-"""Of the process's budget of connections (``journal.open_files``)."""
+"""Of the process's budget of connections (``journal.util.open_files``)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -15,7 +15,7 @@ from api.ecs.errors import ApiError, client, cluster_not_found, invalid, service
 from cluster.pools.provisioning import any_task
 from cluster.records import ClusterStatus, DefinitionStatus, Tag, TaskDefinition
 from cluster.state import At, ClusterState
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 V = TypeVar("V")
 Failure = dict[str, str]

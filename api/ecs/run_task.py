@@ -51,8 +51,8 @@ from cluster.records import (
 from cluster.records.memberships import Membership
 from cluster.state import ClusterState
 from cluster.state.planned import PlannedState
-from journal.lazy import dataclass
 from journal.offers import Offer
+from journal.util.lazy import dataclass
 from schedulers.placement import Plan, Request, StrategyInvalid
 from schedulers.placement.offered import place_over_offers, rescinds, with_rescinds
 

@@ -12,8 +12,8 @@ from cluster.network.shifts import splits_of
 from cluster.network.targets import balanced_services, instance_named, targets_of, used_groups, verdict
 from cluster.records import RegisteredTarget, SeenTarget, TargetGroup, TargetState, TargetType
 from cluster.state import ClusterState
-from journal.endpoints import endpoint_of
 from journal.offers import Delete, Put
+from journal.util.endpoints import endpoint_of
 
 REGISTERED_MAX = 500
 """By hand, in one group. The tasks of services do not count."""

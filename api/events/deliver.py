@@ -30,8 +30,8 @@ from cluster.state import At, ClusterState
 from cluster.update import SetAside, Table
 from journal.client import OfferRejected
 from journal.errors import VaultClosed
-from journal.lazy import dataclass
 from journal.offers import Offer
+from journal.util.lazy import dataclass
 from schedulers.job.runs import ID_DIGITS, job_of_run
 from schedulers.job.triggers import CannotStart, startable
 

@@ -7,7 +7,7 @@ import math
 from typing import Any
 
 from api.files.json_text import refuse_constant
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 DEPTH_MAX = 40
 

@@ -25,9 +25,9 @@ from cluster.records.events import DEAD, OUTBOX, Delivery, Rule, readable, rule_
 from cluster.state import At
 from cluster.update import SetAside
 from journal.client import OfferRejected, SnapshotPage
-from journal.clocks import is_future
 from journal.errors import JournalError, OfferInvalid
 from journal.offers import Delete, Offer
+from journal.program.clocks import is_future
 
 BATCH_MAX = 32
 BUG_RETRY_S = 30.0

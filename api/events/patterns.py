@@ -18,7 +18,7 @@ from functools import lru_cache
 from typing import Any
 
 from api.events.documents import DEPTH_MAX, Number, dump, load
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 COMBINATIONS_MAX = 1_000
 NUMBER_MAX = 5e9

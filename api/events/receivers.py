@@ -16,8 +16,8 @@ from api.events.store import WEBHOOK_TABLE
 from cluster.network.targets import address_of
 from cluster.records.events import Connection, Endpoint, Webhook, webhook_key
 from cluster.update import SetAside
-from journal.endpoints import host_port
 from journal.errors import InvalidRequest, VaultClosed
+from journal.util.endpoints import host_port
 
 
 class Receiver(NamedTuple):

@@ -11,7 +11,7 @@ from cluster.records.events import CONNECTIONS, DESTINATIONS, Connection, Destin
 from cluster.update import R, Table, resolved, transact
 from journal.client import Journal
 from journal.client.transactions import Transaction
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 RECORDS_MAX = 300
 """Of each kind."""

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
-from journal.text import printable
+from journal.util.text import printable
 
 _NOT_SPACE = re.compile(r"\S|\Z")
 

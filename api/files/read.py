@@ -18,8 +18,8 @@ import yaml
 
 from api.files.json_text import InputInvalid, decode, read_json
 from api.files.shape import join
-from journal.lazy import dataclass
-from journal.text import printable
+from journal.util.lazy import dataclass
+from journal.util.text import printable
 
 FILE_BYTES_MAX = 1 << 20
 DEPTH_MAX = 60

@@ -7,7 +7,7 @@ import re
 from collections.abc import Collection, Mapping
 from typing import Any
 
-from journal.text import printable
+from journal.util.text import printable
 
 _TRUE, _FALSE = ("true", "yes", "on"), ("false", "no", "off")
 _INTEGER = re.compile(r"([+-]?[0-9]{1,30})(\.0{0,30})?")

@@ -32,9 +32,9 @@ from cluster.records.events import readable
 from cluster.records.logs import DAY_MS, LogCursor, MetricFilter
 from cluster.state import InstanceView
 from cluster.update import SetAside
-from journal.clocks import is_future
 from journal.errors import JournalError
 from journal.offers import Delete, Offer, Put, prefix_range
+from journal.program.clocks import is_future
 from journal.versions import Record
 
 PAUSE_S = 10.0

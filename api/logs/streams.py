@@ -10,7 +10,7 @@ from agent.logs.store import PUSHED
 from cluster.records import LastStatus
 from cluster.records.logs import RUNTIME_ID_CHARACTERS, PushedStream, group_of, stream_name
 from cluster.state import ClusterState, InstanceView, TaskView
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -21,8 +21,8 @@ from api.marathon.fields import Fields
 from api.marathon.parts import divide
 from cluster.state import ClusterState
 from journal.http import Reply
-from journal.lazy import dataclass
 from journal.offers import Offer
+from journal.util.lazy import dataclass
 
 BODY_BYTES_MAX = 256 * 1024
 """An offer has each app twice: as a version, and as a task definition."""

@@ -21,7 +21,7 @@ from api.marathon.translate import described
 from cluster.kinds import Kind
 from cluster.records.marathon import AppAction, AppDeployment, AppGroup, AppVersion
 from cluster.state import ClusterState, ServiceView
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 from schedulers.marathon.steps import app_of, deployments_of, service_of, versions_of
 
 

@@ -33,9 +33,9 @@ from cluster.kinds import Kind
 from cluster.records import Service, ServiceStatus, TaskDefinition
 from cluster.records.marathon import App, AppAction, AppDeployment, AppGroup, AppStep, AppVersion, Verb
 from cluster.state import At, ServiceView
-from journal.lazy import dataclass
 from journal.offers import Delete, Mutation, Offer, Put, prefix_range
 from journal.types import Revision
+from journal.util.lazy import dataclass
 from schedulers.marathon.steps import applying, changing, with_version
 
 APPS_MAX = 2_000

@@ -35,8 +35,8 @@ from cluster.records.frameworks import (
 from cluster.records.shares import charge_of
 from cluster.records.tasks import FrameworkTask
 from cluster.state import At, ClusterState, InstanceView, TaskView
-from journal.lazy import dataclass
 from journal.offers import Offer
+from journal.util.lazy import dataclass
 
 REFUSE_S_DEFAULT, REFUSE_S_MAX = 5.0, 365 * 86_400.0
 OFFERS_MAX = 50

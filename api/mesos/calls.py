@@ -39,8 +39,8 @@ from cluster.records.frameworks import Framework, Subscription
 from cluster.state import ClusterState
 from journal.http import Reply, Request
 from journal.http.recordio import frame
-from journal.lazy import dataclass
 from journal.offers import Offer
+from journal.util.lazy import dataclass
 
 PATH = "(?:master/)?api/v1/scheduler"
 JSON = "application/json"

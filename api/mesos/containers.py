@@ -11,7 +11,7 @@ from cluster.containers.docker_options import with_option
 from cluster.records import Claim, ContainerDefinition, NetworkMode, PortMapping, Protocol, Volume
 from cluster.records.containers import MountPoint
 from cluster.records.definitions import DockerVolume, HostVolume
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 SANDBOX = "/mnt/mesos/sandbox"
 

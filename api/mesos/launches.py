@@ -8,7 +8,7 @@ from api.mesos.resources import claim_of
 from api.mesos.wire import ID_CHARACTERS_MAX, Invalid, Json, Message, dumps, event, value_of
 from cluster.records import Claim
 from cluster.state import ClusterState
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 TASKS_MAX = 2_000
 """Of one ACCEPT."""

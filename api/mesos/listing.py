@@ -18,7 +18,7 @@ from cluster.kinds import Kind
 from cluster.records import Claim, InstanceStatus, LastStatus, StopCode, Task
 from cluster.records.frameworks import FRAMEWORK, Framework, LaunchedTask
 from cluster.state import ClusterState, InstanceView, TaskView
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 COMPLETED_MAX = 1_000
 """Ended tasks of a framework that are shown, while their agents keep them."""

@@ -31,7 +31,7 @@ from cluster.records import (
 from cluster.records.definitions import Download, MesosSandbox
 from cluster.records.health_checks import HTTP, HTTPS, RANGES, TCP
 from cluster.state import ClusterState
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 PROGRAM_BYTES_MAX = 128 * 1024
 """Of a definition with its overrides."""

@@ -14,7 +14,7 @@ from cluster.records.frameworks import Framework
 from cluster.records.tasks import TAKEN_IN
 from cluster.state import ClusterState
 from cluster.storage.mesos_paths import marathon_id
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 FRAMEWORKS_MAX = 1_000
 """Of a cluster, connected or not."""

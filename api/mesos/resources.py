@@ -18,7 +18,7 @@ from cluster.records.common import RESOURCE_FIELD
 from cluster.records.frameworks import DISK
 from cluster.records.shares import Hold
 from cluster.state import ClusterState, InstanceView
-from journal.endpoints import host_port
+from journal.util.endpoints import host_port
 
 AGENT_PORT = 5051
 PORTS_MAX = 200

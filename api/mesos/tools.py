@@ -22,8 +22,8 @@ from api.mesos.listing import Listing, counted, resources_of, tasks_of
 from api.mesos.wire import VERSION, Json, dumps
 from cluster.feed import decode_all
 from cluster.offers import frameworks
-from journal.endpoints import endpoint_of, host_port
 from journal.http import Reply
+from journal.util.endpoints import endpoint_of, host_port
 
 PUBLIC = tuple(f"{start}/{name}" for start in ("", "/master") for name in ("version", "health", "redirect"))
 TASKS_LIMIT_DEFAULT = 100

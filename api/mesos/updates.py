@@ -21,8 +21,8 @@ from cluster.records import DesiredStatus, HealthStatus, LastStatus, StopCode
 from cluster.records.disk import is_eviction
 from cluster.records.frameworks import UNHEALTHY, Framework, LaunchedTask
 from cluster.state import ClusterState, TaskView
-from journal.lazy import dataclass
 from journal.offers import Offer
+from journal.util.lazy import dataclass
 
 STAGING, RUNNING, KILLING, LOST = "TASK_STAGING", "TASK_RUNNING", "TASK_KILLING", "TASK_LOST"
 FINISHED, FAILED, KILLED = "TASK_FINISHED", "TASK_FAILED", "TASK_KILLED"

@@ -11,7 +11,7 @@ import math
 from collections.abc import Mapping
 from typing import Any
 
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 Json = dict[str, Any]
 

@@ -29,7 +29,7 @@ from cluster.records import DeploymentRollout, Rollout, RolloutState
 from cluster.records.events import DEFAULT_BUS, PUBLISHED, PUBLISHED_TO, Published, readable
 from cluster.state import ClusterState, ServiceView
 from journal.commits import Commit
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 from schedulers.service.rollout import ALARMED_BACK, BACK, STARTED
 
 SCHEDULED_SOURCE = "aws.events"

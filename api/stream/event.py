@@ -9,7 +9,7 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from cluster.records.events import DEFAULT_BUS
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 LAST = 10**9
 """The number of a commit's last event, however many it has."""

@@ -24,7 +24,7 @@ from api.stream.reading import earliest
 from cluster.records.events import DEFAULT_BUS
 from journal.errors import JournalError
 from journal.http import Reply, Request
-from journal.open_files import allowed
+from journal.util.open_files import allowed
 
 PATH = "/_synod/events"
 SSE, LINES = "text/event-stream", "application/x-ndjson"

@@ -30,7 +30,7 @@ from cluster.secrets import access
 from journal.offers import ADJUST, DELETE, DELETE_RANGE, LEASE_GRANT, LEASE_REVOKE, PUT, SET_ADD, SET_REMOVE
 from journal.security.identity import Identity, Role
 from journal.security.policy import Caller, Read
-from journal.text import printable
+from journal.util.text import printable
 
 RIGHTS_MAX: Final = 20_000
 """Identities whose rights are kept, so that they are not made anew for each offer."""

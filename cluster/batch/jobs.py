@@ -108,7 +108,7 @@ def decoded_attempts(values: Iterable[bytes]) -> Iterable[Attempt]:
 
 
 def newer_keys(job: Job) -> list[str]:
-    """Return what a job's file says that programs below ``journal.heartbeats.LEVEL`` would ignore."""
+    """Return what a job's file says that programs below ``journal.model.heartbeats.LEVEL`` would ignore."""
     uses = {
         "checkpoint_every": any(it.checkpoint_every_s is not None for it in job.steps),
         "files": any(it.files is FilesUse.ASKED for it in job.steps),

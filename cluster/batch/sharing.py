@@ -21,7 +21,7 @@ from cluster.records.jobs import Job, Step
 from cluster.records.shares import Amounts, Share
 from cluster.records.usage import Usage
 from cluster.state import ClusterState
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 OPERATOR = ""
 FRAMEWORK_PRIORITY = 0

@@ -13,7 +13,7 @@ from cluster.codec import Record, empty_map
 from cluster.records import QueuedRun, Sandbox
 from cluster.records.bundles import JobFiles
 from cluster.records.jobs import KEEP_S_DEFAULT, Job, Step
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 MAIN = "main"
 """The name of a task's own container. In overrides it stands for a definition's first essential one."""

@@ -19,7 +19,7 @@ from cluster.containers.sandbox import MARK
 from cluster.records import ContainerDefinition, NetworkMode, TaskDefinition, Volume
 from cluster.records.bundles import ProjectFiles
 from cluster.records.logs import group_of, without_prefix
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 CONFINED = "synod.confined"
 """The attribute of a confined instance. Its value is that of ``--runtime``."""

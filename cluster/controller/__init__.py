@@ -25,9 +25,9 @@ from typing import Any, Final
 from cluster.controller.outages import RETURNED_S, Outages
 from cluster.keys import Kind, Parsed
 from cluster.state import ClusterState
-from journal.lazy import dataclass
 from journal.offers import Offer, Rejected
 from journal.types import Revision
+from journal.util.lazy import dataclass
 
 __all__ = ["ALL", "Context", "Controller", "Key", "Result"]
 

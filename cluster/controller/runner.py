@@ -18,7 +18,7 @@ import trio
 
 from cluster.controller import Key
 from journal.client.router import Backoff
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 Call = Callable[[Key], Awaitable[float | None]]
 """Returns in how many seconds to call again, or None if the key is done."""

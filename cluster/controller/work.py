@@ -19,8 +19,8 @@ from math import inf
 from sortedcontainers import SortedList
 
 from cluster.controller import Key
-from journal.lazy import dataclass
 from journal.offers import Offer, Rejected
+from journal.util.lazy import dataclass
 
 BACKOFF_MIN_S = 0.05
 RETRY_MAX_S = 1.0

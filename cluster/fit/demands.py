@@ -30,7 +30,7 @@ from cluster.records.pins import BORROWS_FROM
 from cluster.records.preparations import PREPARES
 from cluster.storage.bundles import KEEPS_FILES
 from cluster.syntax.networks import REACH
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 FILE_SYSTEM = "volume."
 """Before the id of a file system, as the attribute of an instance that has it; its value is the folder."""

@@ -46,8 +46,8 @@ from cluster.state import At, ClusterState, InstanceView
 from cluster.state.indexes import PAGE_MAX
 from cluster.state.planned import less
 from cluster.storage.volumes import Whereabouts, is_in_directory, volumes_of
-from journal.lazy import dataclass
 from journal.offers import Offer
+from journal.util.lazy import dataclass
 
 MEMBER_OF = "MemberOf placement constraint unsatisfied"
 DISTINCT_INSTANCE = "DistinctInstance placement constraint unsatisfied"

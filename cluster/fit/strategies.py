@@ -24,7 +24,7 @@ from cluster.kinds import NAME, Kind
 from cluster.records import CapacityProviderStrategyItem, Task
 from cluster.records.pools import POOL_ATTRIBUTE
 from cluster.state import ClusterState
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 FARGATE = "FARGATE"
 ANY_MACHINE = frozenset((FARGATE, "FARGATE_SPOT"))

@@ -19,7 +19,7 @@ from typing import NamedTuple
 from cluster.codec import Record
 from cluster.measure.model import Point
 from cluster.records.metrics import Metric
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 SERIES = b"metric/series/"
 POINTS = b"metric/points/"

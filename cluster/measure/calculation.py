@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from itertools import accumulate, pairwise
 
 from cluster.measure.formula import Apply, Chain, Name, Node, QueryInvalid
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 Line = dict[float, float]
 """A time series: values by time, the oldest first."""

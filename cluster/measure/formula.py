@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import NamedTuple
 
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 CHARACTERS_MAX = 2_048
 DEPTH_MAX = 32

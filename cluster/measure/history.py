@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import field
 from typing import Final, NamedTuple
 
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 DAY_S: Final = 86_400
 INTERVAL_S: Final = 5

@@ -26,7 +26,7 @@ from cluster.update import Table
 from journal.client import Journal
 from journal.client.replica import Replica
 from journal.errors import JournalError
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 from journal.versions import Record
 
 READ_TIMEOUT_S = 10.0

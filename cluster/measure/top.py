@@ -8,7 +8,7 @@ from typing import Final
 
 from cluster.measure.history import DAY_S, INTERVAL_S, Found, Query, step_at
 from cluster.measure.shapes import OFFERED, RESERVED, TASK, USE, USED, Use, reservation_of
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 VIEWS: Final = ("tasks", "services", "teams", "machines")
 MOMENT_S: Final = 2 * INTERVAL_S

@@ -16,7 +16,7 @@ from typing import NamedTuple
 from sortedcontainers import SortedList
 
 from cluster.messages.offers import Stored
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 Place = tuple[int, int, str]
 """Commit, position in it, and id."""

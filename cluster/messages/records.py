@@ -14,8 +14,8 @@ from cluster.codec import Record, empty_map
 from cluster.iam.documents import Need
 from cluster.iam.resource_policies import refusal
 from cluster.keys import NameInvalid
-from journal.clocks import is_future
-from journal.lazy import dataclass
+from journal.program.clocks import is_future
+from journal.util.lazy import dataclass
 
 SQS = b"sqs/"
 QUEUES = b"sqs/queue/"

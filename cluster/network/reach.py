@@ -17,8 +17,8 @@ from cluster.records import InstanceStatus
 from cluster.state import ClusterState, InstanceView, ServiceView, TaskView
 from cluster.storage.volumes import SHOWN, locate, volumes_of_service
 from cluster.syntax.networks import REACH
-from journal.lazy import dataclass
 from journal.offers import Offer
+from journal.util.lazy import dataclass
 
 GUARD = "networks"
 

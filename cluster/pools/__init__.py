@@ -10,7 +10,7 @@ from cluster.pools.fargate import fargate_pool
 from cluster.records import ClusterStatus, InstanceStatus
 from cluster.records.pools import POOL_ATTRIBUTE, CapacityProvider, Machine, MachineState, PoolStatus
 from cluster.state import At, ClusterState, InstanceView
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 POOLS_MAX = 1_000
 RESERVED_PREFIXES = ("aws", "ecs", "fargate")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 
 class SubjectKind(StrEnum):

@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import field
 from functools import cache, cached_property
 
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 WORK_MAX = 500_000
 """Steps of one budget: a fifth of a second or so."""

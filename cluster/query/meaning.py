@@ -20,7 +20,7 @@ from cluster.query.automaton import Budget
 from cluster.query.parse import parse
 from cluster.query.values import instant, number, pattern, version
 from cluster.state import ClusterState, InstanceView
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 REMEMBERED_MAX = 1_000
 """Expressions that stay compiled; the longest unused goes first."""

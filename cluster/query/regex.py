@@ -18,7 +18,7 @@ from typing import Any
 
 from cluster.query import automaton
 from cluster.query.automaton import ANYTHING, Budget, Part, PatternInvalid, Program, Test, Where
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 PROGRAM_STEPS_MAX = 50_000
 _TOO_DEEP = "it is nested too deeply"

@@ -8,7 +8,7 @@ from cluster.codec import Record
 from cluster.records.alarm_rule import RuleInvalid, parse
 from cluster.records.common import Tag
 from cluster.records.metrics import Metric, MetricQuery
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 PERIOD_MIN_S = 10
 EVALUATION_PERIODS_MAX = 1_440

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from cluster.codec import Record
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

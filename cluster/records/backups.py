@@ -7,7 +7,7 @@ from enum import StrEnum
 
 from cluster.codec import Record
 from cluster.records.definitions import VOLUME_NAME
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 BACKUPS_2 = "synod.backups-2"
 """The attribute of an instance whose agent knows sizes, retention by period, and ``BackupRun.source``."""

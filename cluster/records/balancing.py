@@ -13,7 +13,7 @@ from typing import Any
 from cluster.codec import Record, empty_map
 from cluster.records.common import Tag
 from cluster.records.staging import Shift
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 DEREGISTRATION_DELAY_S = 300
 CHECK_NUMBER_MAX = 86_400

@@ -10,7 +10,7 @@ from cluster.codec import Record, empty_map
 from cluster.keys import DEFAULT_CLUSTER, PRIORITY_MAX, NameInvalid, split_definition
 from cluster.kinds import NAME
 from cluster.records.memberships import Membership
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 ATTEMPTS_MAX = 10
 EXIT_RULES_MAX = 5

@@ -10,7 +10,7 @@ from enum import StrEnum
 
 from cluster.codec import Record, empty_map
 from cluster.kinds import NAME
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 DIGEST = re.compile(r"[0-9a-f]{64}")
 BYTES_MAX_DEFAULT = 10 << 30

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from cluster.codec import Record
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 SECRETS = "synod.acme/"
 """Before a host, the name of its certificate's secret. No team's name has a dot, so no team owns these."""

@@ -12,7 +12,7 @@ from cluster.records.common import ClusterStatus, PlacementConstraint, Placement
 from cluster.records.containers import TaskOverride
 from cluster.records.memberships import Membership
 from cluster.records.tasks import Task, group_problem
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 RUN_COUNT_MAX = 100_000
 """Tasks of one queued run. Its record could not list the ids of more."""

@@ -7,7 +7,7 @@ from dataclasses import field
 from enum import StrEnum
 
 from cluster.codec import Record
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 RESOURCE_FIELD = "resource:"
 """Before the name of a further resource, in a capacity record: no resource hides ``cpu``."""

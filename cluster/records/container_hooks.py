@@ -12,7 +12,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 DRAIN_LABEL, DRAIN_TIMEOUT_LABEL = "io.synod.drain", "io.synod.drain.timeout"
 IDLE_LABEL, IDLE_INTERVAL_LABEL = "io.synod.idle", "io.synod.idle.interval"

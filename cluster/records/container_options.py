@@ -14,7 +14,7 @@ from functools import lru_cache
 from typing import Any
 
 from cluster.codec import Record, RecordInvalid, empty_map
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 OPTIONS_LABEL = "io.synod.options"
 CHARACTERS_MAX = 200_000

@@ -14,7 +14,7 @@ from cluster.records.common import KeyValue
 from cluster.records.container_hooks import hooks_problem
 from cluster.records.container_options import NO_OPTIONS, OPTIONS_LABEL, ContainerOptions, options_in
 from cluster.records.health_checks import HealthCheck as HealthCheck
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 STOP_TIMEOUT_S_DEFAULT = 30
 STOP_TIMEOUT_S_MIN = 1

@@ -29,7 +29,7 @@ from cluster.records.containers import (
 from cluster.records.health_checks import ECS_RANGES
 from cluster.records.sandboxes import Sandbox
 from cluster.syntax.networks import INTERNAL_LABEL, NETWORKS_LABEL, internal_in, is_cut_off, names_in
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 PINNED = "io.synod.pinned"
 YES, EXCLUSIVE, NO = "true", "exclusive", "false"

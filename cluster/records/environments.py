@@ -5,7 +5,7 @@ from __future__ import annotations
 from enum import StrEnum
 
 from cluster.codec import Record
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 ENVIRONMENTS = b"blox/environment/"
 

@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 from cluster.codec import Record, RecordInvalid, empty_map
 from cluster.records.memberships import Membership
 from journal import versions
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 RULES = b"events/rule/"
 BUS_RULES = b"events/rule-on/"

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 
 from cluster.codec import Record, empty_map
 from cluster.kinds import NAME
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 FRAMEWORK = "framework/"
 """Before a framework's id, as the claimant of a resource offer."""

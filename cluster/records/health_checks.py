@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping
 
 from cluster.codec import Record
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 HTTP, HTTPS, TCP = "HTTP", "HTTPS", "TCP"
 PATH_CHARACTERS_MAX = 1024

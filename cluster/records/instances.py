@@ -8,8 +8,8 @@ from typing import Any, Self
 
 from cluster.codec import Record, RecordInvalid, empty_map
 from cluster.records.common import RESOURCE_FIELD, Attribute, InstanceStatus, Resource, Tag, attributes
-from journal.endpoints import host_of
-from journal.lazy import dataclass
+from journal.util.endpoints import host_of
+from journal.util.lazy import dataclass
 
 NOT_NAMED = frozenset({"CPU", "MEMORY", "PORTS", "PORTS_UDP"})
 """Resources that have fields of their own in a capacity record."""

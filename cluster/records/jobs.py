@@ -25,7 +25,7 @@ from cluster.records.bundles import FilesUse, JobFiles
 from cluster.records.clusters import QueuedRun
 from cluster.records.usage import MONTH, Usage
 from cluster.syntax import index_sets, numbers
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 STEPS_MAX, DEPENDENCIES_MAX = 10_000, 100_000
 """The second is of all steps of a job together."""

@@ -12,7 +12,7 @@ from fnmatch import fnmatchcase
 from cluster.codec import Record, empty_map
 from cluster.records.containers import ContainerDefinition
 from cluster.records.metrics import Metric
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 AWSLOGS = "awslogs"
 _OF_BATCH = "/aws/batch/"

@@ -13,7 +13,7 @@ from typing import Any
 from cluster.codec import Record, empty_map
 from cluster.kinds import NAME
 from cluster.records.common import PlacementConstraint, PlacementStrategy
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -7,7 +7,7 @@ from ipaddress import IPv4Address
 
 from cluster.codec import Record
 from cluster.records.names import ALIAS_NUMBERS, PORT_MAX
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 UID_MAX = 2**32 - 2
 

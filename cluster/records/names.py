@@ -15,7 +15,7 @@ from cluster.keys import uuid_of
 from cluster.records.common import HealthStatus, Tag
 from cluster.syntax.dns_names import LABEL
 from cluster.syntax.dns_names import name_problem as name_problem
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 TTL_S_MAX = 2**31 - 1
 DNS_ATTRIBUTE = "synod.dns"

@@ -22,7 +22,7 @@ from cluster.records.definitions import (
     TaskDefinition,
     Volume,
 )
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 REPLACES = "io.synod.replaces"
 """Names the task-scoped volume, of earlier revisions of the family, whose data a pinned one starts with."""

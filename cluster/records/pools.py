@@ -12,7 +12,7 @@ from cluster.codec import Record
 from cluster.kinds import NAME
 from cluster.records.common import Tag
 from cluster.records.instances import ContainerInstance
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 POOL_ATTRIBUTE = "synod.pool"
 """The pool that an instance belongs to."""
@@ -231,7 +231,7 @@ class PoolStatus(Record):
     retry_at: float | None = None
     """After a failure: no machine is requested before then. Cleared when it has passed."""
     history: str = ""
-    """The id and mark (``journal.witness``) of the journal that wrote its machines' records."""
+    """The id and mark (``journal.model.witness``) of the journal that wrote its machines' records."""
     sample: MachineSample | None = None
     reservations: tuple[Reservation, ...] = ()
     decisions: tuple[PoolDecision, ...] = ()

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from cluster.codec import Record, empty_map
 from cluster.records.definitions import TaskDefinition
 from cluster.records.tasks import Task
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 PREPARES = "synod.prepares"
 """The attribute of an instance whose agent does that, and mounts the files that travel with a project."""

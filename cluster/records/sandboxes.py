@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from cluster.codec import Record
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 MIB = 1 << 20
 RANGES = {

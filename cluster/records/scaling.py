@@ -14,7 +14,7 @@ from math import inf
 
 from cluster.codec import Record, empty_map
 from cluster.records.metrics import Metric, MetricQuery
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 COUNT_MAX = 5_000
 """Tasks of one service, as in ECS."""

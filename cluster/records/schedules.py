@@ -13,7 +13,7 @@ from cluster.kinds import NAME
 from cluster.records.clusters import RUN_COUNT_MAX, QueuedRun
 from cluster.records.events import Entry
 from cluster.records.jobs import Job
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 SOURCE = "schedule/"
 """With a schedule's name, the ``source`` of the jobs that it submits."""

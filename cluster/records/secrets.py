@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from cluster.codec import Record
 from cluster.records.common import Tag
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

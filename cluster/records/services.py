@@ -12,7 +12,7 @@ from cluster.records.clusters import CapacityProviderStrategyItem
 from cluster.records.common import ConstraintType, PlacementConstraint, PlacementStrategy, Tag
 from cluster.records.memberships import Membership
 from cluster.records.staging import Position, Staging
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 COUNT_MAX = 5_000
 """Tasks that the APIs let a service ask for, as ECS does."""

@@ -12,7 +12,7 @@ from cluster.keys import PRIORITY_MAX
 from cluster.kinds import NAME
 from cluster.records.common import RESOURCE_FIELD, Claim
 from cluster.records.frameworks import FRAMEWORK
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 Amounts = Mapping[str, int]
 

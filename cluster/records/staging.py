@@ -8,7 +8,7 @@ from __future__ import annotations
 from enum import StrEnum
 
 from cluster.codec import Record
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 WHOLE = 1000
 STEPS_MAX = 40

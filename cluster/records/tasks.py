@@ -15,7 +15,7 @@ from cluster.records.containers import Protocol, TaskOverride
 from cluster.records.definitions import TaskDefinition
 from cluster.records.memberships import Membership
 from cluster.syntax import index_sets
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 SERVICE_GROUP = "service:"
 FAMILY_GROUP = "family:"

@@ -8,7 +8,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Self
 
 from cluster.codec import Record
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 MONTH = re.compile(r"[0-9]{4}-(0[1-9]|1[0-2])")
 LATEST = 253_370_764_800.0

@@ -11,7 +11,7 @@ from ipaddress import IPv4Network, IPv6Network
 
 from cluster.codec import Record, empty_map
 from cluster.kinds import digest
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 ALL_PROTOCOLS = "-1"
 PROTOCOL_NUMBERS = {"icmp": 1, "tcp": 6, "udp": 17, "icmpv6": 58}

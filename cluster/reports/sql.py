@@ -15,8 +15,8 @@ from typing import Any, Generic, NamedTuple, TypeVar
 from cluster.records import Capacity, ContainerInstance, DeploymentRollout, Service, Tag, TaskDefinition
 from cluster.state import ClusterState, Counts, InstanceView, ServiceView, TaskView
 from cluster.status.health import running_count
-from journal.lazy import dataclass
 from journal.types import Revision
+from journal.util.lazy import dataclass
 
 ROWS_MAX = 100_000
 STEPS_MAX = 200_000_000

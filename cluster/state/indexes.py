@@ -13,7 +13,7 @@ from typing import Any, Generic, TypeVar
 
 from sortedcontainers import SortedSet
 
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 M = TypeVar("M", bound="str | tuple[str, str] | tuple[str, int]")
 K = TypeVar("K")

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from cluster.records.jobs import Attempt, Job, JobState, JobStatus, Step, StepProgress
 from cluster.state.views import At
 from cluster.syntax.index_sets import below, unpacked
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 _NOT_BEGUN = StepProgress()
 

@@ -37,8 +37,8 @@ from cluster.state.indexes import Index, Label, put_in, put_within
 from cluster.state.jobs import status_of
 from cluster.state.names import NameTable
 from cluster.state.views import At, Counts, InstanceView, Phase, ScheduleView, ServiceView, TaskView
-from journal.lazy import dataclass
 from journal.types import Revision
+from journal.util.lazy import dataclass
 
 ALL: Label = ("all",)
 LIVE: Label = ("live",)

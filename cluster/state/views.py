@@ -28,8 +28,8 @@ from cluster.records import (
     TaskStatus,
 )
 from cluster.records.tasks import is_machine_end
-from journal.lazy import dataclass
 from journal.types import Revision
+from journal.util.lazy import dataclass
 
 R = TypeVar("R", bound=Record)
 

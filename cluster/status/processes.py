@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
-from journal.clocks import agree, majority_time, skew_text
-from journal.heartbeats import LEVEL, TTL_S
+from journal.model.heartbeats import LEVEL, TTL_S
+from journal.program.clocks import agree, majority_time, skew_text
 from journal.status import Alarm, NodeStatus
 
 NO_SCHEDULER = "No scheduler is running"
@@ -42,7 +42,7 @@ def may_have_older_scheduler(statuses: Collection[NodeStatus]) -> bool:
 
 
 def older_schedulers(statuses: Collection[NodeStatus], level: int = LEVEL) -> list[str]:
-    """Return the names of those that start jobs, and are below a level of ``journal.heartbeats``."""
+    """Return the names of those that start jobs, and are below a level of ``journal.model.heartbeats``."""
     heard = (each for status in statuses for each in status.processes)
     return sorted({each.name for each in heard if each.program == "scheduler" and 0 < each.level < level})
 

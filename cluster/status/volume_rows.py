@@ -16,7 +16,7 @@ from cluster.storage.volumes import (
     volumes_of_task,
     why_out_of_reach,
 )
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

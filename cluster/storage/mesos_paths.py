@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 from cluster.keys import uuid_of
 from cluster.records import Task
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 ROOT = "/var/lib/mesos"
 LATEST = "latest"

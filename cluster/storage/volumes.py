@@ -34,9 +34,9 @@ from cluster.records.pins import (
 from cluster.records.tasks import TAKEN_IN
 from cluster.state import ClusterState, InstanceView, ServiceView, TaskView
 from cluster.storage.image_volumes import keeping_project, with_kept_volumes
-from journal.lazy import dataclass
 from journal.offers import Offer, prefix_range
 from journal.types import Revision
+from journal.util.lazy import dataclass
 
 SHOWN = 8
 """Characters of an id in a reason."""

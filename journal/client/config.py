@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import field, fields
 
-from journal.lazy import dataclass
 from journal.limits import Limits
+from journal.util.lazy import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

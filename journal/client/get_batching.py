@@ -18,7 +18,7 @@ import trio
 
 from journal.connection import LINEARIZABLE, LOCAL, Consistency, GetReply
 from journal.errors import Unavailable
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 from journal.versions import Record
 
 CALLS_INFLIGHT_MAX = 4

@@ -44,19 +44,19 @@ from journal.connection import (
     ScanReply,
     TailMessage,
 )
-from journal.endpoints import parse_endpoints, split
 from journal.errors import InvalidRequest, JournalError, Unavailable
+from journal.model.witness import Pin
 from journal.offers import INT64_MAX, Delete, LeaseRevoke, Offer, Put, Rejected, Verdict
 from journal.paxos.changes import MemberChange
 from journal.types import NodeId, Revision
-from journal.witness import Pin
+from journal.util.endpoints import parse_endpoints, split
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from journal.client.replica import Replica
     from journal.client.snapshots import SnapshotReader
-    from journal.heartbeats import Heartbeat
+    from journal.model.heartbeats import Heartbeat
     from journal.security.credentials import Credentials
     from journal.snapshots.serve import SnapshotPart
     from journal.status import Activity, NodeMember, NodeStatus

@@ -30,8 +30,8 @@ from journal.client.errors import LeaseLost
 from journal.client.journal import Journal, connect
 from journal.client.leases import CANCELLING_LEASES, Lease
 from journal.connection import Connector, NotSent
-from journal.endpoints import parse_endpoints
 from journal.errors import InvalidRequest
+from journal.util.endpoints import parse_endpoints
 
 if TYPE_CHECKING:
     import random

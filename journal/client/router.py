@@ -61,10 +61,10 @@ from journal.errors import (
     WrongCluster,
 )
 from journal.fleet import TTL_S_DEFAULT, Fleet
-from journal.lazy import dataclass
 from journal.limits import LEASE_ID_BITS
 from journal.paxos import timeouts
 from journal.types import Revision, Slot
+from journal.util.lazy import dataclass
 
 if TYPE_CHECKING:
     from journal.security.credentials import Credentials

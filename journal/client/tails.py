@@ -41,9 +41,9 @@ from journal.errors import (
     Unavailable,
     WrongCluster,
 )
-from journal.lazy import dataclass
 from journal.paxos import timeouts
 from journal.types import Revision
+from journal.util.lazy import dataclass
 
 if TYPE_CHECKING:
     from journal.commits import Commit

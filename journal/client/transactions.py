@@ -22,7 +22,6 @@ from journal.client.reads import Reads
 from journal.client.router import Router
 from journal.connection import LINEARIZABLE, Consistency, at_least
 from journal.errors import InvalidRequest, RevisionCompacted
-from journal.lazy import dataclass
 from journal.offers import (
     Adjust,
     Delete,
@@ -37,6 +36,7 @@ from journal.offers import (
     SetRemove,
 )
 from journal.types import Revision
+from journal.util.lazy import dataclass
 
 if TYPE_CHECKING:
     from journal.versions import Record

@@ -10,11 +10,11 @@ from collections.abc import Callable
 import trio
 from structlog.typing import FilteringBoundLogger
 
-from journal.endpoints import host_of
 from journal.security.access import Access
 from journal.security.alerts import AlertSendingSSLObject
 from journal.security.credentials import Credentials, CredentialsUnusable, caller_of
 from journal.security.policy import Caller
+from journal.util.endpoints import host_of
 
 HANDSHAKE = 0x16
 """The first byte of a TLS handshake; no HTTP request starts with it."""

@@ -9,8 +9,8 @@ from http import HTTPStatus
 from typing import Any
 from urllib.parse import parse_qsl
 
-from journal.lazy import dataclass
 from journal.security.policy import NOBODY, Caller
+from journal.util.lazy import dataclass
 
 TEXT = "text/plain; charset=utf-8"
 

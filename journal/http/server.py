@@ -21,12 +21,12 @@ import h11
 import trio
 from structlog.typing import FilteringBoundLogger
 
-from journal.endpoints import host_port
 from journal.http.door import Door
 from journal.http.messages import Reply, Request, Respond, text
-from journal.lazy import dataclass
-from journal.open_files import ConnectionPool, allowed
 from journal.security.policy import NOBODY, Caller
+from journal.util.endpoints import host_port
+from journal.util.lazy import dataclass
+from journal.util.open_files import ConnectionPool, allowed
 
 RECEIVE_BYTES = 64 * 1024
 CLOSE_TIMEOUT_S = 1.0
@@ -41,7 +41,7 @@ class Limits:
     connections_max: int = 64
     """Open connections. A further one evicts an idle one; if all are busy, its request gets 503."""
     files_share: float = 0.1
-    """Their share of the file descriptor budget (``journal.open_files``); overflow adds a quarter of it."""
+    """Their share of the open file budget (``journal.util.open_files``); overflow adds a quarter of it."""
     head_bytes_max: int = 16 * 1024
     body_bytes_max: int = 16 * 1024
     larger_bodies: tuple[tuple[str, str, int], ...] = ()

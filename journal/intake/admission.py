@@ -40,7 +40,6 @@ from journal.intake.compares import DEFERRED_AT, is_written, resolved
 from journal.intake.entry_check import Decoded
 from journal.intake.fair_queue import FairQueue, backlog_share, is_disk_bound_commit
 from journal.intake.footprint import BYTES_PER_WORK, Footprint, Growth, explained, measure, replaced, stand_in
-from journal.lazy import dataclass
 from journal.limits import Limits
 from journal.offers import (
     ADJUST,
@@ -59,6 +58,7 @@ from journal.space import Folded, Space
 from journal.space.work import OFFER, UNKNOWN, Steps, work_of
 from journal.status import CONFLICTS_KEPT, Conflict
 from journal.types import Revision, Slot
+from journal.util.lazy import dataclass
 
 Reply = Callable[[list[Verdict] | JournalError], None]
 

@@ -20,7 +20,6 @@ from typing import Any, Final
 
 import msgpack
 
-from journal.lazy import dataclass
 from journal.limits import FOLD_DELETE_RANGE_KEYS_MAX, FOLD_SCAN_RECORDS_MAX, FOLD_VALUE_BYTES_MAX, Limits
 from journal.offers import (
     ADJUST,
@@ -37,6 +36,7 @@ from journal.space import Space
 from journal.space.range_set import RangeSet
 from journal.space.record import PAYLOAD, VERSION
 from journal.space.work import Steps
+from journal.util.lazy import dataclass
 
 ROW_WORK: Final = 6
 """Reading one record of a range costs as much as validating this many plain offers."""

@@ -13,8 +13,8 @@ from collections import deque
 from collections.abc import Callable
 
 from journal.errors import JournalError, Overloaded, RevisionInFuture, Unavailable
-from journal.lazy import dataclass
 from journal.types import Revision, Slot
+from journal.util.lazy import dataclass
 
 ReadReply = Callable[[Revision | JournalError], None]
 

@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from journal import retention
+from journal.model import retention
+from journal.model.workload import Workload
 from journal.offers import GROWING, LEASE_GRANT, PUT, RawBatch
 from journal.space import Space
-from journal.workload import Workload
 
 ALLOWANCE_PARTS: Final = 16
 """The allowance is the reserve divided by this. Write amplification is about four."""

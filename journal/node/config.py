@@ -5,8 +5,8 @@ from __future__ import annotations
 import random
 from dataclasses import field
 
-from journal.lazy import dataclass
 from journal.limits import Limits
+from journal.model.workload import Workload
 from journal.paxos.config import PaxosConfig
 from journal.paxos.relocation import Relocation
 from journal.ports import Clock, Log
@@ -14,7 +14,7 @@ from journal.status import DISK_FREE_BYTES_MIN, Counters
 from journal.storage import Storage
 from journal.storage.usage import Disk
 from journal.types import NodeId
-from journal.workload import Workload
+from journal.util.lazy import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -25,7 +25,7 @@ class NodeConfig:
     cluster: str
     """The cluster's id: peers and clients of another cluster are refused."""
     mark: str = ""
-    """History mark from the data directory; identifies a restore from backup (``journal.witness``)."""
+    """History mark from the data directory; identifies a restore from backup (``journal.model.witness``)."""
     endpoint: str
     """This node's address for clients and peers, ``host:port``."""
     paxos: PaxosConfig
@@ -43,7 +43,7 @@ class NodeConfig:
     retain_s: float = 0.0
     """The leader compacts revisions older than this. 0: no limit by age."""
     bounds_history: bool = False
-    """If true, record the default retention as leader of an empty journal (``journal.retention``)."""
+    """If true, record the default retention as leader of an empty journal (``journal.model.retention``)."""
     workload: Workload = field(default_factory=Workload)
     pipeline_slots_max: int = 2
     """With this many slots in flight, a partly filled entry waits for more offers."""

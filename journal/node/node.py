@@ -35,6 +35,7 @@ from journal.intake.admission import Reply
 from journal.intake.arrivals import Arrivals, Authorizer
 from journal.intake.footprint import explained
 from journal.intake.read_barriers import ReadReply
+from journal.model.witness import Witness, check_mark
 from journal.node.config import Environment
 from journal.node.config import NodeConfig as NodeConfig
 from journal.node.loop import NodeLoop
@@ -60,7 +61,6 @@ from journal.status import NodeStatus as NodeStatus
 from journal.storage import Storage
 from journal.storage.usage import Disk
 from journal.types import Ballot, NodeId, Revision, Slot
-from journal.witness import Witness, check_mark
 
 
 class Node(NodeLoop):
@@ -161,8 +161,9 @@ class Node(NodeLoop):
 
     @property
     def history(self) -> str:
-        """Id of the history that its revisions belong to (``journal.witness``). Empty while peers may still
-        disown it: it has seen no leader since startup, and has no revision, or neither a peer nor a mark."""
+        """Id of the history that its revisions belong to (``journal.model.witness``). Empty while peers may
+        still disown it: it has seen no leader since startup, and has no revision, or neither a peer nor a
+        mark."""
         witness = self._identities.witness(self.config.cluster, self.config.mark)
         is_known = self.space.revision and (witness.mark or len(witness.folders) > 1)
         if not (self.counters.leader_changes or is_known) or not self.incarnation or self.disowned:

@@ -9,7 +9,6 @@ from journal.intake.admission import Admission
 from journal.intake.entry_check import EntryValidator
 from journal.intake.pace import BatchingPolicy
 from journal.intake.read_barriers import ReadBarriers
-from journal.lazy import dataclass
 from journal.node.config import Environment
 from journal.node.disk import snapshots, writer
 from journal.node.disk.capacity import DiskSpace
@@ -37,6 +36,7 @@ from journal.repair.old_copies import StoragePositions
 from journal.snapshots.catchup import CatchUp
 from journal.space import Space
 from journal.storage.log import LogStore
+from journal.util.lazy import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

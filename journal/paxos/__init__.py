@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from journal.lazy import lazy_exports
+from journal.util.lazy import lazy_exports
 
 if TYPE_CHECKING:
     from journal.paxos.config import PaxosConfig, PeerProgress, Recovered, Role

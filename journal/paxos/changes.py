@@ -14,12 +14,12 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from journal.endpoints import is_endpoint
-from journal.lazy import dataclass
 from journal.paxos.membership import Member, Membership
 from journal.paxos.quorum import is_quorum
 from journal.paxos.relocation import moved
 from journal.types import NodeId
+from journal.util.endpoints import is_endpoint
+from journal.util.lazy import dataclass
 
 MEMBERS_MAX = 15
 """Limit on voters plus learners. The leader streams every entry to each of them."""

@@ -5,11 +5,11 @@ from __future__ import annotations
 import enum
 from typing import Final, NamedTuple
 
-from journal.lazy import dataclass
 from journal.paxos.membership import Membership
 from journal.paxos.messages import AcceptedValue, LostValue
 from journal.paxos.relocation import Relocation
 from journal.types import Ballot, NodeId, Slot
+from journal.util.lazy import dataclass
 
 FAR_BYTES_MAX: Final = 32 * 1024 * 1024
 FAR_SLOTS_MAX: Final = 2048

@@ -25,9 +25,9 @@ from __future__ import annotations
 from dataclasses import field
 from typing import NamedTuple
 
-from journal.lazy import dataclass
 from journal.paxos.messages import AcceptedValue, Envelope
 from journal.types import Ballot, NodeId, Slot
+from journal.util.lazy import dataclass
 
 
 class SendEntries(NamedTuple):

@@ -35,7 +35,6 @@ from dataclasses import field
 from math import inf
 
 from journal.entries import NOOP
-from journal.lazy import dataclass
 from journal.paxos.acceptor import Acceptor
 from journal.paxos.config import PaxosConfig, PeerProgress
 from journal.paxos.election import Phase1
@@ -56,6 +55,7 @@ from journal.paxos.quorum import is_quorum, quorum_reached
 from journal.paxos.reads import LeaderReads
 from journal.paxos.timeouts import STALL_TIMEOUTS, Timeouts
 from journal.types import Ballot, NodeId, Slot
+from journal.util.lazy import dataclass
 
 NOTHING = Slot(0)
 IN_FLIGHT_BYTES_MAX = 8 * 1024 * 1024

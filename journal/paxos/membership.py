@@ -19,9 +19,9 @@ import msgpack
 
 from journal.entries import KIND_MEMBERSHIP, kind_of
 from journal.errors import ProtocolViolation
-from journal.lazy import dataclass
 from journal.paxos.quorum import majority
 from journal.types import NodeId
+from journal.util.lazy import dataclass
 
 _FORMAT = 1
 

@@ -12,8 +12,8 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from journal.errors import JournalError
-from journal.lazy import dataclass
 from journal.types import Ballot, NodeId, Slot
+from journal.util.lazy import dataclass
 
 
 class AcceptedValue(NamedTuple):

@@ -27,11 +27,11 @@ from collections import deque
 from collections.abc import Mapping
 from dataclasses import field
 
-from journal.lazy import dataclass
 from journal.paxos.messages import ReadIndex, ReadIndexReply
 from journal.paxos.outbox import Outbox
 from journal.paxos.quorum import quorum_reached
 from journal.types import NodeId, Slot
+from journal.util.lazy import dataclass
 
 
 @dataclass(slots=True)

@@ -14,9 +14,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from journal.lazy import dataclass
 from journal.paxos.membership import Member, Membership
 from journal.types import NodeId, Slot
+from journal.util.lazy import dataclass
 
 
 @dataclass(frozen=True, slots=True)

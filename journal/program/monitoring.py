@@ -21,8 +21,8 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from journal.client.reachability import ReachabilityMonitor
-from journal.heartbeats import LATEST_LEVEL, Heartbeat, abridged
 from journal.http import Door, HttpServer, Reply, Request, by_path, listeners, text
+from journal.model.heartbeats import LATEST_LEVEL, Heartbeat, abridged
 from journal.program.clock import Clock
 from journal.program.process import free_cycles
 

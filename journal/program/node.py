@@ -46,7 +46,6 @@ from journal.http import Door, HttpServer, by_path, listeners
 from journal.limits import Limits
 from journal.node import Node, TrioClock
 from journal.node.disk.reclaim import make_room_to_install
-from journal.open_files import raise_limit
 from journal.paxos.membership import Membership
 from journal.program import logs
 from journal.program.compiled import check_compiled
@@ -84,6 +83,7 @@ from journal.storage.records import TRANSFER
 from journal.storage.relocation import read_relocation
 from journal.storage.sizing import manifest_bytes_max, scaled_limits
 from journal.types import NodeId
+from journal.util.open_files import raise_limit
 
 EXIT_STOPPED = 0
 EXIT_REFUSED = 1

@@ -7,9 +7,8 @@ from dataclasses import field
 from datetime import timedelta
 from pathlib import Path
 
-from journal.endpoints import host_port
-from journal.lazy import dataclass
 from journal.limits import Limits
+from journal.model.workload import Workload
 from journal.node import NodeConfig
 from journal.paxos.config import PaxosConfig
 from journal.paxos.membership import Member, Membership
@@ -21,7 +20,8 @@ from journal.security.authority import LIFE
 from journal.security.policy import Policy
 from journal.status import DISK_FREE_BYTES_MIN
 from journal.types import NodeId
-from journal.workload import Workload
+from journal.util.endpoints import host_port
+from journal.util.lazy import dataclass
 
 ROLES_MODES = ("enforce", "warn")
 

@@ -17,7 +17,7 @@ from structlog.typing import FilteringBoundLogger
 from journal.client import ClientConfig, Journal, connect
 from journal.client.members import is_change_applied
 from journal.errors import DataFolderError, InvalidRequest, JournalError, StorageFailed
-from journal.files import sync_path, write_synced
+from journal.model.witness import mark_of
 from journal.node import Node
 from journal.paxos.changes import AddLearner, MemberChange, Promote
 from journal.program.node_tls import IDENTITY
@@ -26,7 +26,7 @@ from journal.program.rejoin_plan import Plan, RejoinRefused, begin, next_step, t
 from journal.security.access import Access, terms
 from journal.security.audit import AUDIT_LOG_PATH
 from journal.types import NodeId
-from journal.witness import mark_of
+from journal.util.files import sync_path, write_synced
 
 NOTE = "rejoin.json"
 LOST = "lost"

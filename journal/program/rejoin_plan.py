@@ -18,10 +18,10 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
-from journal.lazy import dataclass
 from journal.paxos.changes import AddLearner, Remove
 from journal.status import NodeMember
 from journal.types import NodeId
+from journal.util.lazy import dataclass
 
 LEARNER = "learner"
 VOTER = "voter"

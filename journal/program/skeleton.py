@@ -22,12 +22,12 @@ from structlog.typing import FilteringBoundLogger
 from journal.client import ClientConfig, Journal, connect
 from journal.errors import JournalError
 from journal.http import Door
-from journal.lazy import dataclass
-from journal.open_files import raise_limit
 from journal.program.logs import configure, get_logger
 from journal.program.monitoring import Monitoring
 from journal.program.process import leaves, on_signal
 from journal.security.access import Access, find_access, terms
+from journal.util.lazy import dataclass
+from journal.util.open_files import raise_limit
 
 EXIT_OK, EXIT_FAILED = 0, 1
 

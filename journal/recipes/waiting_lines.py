@@ -27,9 +27,9 @@ import trio
 from journal.client import Journal, Lease, LeaseLost, OfferRejected
 from journal.client.journal import CLOSE_TIMEOUT_S
 from journal.errors import JournalError, RevisionCompacted
-from journal.lazy import dataclass
 from journal.offers import Delete, Mutation, Offer, Put, Reason, prefix_range
 from journal.types import Revision
+from journal.util.lazy import dataclass
 
 if TYPE_CHECKING:
     from journal.versions import Record

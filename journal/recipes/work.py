@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any
 import msgpack
 
 from journal.client import Journal, OfferRejected
-from journal.lazy import dataclass
 from journal.offers import Adjust, Delete, Mutation, Offer, Put, Reason
 from journal.recipes.decorators import block, call
 from journal.recipes.locks import TTL_S
@@ -28,6 +27,7 @@ from journal.recipes.waiting_lines import (
     wait_until_first,
 )
 from journal.types import Revision
+from journal.util.lazy import dataclass
 
 if TYPE_CHECKING:
     from journal.versions import Record

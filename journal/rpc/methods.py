@@ -12,10 +12,10 @@ from typing import Any
 from google.protobuf.message import DecodeError, Message
 
 from journal.errors import InvalidRequest
-from journal.lazy import dataclass
+from journal.model.witness import MD_CLUSTER as MD_CLUSTER
+from journal.model.witness import MD_HISTORY as MD_HISTORY
 from journal.rpc.pb import admin_pb2, identity_pb2, journal_pb2, paxos_pb2, vault_pb2
-from journal.witness import MD_CLUSTER as MD_CLUSTER
-from journal.witness import MD_HISTORY as MD_HISTORY
+from journal.util.lazy import dataclass
 
 JOURNAL = "synod.journal.v1.Journal"
 ADMIN = "synod.admin.v1.Admin"
@@ -146,7 +146,7 @@ MD_SENDER = "synod-sender"
 MD_RECEIVER = "synod-receiver"
 MD_WINDOW = "synod-window-slots-max"
 MD_MARK = "synod-mark"
-"""The mark of a peer's history (``journal.witness``); omitted if it has none."""
+"""The mark of a peer's history (``journal.model.witness``); omitted if it has none."""
 MD_INCARNATION = "synod-incarnation"
 """Identifies a node's data directory: the sender's in a request, the receiver's in the response."""
 MD_ENDPOINT = "synod-endpoint"

@@ -15,9 +15,9 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from journal.files import sync_path
 from journal.security.credentials import OWN, TRUSTED, host_name_of
 from journal.security.identity import Identity
+from journal.util.files import sync_path
 
 LIFE = timedelta(days=90)
 AUTHORITY_LIFE = timedelta(days=3650)

@@ -17,11 +17,11 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any
 
-from journal.endpoints import endpoint_of
 from journal.errors import JournalError
 from journal.security.identity import Identity, IdentityInvalid, Role, parse_identity
 from journal.security.lifetime import Lifetime, issued_at
 from journal.security.policy import Caller
+from journal.util.endpoints import endpoint_of
 
 OWN = "identity.pem"
 TRUSTED = "trusted.pem"

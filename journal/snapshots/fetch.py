@@ -22,13 +22,13 @@ from typing import NamedTuple
 import msgpack
 
 from journal.errors import ProtocolViolation, RecordDamaged
-from journal.lazy import dataclass
 from journal.paxos.messages import SnapshotAsk, SnapshotChunk
 from journal.snapshots.records import Digest, Record, Trailer, check_chunk, pack_record
 from journal.storage import Reader, Storage, Write
 from journal.storage.records import STAGED, STATE, TRANSFER, family_end, verify_checksum, with_checksum
 from journal.storage.state import unpack_state
 from journal.types import NodeId
+from journal.util.lazy import dataclass
 
 
 class Phase(enum.IntEnum):

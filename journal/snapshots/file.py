@@ -13,8 +13,8 @@ from pathlib import Path
 from types import TracebackType
 
 from journal.errors import SnapshotDamaged
-from journal.files import sync_path
 from journal.snapshots.format import KIND_END, KIND_HEADER, KIND_RECORDS, MAGIC, Header, Reader, pack_block
+from journal.util.files import sync_path
 
 
 class SnapshotWriter:

@@ -19,8 +19,8 @@ import trio
 
 from journal.entries import KIND_OFFERS, kind_of, unpack_offers
 from journal.errors import DataFolderError, FolderDamaged, ProtocolViolation, RecordDamaged
-from journal.lazy import dataclass
 from journal.limits import Limits
+from journal.model.witness import describe_mark
 from journal.paxos.effects import Effects
 from journal.paxos.membership import Membership
 from journal.repair.old_copies import old_copies
@@ -37,7 +37,7 @@ from journal.storage.log import LogStore
 from journal.storage.records import TRANSFER
 from journal.storage.state import read_state
 from journal.types import NodeId, Revision, Slot
-from journal.witness import describe_mark
+from journal.util.lazy import dataclass
 
 _TABLES = (".ldb", ".sst")
 _LOOK_BACK_SLOTS = 1_000

@@ -6,7 +6,7 @@ import json
 from pathlib import Path
 from typing import NamedTuple
 
-from journal.files import write_synced
+from journal.util.files import write_synced
 
 ORIGIN = "restored.json"
 

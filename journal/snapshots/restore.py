@@ -14,14 +14,14 @@ its history starts there. Three things are not versioned, and are set so that ev
 * *The hash chain* restarts from a hash of the old chain and the revision, since the later slots are undone.
 
 **Old clients.** If the new cluster reuses an address, the old cluster's clients will connect to it. Those
-that identify their history (``journal.witness``) are rejected. For the others, old revisions from after the
-backup would soon be reused with different content. So the revision can be *raised*, to start the new history
-above anything that the old one can have reached. An old tail then gets "compacted", an unresolved offer gets
-"expired", and no revision has two meanings.
+that identify their history (``journal.model.witness``) are rejected. For the others, old revisions from after
+the backup would soon be reused with different content. So the revision can be *raised*, to start the new
+history above anything that the old one can have reached. An old tail then gets "compacted", an unresolved
+offer gets "expired", and no revision has two meanings.
 
 **Keeping the id.** A restore that keeps the cluster id keeps every certificate valid. A *mark* distinguishes
-its history from all others (``journal.witness``). Its first revision is derived from the mark's timestamp, so
-it is above the lost history and above anything that an earlier restore has reached.
+its history from all others (``journal.model.witness``). Its first revision is derived from the mark's
+timestamp, so it is above the lost history and above anything that an earlier restore has reached.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from pathlib import Path
 import trio
 
 from journal.errors import DataFolderError, RevisionCompacted, RevisionInFuture, SnapshotDamaged
-from journal.files import sync_path
+from journal.model.witness import MARKED_AT_MAX, marked_at, new_mark
 from journal.paxos.membership import Member, Membership
 from journal.snapshots.file import reading
 from journal.snapshots.format import Header, read_end
@@ -61,7 +61,7 @@ from journal.storage.records import (
 )
 from journal.storage.state import State, read_state
 from journal.types import NodeId, Revision
-from journal.witness import MARKED_AT_MAX, marked_at, new_mark
+from journal.util.files import sync_path
 
 BATCH_RECORDS = 2_000
 RESTORED_LEASE_TTL_MS = 60_000

@@ -14,12 +14,12 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
-from journal.lazy import dataclass
 from journal.paxos.membership import Membership
 from journal.paxos.membership_history import MembershipHistory
 from journal.paxos.messages import AcceptedValue, LostValue
 from journal.paxos.quorum import is_quorum
 from journal.types import NodeId, Slot
+from journal.util.lazy import dataclass
 
 
 @dataclass(frozen=True, slots=True)

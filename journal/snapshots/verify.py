@@ -26,7 +26,6 @@ from struct import Struct
 
 from journal.commits import OUTCOME_HEAD, Outcome, outcome_head
 from journal.errors import DataFolderError, JournalError, ProtocolViolation, RecordDamaged, SnapshotDamaged
-from journal.lazy import dataclass
 from journal.snapshots.file import reading
 from journal.snapshots.records import FAMILIES, walk
 from journal.snapshots.records import history as whole_history
@@ -41,6 +40,7 @@ from journal.storage.leveldb import LevelDBStorage
 from journal.storage.records import family_end, number_key, number_of, verify_checksum
 from journal.storage.state import State, read_state
 from journal.types import Slot
+from journal.util.lazy import dataclass
 
 FINDINGS_MAX = 100
 """This many findings are reported in full; the rest are only counted."""

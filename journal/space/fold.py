@@ -37,7 +37,6 @@ from journal.entries import (
     unpack_offers,
 )
 from journal.errors import ProtocolViolation, RevisionCompacted, RevisionInFuture
-from journal.lazy import dataclass
 from journal.offers import DELETE_RANGE, EXPIRED, LEASE_REVOKE, RawBatch, Rejected, Verdict, verdict_to_raw
 from journal.pages import Page
 from journal.space import plain
@@ -79,6 +78,7 @@ from journal.storage.records import (
 )
 from journal.storage.state import State, read_state
 from journal.types import Revision, Slot
+from journal.util.lazy import dataclass
 from journal.versions import Record
 
 T = TypeVar("T")

@@ -27,7 +27,6 @@ import msgpack
 
 from journal.commits import commits
 from journal.errors import RecordDamaged, RevisionCompacted
-from journal.lazy import dataclass
 from journal.space.slot_index import read_slot_index
 from journal.storage import Reader
 from journal.storage.log import read_value
@@ -43,6 +42,7 @@ from journal.storage.records import (
     with_checksum,
 )
 from journal.types import Revision, Slot
+from journal.util.lazy import dataclass
 
 PlaceOf = Callable[[Revision], tuple[Slot, Revision]]
 """Maps a revision within the retained log to (its slot, that slot's last revision)."""

@@ -5,7 +5,7 @@
   its promises, and would vote as if it had made none. So an empty directory is rejected unless the caller
   declares the node new. If that is wrong, peers detect the new incarnation
   (``journal.node.membership.incarnations``).
-* **History mark**, if the history began with a restore that kept the cluster id (``journal.witness``).
+* **History mark**, if the history began with a restore that kept the cluster id (``journal.model.witness``).
 * **First membership**: the voters of the slots before any membership entry. It is part of the history, so
   a member list given at a later start does not change it.
 """
@@ -22,14 +22,14 @@ import msgpack
 import trio
 
 from journal.errors import DataFolderError, DataLost, ProtocolViolation, RecordDamaged
-from journal.files import sync_path
-from journal.lazy import dataclass
 from journal.paxos.membership import Membership
 from journal.storage import Storage, Write
 from journal.storage.leveldb import LevelDBStorage
 from journal.storage.peers import INCARNATION_BYTES
 from journal.storage.records import IDENTITY, STARTS, SWEPT, verify_checksum, with_checksum
 from journal.types import NodeId
+from journal.util.files import sync_path
+from journal.util.lazy import dataclass
 
 FORMAT = 1
 """The data directory's format version. A directory with an unknown format is left untouched."""

@@ -14,13 +14,13 @@ from typing import Final, NamedTuple
 import trio
 
 from journal.errors import DataFolderError
-from journal.files import sync_path, write_synced
 from journal.limits import Limits
 from journal.paxos.relocation import Relocation
 from journal.storage.identity import open_folder, read_identity
 from journal.storage.log import LogStore
 from journal.storage.state import read_state
 from journal.types import NodeId, Slot
+from journal.util.files import sync_path, write_synced
 
 NAME: Final = "moved.json"
 """LevelDB does not use this file name, and ignores the file."""

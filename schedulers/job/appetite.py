@@ -21,7 +21,7 @@ from cluster.records.common import RESOURCE_FIELD
 from cluster.records.frameworks import FRAMEWORK
 from cluster.records.shares import Amounts, Hold
 from cluster.state import ClusterState, InstanceView, TaskView
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 SMALLEST = Claim(cpu=10, memory=32)
 """Less is not offered. These are Mesos's 0.01 CPUs and 32 MiB."""

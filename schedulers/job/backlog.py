@@ -19,7 +19,7 @@ from cluster.keys import PRIORITY_MAX
 from cluster.records.frameworks import FRAMEWORK
 from cluster.records.shares import SERVICE
 from cluster.state import ClusterState, JobView, TaskView
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 from schedulers.job.appetite import Appetites
 from schedulers.job.collect import collecting, is_open_run
 from schedulers.job.draft import JOB, JobDraft

@@ -11,7 +11,7 @@ from cluster.fit import strategies
 from cluster.keys import Kind, Parsed
 from cluster.records.frameworks import FRAMEWORK
 from cluster.records.shares import SERVICE, Amounts
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 from schedulers.job import appetite
 from schedulers.job.appetite import Appetites
 from schedulers.job.backlog import Backlog

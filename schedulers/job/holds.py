@@ -23,8 +23,8 @@ from cluster.query import QueryInvalid
 from cluster.records.jobs import Outcome
 from cluster.records.shares import Amounts, Hold, Quota, charge_of
 from cluster.state import ClusterState, InstanceView
-from journal.lazy import dataclass
 from journal.offers import Offer
+from journal.util.lazy import dataclass
 from schedulers.job.backlog import Backlog
 from schedulers.job.ledger import Held, Ledger, NextRound, Tentative
 from schedulers.job.loans import to_recall

@@ -18,7 +18,7 @@ from cluster.records import Claim, InstanceStatus
 from cluster.records.shares import Amounts, Hold, charge_of
 from cluster.state import ClusterState, TaskView
 from cluster.state.planned import PlannedState
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 from schedulers.job.pending import PendingRequest
 from schedulers.placement import Plan, place
 

@@ -23,8 +23,8 @@ from cluster.offers.shares import exclusively
 from cluster.records.frameworks import FRAMEWORK
 from cluster.records.shares import TASKS, Amounts, Hold
 from cluster.state import ClusterState, InstanceView
-from journal.lazy import dataclass
 from journal.offers import Offer
+from journal.util.lazy import dataclass
 from schedulers.job.appetite import GPU, PACE_S, SMALLEST, claim_of, covers, free_room
 from schedulers.job.frameworks import FrameworkDraft
 from schedulers.job.ledger import Ledger

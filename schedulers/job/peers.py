@@ -8,7 +8,7 @@ from dataclasses import field
 
 from cluster.records.shares import Amounts, charge_of
 from cluster.state import ClusterState, JobView, TaskView
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 from schedulers.preemption import PREEMPTIONS_MAX
 
 

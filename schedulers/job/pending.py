@@ -15,8 +15,8 @@ from cluster.records import PlacementStrategy, QueuedRun, Task, TaskDefinition, 
 from cluster.records.frameworks import FRAMEWORK
 from cluster.records.shares import SERVICE, Amounts, Hold, charge_of
 from cluster.state import ClusterState
-from journal.lazy import dataclass
 from journal.offers import Offer, Put
+from journal.util.lazy import dataclass
 from schedulers.placement import Plan, Request
 
 OPERATIONS_MAX = 900

@@ -17,8 +17,8 @@ from cluster.records import NetworkMode, TaskDefinition
 from cluster.records.jobs import Attempt, Outcome, Step
 from cluster.records.tasks import RELAY_S, RELAY_TASKS_MAX
 from cluster.state import ClusterState, TaskView
-from journal.lazy import dataclass
 from journal.offers import Offer
+from journal.util.lazy import dataclass
 from schedulers.job import outcomes
 from schedulers.job.pending import PendingRequest
 from schedulers.placement import Plan

@@ -16,7 +16,7 @@ from cluster.query import QueryInvalid
 from cluster.records import Capacity, Claim
 from cluster.records.shares import UNLIMITED, Amounts, Quota, charge_of
 from cluster.state import ClusterState, InstanceView, TaskView
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 from schedulers.job.peers import Peers
 from schedulers.job.pending import PendingRequest
 from schedulers.preemption import Victim, added, cost_of, fit_one_offer

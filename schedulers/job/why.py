@@ -17,7 +17,7 @@ from cluster.query import QueryInvalid
 from cluster.state import ClusterState, JobView
 from cluster.state.planned import PlannedState
 from cluster.storage.volumes import named
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 from schedulers.job.backlog import Backlog
 from schedulers.job.draft import RETRYING_MAX, JobDraft
 from schedulers.job.holds import HOLD_AFTER_S

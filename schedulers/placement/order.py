@@ -24,7 +24,7 @@ from collections.abc import Callable, Mapping, Sequence
 from enum import StrEnum
 
 from cluster.records import Claim
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 
 class LevelKind(StrEnum):

@@ -27,9 +27,9 @@ from cluster.records import InstanceStatus, PlacementStrategy, StrategyType, Tas
 from cluster.records.pools import POOL_ATTRIBUTE
 from cluster.state import ClusterState, InstanceView
 from cluster.storage.volumes import named
-from journal.lazy import dataclass
 from journal.offers import Offer
 from journal.types import Revision
+from journal.util.lazy import dataclass
 from schedulers.placement.draw import Draw
 from schedulers.placement.order import Candidate, Level, LevelKind, Order
 from schedulers.placement.pools import OTHERS, Dealer, TakeIn

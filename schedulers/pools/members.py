@@ -19,7 +19,7 @@ from cluster.records.pools import MACHINE_ATTRIBUTE, CapacityProvider, Machine, 
 from cluster.state import ClusterState, InstanceView, TaskView
 from cluster.status.lifecycle import wanted_count
 from cluster.storage.volumes import SHOWN
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 from schedulers.losses import recovery_s
 from schedulers.service.view import goal_of
 

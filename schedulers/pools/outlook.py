@@ -15,7 +15,7 @@ from cluster.query import QueryInvalid
 from cluster.records import StrategyType
 from cluster.state import TaskView
 from cluster.storage.volumes import as_service_runs
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 from schedulers.job.pending import Unplaceable, definition_of, need_of_run
 from schedulers.pools.members import Census, Member, Pool, counted
 from schedulers.pools.packing import Packing, Tally

@@ -21,7 +21,7 @@ from cluster.query import QueryInvalid
 from cluster.records import InstanceStatus
 from cluster.records.pools import POOL_ATTRIBUTE
 from cluster.state import InstanceView
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 from schedulers.job.pending import PendingRequest
 from schedulers.pools.members import Census, Pool, counted
 from schedulers.pools.sketch import Sketch

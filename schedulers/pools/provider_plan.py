@@ -11,7 +11,7 @@ from cluster.pools import pool_names
 from cluster.pools.fargate import could_use_pool
 from cluster.records.pools import Machine, MachineState
 from cluster.state import At, ClusterState
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 ANY_POOL: Final = "*"
 START, STOP = "start", "stop"

@@ -21,7 +21,7 @@ import trio
 from cluster.codec import RecordInvalid
 from cluster.kinds import NAME
 from cluster.records.providers import Provider
-from journal.text import printable
+from journal.util.text import printable
 
 PROVIDER_OUTPUT_BYTES_MAX: Final = 1 << 20
 """What one call of a provider program may print."""

@@ -30,8 +30,8 @@ from cluster.state import At, ClusterState
 from cluster.update import change
 from journal.client.router import Backoff
 from journal.errors import InvalidRequest, JournalError, PermissionDenied
-from journal.lazy import dataclass
 from journal.offers import Delete, Offer, Put
+from journal.util.lazy import dataclass
 from schedulers.pools import provider_tokens as tokens
 from schedulers.pools.changes import MACHINES_PER_OFFER_MAX
 from schedulers.pools.provider_list import differences

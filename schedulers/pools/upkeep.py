@@ -9,7 +9,7 @@ from cluster import keys
 from cluster.pools.new_machines import sample_of
 from cluster.records import InstanceStatus
 from cluster.records.pools import Act, Machine, MachineState
-from journal.witness import is_same_history, mark_of, marked_at, without_members
+from journal.model.witness import is_same_history, mark_of, marked_at, without_members
 from schedulers.pools.changes import Changes
 from schedulers.pools.members import Census, Member
 

@@ -15,7 +15,7 @@ from cluster.records.scaling import Measure, Steps, Tracking
 from cluster.state import ClusterState, Phase
 from cluster.status.health import State, tasks_health
 from cluster.status.lifecycle import progress_of
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 from schedulers.scaling import quota
 from schedulers.scaling.causes import WAKE_TARGET
 from schedulers.scaling.decide import Facts

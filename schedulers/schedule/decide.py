@@ -22,9 +22,9 @@ from cluster.records import Overlap, RunState, Schedule, ScheduledRun, ScheduleP
 from cluster.records.jobs import Cancellation, Job, JobState
 from cluster.records.schedules import SOURCE
 from cluster.state import ClusterState, ScheduleView
-from journal.clocks import is_future
-from journal.lazy import dataclass
 from journal.offers import Offer
+from journal.program.clocks import is_future
+from journal.util.lazy import dataclass
 from schedulers.job.runs import ID_DIGITS, job_of_run
 from schedulers.job.triggers import CannotStart, startable
 from schedulers.schedule import stored

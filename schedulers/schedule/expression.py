@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from itertools import product
 
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 from schedulers.schedule.fields import (
     DAY,
     HOURS,

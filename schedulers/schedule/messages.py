@@ -17,8 +17,8 @@ from cluster.messages.records import Attribute, Message, Queue, body_key
 from cluster.records.events import PUBLISHED_TO, Entry, Published
 from cluster.records.schedules import ScheduledMessage
 from cluster.state import ScheduleView
-from journal.lazy import dataclass
 from journal.offers import Offer, Put
+from journal.util.lazy import dataclass
 
 SCHEDULED_TIME = "<aws.scheduler.scheduled-time>"
 

@@ -18,8 +18,8 @@ from cluster.status.health import why_unplaced
 from cluster.status.lifecycle import is_unstartable
 from cluster.storage.image_volumes import keeping_project
 from cluster.storage.volumes import as_service_runs, replaced_volumes, volumes_of_service
-from journal.lazy import dataclass
 from journal.offers import Offer
+from journal.util.lazy import dataclass
 from schedulers.service import events, images, placing
 from schedulers.service.rolling import Goal, Member, Phase, keeps
 from schedulers.service.rollout import Progress

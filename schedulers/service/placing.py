@@ -15,8 +15,8 @@ from cluster.records.shares import SERVICE
 from cluster.state import ClusterState, InstanceView, ServiceView
 from cluster.state.planned import PlannedState
 from cluster.storage.volumes import SHOWN
-from journal.lazy import dataclass
 from journal.offers import Offer
+from journal.util.lazy import dataclass
 from schedulers.placement import ZONE_SPREAD, Request, StrategyInvalid
 from schedulers.placement.offered import place_over_offers, rescinds
 

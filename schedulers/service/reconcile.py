@@ -34,9 +34,9 @@ from cluster.state.planned import PlannedState
 from cluster.state.stages import is_apart, serving_apart
 from cluster.status.lifecycle import WAITS, awaited, last_to_run, ran_last
 from cluster.storage.volumes import Whereabouts, volumes_of_service, volumes_of_task
-from journal.lazy import dataclass
 from journal.offers import Mutation, Offer
 from journal.types import Revision
+from journal.util.lazy import dataclass
 from schedulers.losses import why_lost
 from schedulers.service import alarms, before, events, holds, images, placing, preparing, staging
 from schedulers.service.bounds import HEALTHY_AFTER_S_DEFAULT, Deadline

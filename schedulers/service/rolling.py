@@ -15,7 +15,7 @@ from collections.abc import Iterable, Sequence
 from enum import StrEnum
 
 from cluster.fit.strategies import NONE, Strategy
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 STOPS_MAX = 50
 """Tasks that one step stops for one reason at most: the rest follows in the next. The journal limits the

@@ -15,7 +15,7 @@ from pathlib import Path
 import httpx
 import psutil
 
-from journal.endpoints import host_port
+from journal.util.endpoints import host_port
 from synod.local import LocalCluster
 from synod.local.api import wait_api
 from synod.local.state import free_ports

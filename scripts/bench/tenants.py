@@ -18,7 +18,7 @@ from cluster.records import Deployment, QueuedRun, Service
 from cluster.records.jobs import Job, Step
 from journal.client import Journal
 from journal.collector import calm_the_collector
-from journal.endpoints import host_port
+from journal.util.endpoints import host_port
 from schedulers.placement import strategy_of
 from schedulers.sdk import open_scheduler
 from scripts.bench.placement import DEFINITION, READY_S

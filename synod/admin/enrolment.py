@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import NamedTuple
 
 from journal.client.join_tokens import new_token
-from journal.endpoints import host_of
 from journal.errors import InvalidRequest
 from journal.security.authority import Authority
 from journal.security.credentials import UNLISTED, Credentials, CredentialsUnusable
@@ -21,6 +20,7 @@ from journal.security.keyring import Keyring
 from journal.security.registrar import Registrar
 from journal.security.tokens import JoinToken
 from journal.security.vault import Vault
+from journal.util.endpoints import host_of
 
 IDENTITY = "identity"
 """The folder of a process's identity, within its own."""

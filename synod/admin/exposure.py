@@ -16,9 +16,9 @@ from cluster.containers.confinement import CONFINED, SINCE
 from cluster.keys import Kind
 from cluster.records import ContainerInstance, InstanceStatus, LastStatus, TaskStatus
 from journal.client import Journal
-from journal.endpoints import host_of
-from journal.lazy import dataclass
 from journal.offers import prefix_range
+from journal.util.endpoints import host_of
+from journal.util.lazy import dataclass
 
 R = TypeVar("R", bound=Record)
 

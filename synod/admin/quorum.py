@@ -12,10 +12,10 @@ from dataclasses import field
 from itertools import chain, combinations
 from typing import Any
 
-from journal.lazy import dataclass
 from journal.repair.old_copies import OLD_COPY
 from journal.status import NodeMember, NodeStatus, PeerStatus
 from journal.types import NodeId
+from journal.util.lazy import dataclass
 from synod.admin.words import enumerated, named_nodes
 
 SILENT_S = 3.0

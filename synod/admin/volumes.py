@@ -37,9 +37,9 @@ from cluster.storage.volumes import (
     volumes_of_task,
 )
 from journal.client import Journal, OfferRejected
-from journal.lazy import dataclass
 from journal.offers import Offer, prefix_range
 from journal.types import Revision
+from journal.util.lazy import dataclass
 from schedulers.service.successors import holding_room, why_not_following
 
 OF_TASKS = "synod-"

@@ -27,7 +27,7 @@ from agent.volumes.archive import piped
 from agent.volumes.store import Send
 from api.compose.builds import Build
 from cluster.containers.images import BUILT, COPIES, built_name, content_digest
-from journal.text import printable
+from journal.util.text import printable
 
 CALL_S_MAX = 60.0
 

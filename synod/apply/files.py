@@ -27,8 +27,8 @@ from api.files.read import read
 from api.files.shape import Unfit, as_map, integer, join, said, structure, text, unknown
 from cluster.codec import RecordInvalid
 from cluster.keys import DEFAULT_CLUSTER, NameInvalid, check_name
-from journal.lazy import dataclass
-from journal.text import printable
+from journal.util.lazy import dataclass
+from journal.util.text import printable
 from synod.apply.projects import ComposeFile
 
 UNDERSTOOD = (

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from api.apply.steps import PlanInvalid, Step, definition_step, revision_of, service_step
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 from synod.apply.files import Described
 
 

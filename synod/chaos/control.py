@@ -56,7 +56,7 @@ from cluster.state import ClusterState, TaskView
 from journal.client import connect
 from journal.commits import Commit
 from journal.errors import JournalError
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 from synod.chaos import engines, network
 from synod.chaos.invariants import (
     DAEMON,

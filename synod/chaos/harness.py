@@ -26,13 +26,13 @@ from journal.client import Journal, connect
 from journal.client.members import is_change_applied
 from journal.connection import Connection, Connector
 from journal.errors import InvalidRequest, JournalError
-from journal.files import sync_path
 from journal.offers import Offer, Put
 from journal.paxos.changes import AddLearner, Remove
 from journal.program.process import leaves
 from journal.rpc.client.connector import new_connector
 from journal.status import NodeStatus
 from journal.types import NodeId
+from journal.util.files import sync_path
 from synod.admin.members import ensure, promote, settled
 from synod.chaos.clients import ClientFailed, ClientProcess
 from synod.chaos.disk import SmallDisk

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import field
 from pathlib import Path
 
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 from synod.history import HistoryInvalid, check, load
 from synod.history.invariants import Invariants
 from synod.history.report import Rule

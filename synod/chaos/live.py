@@ -25,9 +25,9 @@ from rich.live import Live as Screen
 from rich.table import Table
 from rich.text import Text
 
-from journal.lazy import dataclass
 from journal.offers import prefix_range
 from journal.program.process import leaves
+from journal.util.lazy import dataclass
 from synod.chaos import faults
 from synod.chaos.harness import FAILURES, Harness
 from synod.chaos.judge import RunResult, judge

@@ -23,7 +23,7 @@ from typing import Any
 
 import trio
 
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 from synod.chaos import faults
 from synod.chaos.disk import SmallDisk
 from synod.chaos.fuse.disk import FuseDisk, FuseMissing, python

@@ -18,7 +18,7 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import field
 from typing import Any
 
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 LEADER = 0
 """The leader's rank. Ranks 1, 2, … are the other nodes, ordered by number."""

@@ -14,7 +14,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 BUCKETS_MAX = 400
 PARTS = re.compile(r"-(setup|tail|direct).*")

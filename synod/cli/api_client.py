@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
-from journal.endpoints import endpoint_of, parse_endpoints
 from journal.errors import InvalidRequest
+from journal.util.endpoints import endpoint_of, parse_endpoints
 from synod.cli.common import (
     LOCAL_FOLDER,
     Target,

@@ -23,7 +23,7 @@ from api.files.read import FILE_BYTES_MAX
 from cluster.keys import DEFAULT_CLUSTER
 from cluster.records.preparations import NOT_PREPARED
 from journal.security.access import IDENTITY_VARIABLE
-from journal.text import printable
+from journal.util.text import printable
 from synod.apply.files import Described, describe, together
 from synod.apply.plan import There, needed, plan
 from synod.cli import compose

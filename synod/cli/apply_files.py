@@ -19,7 +19,7 @@ from cluster.records import TaskDefinition
 from cluster.records.bundles import Ownership, ProjectFiles
 from cluster.records.pins import holds_data
 from cluster.storage.handover import Overlapping, uses_of
-from journal.text import printable
+from journal.util.text import printable
 from synod.cli.api_client import KeyTarget
 from synod.cli.failures import UNAVAILABLE, CommandFailed
 from synod.cli.job_files import keep

@@ -17,7 +17,7 @@ from api.compose.load.values import is_remote
 from cluster.containers.images import BUILT
 from cluster.deployments.projects import service_name
 from cluster.syntax.sizes import size
-from journal.text import printable
+from journal.util.text import printable
 from synod.apply.build import build_image, no_engine, send_image
 from synod.cli.api_client import KeyTarget
 from synod.cli.by_key import image_keepers

@@ -10,7 +10,7 @@ import click
 
 from api.apply.difference import Change
 from api.apply.steps import CREATE, KEEP, REGISTER, REMOVE, UPDATE, Step
-from journal.text import printable
+from journal.util.text import printable
 from synod.cli.failures import UNAVAILABLE, CommandFailed
 from synod.cli.output import emit, warn
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 import click
 
 from journal.security.access import Access, find_access
-from journal.text import printable
+from journal.util.text import printable
 from synod.cli.failures import CommandFailed, misuse, unavailable, unwrap
 from synod.cli.options import (
     cluster_id_option,

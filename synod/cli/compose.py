@@ -19,8 +19,8 @@ from api.compose.project import FEATURES, ProjectSpec
 from api.compose.translate.volumes import NOT_COPIED
 from api.files.json_text import InputInvalid
 from api.files.read import FILE_BYTES_MAX
-from journal.lazy import dataclass
-from journal.text import printable
+from journal.util.lazy import dataclass
+from journal.util.text import printable
 from synod.apply.projects import ComposeFile, by_project
 from synod.cli.api_client import KeyTarget
 from synod.cli.apply_report import steps_in

@@ -10,7 +10,7 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-from journal.text import printable
+from journal.util.text import printable
 from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call, is_unknown_parameter
 from synod.cli.failures import misuse

@@ -10,7 +10,7 @@ import click
 from api.commands import repeated
 from api.core.settings import ACCOUNT_DEFAULT, REGION_DEFAULT
 from api.stream.event import Position, Type
-from journal.text import printable
+from journal.util.text import printable
 from synod.cli.api_client import target_or_key_options
 from synod.cli.client import AnyTarget, Json, call
 from synod.cli.common import until_interrupted

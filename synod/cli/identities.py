@@ -14,6 +14,7 @@ import click
 from journal.client.cert_renewal import POLL_S_MAX
 from journal.errors import JournalError, Unavailable
 from journal.fleet import longest_backoff_s
+from journal.model.witness import Pin
 from journal.rpc import methods
 from journal.rpc.client import identity as client
 from journal.rpc.client.ask import ask
@@ -22,7 +23,6 @@ from journal.rpc.pb.identity_pb2 import RotateRequest
 from journal.rpc.pb.journal_pb2 import StatusRequest
 from journal.security.credentials import Credentials
 from journal.security.tokens import LIFE_S
-from journal.witness import Pin
 from synod.admin import enrolment
 from synod.admin.enrolment import IDENTITY, OPERATOR, found, keys_of
 from synod.admin.identities import all_identities

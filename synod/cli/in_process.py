@@ -22,7 +22,7 @@ from cluster.excerpt import Excerpt, WholeStateNeeded
 from cluster.feed import ClusterFeed
 from journal.client import Journal
 from journal.errors import RevisionCompacted
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 from synod.cli.common import Target, loading, open_feed, print_from, with_journal
 from synod.cli.failures import api_failure
 from synod.cli.output import warn

@@ -15,7 +15,7 @@ from cluster.ops import find_cluster, find_instance
 from cluster.state import ClusterState, InstanceView
 from cluster.status.health import State
 from cluster.status.progress import service_progress, tasks_progress
-from journal.text import printable
+from journal.util.text import printable
 from synod.cli.client import show_progress
 from synod.cli.common import Target, cluster_options, load_local
 from synod.cli.failures import rejected

@@ -10,7 +10,7 @@ from typing import Any
 import click
 
 from api.commands import repeated
-from journal.text import printable
+from journal.util.text import printable
 from synod.cli import job_changes, job_text
 from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call

@@ -8,7 +8,7 @@ import click
 from click.core import ParameterSource
 
 from api.commands import repeated
-from journal.text import printable
+from journal.util.text import printable
 from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call, is_unknown_parameter
 from synod.cli.failures import CommandFailed

@@ -9,7 +9,7 @@ import click
 
 from agent.store.manifest import Manifest, on_disk
 from cluster.syntax.sizes import size
-from journal.text import printable
+from journal.util.text import printable
 from synod.cli import job_text
 from synod.cli.client import AnyTarget, Json, call
 from synod.cli.job_files import Keep

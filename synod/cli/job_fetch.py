@@ -20,7 +20,7 @@ from tempfile import TemporaryDirectory
 from agent.directories.archives import Invalid, Use, as_array, unpack
 from cluster.kinds import NAME, digest
 from cluster.syntax import index_sets
-from journal.text import printable
+from journal.util.text import printable
 from synod.cli.client import Json
 from synod.cli.failures import CommandFailed, misuse
 from synod.cli.output import warn

@@ -10,7 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from journal.text import printable
+from journal.util.text import printable
 from synod.cli.client import AnyTarget, Json
 from synod.cli.common import read_input
 from synod.cli.failures import validating
@@ -50,7 +50,7 @@ def submission_params(
     ``given``: the fields of ``synod.jobs.file.Given``. Changes that are None do not count.
     """
     from cluster.batch.jobs import newer_keys
-    from journal.heartbeats import LEVEL
+    from journal.model.heartbeats import LEVEL
     from synod.cli.job_files import with_files
 
     submission = replace(

@@ -23,7 +23,7 @@ from api.files.json_text import InputInvalid
 from cluster.batch.submission import Submission
 from cluster.records.bundles import FilesUse, JobFiles
 from cluster.syntax.sizes import size
-from journal.text import printable
+from journal.util.text import printable
 from synod.cli.api_client import KeyTarget
 from synod.cli.client import AnyTarget, call
 from synod.cli.failures import FAILED, UNAVAILABLE, CommandFailed, code_of, misuse, unwrap

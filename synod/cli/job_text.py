@@ -10,7 +10,7 @@ from contextlib import ExitStack, suppress
 import click
 
 from cluster.syntax.sizes import size
-from journal.text import printable
+from journal.util.text import printable
 from synod.cli.client import Json
 from synod.cli.output import clock, next_table, progress
 

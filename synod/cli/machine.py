@@ -13,11 +13,11 @@ from typing import Any
 import click
 
 from journal.client import Journal
-from journal.endpoints import host_of
 from journal.errors import JournalError
 from journal.security.identity import Role, identity
 from journal.security.tokens import LIFE_S
-from journal.text import printable
+from journal.util.endpoints import host_of
+from journal.util.text import printable
 from synod import __version__
 from synod.admin.identities import revoke
 from synod.admin.members import statuses_of

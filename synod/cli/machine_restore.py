@@ -9,10 +9,10 @@ from pathlib import Path
 import click
 
 from cluster.records import UnknownTasks
-from journal.endpoints import endpoint_of, is_endpoint
+from journal.model.witness import describe_mark, mark_of
 from journal.security.keyring import Keyring
 from journal.status import NodeStatus
-from journal.witness import describe_mark, mark_of
+from journal.util.endpoints import endpoint_of, is_endpoint
 from synod.cli.failures import misuse
 from synod.cli.machine_setup import bring_up, changing, planned, prepared, say
 from synod.cli.options import DIRECTORY, FILE, examples, machine_options, option, unknown_tasks_option

@@ -11,11 +11,11 @@ import click
 
 from journal.client import Journal
 from journal.client.members import is_change_applied
-from journal.endpoints import host_of
 from journal.paxos.changes import AddLearner, Move, Promote, Remove
 from journal.security.identity import Role
 from journal.status import NodeMember, NodeStatus
 from journal.types import NodeId
+from journal.util.endpoints import host_of
 from synod.admin import members as steps
 from synod.admin.identities import create_token
 from synod.cli.common import Target, shown_path, target_options, with_journal

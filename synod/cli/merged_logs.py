@@ -19,7 +19,7 @@ from cluster.state import ClusterState, TaskView
 from journal.client import Journal
 from journal.errors import JournalError
 from journal.security.access import Access
-from journal.text import printable
+from journal.util.text import printable
 from synod.cli.output import emit_bytes, warn
 from synod.cli.terminal import screen
 

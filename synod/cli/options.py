@@ -16,10 +16,10 @@ from typing import Any
 
 import click
 
-from journal import endpoints
 from journal.errors import InvalidRequest
 from journal.security.access import IDENTITY_VARIABLE, TLS_CHOICES, TLS_VARIABLE
-from journal.text import printable
+from journal.util import endpoints
+from journal.util.text import printable
 from synod import units
 from synod.cli.output import warn
 

@@ -11,8 +11,8 @@ from typing import Any, Generic, TypeVar
 
 import click
 
-from journal.lazy import dataclass
-from journal.text import printable
+from journal.util.lazy import dataclass
+from journal.util.text import printable
 from synod.cli.terminal import TerminalText, screen
 
 T = TypeVar("T")

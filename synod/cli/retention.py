@@ -6,7 +6,7 @@ import click
 
 from cluster.syntax.sizes import size
 from journal.client import Journal
-from journal.retention import DISK_PERCENT, HOURS, KEY, Retention
+from journal.model.retention import DISK_PERCENT, HOURS, KEY, Retention
 from journal.status import NodeStatus
 from synod.cli.common import Target, target_options, with_journal
 from synod.cli.failures import CommandFailed, misuse, unavailable

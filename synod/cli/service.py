@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from journal.text import printable
+from journal.util.text import printable
 from synod.cli import autoscale, completing, service_options
 from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 
 from cluster.status.processes import warnings
 from journal.errors import JournalError
+from journal.model.retention import SET_COMMAND
 from journal.once import statuses
-from journal.retention import SET_COMMAND
 from journal.security.access import Access
 from journal.status import Alarm, NodeStatus
 from synod.admin.absent_agents import scan_at, troubles

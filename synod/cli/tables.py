@@ -13,7 +13,7 @@ from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 
-from journal.text import printable
+from journal.util.text import printable
 from synod.cli.terminal import screen
 
 PIPE_COLUMNS = 240

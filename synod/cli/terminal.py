@@ -13,7 +13,7 @@ import io
 import sys
 from typing import TextIO
 
-from journal.text import printable
+from journal.util.text import printable
 
 LINE_ENDS = "\n\t"
 

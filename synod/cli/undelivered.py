@@ -13,7 +13,7 @@ from cluster.records.events import BUS_RULES, DEAD, OUTBOX, RULES, Delivery, rea
 from cluster.state import At
 from journal.client import Journal
 from journal.offers import Delete, Offer, prefix_range
-from journal.text import printable
+from journal.util.text import printable
 from synod.cli.common import Target, print_from, target_options
 from synod.cli.failures import CommandFailed, misuse
 from synod.cli.options import examples, option

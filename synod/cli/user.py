@@ -21,7 +21,7 @@ from api.files.json_text import unique_names
 from cluster.iam import documents
 from cluster.secrets.task_keys import is_name
 from journal.security.credentials import TRUSTED, Credentials
-from journal.text import printable
+from journal.util.text import printable
 from synod.admin import users
 from synod.admin.profiles import Profile, ProfileRefused, bundle_of, update_bundle
 from synod.cli.api_client import check_url, servers_url, url_of

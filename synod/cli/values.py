@@ -12,7 +12,7 @@ import binascii
 import json
 from typing import Any
 
-from journal.text import printable
+from journal.util.text import printable
 
 
 def from_json(value: Any, where: str) -> bytes:

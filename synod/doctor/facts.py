@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from agent.decide.firewall import Block
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,7 +6,7 @@ import statistics
 from collections.abc import Iterator, Sequence
 from enum import StrEnum
 
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 from synod.doctor.facts import Disk, Facts, Program
 
 SYNC_MS_SLOW = 10.0

@@ -42,8 +42,8 @@ from cluster.records import (
 from cluster.records.names import DNS_ATTRIBUTE, DnsMode
 from cluster.state import InstanceView, TaskView
 from journal.client import Journal
-from journal.endpoints import endpoint_of
 from journal.errors import JournalError, Unavailable
+from journal.util.endpoints import endpoint_of
 from schedulers.run_task import RunRequest, definition_of_command, run_tasks
 from synod.doctor.facts import Trial
 

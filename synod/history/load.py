@@ -25,7 +25,6 @@ import trio
 
 from journal.client import Journal, TailMessage, connect
 from journal.client.journal import DEFAULT, Timeout
-from journal.endpoints import parse_endpoints
 from journal.offers import (
     Adjust,
     Delete,
@@ -39,6 +38,7 @@ from journal.offers import (
     prefix_range,
 )
 from journal.rpc.client.connector import new_connector
+from journal.util.endpoints import parse_endpoints
 from synod.history.client import RecordingClient, commit_json
 from synod.history.etcd import Etcd
 from synod.history.record import Recorder

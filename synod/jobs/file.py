@@ -16,8 +16,8 @@ from api.files.read import lines_of, read, text_of
 from api.files.shape import Unfit, as_map, flag, join, said
 from cluster.batch.submission import NAME_CHARACTERS_MAX, Submission, SubmittedStep
 from cluster.records.jobs import DEPENDENCIES_MAX, KEEP_S_DEFAULT, STEPS_MAX
-from journal.lazy import dataclass
-from journal.text import printable
+from journal.util.lazy import dataclass
+from journal.util.text import printable
 from synod.jobs import definition, slurm, step, values
 from synod.jobs.launch import Script
 from synod.jobs.script import is_script, read_script

@@ -10,7 +10,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Sequence
 
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 SHELL = ("/bin/sh", "-c")
 _OUTLAST = (

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from journal.lazy import lazy_exports
+from journal.util.lazy import lazy_exports
 
 if TYPE_CHECKING:
     from synod.local.cluster import LocalCluster

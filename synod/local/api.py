@@ -7,7 +7,7 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from journal.endpoints import address_of
+from journal.util.endpoints import address_of
 from synod.local.state import HOST, NotReady
 
 if TYPE_CHECKING:

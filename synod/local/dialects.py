@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from journal.endpoints import host_port
+from journal.util.endpoints import host_port
 from synod.local.api import health, trusted_by
 from synod.local.kinds import DIALECTS
 from synod.local.state import HOST, NotReady, require_port

@@ -7,7 +7,7 @@ import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 from synod.local.balancers import balancer_plan, stop_proxies
 from synod.local.cluster import LocalCluster
 from synod.local.state import LocalClusterError

@@ -8,7 +8,6 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Self
 
-from journal.endpoints import host_of
 from journal.security.access import (
     IDENTITY_VARIABLE,
     TLS_VARIABLE,
@@ -17,6 +16,7 @@ from journal.security.access import (
     find_access,
     terms,
 )
+from journal.util.endpoints import host_of
 from synod.local.kinds import KINDS
 from synod.local.running import identity_folder
 from synod.local.state import (

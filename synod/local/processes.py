@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TypeVar
 
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 from synod.local.started import started
 
 T = TypeVar("T")

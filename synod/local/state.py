@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from dataclasses import asdict, field
 from pathlib import Path
 
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 from synod.local.kinds import KINDS
 from synod.local.processes import ProcessRef
 

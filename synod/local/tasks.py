@@ -9,7 +9,7 @@ import signal
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from journal.witness import is_same_history
+from journal.model.witness import is_same_history
 from synod.local.processes import Children, ProcessRef, wait_ended
 
 TERM_PATIENCE_S = 5.0

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from dataclasses import asdict
 from typing import Any
 
-from journal.lazy import dataclass
 from journal.status import NodeStatus, is_stalled
+from journal.util.lazy import dataclass
 from synod.local.processes import ProcessRef
 from synod.local.state import NodePlan
 

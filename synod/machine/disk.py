@@ -13,7 +13,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from journal.files import sync_path
+from journal.util.files import sync_path
 from synod.machine.folder import MachineError
 
 RESTORED, LOST, CURRENT = "restored", "lost-", "CURRENT"

@@ -16,6 +16,7 @@ from cryptography.hazmat.primitives import hashes
 from journal.client import Journal
 from journal.client.join_tokens import signing_fingerprint
 from journal.errors import InvalidRequest, PermissionDenied, Unavailable
+from journal.model.witness import mark_of
 from journal.once import statuses
 from journal.paxos.changes import AddLearner
 from journal.program.options import membership_of
@@ -28,7 +29,6 @@ from journal.security.records import Token
 from journal.security.tokens import SECRET_BYTES
 from journal.storage.identity import open_folder
 from journal.types import NodeId
-from journal.witness import mark_of
 from synod.admin.enrolment import make_authority
 from synod.admin.identities import create_token, keep_tokens
 from synod.admin.members import LOOK_INTERVAL_S, ensure, is_refusal, settled

@@ -20,8 +20,8 @@ import os
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from journal.endpoints import is_endpoint
-from journal.witness import is_mark
+from journal.model.witness import is_mark
+from journal.util.endpoints import is_endpoint
 from synod.machine.plan import SERVER, WORKER, Machine
 
 FOLDER_VARIABLE = "SYNOD_MACHINE_DIR"

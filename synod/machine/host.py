@@ -15,7 +15,7 @@ from pathlib import Path
 
 import psutil
 
-from journal.endpoints import address_of
+from journal.util.endpoints import address_of
 from synod.machine.folder import MachineError
 from synod.machine.plan import Machine, ports_of
 

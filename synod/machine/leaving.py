@@ -14,13 +14,13 @@ from cluster.ops import machine_name, near
 from cluster.state import InstanceView
 from cluster.status.health import Health, State, instance_health, process_health
 from journal.client import Journal
-from journal.lazy import dataclass
 from journal.offers import Delete, Offer
 from journal.once import statuses
 from journal.paxos.changes import Remove
 from journal.paxos.quorum import is_quorum
 from journal.security.access import find_access
 from journal.status import NodeMember, NodeStatus
+from journal.util.lazy import dataclass
 from synod.admin.identities import identities, revoke
 from synod.admin.members import ensure, settled, statuses_of
 from synod.local.processes import Children

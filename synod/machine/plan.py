@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from journal.endpoints import endpoint_of
+from journal.util.endpoints import endpoint_of
 
 SERVER, WORKER, EDGE = "server", "worker", "edge"
 ROLES: Final = {SERVER: ("node", "scheduler", "api"), WORKER: ("agent",), EDGE: ("balancer",)}
@@ -43,7 +43,7 @@ class Machine(NamedTuple):
     keys_dir: str = ""
     """Where each backup puts a copy of the cluster's keys. Empty: nowhere."""
     mark: str = ""
-    """Of the history that it follows (``journal.witness``). Empty: the cluster was never restored."""
+    """Of the history that it follows (``journal.model.witness``). Empty: the cluster was never restored."""
     restoring: str = ""
     """The backup of a restore that has not finished."""
     placement: tuple[str, ...] = ()

@@ -1,8 +1,8 @@
 """Restores a cluster from a backup, and switches its machines to the restored journal.
 
 The cluster keeps its id and its CA, so every certificate stays valid. What tells its new history from the old
-one, and from that of any other restore, is a mark (``journal.witness``). A machine notes the mark that it
-follows, and starts its programs with it. It goes over only to a later one.
+one, and from that of any other restore, is a mark (``journal.model.witness``). A machine notes the mark that
+it follows, and starts its programs with it. It goes over only to a later one.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from cluster import keys
 from cluster.records import Succession, UnknownTasks
 from journal.client import Journal
 from journal.errors import SnapshotDamaged
+from journal.model.witness import describe_mark, mark_of
 from journal.once import statuses
 from journal.paxos.changes import Remove
 from journal.security.access import find_access
@@ -32,7 +33,6 @@ from journal.snapshots.format import Header, read_end
 from journal.snapshots.restore import next_mark, restore
 from journal.space import Space
 from journal.status import NodeStatus
-from journal.witness import describe_mark, mark_of
 from synod.admin.members import ensure, settled, statuses_of
 from synod.admin.restored_keys import mismatch
 from synod.admin.snapshots import is_agent_alive

@@ -11,9 +11,9 @@ import hmac
 import zlib
 from typing import Final, NamedTuple
 
-from journal.endpoints import is_endpoint
 from journal.security.identity import Role, identity
 from journal.security.tokens import SECRET_BYTES, JoinToken, TokenInvalid
+from journal.util.endpoints import is_endpoint
 from synod.machine.plan import EDGE, SERVER, WORKER
 
 PREFIX: Final = "synod-machine-"

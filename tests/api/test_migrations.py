@@ -12,7 +12,7 @@ from api.commands.session import Session
 from cluster.containers.runtimes import CONTAINER, DOCKER, RUNTIME, RUNTIME_LABEL
 from cluster.fit.demands import BORROWED_VOLUMES
 from cluster.records.services import Condition
-from journal.heartbeats import LEVEL, Heartbeat
+from journal.model.heartbeats import LEVEL, Heartbeat
 from tests.support.api.project_site import SETTLED_S, site
 from tests.support.api.projects import member
 from tests.support.api.tenants import KINDS, Refused

@@ -63,7 +63,7 @@ from cluster.records.secrets import SecretVersion, StoredSecret
 from cluster.records.shares import Share
 from journal.client import OffersUnresolved
 from journal.errors import PermissionDenied
-from journal.heartbeats import ERRORS_MAX, abridged
+from journal.model.heartbeats import ERRORS_MAX, abridged
 from journal.offers import Offer, Put, Reason, Rejected
 from schedulers.job import runs
 from schedulers.job.runs import task_id

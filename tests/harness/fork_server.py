@@ -70,7 +70,7 @@ def become(descriptors, arguments, directory, environment, new_session):
 
 
 def warm_up():
-    """Generate the methods of dataclasses that ``journal.lazy`` would leave to each fork."""
+    """Generate the methods of dataclasses that ``journal.util.lazy`` would leave to each fork."""
     for module in list(sys.modules.values()):
         for value in list(vars(module).values()) if module else ():
             if type(value) is type and "__dataclass_fields__" in vars(value):

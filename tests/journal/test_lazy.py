@@ -11,7 +11,7 @@ from unittest import mock
 
 import pytest
 
-from journal import lazy
+from journal.util import lazy
 
 NAMES = ("frozen", "slots", "kw_only", "eq", "repr")
 OPTIONS = [dict(zip(NAMES, values, strict=True)) for values in itertools.product((False, True), repeat=5)]
@@ -85,10 +85,10 @@ def test_only_a_method_that_is_used_is_compiled():
 @pytest.mark.slow
 def test_every_dataclass_of_ours_can_be_generated():
     """A wrong definition raises at its first use, not at import."""
-    root = Path(lazy.__file__).parents[1]
+    root = Path(lazy.__file__).parents[2]
     packages = ("journal", "cluster", "schedulers", "agent", "balancer", "api", "synod")
     files = [file for package in packages for file in (root / package).rglob("*.py")]
-    users = [file for file in files if "from journal.lazy import dataclass" in file.read_text()]
+    users = [file for file in files if "from journal.util.lazy import dataclass" in file.read_text()]
     assert len(users) > 300
     for file in users:
         module = import_module(

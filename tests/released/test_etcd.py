@@ -6,10 +6,10 @@ import pytest
 
 from journal import sync
 from journal.client import at_least
-from journal.endpoints import host_port
 from journal.rpc.etcd.checks import REQUEST_BYTES_MAX
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.types import NodeId
+from journal.util.endpoints import host_port
 from synod.local.state import HTTP_PORT_ABOVE
 from tests.harness.sets import in_ci
 from tests.released.conftest import READY_S

@@ -15,10 +15,10 @@ from pathlib import Path
 import pytest
 import trio
 
+from journal.model.witness import mark_of
 from journal.once import statuses
 from journal.snapshots.restore import next_mark, restore
 from journal.storage.identity import is_blank
-from journal.witness import mark_of
 from synod.local.state import free_ports
 from tests.journal.node import cluster as in_memory
 from tests.journal.snapshots.test_raised import old_world

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from journal import sync
-from journal.witness import mark_of
+from journal.model.witness import mark_of
 from synod.chaos.clock import move_clock
 from synod.local import LocalCluster
 from synod.local.api import wait_api

@@ -9,7 +9,7 @@ import trio
 from journal.client import ClientConfig, connect
 from journal.connection_local import LocalConnector
 from journal.errors import JournalError, Unavailable
-from journal.heartbeats import Heartbeat
+from journal.model.heartbeats import Heartbeat
 from journal.program.clock import Clock
 from journal.program.logs import get_logger
 from tests.journal.node.cluster import ByEndpoint

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import field
 from typing import Any
 
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 ADMIN, TEAM, READ_ONLY = "admin", "team", "read-only"
 READY = (ADMIN, READ_ONLY)

@@ -28,7 +28,7 @@ from cluster.iam.documents import DocumentInvalid, Statement, Verdict, judge
 from cluster.iam.reduction import NOTHING
 from cluster.secrets.task_keys import USERS, role_secret_key
 from cluster.state import ClusterState
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 KEYS_MAX = 2
 """Of one user, as in IAM: a new one beside the old one, until nobody uses that any more."""

@@ -12,7 +12,7 @@ from api.compose.load.source import File, Reading, naming
 from api.files.json_text import InputInvalid
 from api.files.read import Tagged, read
 from api.files.shape import Unfit, join, said
-from journal.text import printable
+from journal.util.text import printable
 
 CHAIN_MAX = 32
 """Of files that include each other, and of services that extend each other."""

@@ -16,7 +16,7 @@ from typing import Any
 from api.compose.load.source import Reading
 from api.files.read import Tagged
 from api.files.shape import Unfit, as_map, join, said, unknown
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 RESET, OVERRIDE = TAGS = ("!reset", "!override")
 

@@ -15,7 +15,7 @@ from api.compose.load.schema import FILE, RESOURCES
 from api.compose.load.source import File, Reading, Source, naming
 from api.files.json_text import InputInvalid
 from api.files.shape import Unfit, join, said, text
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 
 @dataclass(frozen=True, slots=True)

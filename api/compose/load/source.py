@@ -12,8 +12,8 @@ from api.compose.load.variables import Interpolation
 from api.files.json_text import InputInvalid
 from api.files.read import CHARACTERS_MAX, text_of
 from api.files.shape import Unfit
-from journal.lazy import dataclass
-from journal.text import printable
+from journal.util.lazy import dataclass
+from journal.util.text import printable
 
 FILES_MAX = 200
 """Compose files of one project; one that is included twice counts twice."""

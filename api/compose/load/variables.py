@@ -9,7 +9,7 @@ from typing import Any
 
 from api.files.read import CHARACTERS_MAX, Tagged
 from api.files.shape import Unfit, join, said
-from journal.text import printable
+from journal.util.text import printable
 
 NESTING_MAX = 32
 

@@ -8,7 +8,7 @@ from typing import Any
 from api.compose.translate.section import Section
 from api.files.shape import said
 from cluster.records.container_options import NO_OPTIONS, ContainerOptions
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 
 def container_name(service: str) -> str:

@@ -20,8 +20,8 @@ from cluster.deployments.projects import service_name
 from cluster.records import TaskDefinition
 from cluster.records.container_options import OPTIONS_LABEL
 from cluster.records.services import Condition, Dependency
-from journal.lazy import dataclass
-from journal.text import printable
+from journal.util.lazy import dataclass
+from journal.util.text import printable
 
 SERVICES_MAX = 100
 _IN_TASK = {Condition.STARTED: "START", Condition.HEALTHY: "HEALTHY", Condition.SUCCEEDED: "SUCCESS"}

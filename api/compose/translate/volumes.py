@@ -26,7 +26,7 @@ from cluster.records.pins import (
     host_paths_name,
     path_name,
 )
-from journal.lazy import dataclass
+from journal.util.lazy import dataclass
 
 TMPFS_MIB = 64
 """Of a tmpfs without a size: a definition needs one."""

@@ -20,6 +20,7 @@ from typing import Final, NamedTuple
 
 from journal.errors import JournalError, Overloaded, RecordDamaged, SpaceFull
 from journal.intake.when_full import Allowance
+from journal.model.retention import DISK_PERCENT, SET_COMMAND, Retention
 from journal.node.config import Environment
 from journal.node.disk.full_disks import Plan, compaction, plan
 from journal.node.disk.resting import RestPolicy
@@ -31,7 +32,6 @@ from journal.offers import RawBatch
 from journal.paxos.config import PeerProgress
 from journal.paxos.core import Paxos
 from journal.repair.disk_repair import DiskRepair
-from journal.retention import DISK_PERCENT, SET_COMMAND, Retention
 from journal.snapshots.catchup import CatchUp
 from journal.snapshots.records import FAMILIES
 from journal.space import Space

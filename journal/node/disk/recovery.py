@@ -5,7 +5,6 @@ from __future__ import annotations
 import random
 
 from journal.intake.entry_check import EntryValidator
-from journal.lazy import dataclass
 from journal.node.config import NodeConfig
 from journal.paxos.config import Recovered
 from journal.paxos.core import Paxos
@@ -15,6 +14,7 @@ from journal.space import MISSING, Space
 from journal.storage import Storage, Write
 from journal.storage.log import LogStore, trimmed_slot
 from journal.types import Slot
+from journal.util.lazy import dataclass
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,7 +22,6 @@ from collections.abc import Callable, Iterable, Sequence
 from math import inf
 from typing import Protocol
 
-from journal.lazy import dataclass
 from journal.node.config import Environment
 from journal.paxos.effects import SendEntries
 from journal.paxos.messages import Envelope
@@ -31,6 +30,7 @@ from journal.ports import Driver
 from journal.space.versions import without_history
 from journal.storage import Write
 from journal.types import Slot
+from journal.util.lazy import dataclass
 
 SPACE_RECORDS_ALONE = 64
 """This many key-space records trigger a write of their own."""

@@ -9,15 +9,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from journal import retention
 from journal.errors import JournalError, Overloaded, RecordDamaged
 from journal.intake.admission import Admission
 from journal.intake.gate import unpack_batch
+from journal.model import retention
+from journal.model.retention import Retention
 from journal.node.config import Environment
 from journal.node.fold.retention import RevisionAges, expired, sample_times
 from journal.node.requests.commands import CommandReply
 from journal.offers import Offer, Put, pack_nameless
-from journal.retention import Retention
 from journal.space import Space
 from journal.storage import Reader
 from journal.types import Revision

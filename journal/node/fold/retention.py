@@ -12,7 +12,7 @@ from itertools import accumulate
 from typing import Final
 
 from journal.entries import KIND_OFFERS, kind_of, time_ms_of
-from journal.retention import Retention
+from journal.model.retention import Retention
 from journal.storage import Reader
 from journal.storage.log import read_value, trimmed_slot
 from journal.storage.sizing import low_bytes

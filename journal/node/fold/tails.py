@@ -17,13 +17,13 @@ from typing import Any, NamedTuple
 
 from journal.commits import Commit, Interest, accepted_offers, commits, outcome_head
 from journal.errors import InvalidRequest, Overloaded, RecordDamaged, RevisionCompacted, RevisionInFuture
-from journal.lazy import dataclass
 from journal.limits import Limits
 from journal.node.fold.watches import Watch, Watches
 from journal.paxos.messages import AcceptedValue
 from journal.space import Folded, Space
 from journal.storage.log import LogStore
 from journal.types import Revision, Slot
+from journal.util.lazy import dataclass
 
 LABELS_MAX = 50_000
 """Size of the cache of offer labels by revision, which rejections use to name the conflicting offer."""

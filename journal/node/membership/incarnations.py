@@ -21,12 +21,12 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from journal.errors import Disowned, JournalError, WrongCluster
+from journal.model.witness import Witness, witness_of
 from journal.paxos.membership import Membership
 from journal.ports import Log
 from journal.storage import Storage, Write
 from journal.storage.peers import disowned_write, load_disowned, load_peers, peer_write
 from journal.types import NodeId
-from journal.witness import Witness, witness_of
 
 PeerReply = Callable[[NodeId | JournalError], None]
 

@@ -11,12 +11,12 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from journal.errors import JournalError
-from journal.lazy import dataclass
 from journal.paxos.changes import MemberChange, Promote, check_alive
 from journal.paxos.config import PeerProgress
 from journal.paxos.membership import Membership
 from journal.paxos.quorum import is_quorum
 from journal.types import NodeId, Revision
+from journal.util.lazy import dataclass
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,8 +6,8 @@ from collections import deque
 from collections.abc import Callable
 
 from journal.errors import JournalError, Unfinished
-from journal.lazy import dataclass
 from journal.types import Revision, Slot
+from journal.util.lazy import dataclass
 
 CommandReply = Callable[[Revision | JournalError], None]
 

@@ -38,7 +38,6 @@ from journal.errors import (
 )
 from journal.intake.admission import LARGE_BATCH_BYTES, RETRY_AFTER_MS
 from journal.intake.fair_queue import SMALL_BYTES, FairQueue, backlog_share, is_disk_bound_commit
-from journal.lazy import dataclass
 from journal.node.config import Environment
 from journal.node.membership.leader_state import LeaderState
 from journal.node.requests import leader_calls
@@ -50,6 +49,7 @@ from journal.security.policy import Caller
 from journal.security.records import is_revoked
 from journal.space import Space
 from journal.types import Ballot, NodeId, Slot
+from journal.util.lazy import dataclass
 
 CALLS_MAX, BYTES_MAX = 16_384, 16 * 1024 * 1024
 """Limits on a node's unanswered forwarded calls. They share a send queue with its Paxos messages."""

@@ -9,12 +9,12 @@ from typing import Any
 
 from google.protobuf.message import DecodeError, Message
 
-from journal.endpoints import address_of
 from journal.errors import Unavailable
 from journal.rpc.client.failures import error_of
 from journal.rpc.errors import Status
 from journal.rpc.http2.client import Failure, Http2Client, headers_of, transfer_s
 from journal.rpc.methods import Method
+from journal.util.endpoints import address_of
 
 _READ_BYTES = 256 * 1024
 

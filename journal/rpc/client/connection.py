@@ -22,8 +22,8 @@ import trio
 from google.protobuf.message import DecodeError, Message
 
 from journal.connection import NotSent, TailMessage
-from journal.endpoints import parse_endpoint
 from journal.errors import JournalError, Unavailable
+from journal.model.witness import Pin
 from journal.pages import Page
 from journal.rpc import bridge, methods
 from journal.rpc.bridge import AsyncioSide, AsyncioThread
@@ -35,7 +35,7 @@ from journal.rpc.client.submit_stream import SubmitStream, ended, to_trio
 from journal.rpc.errors import error_of_call
 from journal.rpc.methods import Method
 from journal.rpc.pb import journal_pb2 as pb
-from journal.witness import Pin
+from journal.util.endpoints import parse_endpoint
 
 TAIL_MESSAGES_AHEAD_MAX = 4
 """Read-ahead limit of a tail, in messages."""

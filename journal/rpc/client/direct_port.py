@@ -9,12 +9,12 @@ import trio
 from google.protobuf.message import DecodeError
 
 from journal.connection import NotSent
-from journal.endpoints import host_of
 from journal.errors import JournalError, Unavailable, WrongCluster
+from journal.model.witness import Pin
 from journal.rpc.client.link import Link
 from journal.rpc.http2.on_trio import TrioConnection
 from journal.rpc.pb import journal_pb2 as pb
-from journal.witness import Pin
+from journal.util.endpoints import host_of
 
 OPEN_S = 0.5
 """Time limit for the direct port to respond; after it, calls go over grpcio."""

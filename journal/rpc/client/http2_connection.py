@@ -17,9 +17,9 @@ import trio
 from google.protobuf.message import DecodeError, Message
 
 from journal.connection import Deferred, NotAdmitted, NotSent, TailMessage
-from journal.endpoints import host_of, parse_endpoint
 from journal.errors import Unavailable
 from journal.fleet import HANDSHAKE_S
+from journal.model.witness import Pin
 from journal.pages import Page
 from journal.rpc import methods
 from journal.rpc.client.dial import Dial
@@ -33,7 +33,7 @@ from journal.rpc.methods import Method
 from journal.rpc.pb import journal_pb2 as pb
 from journal.security.access import Access
 from journal.security.credentials import Credentials
-from journal.witness import Pin
+from journal.util.endpoints import host_of, parse_endpoint
 
 OPEN_S = 2.5
 """How long a call waits for a node's first response. The handshake itself has ``HANDSHAKE_S``."""

@@ -15,7 +15,6 @@ from typing import Any, TypeVar
 from google.protobuf.message import Message
 
 from journal.connection import NotSent, NotTrusted
-from journal.endpoints import address_of
 from journal.errors import InvalidRequest, JournalError, NotLeader, PermissionDenied, Unavailable
 from journal.rpc import methods
 from journal.rpc.client.ask import ask
@@ -30,6 +29,7 @@ from journal.security.keyring import Keyring
 from journal.security.registrar import fingerprint_of
 from journal.security.tokens import JoinToken
 from journal.security.vault import Vault
+from journal.util.endpoints import address_of
 
 T = TypeVar("T")
 

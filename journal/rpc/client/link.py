@@ -16,6 +16,7 @@ from google.protobuf.message import Message
 
 from journal.connection import NotSent, TailMessage
 from journal.errors import JournalError, Unavailable
+from journal.model.witness import Pin
 from journal.pages import Page
 from journal.rpc import methods
 from journal.rpc.client.failures import error_of
@@ -24,7 +25,6 @@ from journal.rpc.http2.client import Failure, headers_of
 from journal.rpc.http2.on_trio import TrioConnection
 from journal.rpc.methods import Method
 from journal.rpc.pb import journal_pb2 as pb
-from journal.witness import Pin
 
 REPROBE_S = 10.0
 """Time before probing again after the port was found unavailable."""

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from journal.heartbeats import Heartbeat
-from journal.retention import Retention
+from journal.model.heartbeats import Heartbeat
+from journal.model.retention import Retention
 from journal.rpc.pb import journal_pb2 as pb
 from journal.status import NodeMember, NodeStatus, PeerStatus
 from journal.types import NodeId, Revision, Slot

@@ -15,7 +15,7 @@ from google.protobuf.message import Message
 
 from journal.connection import Consistency, GetReply, Level, ScanReply, TailMessage
 from journal.errors import OfferInvalid
-from journal.heartbeats import Heartbeat
+from journal.model.heartbeats import Heartbeat
 from journal.offers import Verdict, unpack_verdicts
 from journal.pages import Page
 from journal.paxos.changes import AddLearner, MemberChange, Move, Promote

@@ -19,11 +19,11 @@ from google.protobuf.message import DecodeError
 
 from journal.connection import NotSent
 from journal.errors import JournalError, Overloaded, Unavailable, WrongCluster
+from journal.model.witness import Pin
 from journal.rpc import methods
 from journal.rpc.bridge import AsyncioSide
 from journal.rpc.errors import error_of_call
 from journal.rpc.pb import journal_pb2 as pb
-from journal.witness import Pin
 
 
 class Batch:

@@ -15,7 +15,6 @@ from typing import Any, Final, NamedTuple
 
 from journal.commits import Commit
 from journal.errors import RevisionCompacted
-from journal.lazy import dataclass
 from journal.node.fold.watches import Watch
 from journal.rpc.etcd.backend import LARGE_BYTES, Backend
 from journal.rpc.etcd.errors import Error
@@ -26,6 +25,7 @@ from journal.rpc.server.edge import BidiStream
 from journal.rpc.server.shares import Share
 from journal.space import Space
 from journal.types import Revision
+from journal.util.lazy import dataclass
 
 WATCHES_MAX: Final = 10_000
 """Watches per node. They are counted separately from tails, so they cannot crowd out the cluster's own."""

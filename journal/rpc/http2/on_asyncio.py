@@ -7,11 +7,11 @@ import socket
 from collections.abc import Callable
 from typing import Any, cast
 
-from journal.endpoints import host_of
 from journal.rpc.channels import enable_keepalive
 from journal.rpc.http2.client import Http2Client
 from journal.rpc.http2.tls_client import ClientTlsSession
 from journal.rpc.http2.tls_transport import TlsTransport
+from journal.util.endpoints import host_of
 
 UNWRITTEN_BYTES = 16 * 1024
 """High-water mark of the transport's write buffer; above it the connection is not ready for more."""

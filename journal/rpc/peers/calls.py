@@ -16,7 +16,6 @@ import grpc.aio
 from structlog.typing import FilteringBoundLogger
 
 from journal.connection import NotTrusted
-from journal.endpoints import host_of
 from journal.errors import JournalError, Unavailable
 from journal.rpc import methods
 from journal.rpc.channels import channel_options
@@ -31,6 +30,7 @@ from journal.security.credentials import caller_by
 from journal.security.identity import is_node
 from journal.security.policy import NOBODY, Caller
 from journal.types import NodeId
+from journal.util.endpoints import host_of
 
 DIAL_S = 2.5
 """Time limit for connecting to a peer and completing the TLS handshake."""

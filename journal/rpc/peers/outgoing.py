@@ -11,11 +11,11 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Protocol
 
-from journal.endpoints import endpoint_of
 from journal.errors import Unavailable
 from journal.rpc import methods
 from journal.rpc.http2.client import Failure, headers_of
 from journal.rpc.http2.on_asyncio import AsyncioConnection
+from journal.util.endpoints import endpoint_of
 
 OPEN_S = 1.0
 """Time limit for the direct port to accept the stream; after it, parcels go over grpcio."""

@@ -29,8 +29,8 @@ from typing import Protocol
 
 from structlog.typing import FilteringBoundLogger
 
-from journal.endpoints import is_endpoint
 from journal.errors import JournalError, PermissionDenied, ProtocolViolation, Unavailable, WrongCluster
+from journal.model.witness import check_mark, is_mark
 from journal.paxos.messages import Accept, Envelope, Message, Reached
 from journal.rpc import methods
 from journal.rpc.http2.call import Call
@@ -45,7 +45,7 @@ from journal.security.policy import NOBODY, Caller
 from journal.status import LinkStatus
 from journal.storage.peers import INCARNATION_BYTES
 from journal.types import NodeId
-from journal.witness import check_mark, is_mark
+from journal.util.endpoints import is_endpoint
 
 _PACKED_KEPT_MAX = 4
 """Encoded Accepts cached for reuse, since the same Accept goes to all peers at about the same time."""

@@ -11,14 +11,14 @@ from __future__ import annotations
 from functools import partial
 from typing import cast
 
-from journal.open_files import ConnectionPool, allowed
 from journal.rpc.http2.call import Call
 from journal.rpc.http2.server import Connection
 from journal.security.identity import Role
+from journal.util.open_files import ConnectionPool, allowed
 
 LIMIT = "direct_connections_max"
 CLIENTS_SHARE = 0.4
-"""Clients' fraction of the process's connection budget (``journal.open_files``)."""
+"""Clients' fraction of the process's connection budget (``journal.util.open_files``)."""
 OVERFLOW_MAX, OVERFLOW_SHARE = 128, 1 / 16
 PEERS_MAX, PEERS_SHARE = 64, 1 / 16
 OPERATORS_MAX, OPERATORS_SHARE = 64, 1 / 32

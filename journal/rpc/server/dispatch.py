@@ -17,7 +17,6 @@ from google.protobuf.message import Message
 from grpc_health.v1 import health_pb2  # type: ignore[import-untyped]
 
 from journal.errors import JournalError, Overloaded, PermissionDenied, WrongCluster
-from journal.open_files import allowed
 from journal.rpc import methods
 from journal.rpc.errors import status_of, trailers
 from journal.rpc.http2.call import Call, CallFailed
@@ -36,6 +35,7 @@ from journal.rpc.server.submissions import Answer, Submissions
 from journal.rpc.server.unauthenticated import UnauthenticatedConnections
 from journal.security.identity import Role
 from journal.security.policy import Caller
+from journal.util.open_files import allowed
 
 RETRY_AFTER_MS = 50
 CONNECT_AFTER_MS = 500

@@ -27,7 +27,7 @@ from journal.errors import (
     Unavailable,
     WrongCluster,
 )
-from journal.lazy import dataclass
+from journal.model.witness import read_witness
 from journal.rpc import methods
 from journal.rpc.methods import Method
 from journal.rpc.pb import journal_pb2 as pb
@@ -36,7 +36,7 @@ from journal.security.audit import Audit
 from journal.security.policy import Caller
 from journal.status import Counters
 from journal.types import Revision
-from journal.witness import read_witness
+from journal.util.lazy import dataclass
 
 if TYPE_CHECKING:
     from journal.node import Node
@@ -171,8 +171,8 @@ class Edge:
             )
 
     def check_history(self, said: str | bytes | None) -> None:
-        """Raise ``WrongCluster`` if the caller's witness (``journal.witness``) is from a history other than
-        this node's, or ``InvalidRequest`` if it is malformed. None or empty always passes."""
+        """Raise ``WrongCluster`` if the caller's witness (``journal.model.witness``) is from a history other
+        than this node's, or ``InvalidRequest`` if it is malformed. None or empty always passes."""
         if said:
             self.node.check_history(
                 read_witness(said if isinstance(said, str) else said.decode("utf-8", "replace"))

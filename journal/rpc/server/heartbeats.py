@@ -1,10 +1,10 @@
-"""Heartbeats in Status requests, and the list of them in the reply (``journal.heartbeats``)."""
+"""Heartbeats in Status requests, and the list of them in the reply (``journal.model.heartbeats``)."""
 
 from __future__ import annotations
 
 import time
 
-from journal.heartbeats import API_PROGRAMS, Heartbeat, Heartbeats
+from journal.model.heartbeats import API_PROGRAMS, Heartbeat, Heartbeats
 from journal.rpc.pb import journal_pb2 as pb
 from journal.security.identity import Role
 from journal.security.policy import Caller

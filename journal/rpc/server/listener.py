@@ -19,9 +19,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import cast
 
-from journal.endpoints import host_of
 from journal.fleet import HANDSHAKE_S
-from journal.open_files import allowed
 from journal.rpc.http2.deferral import is_deferrable, pack_deferral
 from journal.rpc.http2.server import Connection
 from journal.rpc.http2.tls import TlsSession
@@ -31,6 +29,8 @@ from journal.rpc.server.pacing import HANDSHAKES_MAX, HANDSHAKES_SHARE, Pacing
 from journal.security.access import Access
 from journal.security.credentials import CredentialsUnusable, Tls, caller_of
 from journal.security.policy import Caller
+from journal.util.endpoints import host_of
+from journal.util.open_files import allowed
 
 PENDING_TIMEOUT_S = 5.0
 """Time limit for a new connection to send its first byte and to finish an unpaced handshake."""

@@ -20,9 +20,8 @@ from typing import TYPE_CHECKING
 from grpc_health.v1 import health_pb2  # type: ignore[import-untyped]
 from structlog.typing import FilteringBoundLogger
 
-from journal.endpoints import host_port
 from journal.errors import JournalError, NotLeader
-from journal.heartbeats import Heartbeats
+from journal.model.heartbeats import Heartbeats
 from journal.rpc import methods
 from journal.rpc.channels import MESSAGE_SLACK_BYTES
 from journal.rpc.methods import Method
@@ -48,6 +47,7 @@ from journal.security.credentials import Tls
 from journal.security.keyring import Keyring
 from journal.security.policy import Caller
 from journal.security.registrar import Registrar
+from journal.util.endpoints import host_port
 
 if TYPE_CHECKING:
     from journal.node import Node

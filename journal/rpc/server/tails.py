@@ -21,8 +21,8 @@ import msgpack
 
 from journal.commits import Interest, interest
 from journal.errors import InvalidRequest, RevisionCompacted
-from journal.heartbeats import Heartbeats
 from journal.limits import KEY_BYTES_MAX
+from journal.model.heartbeats import Heartbeats
 from journal.rpc.codec import pack_record
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server.edge import Edge, Writer

@@ -9,9 +9,9 @@ from __future__ import annotations
 import time
 from typing import NamedTuple, cast
 
-from journal.open_files import allowed
 from journal.rpc.http2.call import Call, CallConnection
 from journal.rpc.http2.server import Connection
+from journal.util.open_files import allowed
 
 UNAUTHENTICATED_MAX, UNAUTHENTICATED_SHARE = 128, 1 / 16
 """Cap on these connections; the oldest is dropped for a new one."""

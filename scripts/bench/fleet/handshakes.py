@@ -13,9 +13,9 @@ from contextlib import ExitStack, closing
 import trio
 
 from journal.connection import NotSent
+from journal.model.witness import Pin
 from journal.rpc.client.http2_connection import MainPortLink
 from journal.security.access import find_access
-from journal.witness import Pin
 from synod.local import LocalCluster
 
 AT_ONCE = 8

@@ -31,14 +31,14 @@ from cluster.records import ContainerInstance, attributes, resources
 from journal.client import ClientConfig, Journal, connect
 from journal.client.cert_renewal import POLLS_PER_S, QUIET_POLL_S, CertificateRenewer
 from journal.errors import JournalError
-from journal.heartbeats import Heartbeat
+from journal.model.heartbeats import Heartbeat
 from journal.offers import Offer, Put
-from journal.open_files import raise_limit
 from journal.program.clock import unlisted_interval_s
 from journal.program.logs import configure, get_logger
 from journal.security.identity import identity
 from journal.security.records import REVOKED, issued_key
 from journal.security.registrar import Registrar
+from journal.util.open_files import raise_limit
 from schedulers.placement import ZONE_ATTRIBUTE
 from scripts.bench.moto import CLUSTER
 from synod.local import LocalCluster

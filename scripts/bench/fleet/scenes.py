@@ -17,9 +17,9 @@ from trio.to_thread import run_sync
 from cluster.feed import SharedFeed
 from cluster.records import LastStatus
 from journal.client import Journal
-from journal.endpoints import address_of
 from journal.errors import JournalError
 from journal.fleet import CLIENTS_PER_TTL_S, TRIES_PER_TTL, TTL_S_DEFAULT, TTL_SLACK
+from journal.util.endpoints import address_of
 from schedulers.placement import ZONE_ATTRIBUTE
 from scripts.bench import api
 from scripts.bench.fleet.fleet import Fleet

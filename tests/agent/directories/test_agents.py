@@ -29,9 +29,9 @@ from agent.store.manifest import Manifest, StoreError
 from cluster import keys
 from cluster.records import ContainerInstance, LogConfiguration, StopCode
 from cluster.records.jobs import Outcome
-from journal.endpoints import host_port
 from journal.offers import Offer, Put
 from journal.security.access import find_access
+from journal.util.endpoints import host_port
 from tests.agent.directories.driven import (
     CLUSTER,
     CONFINED,

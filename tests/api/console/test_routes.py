@@ -21,8 +21,8 @@ from cluster.records.jobs import Dependency, Job, Step
 from cluster.state import ClusterState
 from journal.client import Journal, OfferRejected
 from journal.http import Request
+from journal.model.witness import new_mark
 from journal.offers import Offer, Put
-from journal.witness import new_mark
 from tests.agent.world import CLUSTER, memory_runtime
 from tests.api.virtual import pin_digests
 from tests.harness.sets import in_ci

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from journal.endpoints import host_of, host_port, is_endpoint, parse_endpoint, parse_endpoints
 from journal.errors import InvalidRequest
+from journal.util.endpoints import host_of, host_port, is_endpoint, parse_endpoint, parse_endpoints
 
 
 @pytest.mark.parametrize(

@@ -14,13 +14,13 @@ from journal.client import ClientConfig, Journal, LeaseLost, OfferUnknown, conne
 from journal.commits import Commit
 from journal.connection_local import LocalConnector
 from journal.errors import JournalError, Unavailable, WrongCluster
+from journal.model.witness import Pin
 from journal.node import Node
 from journal.offers import Offer, Put
 from journal.once import Once
 from journal.rpc import methods
 from journal.rpc.methods import Method
 from journal.rpc.pb import journal_pb2 as pb
-from journal.witness import Pin
 from tests.journal.node.cluster import ByEndpoint, Cluster, running
 from tests.support.journal.identities import admit
 from tests.support.journal.timers import timers as timers

@@ -16,6 +16,7 @@ from journal.client.router import Router
 from journal.connection import NotAdmitted, NotSent
 from journal.connection_local import LocalConnection, LocalConnector
 from journal.errors import LeaseNotFound, NotLeader, Overloaded, Unavailable, WrongCluster
+from journal.model.witness import Pin
 from journal.node.lease import renewals
 from journal.node.requests import forwarding
 from journal.offers import LeaseGrant, Offer, Put
@@ -26,7 +27,6 @@ from journal.rpc.client.link import Link
 from journal.security.lifetime import Lifetime
 from journal.security.records import AUTHORITIES
 from journal.status import LinkStatus
-from journal.witness import Pin
 from tests.harness.sets import long
 from tests.journal.node.cluster import ByEndpoint, put, submit
 from tests.support.journal.forwarding import forwarded

@@ -12,6 +12,8 @@ from trio.testing import MockClock
 from journal.commits import outcome_head
 from journal.errors import ChangeRefused, Overloaded, RecordDamaged, SpaceFull, StorageFailed, Unavailable
 from journal.limits import Limits
+from journal.model.retention import KEY, Retention
+from journal.model.workload import Workload
 from journal.node import Node
 from journal.node.disk import capacity
 from journal.node.disk.writer import SPACE_RECORDS_ALONE
@@ -19,7 +21,6 @@ from journal.offers import Delete, DeleteRange, Offer, Put
 from journal.paxos.changes import AddLearner
 from journal.repair.rebuild import check_space, is_key_space_damage, mark, needs_rebuild, rebuild
 from journal.repair.scrub import Scrub
-from journal.retention import KEY, Retention
 from journal.space import Space
 from journal.storage import Write
 from journal.storage.memory import MemoryStorage
@@ -37,7 +38,6 @@ from journal.storage.records import (
     number_of,
 )
 from journal.types import NodeId, Revision, Slot
-from journal.workload import Workload
 from tests.journal.node.cluster import Cluster, barrier, endpoint_of, put, running, submit
 from tests.support.journal.timers import timers as timers
 

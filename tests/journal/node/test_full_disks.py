@@ -13,6 +13,8 @@ from journal.client import LOCAL, connect
 from journal.connection_local import LocalConnection, LocalConnector
 from journal.errors import ChangeRefused, JournalError, Overloaded, SpaceFull, Unavailable
 from journal.limits import Limits
+from journal.model.retention import KEY, Retention
+from journal.model.workload import Workload
 from journal.node import Node
 from journal.node.disk import resting
 from journal.node.disk.full_disks import Plan, compaction, plan, snapshot_makes_room
@@ -20,10 +22,8 @@ from journal.offers import Delete, DeleteRange, Offer, Put
 from journal.paxos.changes import AddLearner, MemberChange, Promote, Remove
 from journal.paxos.config import PeerProgress
 from journal.paxos.messages import Heartbeat, HeartbeatReply
-from journal.retention import KEY, Retention
 from journal.rpc.peers.codec import pack_message, unpack_message
 from journal.types import Ballot, NodeId, Revision, Slot
-from journal.workload import Workload
 from tests.journal.node.cluster import ByEndpoint, Cluster, barrier, endpoint_of, put, running, submit
 from tests.journal.node.test_disk import RESERVE, fill, hold_back, leave, storage_of
 from tests.support.journal.timers import timers as timers

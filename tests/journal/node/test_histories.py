@@ -9,9 +9,7 @@ import pytest
 from trio.testing import MockClock
 
 from journal.errors import Disowned, InvalidRequest, RevisionInFuture, WrongCluster
-from journal.offers import Offer, Put, pack_batch, pack_offer
-from journal.types import NodeId
-from journal.witness import (
+from journal.model.witness import (
     MD_CLUSTER,
     MD_HISTORY,
     Pin,
@@ -22,6 +20,8 @@ from journal.witness import (
     read_witness,
     witness_of,
 )
+from journal.offers import Offer, Put, pack_batch, pack_offer
+from journal.types import NodeId
 
 from .cluster import running
 from .test_identities import TWO, admit

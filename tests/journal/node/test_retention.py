@@ -8,9 +8,9 @@ import trio
 from cluster.records.events import ROUTED, Routed, rule_key
 from cluster.workload import ClusterWorkload
 from journal.limits import Limits
+from journal.model.retention import DEFAULTS, KEY, Retention, effective_retention
 from journal.node.fold.retention import NOTES_MAX, PRECISION, RevisionAges, history_bytes_max
 from journal.offers import Offer, Put
-from journal.retention import DEFAULTS, KEY, Retention, effective_retention
 from tests.journal.node.cluster import put, running, submit
 from tests.support.journal.timers import timers as timers
 

@@ -13,8 +13,9 @@ from pathlib import Path
 import psutil
 import pytest
 
-from journal import open_files, sync
+from journal import sync
 from journal.client import ClientConfig
+from journal.util import open_files
 from synod.local import LocalCluster
 from synod.local.api import wait_api
 from synod.local.balancers import balancer_plan

@@ -11,6 +11,7 @@ import pytest
 import trio
 
 from journal.errors import DataFolderError, FolderDamaged, JournalError
+from journal.model.witness import new_mark
 from journal.paxos.messages import Reached
 from journal.program.logs import get_logger
 from journal.repair.old_copies import StoragePositions
@@ -19,7 +20,6 @@ from journal.storage.identity import identity_write, read_identity
 from journal.storage.leveldb import LevelDBStorage
 from journal.storage.records import CURRENT, family_end
 from journal.types import NodeId
-from journal.witness import new_mark
 from synod.cli.survivors import what_may_be_missing
 from tests.support.journal.stopped_node import made, save
 

@@ -36,8 +36,8 @@ from cluster.records.pools import (
     Switch,
 )
 from cluster.records.providers import Provider
+from journal.model.witness import new_mark
 from journal.offers import Offer, Put
-from journal.witness import new_mark
 from schedulers.pools.controller import PoolController
 from schedulers.pools.members import Census
 from schedulers.pools.outlook import Forecast

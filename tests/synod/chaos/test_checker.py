@@ -21,7 +21,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import synod.history
-from journal import retention
+from journal.model import retention
 from journal.node.fold.compaction import DEFAULTS_LABEL
 from journal.rpc.etcd.plan import LABEL as ETCD_LABEL
 from synod.history import HistoryInvalid, Recorder, Report, Rule, check, load

@@ -17,10 +17,10 @@ import trio
 from journal.client import ClientConfig, OfferUnknown
 from journal.connection import LOCAL
 from journal.errors import SpaceFull
+from journal.model.retention import KEY, Retention
 from journal.offers import Delete, DeleteRange, Offer, Put
 from journal.once import Once
 from journal.repair.scrub import Scrub
-from journal.retention import KEY, Retention
 from journal.snapshots.verify import verify
 from journal.status import NodeStatus
 from journal.storage.leveldb import LevelDBStorage

@@ -14,7 +14,7 @@ from pathlib import Path
 import click
 import pytest
 
-from journal.text import printable
+from journal.util.text import printable
 from synod.cli.output import progress, table
 from synod.cli.terminal import TerminalText
 from synod.local import LocalCluster

@@ -12,8 +12,8 @@ from functools import partial
 import pytest
 
 from journal.errors import StorageFailed
-from journal.files import sync_path
 from journal.storage.leveldb import LevelDBStorage
+from journal.util.files import sync_path
 from synod.chaos.fuse.disk import LOG_FILES, FuseDisk, forbidden_operations, without_merges
 from tests.support.waiting import until
 

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from journal.files import sync_path
 from journal.storage.leveldb import WRITE_BUFFER_BYTES_MAX, LevelDBStorage
+from journal.util.files import sync_path
 from synod.chaos.fuse.disk import FuseDisk
 from tests.harness.sets import long
 from tests.synod.chaos.conftest import Chaos

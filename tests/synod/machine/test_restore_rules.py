@@ -17,6 +17,7 @@ import pytest
 from cluster import keys
 from cluster.records import Succession, UnknownTasks
 from journal.errors import DataFolderError
+from journal.model.witness import marked_at, new_mark
 from journal.offers import Offer, Put
 from journal.security.authority import LIFE, Authority
 from journal.security.credentials import Credentials
@@ -29,7 +30,6 @@ from journal.space import Space
 from journal.storage.identity import read_identity
 from journal.storage.leveldb import LevelDBStorage
 from journal.types import Revision
-from journal.witness import marked_at, new_mark
 from synod.admin.enrolment import make_authority
 from synod.machine import backups, restoring
 from synod.machine.folder import MachineError, MachineFolder

@@ -12,6 +12,7 @@ import trio
 from journal.client import ClientConfig, connect
 from journal.connection import Deferred
 from journal.fleet import DEFERRAL_S_MAX
+from journal.model.witness import Pin
 from journal.rpc import bridge
 from journal.rpc.client.dial import Dial
 from journal.rpc.client.http2_connection import MainPortLink
@@ -23,7 +24,6 @@ from journal.rpc.server.pacing import HANDSHAKES_MAX, Pacing
 from journal.security.access import Access
 from journal.security.authority import Authority
 from journal.security.credentials import OWN, Tls
-from journal.witness import Pin
 from tests.journal.rpc.harness import CLUSTER, guest, served
 from tests.journal.rpc.secure import made
 from tests.support.waiting import eventually

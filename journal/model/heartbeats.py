@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from journal.text import printable
+from journal.util.text import printable
 
 TTL_S = 10.0
 """The time for which a node lists a process after its last heartbeat."""

@@ -1,0 +1,1 @@
+"""Rules and records that nodes and clients share: heartbeats, retention, history ids, application hooks."""
