@@ -1,6 +1,6 @@
 """The API server: AWS-compatible services at one endpoint, for boto3 and aws-cli.
 
-From the bottom up (``pyproject.toml`` enforces the order):
+From the bottom up (``.importlinter`` enforces the order):
 
 * ``aws``: the protocols, and the kit that all services share: errors, tags, pages, declared parameters.
 * ``auth``: authentication, policies, rate limits and the audit log.

@@ -1,6 +1,6 @@
 """The cluster's data model on the journal: the vocabulary that schedulers, agents and the API share.
 
-From the bottom up (``pyproject.toml`` enforces the order). Records:
+From the bottom up (``.importlinter`` enforces the order). Records:
 
 * ``codec``: msgpack maps with ECS's field names. ``arn``: ARNs. ``syntax``: DNS names, labels, index sets.
 * ``kinds``: one declaration per kind of record. ``keys``: builds and parses their keys.

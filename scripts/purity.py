@@ -1,6 +1,6 @@
 """Check that pure code reaches nothing outside its arguments.
 
-Pure are the packages of the contract "pure" in ``pyproject.toml``, and each module with the word PURE in the
+Pure are the packages of the contract "pure" in ``.importlinter``, and each module with the word PURE in the
 first paragraph of its docstring. None may import, even indirectly, what that contract forbids.
 
 Imports do not show everything. ``import random`` is fine for ``random.Random`` as a type, and ``datetime``
@@ -15,10 +15,9 @@ from __future__ import annotations
 
 import ast
 import sys
-import tomllib
 from collections.abc import Iterator
+from configparser import ConfigParser
 from pathlib import Path
-from typing import Any
 
 import grimp
 
@@ -57,17 +56,22 @@ def _is_datetime(value: ast.expr) -> bool:
     return ast.unparse(value).split(".")[-1] in {"datetime", "date"}
 
 
-def _config(root: Path) -> tuple[list[str], dict[str, Any]]:
-    """Return the project's packages, and the contract "pure"."""
-    config = tomllib.loads((root / "pyproject.toml").read_text())["tool"]["importlinter"]
-    [contract] = [contract for contract in config["contracts"] if contract["id"] == "pure"]
-    return config["root_packages"], contract
+def read_contracts(root: Path) -> tuple[list[str], dict[str, dict[str, list[str]]]]:
+    """Return the project's packages, and its import contracts by id, with each option as a list of lines."""
+    config = ConfigParser()
+    config.read_string((root / ".importlinter").read_text())
+    contracts = {
+        section.rpartition(":")[2]: {key: value.strip().splitlines() for key, value in config.items(section)}
+        for section in config.sections()
+        if section.startswith("importlinter:contract:")
+    }
+    return config["importlinter"]["root_packages"].split(), contracts
 
 
 def pure_files(root: Path) -> list[Path]:
     """Return the source files of the pure packages, and those that are marked."""
-    packages, contract = _config(root)
-    pure = [root / name.replace(".", "/") for name in contract["source_modules"]]
+    packages, contracts = read_contracts(root)
+    pure = [root / name.replace(".", "/") for name in contracts["pure"]["source_modules"]]
     if modules := [path.name for path in pure if not path.is_dir()]:
         raise SystemExit(f'the contract "pure" lists packages only; mark these with PURE instead: {modules}')
     files = sorted(file for package in packages for file in (root / package).rglob("*.py"))
@@ -81,12 +85,12 @@ def _is_marked(file: Path) -> bool:
 
 def forbidden_imports(root: Path, files: list[Path]) -> Iterator[str]:
     """Yield, for each file that imports something forbidden, the shortest chain of imports to it."""
-    packages, contract = _config(root)
+    packages, contracts = read_contracts(root)
     graph = grimp.build_graph(*packages, include_external_packages=True, cache_dir=None)
-    for allowed in contract["ignore_imports"]:
+    for allowed in contracts["pure"]["ignore_imports"]:
         importer, imported = allowed.split(" -> ")
         graph.remove_import(importer=importer, imported=imported)
-    names = contract["forbidden_modules"]
+    names = contracts["pure"]["forbidden_modules"]
     forbidden = {module for module in graph.modules for name in names if f"{module}.".startswith(f"{name}.")}
     for file in files:
         module = ".".join(file.relative_to(root).with_suffix("").parts).removesuffix(".__init__")

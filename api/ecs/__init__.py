@@ -1,6 +1,6 @@
 """Amazon ECS: one module for each family of operations.
 
-Those are private (``pyproject.toml`` enforces that, and lists the exceptions). The public face:
+Those are private (``.importlinter`` enforces that, and lists the exceptions). The public face:
 
 * ``arns``, ``calls``, ``errors``, ``find``, ``rights``: a call, what it names, and its permissions.
 * ``present``, ``present_services``: records as ECS shows them.

@@ -15,10 +15,11 @@ import pytest
 import cluster
 from scripts.circles import PACKAGES as EVERYTHING
 from scripts.circles import circles, imports_of
-from scripts.purity import breaches, pure_files
+from scripts.purity import breaches, pure_files, read_contracts
 
 ROOT = Path(__file__).resolve().parents[2]
 CONFIG = tomllib.loads((ROOT / "pyproject.toml").read_text())
+ROOT_PACKAGES, CONTRACTS = read_contracts(ROOT)
 
 PLANTED = {
     "journal/types.py": "import cluster",
@@ -53,11 +54,11 @@ BROKEN = {
 
 @pytest.mark.slow
 def test_each_import_contract_catches_a_planted_import(tmp_path: Path) -> None:
-    for package in CONFIG["tool"]["importlinter"]["root_packages"]:
+    for package in ROOT_PACKAGES:
         shutil.copytree(
             ROOT / package, tmp_path / package, ignore=shutil.ignore_patterns("__pycache__", "*.so")
         )
-    shutil.copy(ROOT / "pyproject.toml", tmp_path)
+    shutil.copy(ROOT / ".importlinter", tmp_path)
     for name, line in PLANTED.items():
         file = tmp_path / name
         before = file.read_text() if file.exists() else ""
@@ -73,10 +74,9 @@ def test_each_import_contract_catches_a_planted_import(tmp_path: Path) -> None:
         check=False,
     )
     assert done.returncode == 1, done.stdout + done.stderr
-    contracts = CONFIG["tool"]["importlinter"]["contracts"]
-    assert len(BROKEN) == len(contracts)
-    for contract in contracts:
-        name = contract["name"]
+    assert len(BROKEN) == len(CONTRACTS)
+    for contract in CONTRACTS.values():
+        [name] = contract["name"]
         assert re.search(re.escape(name) + r".* BROKEN", done.stdout), done.stdout
         [chains] = [chains for start, chains in BROKEN.items() if name.startswith(start)]
         for chain in chains:
@@ -90,13 +90,12 @@ def test_each_import_contract_catches_a_planted_import(tmp_path: Path) -> None:
 def test_the_clusters_docstring_names_its_parts_from_the_bottom_up() -> None:
     parts = re.findall(r"``(\w+)``: ", cluster.__doc__)
     assert sorted(parts) == sorted(module.name for module in pkgutil.iter_modules(cluster.__path__))
-    contracts = {contract["id"]: contract for contract in CONFIG["tool"]["importlinter"]["contracts"]}
-    layers = reversed(contracts["cluster"]["layers"])
+    layers = reversed(CONTRACTS["cluster"]["layers"])
     assert parts == [part for layer in layers for part in layer.split(" | ")]
 
 
 def test_no_modules_import_each_other_in_a_circle() -> None:
-    assert set(EVERYTHING) >= set(CONFIG["tool"]["importlinter"]["root_packages"])
+    assert set(EVERYTHING) >= set(ROOT_PACKAGES)
     assert list(circles(imports_of(*EVERYTHING))) == []
 
 
