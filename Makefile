@@ -20,21 +20,10 @@ RUNS ?= 200
 WORKERS ?= 4
 
 help: ## Show this list
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^##@ / { printf "\n%s\n", substr($$0, 5) } \
+	  /^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-setup: $(STAMP) ## Add the tools for tests and checks to .venv, pinned and checked by hash (runs by itself)
-
-$(RUNTIME): requirements.lock requirements-dev.lock pyproject.toml scripts/setup setup.py journal/moved.py journal/space/plain.py journal/space/plain.pxd
-	@sh scripts/setup $(VENV) runtime
-	@touch $@
-
-$(STAMP): $(RUNTIME)
-	@sh scripts/setup $(VENV) tools
-	@touch $@
-
-.PHONY: dist
-dist: $(STAMP) ## Build the wheel and dist/synod-….run, which installs it on a machine without a network
-	@$(BIN)/python scripts/dist.py dist
+##@ Run a cluster
 
 up: $(RUNTIME) ## Start a local cluster in the foreground: NODES=3 AGENTS=2 DIR=.synod
 	@$(BIN)/synod up --nodes $(NODES) --agents $(AGENTS) --dir $(DIR) $(ARGS)
@@ -53,8 +42,71 @@ demo-shared: needs-root $(STAMP) ## A web service, a job, a Mesos framework and 
 	@sh scripts/setup-conformance $(abspath $(VENV))/conformance pyspark
 	@sh tests/worker $(BIN)/python -m scripts.demo_shared $(ARGS)
 
+##@ Set up and build
+
+setup: $(STAMP) ## Add the tools for tests and checks to .venv, pinned and checked by hash (runs by itself)
+
+$(RUNTIME): requirements.lock requirements-dev.lock pyproject.toml scripts/setup setup.py journal/moved.py journal/space/plain.py journal/space/plain.pxd
+	@sh scripts/setup $(VENV) runtime
+	@touch $@
+
+$(STAMP): $(RUNTIME)
+	@sh scripts/setup $(VENV) tools
+	@touch $@
+
 setup-tests: ## Install what test-system needs: Docker, FUSE, a C compiler (Debian, as root; runs by itself)
 	@sh scripts/setup-tests $(RUNTIME)
+
+.PHONY: dist
+dist: $(STAMP) ## Build the wheel and dist/synod-….run, which installs it on a machine without a network
+	@$(BIN)/python scripts/dist.py dist
+
+lock: ## Pin the newest versions that pyproject.toml allows (needs uv)
+	@sh scripts/lock
+
+clean: ## Remove the virtual environment and the tools' caches (not the clusters' data)
+	rm -rf $(VENV) journal/space/*.so .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache build *.egg-info
+
+##@ Check and generate
+
+check: $(STAMP) ## Format, lint, strict types, import contracts, purity, circles, what is generated
+	$(BIN)/ruff format --check
+	$(BIN)/ruff check
+	$(BIN)/mypy
+	$(BIN)/lint-imports
+	$(BIN)/python scripts/purity.py
+	$(BIN)/python scripts/circles.py
+	$(BIN)/python scripts/proto --check
+	$(BIN)/python scripts/reference --check
+
+.PHONY: check-console
+check-console: setup-tests ## Check the types and the format of the console's JavaScript (needs Node)
+	@npm --prefix tests/api/console/node run --silent check
+
+format: $(STAMP) ## Format, and mend what the linter can mend
+	$(BIN)/ruff format
+	$(BIN)/ruff check --fix
+
+proto: $(STAMP) ## Generate the stubs from protos/ again
+	@$(BIN)/python scripts/proto
+
+reference: $(STAMP) ## Write the generated pages of docs/reference again, from the code
+	@$(BIN)/python scripts/reference
+
+# MkDocs has an environment of its own, so that `make up` and the tests do not install it.
+build/docs-venv/bin/mkdocs: requirements-docs.lock
+	@sh scripts/setup build/docs-venv docs || { rm -f $@; exit 1; }
+
+.PHONY: docs
+docs: build/docs-venv/bin/mkdocs ## Build the manual as a site with search, in build/site; fails on a broken link
+	@NO_MKDOCS_2_WARNING=1 $< build
+	@echo "To read it at http://127.0.0.1:8000: python3 -m http.server --bind 127.0.0.1 --directory build/site"
+
+.PHONY: screenshots
+screenshots: $(STAMP) ## Take the pictures in docs/pictures/ again (needs Chromium)
+	@$(BIN)/python -m scripts.console.screenshots $(ARGS)
+
+##@ Test
 
 needs-root:
 	@[ "$$(id -u)" = 0 ] || { echo "make $(MAKECMDGOALS) needs root, for Docker, FUSE and network namespaces." \
@@ -96,6 +148,8 @@ conformance: needs-root ## Run third-party clients against Synod, as root; write
 	  $(or $(ARGS),--client-table=docs/guides/integrations.md)
 	@$(if $(ARGS),,$(MAKE) -s --no-print-directory test-providers)
 
+##@ Simulate and inject faults
+
 sim: $(STAMP) ## Simulate whole clusters on virtual time: RUNS=200, or one SEED=
 	@$(BIN)/python -m tests.sim $(if $(SEED),--seed $(SEED),--runs $(RUNS)) $(ARGS)
 
@@ -121,6 +175,8 @@ soak: MINUTES = 20
 soak: $(STAMP) ## Churn tasks, deployments, messages and secrets on a small disk; all must level off: MINUTES=20
 	@$(BIN)/python -m synod.soak --minutes $(MINUTES) $(ARGS)
 
+##@ Compare scheduling policies
+
 .PHONY: replay
 replay: $(STAMP) ## Replay a cluster's trace through the job scheduler, beside two plain ones: TRACE=path SEED=
 	@[ -n "$(TRACE)" ] || { echo "make replay needs TRACE=path: see docs/concepts/trace-replay.md" >&2; exit 2; }
@@ -137,44 +193,7 @@ scaling: $(STAMP) ## Compare how services scale with a model of ECS (simulated; 
 scaling-real: $(STAMP) ## Scale a real service behind HAProxy from 1 task to 6 and back (five minutes)
 	@$(BIN)/python -m scripts.scaling.real
 
-check: $(STAMP) ## Format, lint, strict types, import contracts, purity, circles, what is generated
-	$(BIN)/ruff format --check
-	$(BIN)/ruff check
-	$(BIN)/mypy
-	$(BIN)/lint-imports
-	$(BIN)/python scripts/purity.py
-	$(BIN)/python scripts/circles.py
-	$(BIN)/python scripts/proto --check
-	$(BIN)/python scripts/reference --check
-
-.PHONY: check-console screenshots bench-console
-check-console: setup-tests ## Check the types and the format of the console's JavaScript (needs Node)
-	@npm --prefix tests/api/console/node run --silent check
-
-screenshots: $(STAMP) ## Take the pictures in docs/pictures/ again (needs Chromium)
-	@$(BIN)/python -m scripts.console.screenshots $(ARGS)
-
-bench-console: $(STAMP) ## Measure the console in Chromium, on 5,000 machines with 50,000 tasks
-	@$(BIN)/python -m scripts.console.bench $(ARGS)
-
-format: $(STAMP) ## Format, and mend what the linter can mend
-	$(BIN)/ruff format
-	$(BIN)/ruff check --fix
-
-proto: $(STAMP) ## Generate the stubs from protos/ again
-	@$(BIN)/python scripts/proto
-
-reference: $(STAMP) ## Write the generated pages of docs/reference again, from the code
-	@$(BIN)/python scripts/reference
-
-# MkDocs has an environment of its own, so that `make up` and the tests do not install it.
-build/docs-venv/bin/mkdocs: requirements-docs.lock
-	@sh scripts/setup build/docs-venv docs || { rm -f $@; exit 1; }
-
-.PHONY: docs
-docs: build/docs-venv/bin/mkdocs ## Build the manual as a site with search, in build/site; fails on a broken link
-	@NO_MKDOCS_2_WARNING=1 $< build
-	@echo "To read it at http://127.0.0.1:8000: python3 -m http.server --bind 127.0.0.1 --directory build/site"
+##@ Benchmark
 
 bench: $(STAMP) ## Measure beside etcd in the same run; CASE=lone measures one row
 	@$(BIN)/python -m scripts.bench $(CASE) $(ARGS)
@@ -194,6 +213,10 @@ bench-tasks: $(STAMP) ## Measure short tasks beside HyperQueue, Nomad and xargs 
 bench-commands: $(STAMP) ## Measure commands beside Python's own start, before and after 10,000 tasks have ended
 	@$(BIN)/python -m scripts.bench.commands $(ARGS)
 
+.PHONY: bench-console
+bench-console: $(STAMP) ## Measure the console in Chromium, on 5,000 machines with 50,000 tasks
+	@$(BIN)/python -m scripts.console.bench $(ARGS)
+
 catch-up: $(STAMP) ## Measure what a node a million revisions behind, and compaction, cost the cluster
 	@$(BIN)/python -m scripts.bench.catch_up $(ARGS)
 
@@ -202,35 +225,3 @@ bench-check: $(STAMP) ## Count the instructions an offer runs, and compare; ARGS
 
 bench-compare: $(STAMP) ## Measure offers beside another source tree, in turns; WITH=HEAD~1 CASE=lone
 	@$(BIN)/python -m scripts.bench.compare $(or $(WITH),HEAD) $(CASE) $(ARGS)
-
-lock: ## Pin the newest versions that pyproject.toml allows (needs uv)
-	uv pip compile pyproject.toml --upgrade --python-version 3.11 --generate-hashes --quiet \
-	  --no-header --no-annotate --no-emit-index-url --no-emit-find-links --output-file requirements.lock
-	uv pip compile pyproject.toml --group dev --upgrade --python-version 3.11 --generate-hashes --quiet \
-	  --no-header --no-annotate --no-emit-index-url --no-emit-find-links --output-file requirements-dev.lock
-	uv pip compile --group docs --upgrade --python-version 3.11 --generate-hashes --quiet \
-	  --no-header --no-annotate --no-emit-index-url --no-emit-find-links --output-file requirements-docs.lock
-	echo apache-airflow-providers-amazon | uv pip compile - --upgrade --python-version 3.11 --generate-hashes --quiet \
-	  --no-header --no-annotate --no-emit-index-url --no-emit-find-links --output-file tests/conformance/airflow.lock
-	printf 'dask-cloudprovider[aws]\ndask==2025.9.1\ndistributed==2025.9.1\n' | uv pip compile - --upgrade \
-	  --python-version 3.11 --generate-hashes --quiet \
-	  --no-header --no-annotate --no-emit-index-url --no-emit-find-links --output-file tests/conformance/dask.lock
-	echo 'toil[mesos]' | uv pip compile - --upgrade --python-version 3.10 --generate-hashes --quiet \
-	  --no-header --no-annotate --no-emit-index-url --no-emit-find-links --output-file tests/conformance/toil.lock
-	printf 'dpark\npymesos==0.3.6\n' | uv pip compile - --upgrade --python-version 3.8 --generate-hashes --quiet \
-	  --no-header --no-annotate --no-emit-index-url --no-emit-find-links --output-file tests/conformance/dpark.lock
-	printf 'pyspark\nboto3\n' | uv pip compile - --upgrade --python-version 3.11 --generate-hashes --quiet \
-	  --no-header --no-annotate --no-emit-index-url --no-emit-find-links --output-file tests/conformance/pyspark.lock
-	echo prefect-aws | uv pip compile - --upgrade --python-version 3.11 --generate-hashes --quiet \
-	  --no-header --no-annotate --no-emit-index-url --no-emit-find-links --output-file tests/conformance/prefect.lock
-	printf 'celery[sqs]\nwatchtower\n' | uv pip compile - --upgrade --python-version 3.11 --generate-hashes --quiet \
-	  --no-header --no-annotate --no-emit-index-url --no-emit-find-links --output-file tests/conformance/libraries.lock
-	printf 'fastapi\ngunicorn\nuvicorn\n' | uv pip compile - --upgrade --python-version 3.11 --generate-hashes --quiet \
-	  --no-header --no-annotate --no-emit-index-url --no-emit-find-links --output-file tests/conformance/web.lock
-	printf 'snakemake\nsnakemake-executor-plugin-cluster-generic\n' | uv pip compile - --upgrade --python-version 3.11 --generate-hashes --quiet \
-	  --no-header --no-annotate --no-emit-index-url --no-emit-find-links --output-file tests/conformance/snakemake.lock
-	echo miniwdl-aws | uv pip compile - --upgrade --python-version 3.11 --generate-hashes --quiet \
-	  --no-header --no-annotate --no-emit-index-url --no-emit-find-links --output-file tests/conformance/miniwdl.lock
-
-clean: ## Remove the virtual environment and the tools' caches (not the clusters' data)
-	rm -rf $(VENV) journal/space/*.so .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache build *.egg-info
