@@ -15,7 +15,7 @@ from agent.host.folder import AgentFolder
 from agent.process import ProcessRuntime
 from agent.process.runtime import run_beside
 from synod.local.tasks import containers, supervisors
-from tests.agent.test_supervisor import end_of
+from tests.agent.supervision.test_supervisor import end_of
 from tests.released.conftest import Released
 from tests.support.agent.processes import DEADLINE_S, local_task, started
 from tests.support.waiting import eventually

@@ -33,8 +33,8 @@ from journal.security.identity import Identity, Role
 from journal.security.policy import Caller
 from schedulers.pools.provider_plan import Host
 from synod.cli.merged_logs import log_reader
-from tests.agent.test_log_moved import KEPT, LIMITS, packed
-from tests.agent.test_log_pushed import PART
+from tests.agent.logs.test_log_moved import KEPT, LIMITS, packed
+from tests.agent.logs.test_log_pushed import PART
 from tests.agent.world import CLUSTER, world
 from tests.api.logs.test_filters import counted, put_filter, write
 from tests.api.logs.test_writing import GROUP, NOW, Logs, with_stream

@@ -30,7 +30,7 @@ from cluster.records.pools import MACHINE_ATTRIBUTE
 from journal.http import HttpServer, Request, listeners
 from journal.offers import Delete, Offer, Put
 from journal.program.logs import get_logger
-from tests.agent.test_log_pushed import PART, opened
+from tests.agent.logs.test_log_pushed import PART, opened
 from tests.agent.world import world
 from tests.api.virtual import Client, Failed, api_process, call_with
 

@@ -24,7 +24,7 @@ from cluster.status.health import State, last_failed, task_health
 from journal.offers import Delete, Offer, Put
 from journal.program.logs import get_logger
 from schedulers.job.outcomes import ended
-from tests.agent.test_traffic import hold
+from tests.agent.decide.test_traffic import hold
 from tests.agent.world import CLUSTER, memory_runtime, world
 from tests.schedulers.test_service_loop import Copies, create, is_steady
 

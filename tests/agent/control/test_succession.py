@@ -20,8 +20,7 @@ from cluster.state import ClusterState
 from journal.client import Journal
 from journal.offers import Offer, Put
 from journal.types import Revision
-
-from .world import CLUSTER, memory_runtime, world
+from tests.agent.world import CLUSTER, memory_runtime, world
 
 
 async def test_a_successor_is_found_by_way_of_others(autojump_clock: MockClock, tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ from agent.logs.parcels import parcel_of
 from agent.store.job_logs import Origin
 from cluster import keys
 from cluster.records.tasks import JobTask
-from tests.agent.test_log_moved import KEPT, packed
+from tests.agent.logs.test_log_moved import KEPT, packed
 from tests.support.agent.log_keeper import STOPPED, Machine
 from tests.support.agent.processes import local_task
 from tests.support.agent.stores import job_logs

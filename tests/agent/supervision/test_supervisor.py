@@ -20,7 +20,7 @@ from agent.process.runtime import run_beside
 from agent.supervision import launch
 from agent.supervision.state import start_time, stat_of
 from cluster.records import KeyValue, Secret, Ulimit
-from tests.agent.test_given import given
+from tests.agent.docker.test_given import given
 from tests.support.agent.processes import DEADLINE_S, Machine, ended, local_task, started, until_logged
 from tests.support.agent.processes import machine as machine
 from tests.support.waiting import eventually
@@ -185,7 +185,7 @@ trio.run(main)
 
 @pytest.mark.slow
 async def test_past_its_limit_of_open_files_a_supervisor_gets_a_second_one(machine: Machine) -> None:
-    await trio.run_process([sys.executable, "-c", CROWD, machine.folder], cwd=Path(__file__).parents[2])
+    await trio.run_process([sys.executable, "-c", CROWD, machine.folder], cwd=Path(__file__).parents[3])
     logs = [machine.folder / f"tasks/t{number}/main/log" for number in range(30)]
     await eventually(lambda: all(log.exists() and log.read_text() for log in logs))
     assert {log.read_text() for log in logs} == {"64\n"}, "a task has the agent's limit"

@@ -36,7 +36,7 @@ from cluster.records.container_hooks import (
 )
 from cluster.state import At
 from journal.types import Revision
-from tests.agent.test_reconcile import (
+from tests.agent.decide.test_reconcile import (
     DEFINITION,
     LOCAL,
     LOCAL_STOPPED,
