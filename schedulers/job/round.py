@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from enum import Enum, auto
 from functools import cached_property
 from math import inf
 
@@ -42,6 +43,16 @@ SEARCH_AGAIN_S = (0.5, 30.0)
 OFFERS_MAX = 256
 RELEASES_MAX = 48
 """Of holds, in the offer that places a gang. More would not fit, and go in the offer before it."""
+
+
+class _HoldAction(Enum):
+    """What a round does with a hold, or with all the holds of a gang."""
+
+    KEEP_FOR_SUCCESSOR = auto()
+    KEEP = auto()
+    DROP = auto()
+    RENEW = auto()
+    CONVERT = auto()
 
 
 class Round:
@@ -162,26 +173,48 @@ class Round:
                     self._wake(self._now)
                     return
                 request = next((request for request in requests if self._can_use(request, group)), None)
-                is_expired = self._now >= group[0].hold.held_until
-                # One that waits for tasks to finish keeps the capacity below 0, so no successor is placed.
-                awaited = {held.instance for held in group if not held.hold.preempts}
-                is_in_the_way = not awaited.isdisjoint(reserved)
-                if awaited and not claimant.startswith(SERVICE):
-                    is_in_the_way |= not awaited.isdisjoint(self._holds.vacated)
-                if (group[0].instance, group[0].name) in for_successors:
-                    self._settle_for_successor(group[0], requests)
-                elif is_in_the_way or not all(map(self._is_valid, group)):
-                    self._holds.drop(group)
-                elif not is_expired and self._may_ask_later(claimant):
-                    self._wake(group[0].hold.held_until)
-                elif request is None:
-                    self._holds.drop(group)
-                elif is_expired:
-                    with self._guarding(request.source):
-                        self._holds.renew(group, request, self._draft(request.source))
-                else:
-                    with self._guarding(request.source):
-                        self._convert(request, group)
+                match self._decide_hold(group, request, for_successors, reserved):
+                    case _HoldAction.KEEP_FOR_SUCCESSOR:
+                        self._settle_for_successor(group[0], requests)
+                    case _HoldAction.KEEP:
+                        self._wake(group[0].hold.held_until)
+                    case _HoldAction.DROP:
+                        self._holds.drop(group)
+                    case _HoldAction.RENEW if request is not None:
+                        with self._guarding(request.source):
+                            self._holds.renew(group, request, self._draft(request.source))
+                    case _HoldAction.CONVERT if request is not None:
+                        with self._guarding(request.source):
+                            self._convert(request, group)
+
+    def _decide_hold(
+        self,
+        group: list[Held],
+        request: PendingRequest | None,
+        for_successors: set[tuple[str, str]],
+        reserved: set[str],
+    ) -> _HoldAction:
+        """Decide what becomes of one hold, or of a gang's. ``request`` is the claimant's that can use it.
+
+        ``for_successors``: the holds, by instance and name, that await a service's successor tasks.
+        ``reserved``: their instances.
+        """
+        first, claimant = group[0], group[0].hold.claimant
+        # A hold that waits for tasks to finish keeps the capacity below 0, so no successor is placed.
+        awaited = {held.instance for held in group if not held.hold.preempts}
+        is_in_the_way = not awaited.isdisjoint(reserved)
+        if awaited and not claimant.startswith(SERVICE):
+            is_in_the_way |= not awaited.isdisjoint(self._holds.vacated)
+        if (first.instance, first.name) in for_successors:
+            return _HoldAction.KEEP_FOR_SUCCESSOR
+        if is_in_the_way or not all(map(self._is_valid, group)):
+            return _HoldAction.DROP
+        is_expired = self._now >= first.hold.held_until
+        if not is_expired and self._may_ask_later(claimant):
+            return _HoldAction.KEEP
+        if request is None:
+            return _HoldAction.DROP
+        return _HoldAction.RENEW if is_expired else _HoldAction.CONVERT
 
     def _settle_for_successor(self, held: Held, requests: Sequence[PendingRequest]) -> None:
         """Count a hold as a task that its service has got, unless others must be preempted for that."""
