@@ -10,10 +10,10 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple, Protocol, TypeVar
 
-from journal.rpc.http2 import frames
 from journal.security.policy import Caller
 
 Connected = TypeVar("Connected", contravariant=True)
+Trailers = Iterable[tuple[str, str | bytes]]
 
 
 class CallFailed(Exception):
@@ -55,7 +55,7 @@ class CallConnection(Protocol):
 
     def reply(self, call: Call, message: bytes) -> None: ...
 
-    def fail(self, call: Call, reply: bytes) -> None: ...
+    def fail(self, call: Call, status: int, text: str, trailers: Trailers) -> None: ...
 
 
 class Call:
@@ -176,13 +176,12 @@ class Call:
         if not self.is_over:
             self.connection.reply(self, message)
 
-    def fail(self, status: int, text: str, trailers: Iterable[tuple[str, str | bytes]] = ()) -> None:
+    def fail(self, status: int, text: str, trailers: Trailers = ()) -> None:
         """Respond with a gRPC error status. Does nothing if the call is over."""
         if not self.is_over:
-            reply = frames.failure(self.stream, status, text, trailers, has_begun=self.has_begun)
-            self.connection.fail(self, reply)
+            self.connection.fail(self, status, text, trailers)
 
-    def abandon(self, status: int, text: str, trailers: Iterable[tuple[str, str | bytes]] = ()) -> None:
+    def abandon(self, status: int, text: str, trailers: Trailers = ()) -> None:
         """Fail the call and cancel its handler."""
         self.fail(status, text, trailers)
         self.leave()

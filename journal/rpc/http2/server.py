@@ -15,7 +15,7 @@ from typing import Any, cast
 
 from journal.rpc.channels import enable_keepalive
 from journal.rpc.http2 import frames
-from journal.rpc.http2.call import Call, CallDispatcher, RequestHead
+from journal.rpc.http2.call import Call, CallDispatcher, RequestHead, Trailers
 from journal.rpc.http2.end import HEADERS_BYTES_MAX, Http2End
 from journal.rpc.http2.frames import MESSAGE_PREFIX_BYTES, Code, Header, Http2Error
 from journal.security.credentials import caller_of
@@ -505,10 +505,11 @@ class Connection(Http2End, asyncio.Protocol):
         self._write(self._with_table_update(frames.reply_tail(stream)))
         self._stop_request(call)
 
-    def fail(self, call: Call, reply: bytes) -> None:
+    def fail(self, call: Call, status: int, text: str, trailers: Trailers) -> None:
         """See ``Call.fail``."""
         self._finish(call)
         self._forget(call.stream)
+        reply = frames.failure(call.stream, status, text, trailers, has_begun=call.has_begun)
         self._write(self._with_table_update(reply))
         self._stop_request(call)
 
@@ -610,7 +611,7 @@ class Connection(Http2End, asyncio.Protocol):
             self._stop_timer()
             self._timer = self._loop.call_later(GOAWAY_GRACE_S, self.dismiss, _UNAVAILABLE, why)
 
-    def dismiss(self, status: int, why: str, trailers: Iterable[tuple[str, str | bytes]] = ()) -> None:
+    def dismiss(self, status: int, why: str, trailers: Trailers = ()) -> None:
         """Fail all calls with a gRPC status and close the connection."""
         for call in list(self._calls.values()):
             call.abandon(status, why, trailers)
