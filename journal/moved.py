@@ -56,9 +56,7 @@ _RENAMED_MODULES = {
     "journal.recipes": "alike=decorators meetings=barriers places=waiting_lines",
     "journal.repair": "care=disk_repair",
     "journal.rpc.client": "line=blocking sealed_line=blocking_tls secure=http2_connection",
-    "journal.rpc.http2": (
-        "conversation=streams packing=compression seal=tls sealed=tls_transport tunnel=tls_client"
-    ),
+    "journal.rpc.http2": "conversation=streams packing=compression seal=tls sealed=tls_transport tunnel=tls",
     "journal.rpc.peers": "pulse=pings",
     "journal.rpc.server": "direct_port=dispatch door=listener strangers=unauthenticated",
     "journal.security": "life=lifetime",
@@ -164,8 +162,7 @@ _RENAMED_NAMES = {
     "journal.rpc.http2.server": "LAST_WORDS_S=LINGER_S LEAVE_S=GOAWAY_GRACE_S",
     "journal.rpc.http2.streams": "Replies=ResponseWriter DirectConversation=Http2BidiStream",
     "journal.rpc.http2.table": "BYTES_AT_FIRST=DEFAULT_TABLE_BYTES",
-    "journal.rpc.http2.tls": "Seal=TlsSession",
-    "journal.rpc.http2.tls_client": "SpeaksPlain=PlaintextServer Tunnel=ClientTlsSession",
+    "journal.rpc.http2.tls": "Seal=TlsSession SpeaksPlain=PlaintextServer Tunnel=ClientTlsSession",
     "journal.rpc.http2.tls_transport": "LAST_WORDS_S=LINGER_S Sealed=TlsTransport",
     "journal.rpc.peers.calls": "End=StreamEnd GrpcCall=GrpcioPeerCall SecureCall=TlsPeerCall",
     "journal.rpc.peers.incoming": "Incoming=IncomingStream",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 
 from journal.rpc.client.blocking import BlockingConnection, connected, left_s
-from journal.rpc.http2.tls_client import ClientTlsSession, PlaintextServer
+from journal.rpc.http2.tls import ClientTlsSession, PlaintextServer
 from journal.security.access import Access
 from journal.util.endpoints import address_of
 

@@ -28,7 +28,7 @@ from journal.rpc.client.requests import Requests
 from journal.rpc.client.streamed import decoded
 from journal.rpc.http2.deferral import Deferrals
 from journal.rpc.http2.on_trio import TrioConnection
-from journal.rpc.http2.tls_client import ClientTlsSession, PlaintextServer
+from journal.rpc.http2.tls import ClientTlsSession, PlaintextServer
 from journal.rpc.methods import Method
 from journal.rpc.pb import journal_pb2 as pb
 from journal.security.access import Access

@@ -9,8 +9,7 @@ a grpcio call has discovered that port and identified the node.
 * ``frames``: encoding of frames, settings and error codes. ``table``: the HPACK table size. No I/O.
 * ``end``: frame handling common to client and server. No I/O.
 * ``client``: the client side. No I/O. ``on_asyncio`` runs it on a socket for peers, ``on_trio`` for clients.
-* ``tls``, ``tls_transport``, ``tls_client``: TLS on memory buffers, as an asyncio transport, and its client
-  side.
+* ``tls``: TLS on memory buffers. No I/O. ``tls_transport`` wraps it as an asyncio transport.
 * ``deferral``: how a busy node defers a TLS handshake. No I/O.
 * ``server``: the server side, with flow control. ``call`` and ``streams``: one call, and its streams as
   a handler sees them. ``compression``: decompression of messages.

@@ -9,7 +9,7 @@ from typing import Any, cast
 
 from journal.rpc.channels import enable_keepalive
 from journal.rpc.http2.client import Http2Client
-from journal.rpc.http2.tls_client import ClientTlsSession
+from journal.rpc.http2.tls import ClientTlsSession
 from journal.rpc.http2.tls_transport import TlsTransport
 from journal.util.endpoints import host_of
 

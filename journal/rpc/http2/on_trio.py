@@ -15,7 +15,7 @@ from journal.rpc.channels import enable_keepalive
 from journal.rpc.http2.client import Http2Client, transfer_s
 
 if TYPE_CHECKING:
-    from journal.rpc.http2.tls_client import ClientTlsSession
+    from journal.rpc.http2.tls import ClientTlsSession
 
 _READ_BYTES = 256 * 1024
 _TLS_READ_BYTES = 64 * 1024

@@ -22,7 +22,7 @@ from journal.rpc.channels import channel_options
 from journal.rpc.client.failures import error_of
 from journal.rpc.errors import Status, error_of_call
 from journal.rpc.http2.on_asyncio import AsyncioConnection
-from journal.rpc.http2.tls_client import ClientTlsSession, PlaintextServer
+from journal.rpc.http2.tls import ClientTlsSession, PlaintextServer
 from journal.rpc.pb import paxos_pb2 as px
 from journal.rpc.peers.outgoing import DirectStream, Ended, GrpcStream, Stream
 from journal.security.access import Access

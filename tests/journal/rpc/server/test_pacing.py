@@ -18,7 +18,7 @@ from journal.rpc.client.dial import Dial
 from journal.rpc.client.http2_connection import MainPortLink
 from journal.rpc.http2.deferral import Deferrals, pack_deferral, unpack_deferral
 from journal.rpc.http2.on_asyncio import AsyncioConnection
-from journal.rpc.http2.tls_client import ClientTlsSession
+from journal.rpc.http2.tls import ClientTlsSession
 from journal.rpc.server import listener, pacing
 from journal.rpc.server.pacing import HANDSHAKES_MAX, Pacing
 from journal.security.access import Access
