@@ -1,10 +1,7 @@
 """The built-in HTTP/2: a gRPC server and client that do not use grpcio.
 
-grpcio spends 150 to 180 µs of CPU time on each call's overhead, and about 100 µs on a stream message at each
-end (docs/concepts/decisions.md). Handling two HTTP/2 frames costs far less, so this package implements the
-protocol itself, in its user's event loop. It serves every port of a node. It also sends peers' parcels
-(``rpc.peers.outgoing``) and the offers and reads of Synod's client: over TLS, or to a node's direct port once
-a grpcio call has discovered that port and identified the node.
+It runs in its caller's event loop, and spends less CPU time on a call than grpcio does: see
+docs/concepts/performance.md.
 
 * ``frames``: encoding of frames, settings and error codes. ``table``: the HPACK table size. No I/O.
 * ``end``: frame handling common to client and server. No I/O.

@@ -186,7 +186,7 @@ class Connection(Http2End, asyncio.Protocol):
         if not preface.startswith(data[: len(preface)]):
             is_http1 = data[:1].isupper() and not data.startswith(preface[:3])
             if not (is_http1 and self._transport and self._dispatcher.hand_over(self, self._transport, data)):
-                raise Http2Error(Code.PROTOCOL_ERROR, "this port speaks gRPC: HTTP/2, without TLS")
+                raise Http2Error(Code.PROTOCOL_ERROR, "expected the HTTP/2 preface: this port serves gRPC")
             self.connection_lost(None)
             return len(data)
         if len(data) < len(preface):
