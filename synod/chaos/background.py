@@ -13,7 +13,7 @@ from synod.local import LocalCluster
 
 
 class Background(ABC):
-    """A worker thread that runs from construction until ``stop``."""
+    """A journal client in a background thread. It runs a subclass's ``_work`` from creation to ``stop``."""
 
     def __init__(self, cluster: LocalCluster) -> None:
         self._over = threading.Event()

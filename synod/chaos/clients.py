@@ -1,4 +1,4 @@
-"""The client processes of a run. Each runs ``synod.history.load`` and is monitored by its history file."""
+"""The client processes of a chaos run. Each runs ``synod.history.load`` and writes a history file."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ class ClientFailed(Exception):
 
 
 class ClientProcess:
-    """One process; its history is ``FOLDER/NAME.jsonl``, its output ``FOLDER/NAME.log``."""
+    """A load-generating process. It writes its history to ``FOLDER/NAME.jsonl``, its log to ``NAME.log``."""
 
     def __init__(
         self,
@@ -53,7 +53,7 @@ class ClientProcess:
             )
 
     def names(self) -> dict[str, str]:
-        """Return the workload of each of its clients, by the client's name in the history."""
+        """Return the workload of each client in this process, by the client's name in the history."""
         return {f"{self.name}{number}": kind for number, kind in enumerate(self.kinds)}
 
     def accepted(self) -> int:

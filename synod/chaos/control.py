@@ -9,16 +9,16 @@ its start and its SIGTERM. The final checks are:
 * at no revision was an instance oversubscribed or a task placed twice;
 * each task started exactly once;
 * no running task was stopped by a fault, only by an update, scaling or a move between zones; and the
-  service that is updated but never scaled had neither too few nor too many tasks at any revision;
+  service ``web``, which is updated but never scaled, had neither too few nor too many tasks at any revision;
 * each zone move improved its service's balance, and started the new task before stopping the old one;
 * every stopped task has a reason;
 * the jobs that two teams kept submitting succeeded unless they were cancelled; at every revision
   quotas added up, and each attempt had one outcome, which matches what its task did;
 * of the requests sent continuously to two services, through two balancers that are also killed, none
   reached a task of another service, hung or failed;
-* with two Mesos masters and three frameworks (one hoards its resource offers) also being killed, no hold
-  outlived its limit, no terminal update was lost, no Mesos task started twice or had two terminal states,
-  and no removed framework left records behind.
+* with two Mesos masters and three frameworks (one never answers its resource offers) also being killed, no
+  capacity reservation outlived its expiry, no terminal status update was lost, no Mesos task started twice
+  or had two terminal states, and no removed framework left records behind.
 
 As root, the cluster runs on simulated ``machines``, with full disks, reboots and network partitions.
 ``machines.outages`` defines the few exceptions to the list above that those faults allow. Afterwards
@@ -157,7 +157,7 @@ SCRIPT = (
 
 @dataclass(slots=True)
 class Report:
-    """Statistics of a run, for the printed summary."""
+    """Statistics of a control plane chaos run, for the printed summary. ``harm`` counts faults by kind."""
 
     harm: Counter[str] = field(default_factory=Counter)
     updates: int = 0
@@ -170,14 +170,15 @@ class Report:
     """The number of job attempts, by outcome."""
     frameworks: FrameworkHistory = field(default_factory=FrameworkHistory)
     moves: int = 0
-    """The number of times that a framework switched to the other master."""
+    """The number of times that a Mesos framework resubscribed at a different master."""
     rebalanced: int = 0
     """Tasks that were moved to another zone."""
     requests_lost: int = 0
     """Requests lost on connections to a machine whose power or link was cut."""
     followers: int = 0
     handed_back: int = 0
-    """Relay tasks that were placed without a claim, and those of them that were deleted unstarted."""
+    """``followers`` counts job tasks that were placed ahead of time, to inherit a preceding task's capacity;
+    ``handed_back`` counts those of them that were deleted before they started."""
     casualties: int = 0
     """Tasks that were killed by a fault of their machine."""
 
@@ -200,7 +201,11 @@ class Report:
 
 
 class ControlChaos:
-    """One run. ``tell`` logs progress. ``machines`` adds machine faults, and requires the sandbox."""
+    """One chaos run against the control plane: call ``start``, ``run``, ``judge`` and ``stop``.
+
+    ``tell`` logs progress. ``machines`` adds reboots, full disks and partitions of simulated machines, which
+    need the private namespaces of ``network.enclosed``.
+    """
 
     def __init__(
         self,
@@ -277,7 +282,7 @@ class ControlChaos:
         self._frameworks.start()
 
     def _call(self, operation: str, **parameters: Any) -> Any:
-        """Call ECS, and repeat the call while faults of the control plane fail it."""
+        """Call the ECS API. Retry connection errors and 5xx responses, which injected faults cause."""
         deadline = time.monotonic() + READY_S
         while True:
             try:
@@ -363,9 +368,9 @@ class ControlChaos:
     # -- checks -----------------------------------------------------------------------------
 
     def judge(self, *, awaits_expiry: bool = False) -> Report:
-        """Wait until everything is steady, then check the invariants. Raises ``Broken``.
+        """Wait until services are steady and jobs have ended, then check the invariants. Raises ``Broken``.
 
-        With ``awaits_expiry``, wait another minute to see resource offers expire.
+        With ``awaits_expiry``, wait another minute to see unanswered Mesos resource offers expire.
         """
         self.cluster.wait_ready(READY_S)
         self.cluster.wait_agents(READY_S)
@@ -400,7 +405,8 @@ class ControlChaos:
             raise Broken("not steady: " + "; ".join(services))
 
     def _end_moves(self) -> None:
-        """Disable rebalancing and wait for moves to finish, so that the set of tasks is stable."""
+        """Disable zone rebalancing and wait for task moves in progress, so that the set of tasks is
+        stable."""
         for service in sorted(self._services.keys() - {DAEMON}):
             self._call("update_service", service=service, availabilityZoneRebalancing="DISABLED")
         trio.run(self._wait_for_ends, "moves between zones", moving_services)
@@ -445,7 +451,7 @@ class ControlChaos:
             raise Broken(violations[0])
 
     def _check_tasks(self, state: ClusterState) -> None:
-        """Compare the tasks' own log with their recorded states and the running processes."""
+        """Check that each task started once, and that the tasks recorded as RUNNING are the ones alive."""
         running = {view.id for view in state.tasks("default") if view.last_status == "RUNNING"}
         lines = [line.split() for line in self.file.read_text().splitlines()]
         begun = Counter(task for what, task in lines if what == "begin")
@@ -513,7 +519,7 @@ def _obstacle_to_machines() -> str:
 
 
 def _run_enclosed(*arguments: str) -> int:
-    """Rerun this program in a sandbox that dies with this process. Its PID 1 is a shell, to reap orphans."""
+    """Rerun this program in private namespaces that die with this process. PID 1, a shell, reaps orphans."""
     command = ["sh", "-c", '"$@"; exit $?', "init", sys.executable, "-P", "-m", "synod.chaos.control"]
     environment = {**os.environ, network.INSIDE: "1", "PYTHONPATH": str(Path(__file__).resolve().parents[2])}
     enclosure = network.enclosed([*command, *arguments])

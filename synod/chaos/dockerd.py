@@ -37,7 +37,8 @@ class Dockerd:
     """A dockerd process. It can be stopped and restarted while its containers keep running (live-restore)."""
 
     def __init__(self, folder: Path, inside: Sequence[str] = (), bridge: str = "") -> None:
-        """``inside`` is a command prefix, such as one that enters a namespace. ``bridge`` may be "none"."""
+        """``inside`` prefixes dockerd's command, to enter a namespace, say. ``bridge`` is the name of its
+        network bridge, or "none" for no bridge."""
         self.folder = folder
         self.socket = folder / "docker.sock"
         number = next(_numbers)  # a test module's engine may run alongside the session-wide one

@@ -27,17 +27,19 @@ from synod.local.api import wait_api
 from synod.local.state import free_ports
 
 TASKS, TASK_MIB = 2, 64
-"""The tasks fill one machine, so those of a new release start on the other."""
+"""The service's task count, and each task's memory. Together they fill one machine, so a new deployment's
+tasks start on the second machine."""
 GOOD = ["sleep", "100000"]
 BAD = ["sleep", "10"]
 HEALTHY_AFTER_S = 15.0
 GRACE_S = 10.0
 HANG_S = 60.0
-"""Long enough for the agent's calls to time out."""
+"""How long the Docker engine is paused: long enough for the agent's calls to it to time out."""
 STEADY_S_MAX = 25.0
 """How long a service may be reported steady without its containers; the agent waits 10 s for its engine."""
 REPLACED_S_MAX = 70.0
-"""Those 10 s, plus three grace periods, plus time to start containers."""
+"""The deadline for replacing a dead engine's tasks: the agent's 10 s wait for its engine, three scheduler
+grace periods, and time to start containers."""
 WATCH_S = 15.0
 """The time to watch for containers that a recovered engine or its agent might wrongly restart."""
 WAIT_S_MAX = 120.0
@@ -45,12 +47,12 @@ POLL_INTERVAL_S = 0.5
 
 
 def obstacle() -> str:
-    """Return the reason why this phase cannot run here even as root, or an empty string."""
+    """Return why the Docker faults cannot run on this machine even as root, or an empty string."""
     return "" if shutil.which("dockerd") and BUSYBOX.exists() else "they need docker.io and busybox-static"
 
 
 def run(folder: Path, tell: Callable[[str], None], tls: str) -> None:
-    """Inject both faults, and leave the logs in ``folder``. Raises ``Broken``."""
+    """Hang one Docker engine and kill another under a service; log to ``folder``. Raises ``Broken``."""
     output("mount", "-t", "tmpfs", "none", "/run")  # or dockerd would use the machine's containerd
     output("ip", "link", "set", "lo", "up")
     with ExitStack() as stack:
@@ -77,7 +79,7 @@ def run(folder: Path, tell: Callable[[str], None], tls: str) -> None:
 
 
 class _Scenario:
-    """The scenario: one service, which starts on the first of two engines."""
+    """The steps of the Docker fault test. Its one service starts on the first of two engines."""
 
     def __init__(
         self, cluster: LocalCluster, first: Dockerd, second: Dockerd, tell: Callable[[str], None]
@@ -178,7 +180,7 @@ class _Scenario:
         return all(row["agent_connected"] and not row["agent_not_ready"] for row in self._listed("instance"))
 
     def _is_settled(self) -> bool:
-        """Return whether exactly the good tasks are running, and Synod reports the service as steady."""
+        """Return whether only the healthy deployment's tasks run, all of them, and the service is steady."""
         counts = [len(_running(command, self._first, self._second)) for command in (GOOD, BAD)]
         return counts == [TASKS, 0] and steady(self._service()) and self._is_called_steady()
 

@@ -23,8 +23,8 @@ EXIT_TIMEOUT_S = 5.0
 """A node must exit within this time after its disk fails."""
 POLL_INTERVAL_S = 0.05
 PROGRESS_STEPS, STEP_OFFERS = 20, 30
-"""The progress required during a fault, in steps and offers per step. The total exceeds the window of open
-slots, within which a node that has stopped learning still accepts."""
+"""While a majority is healthy, ``STEP_OFFERS`` offers must commit in time, ``PROGRESS_STEPS`` times in a row.
+The total exceeds the limit on slots in flight, up to which even a stuck node keeps accepting."""
 MESSAGE_LOSS_S = 0.2
 IMPORT_BYTES = 2 << 20
 IMPORT_LEAD_S = 0.5
@@ -173,8 +173,8 @@ async def _compact(harness: Harness, fault: Fault, nodes: list[int]) -> None:
 
 
 async def _disk_full(harness: Harness, fault: Fault, nodes: list[int]) -> None:
-    """Fill the small disk. Its node must stay up while some space is left; with none left it may exit, but
-    must stay correct. In both cases the others must make progress, and it must catch up unaided."""
+    """Fill a node's disk. The node must stay up if some space is left; with none left it may exit. Either
+    way the other nodes must keep committing, and the node must catch up by itself once space is freed."""
     left_bytes = fault.facts["left_bytes"]
     for node, disk in harness.disks.items():
         if node not in harness.nodes:  # it was removed
@@ -196,7 +196,8 @@ async def _disk_full(harness: Harness, fault: Fault, nodes: list[int]) -> None:
 
 
 async def _require_progress_without(harness: Harness, node: int) -> None:
-    """With the disk of ``node`` full and no other fault active, require an alarm and a successful put."""
+    """Require that, while the disk of ``node`` is full, another node leads and a put commits. If ``node`` is
+    still up, the leader must also report reduced fault tolerance. Waits for other faults to end first."""
     with trio.move_on_after(PROGRESS_TIMEOUT_S):
         while len(harness.active) > 1 or not _has_failed_over(harness, node):  # noqa: ASYNC110  # sampled
             await trio.sleep(POLL_INTERVAL_S)
@@ -331,7 +332,8 @@ async def _slow_disk(harness: Harness, fault: Fault, nodes: list[int]) -> None:
 
 
 async def _hung_disk(harness: Harness, fault: Fault, nodes: list[int]) -> None:
-    """Hang the fsyncs of a minority, while a healthy follower misses some messages."""
+    """Hang the fsyncs of a minority of the nodes, and reset a healthy follower's connections so that it
+    misses messages. Offers must keep committing."""
     hung = sorted({node for target in nodes if (node := _on_fuse(harness, [target])) is not None})
     if not hung:
         return
@@ -368,7 +370,7 @@ async def _thin_links(harness: Harness, fault: Fault, nodes: list[int]) -> None:
 
 
 async def _require_commits(harness: Harness, when: str) -> None:
-    """Require steady progress while a fault is active."""
+    """Report a missed deadline unless offers keep committing; ``when`` describes the active fault."""
     try:
         for _ in range(PROGRESS_STEPS):
             await harness.progress(STEP_OFFERS, when)
@@ -427,7 +429,8 @@ async def _wipe(harness: Harness, fault: Fault, nodes: list[int]) -> None:
 
 
 async def _restore_stale_copy(harness: Harness, fault: Fault, nodes: list[int]) -> None:
-    """Restore a node's directory from a copy a few seconds old. It must detect that and rejoin unaided."""
+    """Restore a node's directory from a stale copy. The node must detect the rollback and rejoin by
+    itself."""
     live = [node for node in [*nodes, *harness.nodes] if node in harness.statuses and node != harness.joining]
     if not live or live[0] in harness.paused or live[0] in harness.down:
         return

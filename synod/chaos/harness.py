@@ -58,7 +58,7 @@ REJOIN_TIMEOUT_S = 40.0
 PROMOTION_TIMEOUT_S = 90.0
 """After all faults are healed, a pending promotion is retried for this long."""
 HISTORY_KEPT_S = 8.0
-"""Compaction keeps revisions younger than this, for the clients' tails."""
+"""The compaction fault keeps revisions younger than this, so that the clients' tails can still read them."""
 OVERLOAD_PER_CORE = 4.0
 """Above this load average a missed deadline says more about the machine than about the journal."""
 BULK_VALUE_BYTES = 64 * 1024
@@ -132,7 +132,8 @@ class Harness:
         self.problems: list[str] = []
         """Failures found during the run, apart from the history check."""
         self.excused: list[str] = []
-        """The subset of ``problems`` that are deadlines missed on an overloaded machine."""
+        """The ``problems`` that are only deadlines missed on an overloaded machine: they make a run
+        inconclusive."""
         self.down: set[int] = set()
         self.paused: set[int] = set()
         self.may_exit: set[int] = set()
@@ -172,7 +173,8 @@ class Harness:
         self.say(f"PROBLEM: {text}")
 
     def late(self, text: str) -> None:
-        """Report a missed deadline; mark it as excused if the machine is overloaded."""
+        """Report a missed deadline. On an overloaded machine it makes the run inconclusive instead of
+        failed."""
         if load := overload():
             text = f"{text} ({load})"
             self.excused.append(text)
@@ -212,7 +214,7 @@ class Harness:
         return max(leaders)[1] if leaders else None
 
     def by_rank(self, ranks: Sequence[int]) -> list[int]:
-        """Return the nodes of these ranks: 0 is the leader, the others follow by number."""
+        """Map ranks to node numbers: rank 0 is the current leader, ranks 1, 2, … the other nodes in order."""
         leader = self.leader() or self.nodes[0]
         ordered = [leader, *(node for node in self.nodes if node != leader)]
         return [ordered[rank] for rank in ranks if rank < len(ordered)]
@@ -235,7 +237,7 @@ class Harness:
         self.down.discard(node)
 
     async def wipe(self, node: int) -> None:
-        """Kill a node (its member id must be known), delete its directory, and restart it unchanged."""
+        """Kill a node, delete its data directory and restart it. Its status must have been polled before."""
         self.wiped[node] = self.numbers[node]
         await self.kill(node)
         await trio.to_thread.run_sync(self.cluster.mark_created, [node])
@@ -253,7 +255,7 @@ class Harness:
         return copy
 
     async def restore(self, node: int, copy: Path) -> None:
-        """Kill a node (its member id must be known), replace its directory with ``copy``, and restart it."""
+        """Kill a node, replace its directory with ``copy``, restart it. Its status must have been polled."""
         self.wiped[node] = self.numbers[node]
         self.restored.add(node)
         await self.kill(node)
@@ -283,7 +285,7 @@ class Harness:
         status = self.statuses.get(node)
         if status is None:
             return False
-        if status.node == self.wiped[node]:  # no peer saw what the copy lacks, or it has not noticed yet
+        if status.node == self.wiped[node]:  # same id: the rollback is undetectable, or not detected yet
             return node in self.restored and status.health == "ok"
         return any(member.voter and member.node == status.node for member in status.members)
 
@@ -361,7 +363,8 @@ class Harness:
         return outcome if isinstance(outcome, JournalError) else None
 
     async def write_bulk(self, size: int) -> None:
-        """Add about ``size`` bytes to the log. Each value is overwritten at once, so no tail records it."""
+        """Add about ``size`` bytes to the Paxos log. Each offer overwrites its own large value with an empty
+        one, so the tails and the recorded commits stay small."""
         offer = Offer((Put(b"bulk", b"x" * BULK_VALUE_BYTES), Put(b"bulk", b"")))
         async with self.recording_client() as client:
             await client.offer_many([offer] * (size // BULK_VALUE_BYTES))
@@ -489,7 +492,7 @@ class Harness:
         self._samples.flush()
 
     def _handle_exit(self, node: int) -> None:
-        """Handle a node that is not running: report a problem unless a fault explains it."""
+        """Report a node's exit as a problem, unless the nemesis killed it or made its disk fail."""
         if node in self.down:
             return
         self.down.add(node)
@@ -589,7 +592,7 @@ class Harness:
     after = 0
     """The revision at which the recording began."""
     first_op = 0
-    """The number from which the clients count their operations."""
+    """The first operation number in the clients' histories; it keeps offer labels unique across episodes."""
 
     def files(self) -> list[Path]:
         """Return the files of the history."""

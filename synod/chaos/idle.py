@@ -1,8 +1,9 @@
 """The ``idle`` fault: clients only renew leases, and write nothing, while the leader changes twice.
 
-Under load, the next write overwrites any value that a deposed leader left in an open slot; in an idle cluster
-it stays. The leader is partitioned just before a lease runs out, so only it accepts the expiry. The lease is
-then renewed at the new leader, and the old leader is re-elected. The checker detects an expiry within a TTL.
+A deposed leader may hold a value that it accepted but that was never chosen. Under load the next write takes
+that slot; in an idle cluster the value stays. Here the leader is partitioned just before a lease expires, so
+only it accepts the expiry. The lease is then renewed at the new leader, and the old leader is re-elected. If
+it now commits the stale expiry, the checker reports a lease that ended within its TTL.
 """
 
 from __future__ import annotations
@@ -19,9 +20,10 @@ from synod.history.client import RecordingClient
 from synod.history.workloads import LEASE_TTL_MS
 
 TTL_S = max(LEASE_TTL_MS) / 1000 + 2
-"""The paused clients' leases expire well before this one."""
+"""The TTL of the idle fault's leases: longer than any workload's, so that those leases expire first."""
 CUT_BEFORE_EXPIRY_S = 0.5
-"""Less than an election timeout: the leader must still lead when the lease runs out."""
+"""How long before the lease expires the leader is partitioned. Less than an election timeout, so that it
+still considers itself the leader when the lease expires."""
 RENEW_INTERVAL_S = 0.3
 
 

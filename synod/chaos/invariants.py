@@ -19,7 +19,7 @@ from synod.history.placements import Placements
 WEB, WORKER, DAEMON = "web", "worker", "watch"
 WEB_TASKS = 6
 SETTLED = "settled"
-"""A service that is never updated: only rebalancing brings its tasks back to a zone."""
+"""The name of a service that is never updated, so only zone rebalancing moves its tasks back to a zone."""
 REASONS = ("Scaling activity initiated by (deployment ", "Scaling activity initiated by (service ")
 
 
@@ -33,7 +33,7 @@ def unfinished_jobs(state: ClusterState) -> list[str]:
 
 
 def moving_services(state: ClusterState) -> list[str]:
-    """Return the services that may still start a zone move, or still have a surplus task from one."""
+    """Return the services that have zone rebalancing enabled, or still have a surplus task from a move."""
     return [
         view.name
         for view in state.services("default")
@@ -55,7 +55,10 @@ def check_requests(outcomes: Sequence[Outcome]) -> None:
 
 
 def check_history(commits: Sequence[Commit], outages: Sequence[Outage] = ()) -> int:
-    """Check the history, revision by revision; return how many tasks changed zones. Raises ``Broken``."""
+    """Check placements, zone moves, task counts and stop reasons at every revision. Raises ``Broken``.
+
+    Return the number of tasks that were moved to another zone.
+    """
     violations = Placements().fold(parse_commit(commit_json(commit)) for commit in commits).violations
     if violations:
         raise Broken(violations[0])
@@ -79,8 +82,11 @@ def check_history(commits: Sequence[Commit], outages: Sequence[Outage] = ()) -> 
 
 
 def check_web(outages: Sequence[Outage] = ()) -> Callable[[ClusterState], None]:
-    """Return a per-revision check of the service that is updated but never scaled. It may have at most twice
-    its desired tasks. Once all have been running, only tasks killed by ``outages`` may leave it short."""
+    """Return a function that checks the task count of the service ``web`` in each successive state.
+
+    The service may have at most twice its desired count. Once all its tasks have run, it may fall below
+    only by losing tasks to the machine faults in ``outages``.
+    """
     whole, before = False, set[str]()
 
     def check_state(state: ClusterState) -> None:

@@ -38,7 +38,8 @@ SCRIPT = (
     " case $SYNOD_TASK_COUNT/$SYNOD_TASK_INDEX in ?/*) sleep 1;; */40) sleep 3;; esac;"
     ' [ "$SYNOD_TASK_INDEX$SYNOD_ATTEMPT" != 11 ] || exit 1; echo "done $me" >> {file}'
 )
-"""Task 1 fails its first attempt. A large array's tasks are short, except one that outlasts its relay."""
+"""The command of every job task; it logs its start and end. Task 1 fails its first attempt. In a large array
+only task 40 is slow, so that the tasks placed ahead of time to run after it return to the queue."""
 
 
 class JobLoad(Background):
@@ -92,7 +93,11 @@ def _sharing(team: str, state: ClusterState) -> tuple[Offer, None]:
 def unexplained_failures(
     history: JobHistory, casualties: Container[str], doomed: Container[str]
 ) -> Iterator[str]:
-    """Report attempts that failed other than by ``SCRIPT`` or ``doomed``, or were lost but no casualty."""
+    """Yield a violation for each job attempt that failed or was lost without a known cause.
+
+    Only task 1's first attempt (see ``SCRIPT``) and the ``doomed`` jobs may fail. Only ``casualties``, the
+    tasks killed by a machine fault, may be lost.
+    """
     for (job, step, index, number), attempt in history.attempts.items():
         outcome, reason = attempt["outcome"], attempt.get("stoppedReason", "")
         may_fail = job in doomed or (index, number, attempt.get("exitCode")) == (1, 1, 1)
@@ -103,9 +108,9 @@ def unexplained_failures(
 
 
 def problems(history: JobHistory, written: Iterable[str], doomed: Container[str] = ()) -> Iterator[str]:
-    """Compare the journal's outcomes with the lines that the tasks themselves wrote.
+    """Yield each mismatch between the job outcomes in the journal and ``written``, the tasks' own log.
 
-    ``doomed``: jobs that are meant to fail.
+    Every job must have succeeded or been cancelled, except the ``doomed`` ones, which are meant to fail.
     """
     lines = [(what, job, step, int(i), int(n)) for what, job, step, i, n in map(str.split, written)]
     yield from (

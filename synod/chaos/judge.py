@@ -23,7 +23,7 @@ INVARIANTS = (
 
 @dataclass(slots=True)
 class RunResult:
-    """A run's result. ``ok`` is true only if there are no problems at all."""
+    """A chaos run's result: the checker's report (``text``), and every violation or other failure found."""
 
     text: str
     problems: list[str] = field(default_factory=list)

@@ -24,11 +24,11 @@ FAULT_WEIGHTS = {"agent": 2, "scheduler": 2, "schedulers": 1, "node": 1, "pause"
 VICTIM_EVERY_S = (2.0, 5.0)
 """The range of the interval between faults of a Mesos master or framework."""
 MASTER_PAUSED = 0.3
-"""The fraction of a master's faults that are pauses. The longer pauses outlast its leases."""
+"""The fraction of a Mesos master's faults that are pauses, not kills. Long pauses make its leases expire."""
 
 
 class ProcessNemesis:
-    """Injects process faults and tallies them by kind in ``counts``. Another thread may call ``spare``."""
+    """Kills and pauses processes, and counts the faults by kind. Another thread may call ``spare``."""
 
     def __init__(
         self,
@@ -48,7 +48,7 @@ class ProcessNemesis:
         self._lock = threading.Lock()
 
     def spare(self, names: Iterable[str]) -> None:
-        """Exempt exactly these processes from further faults."""
+        """Exempt these processes from further faults, replacing the previous exemptions."""
         with self._lock:
             self._spared = frozenset(names)
 

@@ -1,6 +1,6 @@
 """``synod up --chaos``: mild fault injection on a local cluster under a recorded workload, checked live.
 
-The run is a series of episodes. Each records the keys under the workloads' prefixes (the base), runs
+The run is a series of episodes. Each records the keys under the workloads' prefixes, runs
 clients while nodes are killed, paused and restarted and leadership is transferred, then stops the clients,
 records every node's final state, and checks the history. The result is thus at most one episode old, and
 the cost of a check does not grow over time. A majority is always up, so the cluster stays usable;
@@ -38,7 +38,7 @@ from synod.local import LocalCluster
 
 EPISODE_ROUNDS = 2
 EPISODE_OPS = 1_000_000
-"""Episode n numbers its operations from n times this value, so that labels are never reused."""
+"""Episode n numbers its operations from n times this value, so that no two offers share a label."""
 PROCESSES = (
     ("up-one", ("mixed", "register", "bank")),
     ("up-two", ("lists", "counters", "sets", "schedulers", "leases", "readers")),
@@ -52,12 +52,13 @@ SHOW_INTERVAL_S = 0.25
 
 
 class Violated(Exception):
-    """An episode failed its check; the message gives the violation and the path of the history."""
+    """The history of an episode (one period of load and faults) failed its check; the message has its
+    path."""
 
 
 @dataclass(slots=True)
 class Live:
-    """The state shown on the live display."""
+    """The state that ``synod up --chaos`` shows in the terminal."""
 
     began: float = field(default_factory=time.monotonic)
     seed: int = 0
@@ -73,7 +74,7 @@ class Live:
 
 
 def run_episodes(cluster: LocalCluster, seed: int, *, tell: Callable[[str], None], is_tty: bool) -> None:
-    """Run episodes until interrupted. Raise ``Violated`` if one fails its check."""
+    """Run episodes (load, faults, then a history check) until interrupted. Raises ``Violated``."""
     try:
         trio.run(_run_episodes, cluster, seed, tell, is_tty)
     except BaseExceptionGroup as group:
@@ -147,7 +148,7 @@ async def _episode(
 
 
 async def _base(harness: Harness) -> int:
-    """Record the keys under the workloads' prefixes as the history's base; return its revision."""
+    """Record the workloads' current keys as the history's initial state; return the revision read."""
     items = []
     async with harness.journal() as journal:
         revision = await journal.revision()

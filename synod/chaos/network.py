@@ -38,8 +38,8 @@ class ChaosUnsupported(Exception):
 
 
 def enclosed(command: Sequence[str]) -> list[str]:
-    """Wrap ``command`` to run in a new sandbox. This works as root, or as any user if the kernel allows
-    unprivileged user namespaces. The sandbox ends with the process that started it."""
+    """Wrap ``command`` to run in a sandbox of private network, mount and PID namespaces, which ends with the
+    process that started it. Needs root, or a kernel that allows unprivileged user namespaces."""
     user = [] if os.geteuid() == 0 else ["--user", "--map-root-user"]
     spaces = ["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
     return ["unshare", *user, *spaces, "--", *command]
@@ -96,7 +96,7 @@ def between(some: Sequence[int], others: Sequence[int]) -> dict[tuple[int, int],
 
 
 class Network:
-    """The bridge and the nodes' network namespaces. Use it only inside the sandbox."""
+    """The bridge and the nodes' network namespaces. Use it only in a process started by ``enclosed``."""
 
     def __init__(self, nodes: Iterable[int]) -> None:
         self.nodes = sorted(nodes)
@@ -129,7 +129,7 @@ class Network:
         output("ip", "-n", name, "link", "set", "lo", "up")
 
     def cut(self, cuts: Cuts) -> None:
-        """Replace the current cuts with ``cuts``."""
+        """Set the packet loss of each directed link to ``cuts``; links that it omits are healed."""
         desired = {link: loss for link, loss in cuts.items() if loss > 0}
         for place in [CLIENTS, *self.nodes]:
             before = {source: loss for (source, to), loss in self._cuts.items() if to == place}
@@ -140,7 +140,8 @@ class Network:
 
     @contextmanager
     def resetting(self, node: int) -> Iterator[None]:
-        """Reset connections to ``node``. This loses messages, unlike a short cut, which TCP retransmits."""
+        """Reset connections to ``node`` during a block. This loses messages; after a short partition TCP
+        would retransmit them."""
         rule = ["INPUT", "-p", "tcp", "--dport", str(PORT), "-j", "REJECT", "--reject-with", "tcp-reset"]
         output(*inside(node), "iptables", "-w", "-A", *rule)
         try:
@@ -149,7 +150,7 @@ class Network:
             output(*inside(node), "iptables", "-w", "-D", *rule)
 
     def throttle(self, mbit_per_s: int) -> None:
-        """Limit what each node sends, to peers and clients together."""
+        """Limit each node's outgoing bandwidth, to peers and clients together, until ``heal``."""
         bucket = ["tbf", "rate", f"{mbit_per_s}mbit", "burst", "32kb", "latency", "150ms"]
         for node in self.nodes:
             output(*inside(node), "tc", "qdisc", "replace", "dev", "eth0", "root", *bucket)

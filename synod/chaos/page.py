@@ -68,7 +68,7 @@ def write_page(folder: Path) -> Path:
 
 
 def page(about: dict[str, Any], timeline: Timeline) -> str:
-    """Return the whole page."""
+    """Return the HTML report of a chaos run; ``about`` is the content of its ``run.json``."""
     word, style = ("PASSED", "pass") if about["ok"] else (about.get("result", "FAILED"), "fail")
     parts = [
         "<!doctype html><html lang='en'><meta charset='utf-8'><title>",
@@ -118,7 +118,7 @@ def _peak_rss_mib(timeline: Timeline) -> float:
 
 
 class _Picture:
-    """Collects shapes from top to bottom; x is time."""
+    """An SVG chart under construction. Panels are added from top to bottom, and share the time axis."""
 
     def __init__(self, timeline: Timeline) -> None:
         self.timeline = timeline

@@ -79,7 +79,8 @@ OVERLAP_PROBABILITY = 0.4
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """One fault. It starts ``after_s`` into its round and lasts ``for_s``."""
+    """One scheduled fault. It starts ``after_s`` into its round and lasts ``for_s``. ``ranks`` selects its
+    target nodes (0 is the leader), and ``facts`` holds the parameters specific to its kind."""
 
     kind: str
     after_s: float
@@ -97,7 +98,8 @@ class Round:
 
 
 def rounds(seed: int, nodes: int, kinds: Collection[str]) -> Iterator[Round]:
-    """Yield an endless sequence of rounds, determined by the arguments."""
+    """Yield an endless sequence of rounds of one or two faults each. The same arguments give the same
+    rounds."""
     rng = random.Random(f"synod chaos {seed}")
     chosen = [kind for kind in KINDS if kind.name in kinds]
     if not chosen:

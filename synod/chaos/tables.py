@@ -22,7 +22,6 @@ WORKLOAD_DESCRIPTIONS = {
     "readers": "asks each node by itself, leader or not",
     "tails": "follows from anywhere, with and without filters",
 }
-"""A description of each workload."""
 
 
 def duration(seconds: float) -> str:

@@ -18,7 +18,7 @@ from journal.util.lazy import dataclass
 
 BUCKETS_MAX = 400
 PARTS = re.compile(r"-(setup|tail|direct).*")
-"""The suffix that distinguishes a client's auxiliary sessions in the history."""
+"""Matches the suffix under which a client records its setup, tails and direct reads in the history."""
 OUTCOMES = ("accepted", "rejected", "unknown", "refused")
 
 

@@ -25,7 +25,7 @@ RATE_PER_CLIENT = 10
 
 
 def web_command(service: str, *words: str) -> list[str]:
-    """Return the command of a task that serves its container port 80."""
+    """Return the command of an HTTP server task (``web.py``) that responds with ``service`` and ``words``."""
     return [sys.executable, "-I", "-S", str(Path(__file__).with_name("web.py")), service, *words]
 
 

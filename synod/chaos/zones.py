@@ -1,7 +1,8 @@
 """Checker for the rebalancing of services across availability zones, revision by revision. PURE.
 
 It shares no code with the scheduler. A move must improve its service's balance. A task may be stopped for
-rebalancing only if a move names it, and only once its successor runs or the service has enough without it.
+rebalancing only if a recorded move replaces it, and only once its replacement runs or the service has its
+desired count without it.
 """
 
 from __future__ import annotations
@@ -16,11 +17,11 @@ ZONE = "ecs.availability-zone"
 
 
 class ZoneMoves:
-    """The checker's state. Call ``look`` after every commit."""
+    """Checks the moves of services' tasks between availability zones. Call ``look`` after every commit."""
 
     def __init__(self, cluster: str) -> None:
         self.moved: set[str] = set()
-        """The tasks that were stopped for a move."""
+        """The tasks that were stopped because they moved to another zone."""
         self._cluster = cluster
         self._moves: dict[str, Mapping[str, str]] = {}
         """Each service's ``Rollout.moves`` at the previous revision."""
@@ -60,5 +61,6 @@ def _zone(state: ClusterState, task: TaskView) -> str:
 
 
 def _unevenness(tasks: Counter[str]) -> int:
-    """Return the sum of squares, which falls exactly when a task moves to a zone with at least two fewer."""
+    """Return the sum of the squared task counts per zone. It falls exactly when a task moves to a zone that
+    has at least two tasks fewer."""
     return sum(count * count for count in tasks.values())

@@ -55,10 +55,11 @@ from synod.history.tails import filter_anomaly, sequence_anomaly
 EXPIRY_LABEL = re.compile(r"lease (\d+) expired")
 """The label of a lease expiry, which the leader commits without a client id."""
 EMPTY_LABELS = ("above the forgotten clients", "etcd")
-"""Labels of empty commits. The leader makes one so that new clients are not mistaken for evicted ones
-(``journal.node.requests.floor``); a node makes one so that etcd clients never see revision 0."""
+"""Labels of the empty commits that nodes make. The leader makes one to raise the revision, so that new
+clients are not mistaken for evicted sessions; any node makes one so that etcd clients never see revision 0.
+"""
 DEFAULTS = OfferRequest("bound the history", ({"put": "synod/retention", "value": "{}"},))
-"""The first revision of a cluster whose history is bounded (``journal.node.fold.compaction``)."""
+"""The commit at revision 1 that sets the default retention policy, if the cluster compacts automatically."""
 
 
 def check(history: History, *, clock_rates: float = 0.0) -> Report:
@@ -355,7 +356,8 @@ class _Checker:
             self.violated(time, Rule.RECEIPT, text, operation)
 
     def _is_valid_conflict(self, asked: OfferRequest, receipt: Rejected, highest: int) -> bool:
-        """Check a read or range conflict. It is permanent, so any write after ``at`` justifies it."""
+        """Return whether a rejection for a conflict names a real write to a key that the offer read. Any
+        write after the offer's read revision ``at`` will do, even one from before the offer was invoked."""
         key = receipt.key
         was_read = (
             key in asked.reads
@@ -367,8 +369,8 @@ class _Checker:
         return was_read and receipt.revision in self.model.modifications(key, asked.at, highest)
 
     def _is_valid_expect_failure(self, asked: OfferRequest, receipt: Rejected, highest: int) -> bool:
-        """Check a failed ``expect`` of a past revision. A key never returns to an earlier modification
-        revision, so any other state that it has had justifies the rejection."""
+        """Return whether a rejected compare-and-swap (``expect``) names a state that the key really had. A
+        key never returns to an earlier modification revision, so any state but the expected one will do."""
         key, expected = receipt.key, dict(asked.expect)[receipt.key]
         changes = self.model.modifications(key, 0, highest)
         if receipt.revision:
@@ -379,7 +381,8 @@ class _Checker:
     def _candidate_revisions(
         self, asked: OfferRequest, receipt: Rejected, lowest: int, highest: int
     ) -> Iterable[int]:
-        """Return the revisions in the window at which the rejection's reason may become true or false."""
+        """Return the revisions from ``lowest`` to ``highest`` at which a rejection's reason may start to
+        hold."""
         if any(
             {"delete_range", "lease_grant", "lease_revoke"} & m.keys() or m.get("lease")
             for m in asked.mutations
@@ -528,7 +531,8 @@ class _Checker:
                     self.violated(time, Rule.LEASE_TERM, text, operation, witness)
 
     def _lease_guarantees(self) -> Iterator[tuple[Operation, int, int, tuple[int, int]]]:
-        """Yield (operation, lease, TTL in ms, window) for each committed grant and successful keep-alive."""
+        """Yield (operation, lease, TTL in ms, revision range in which it took effect) for each committed
+        lease grant and each successful keep-alive."""
         for _invoked, revision, operation in self.committed:
             assert isinstance(operation.asked, OfferRequest)
             for mutation in operation.asked.mutations:

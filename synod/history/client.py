@@ -40,7 +40,8 @@ from synod.history.record import Recorder
 T = TypeVar("T")
 
 TAIL_ATTEMPTS = 3
-"""A node drops a connection that is not read for 4 s, which happens if this process stalls under load."""
+"""How often to try reading a node's final tail. A node drops a connection that is not read for 4 s, which
+happens if this process stalls under load."""
 ETCD_LABEL_KEY = b"etcd/label"
 """The key to which an etcd transaction writes its label, since its commit has no label of its own."""
 
@@ -110,7 +111,7 @@ def commit_json(commit: Commit) -> list[Any]:
 
 
 def error_json(error: JournalError) -> dict[str, Any]:
-    """Return the completion of an operation that raised ``error``.
+    """Return the history's completion fields for an operation that raised ``error``: unknown or refused.
 
     The client guarantees that only ``OfferUnknown`` is indeterminate: after any other error the
     offer was not committed and never will be. The checker verifies this.
@@ -326,8 +327,8 @@ async def record_tail(
     prefixes: Sequence[bytes] = (),
     final: bool = False,
 ) -> None:
-    """Record one node's tail from ``after`` to exactly ``upto``. Anything later is cut off: otherwise a lease
-    that expires in the meantime would appear in one node's tail but not in another's."""
+    """Record one node's tail from ``after`` to exactly ``upto``. Later commits are dropped: otherwise a lease
+    expiry in the meantime would appear in one node's tail but not in another's."""
     number = recorder.number()
     asked = {"after": after, "prefixes": [text(prefix) for prefix in prefixes], "node": node, "final": final}
     recorder.invoke(name, number, "tail", **asked)

@@ -28,7 +28,7 @@ KEYS = [PREFIX + b"k/%d" % number for number in range(4)]
 RANGE = PREFIX + b"k/", PREFIX + b"k0"
 WATCH_S = 1.0
 INDETERMINATE_ERROR = "etcdserver: request timed out"
-"""The gateway's only indeterminate error. After any other, a write has failed; the checker verifies this."""
+"""The only etcd API error that leaves a write's outcome unknown. After any other, it must not commit."""
 
 Fields = dict[str, Any]
 
@@ -43,7 +43,7 @@ class WatchBroken(Exception):
 
 class Etcd(Workload):
     watched = 0
-    """The revision of the last event."""
+    """The revision of the last watch event received."""
 
     async def step(self) -> None:
         draw, key = self.rng.random(), self.rng.choice(KEYS)

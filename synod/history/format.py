@@ -168,7 +168,7 @@ class Ended:
 
 @dataclass(frozen=True, slots=True)
 class KeptAlive:
-    """The lease lives for ``ttl_ms`` at least, counted from the invocation."""
+    """The response to a successful keep-alive: the lease lives at least ``ttl_ms`` from the invocation."""
 
     ttl_ms: int
 
@@ -195,7 +195,7 @@ Response = (
 class Change(NamedTuple):
     key: str
     value: str | None
-    """None: deleted."""
+    """The new value, or None if the key was deleted."""
     lease: int = 0
 
 
@@ -221,7 +221,7 @@ class Message:
 
 @dataclass(slots=True)
 class Operation:
-    """One invocation, and its completion if there was one."""
+    """One client operation in a history: its request, and its response if one arrived."""
 
     client: str
     op: int
@@ -246,7 +246,7 @@ class Note:
 
 @dataclass(frozen=True, slots=True)
 class Chain:
-    """A node's hash chain after it folded ``slot``."""
+    """The running hash of a node's log up to ``slot``. Nodes that applied the same log have the same hash."""
 
     time: int
     node: int

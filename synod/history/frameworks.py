@@ -4,7 +4,7 @@ Like ``placements``, it reads only the commits and shares no code with the sched
 
 * A resource offer covers only free capacity, goes to a subscribed framework, and lasts at most ``OFFER_S``.
 * A hold is released when it expires; a resource offer is also released when its framework's subscription
-  ends. Lateness counts only while the commits show that a leader and a scheduler are running.
+  ends. A hold counts as overdue only while the commits show that a leader and a scheduler are running.
 * No Mesos task is placed twice (provided that frameworks do not reuse task ids).
 * A removed framework leaves no records behind at the end: see ``leftovers``.
 """
@@ -21,9 +21,10 @@ from synod.history.model import decode
 
 OFFER_S = 60.0
 LATE_S = 15.0
-"""The time allowed for releasing a hold, counted only while a scheduler is running."""
+"""How long an expired capacity reservation (hold) may remain, counted only while a scheduler is running."""
 COMMIT_GAP_S_MAX = 1.0
-"""The most that a gap between two commits counts toward lateness: there may have been no leader."""
+"""A longer gap between two commits adds only this much to a hold's overdue time: there may have been no
+leader."""
 FRAMEWORK = "framework/"
 
 _BY_FRAMEWORK = ("framework", "subscription", "notice", "filter", "launched", "executor")
@@ -32,14 +33,16 @@ _BY_TASK = ("task", "launch", "outbox", "inbox", "charge")
 
 @dataclass(slots=True)
 class FrameworkHistory:
-    """Replays the commits of one cluster and collects violations."""
+    """Replays one ECS cluster's commits, and collects violations of the rules for Mesos frameworks and
+    holds."""
 
     cluster: str = "default"
     violations: list[str] = field(default_factory=list)
     placed: set[str] = field(default_factory=set)
     """The Mesos ids of all placed tasks."""
     acknowledged: set[str] = field(default_factory=set)
-    """Tasks whose record the master deleted while their framework still existed."""
+    """Tasks whose terminal update was acknowledged: the master deleted their record while the framework
+    existed."""
     preempted: set[str] = field(default_factory=set)
     """Tasks that were preempted, directly or with their executor."""
     removed: set[str] = field(default_factory=set)
@@ -152,7 +155,7 @@ def _offered_to(hold: dict[str, Any]) -> str:
 
 
 def _schedulers(timed: Sequence[tuple[float, Commit]]) -> list[tuple[int, int]]:
-    """Return the first and last revision of each scheduler, that is, each client that has taken a hold."""
+    """Return the first and last revision committed by each scheduler (any client that reserved capacity)."""
     spans: dict[str, tuple[int, int]] = {}
     takers = set()
     for _, commit in timed:

@@ -26,12 +26,13 @@ COUNTER_MAX = 20
 
 @dataclass(slots=True)
 class Invariants:
-    """Replays commits in revision order and collects violations."""
+    """Replays commits in order, and collects violations of the workloads' invariants, such as the bank's
+    total."""
 
     space: dict[str, str] = field(default_factory=dict)
     violations: list[str] = field(default_factory=list)
     judged: int = 0
-    """The number of commits that touched checked keys (a commit counts once per key group)."""
+    """The number of checks made: one for each workload (or instance) whose keys a commit changed."""
     _elements: set[str] = field(default_factory=set)
 
     def fold(self, commits: Iterable[Commit]) -> Invariants:
@@ -77,7 +78,8 @@ class Invariants:
         self._require_unique(commit, element, f"{change.key}: {element!r} is appended a second time")
 
     def _check_recipe_write(self, commit: Commit, change: Change) -> None:
-        """Check a recipe's write: a lock-protected key, the counter, or a value that the counter returned."""
+        """Check a write of the ``recipes`` workload: lock holders write in order, the counter rises by one,
+        and no two clients get the same count."""
         before, after = self.space.get(change.key), change.value
         if change.key == "guarded/by" and int(after or 0) < int(before or 0):
             self._add_violation(commit, f"holder {after} of the lock wrote after holder {before}")

@@ -3,8 +3,8 @@
 Like ``placements``, it reads only the commits and shares no code with the scheduler.
 
 * No team exceeds its maximum (unless that is lowered), and its quota is its maximum minus its charges.
-* A team's task is charged exactly while it has a capacity claim (unless an agent runs an earlier release).
-* A task without a claim is placed only as the relay successor of a task that has one.
+* A team's task is charged to its quota exactly while it claims capacity (unless its agent is an old release).
+* A task without its own capacity claim is placed only to inherit the claim of a task that runs before it.
 * No task of a job has two live attempts at once, or another attempt after a successful one.
 * An attempt has one outcome, and succeeds only if its task exited with 0.
 * When a job ends, each of its attempts has an outcome.
@@ -23,24 +23,25 @@ from synod.history.placements import claim_of
 
 UNLIMITED = 2**52
 TaskKey = tuple[str, str, int]
-"""Job, step and index."""
+"""Identifies a task of a job across its attempts: (job, step, index)."""
 
 
 @dataclass(slots=True)
 class JobHistory:
-    """Replays the commits of one cluster and collects violations."""
+    """Replays one ECS cluster's commits, and collects violations of the rules for jobs and team quotas."""
 
     cluster: str = "default"
     violations: list[str] = field(default_factory=list)
     outcomes: dict[tuple[str, str, int, int], str] = field(default_factory=dict)
     """Each attempt's outcome, by (job, step, index, attempt)."""
     attempts: dict[tuple[str, str, int, int], dict[str, Any]] = field(default_factory=dict)
-    """Each attempt's full record, under the same key."""
+    """Each attempt's full record, by (job, step, index, attempt)."""
     states: dict[str, str] = field(default_factory=dict)
     """Each job's state."""
     followers: int = 0
     handed_back: int = 0
-    """The number of relay tasks placed without a claim, and of those deleted before reporting a status."""
+    """``followers`` counts tasks that were placed ahead of time, to inherit a preceding task's capacity;
+    ``handed_back`` counts those of them that were deleted before they reported a status."""
     _records: dict[str, dict[str, Any]] = field(default_factory=dict)
     """Shares, quotas, charges, tasks and statuses, by kind and then by the key's last component."""
     _open: dict[TaskKey, int] = field(default_factory=dict)

@@ -56,7 +56,7 @@ TAIL_TIMEOUT_S = 20.0
 
 
 class Mixed(Workload):
-    """The ``mixed`` workload."""
+    """A workload that picks at random among all kinds of reads, conditions and mutations, on a few keys."""
 
     claimed = 0
     lease = 0
@@ -102,7 +102,8 @@ class Mixed(Workload):
         await self.client.offer(Offer((Put(self.rng.choice(ITEMS), self._value()),)))
 
     async def _claim(self) -> None:
-        """Claim some capacity, or release the current claim. This exercises both bounds."""
+        """Subtract from the shared capacity counter, or add the last claim back, to test its minimum and
+        maximum."""
         amount = self.claimed if self.claimed else self.rng.randint(1, 4)
         delta = amount if self.claimed else -amount
         adjust = Adjust(CAPACITY, {"cpu": delta}, {"cpu": 0}, {"cpu": CAPACITY_CPU})
@@ -244,7 +245,7 @@ class TailRecorder:
 
 @dataclass(slots=True)
 class Load:
-    """The load settings of one process."""
+    """The settings of one load-generating process."""
 
     clients: int = 2
     workers: int = 2

@@ -172,7 +172,7 @@ def failed_conditions(offer: OfferRequest, state: State) -> Iterator[Failure]:
 
 
 class _Overlay:
-    """A state with the earlier mutations of the same offer on top."""
+    """The key space as an offer's next mutation sees it: a ``State`` plus the offer's earlier mutations."""
 
     def __init__(self, state: State) -> None:
         self.state = state
@@ -320,7 +320,8 @@ def _members(overlay: _Overlay, key: str, m: Mapping[str, Any], *, add: bool) ->
 
 
 def same_value(expected: str | None, actual: str | None, *, computed: bool) -> bool:
-    """Compare a value from the model with one from the journal."""
+    """Return whether the model's value equals the journal's. ``computed`` values, the maps that ``adjust``
+    and the set mutations produce, are compared after decoding."""
     if not computed or expected is None or actual is None:
         return expected == actual
     same: bool = _canonical(decode(expected)) == _canonical(decode(actual))
@@ -328,7 +329,7 @@ def same_value(expected: str | None, actual: str | None, *, computed: bool) -> b
 
 
 def _canonical(value: Any) -> Any:
-    """Sets have no order: compare lists sorted."""
+    """Return a decoded value with its lists sorted, because they represent unordered sets."""
     if isinstance(value, dict):
         return {name: _canonical(item) for name, item in value.items()}
     if isinstance(value, list):

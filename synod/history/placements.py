@@ -18,7 +18,7 @@ STOPPED = "STOPPED"
 
 
 def claim_of(task: dict[str, Any]) -> str:
-    """Return the id of the task whose claim this relay task shares, or "" if it has its own claim."""
+    """Return the id of the preceding task whose capacity this task will inherit, or "" if it has its own."""
     return str(task.get("job", {}).get("claimOf", ""))
 
 
@@ -37,14 +37,15 @@ class Instance:
 
 @dataclass(slots=True)
 class Placements:
-    """Replays commits and collects violations."""
+    """Replays commits, and collects violations: oversubscribed instances, and tasks or ports assigned
+    twice."""
 
     instances: dict[str, Instance] = field(default_factory=dict)
     placed: dict[str, int] = field(default_factory=dict)
     """The revision at which each task was placed."""
     violations: list[str] = field(default_factory=list)
     claims_max: int = 0
-    """The most tasks that held a claim at one revision."""
+    """The peak number of tasks that claimed capacity at the same revision."""
 
     def fold(self, commits: Iterable[Commit]) -> Placements:
         for commit in commits:

@@ -29,7 +29,7 @@ NOTES_SHOWN = 5
 
 
 class Rule(Enum):
-    """The properties that the checker verifies. Each value is the wording used in reports."""
+    """The properties that the history checker verifies. Each value is the wording used in reports."""
 
     TAIL_GAP = "a tail leaves no revision out"
     TAIL_DOUBLED = "a tail delivers each revision once"

@@ -55,7 +55,7 @@ TAIL_S = 3.0
 RECIPE_TIMEOUT_S = 5.0
 RECIPE_TTL_S = (1.0, 2.0, 4.0)
 DIRECT_TIMEOUT_S = 8.0
-"""Timeout of a request to a specific node. A paused node responds when it resumes, and must be correct."""
+"""Timeout of a request to a specific node: long enough to get, and check, a paused node's late response."""
 
 
 @dataclass(slots=True)
@@ -215,7 +215,8 @@ class Leases(Workload):
 
 
 class Scheduler(Workload):
-    """Claims capacity based on possibly stale reads; the offer's bounds and sets catch conflicts."""
+    """A workload that imitates schedulers: it claims CPU and ports based on possibly stale reads, and relies
+    on the journal to reject a claim that exceeds the capacity or takes a used port."""
 
     async def setup(self) -> None:
         for instance in range(INSTANCES):

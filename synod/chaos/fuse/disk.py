@@ -22,7 +22,7 @@ PYTHONS = ("/usr/bin/python3", "python3")
 ANSWER_TIMEOUT_S = 20.0
 ROOT = Path(__file__).resolve().parents[3]
 LOG_FILES = "[0-9]*.log"
-"""The pattern of LevelDB's write-ahead logs; it excludes the audit log."""
+"""The glob for LevelDB's write-ahead log files; it does not match ``audit.log``."""
 _MERGE_STEP = re.compile(r"(write|sync) (\d+\.ldb|MANIFEST-\d+|LOG)")
 _APPEND_STEP = re.compile(r"(write|sync) (\d+\.log|SYNCED|BALLAST)")
 
@@ -48,10 +48,11 @@ def python() -> str:
 
 
 def without_merges(operations: list[str], data_folder: str, failed_file: str) -> list[str]:
-    """Return a node's operations after a failed fsync, without a LevelDB compaction's steps on other files.
+    """Return ``operations`` without a LevelDB compaction's writes and syncs, unless on ``failed_file``.
 
-    A running compaction (merge) continues until the database is closed. It copies older data into new
-    tables and acknowledges nothing. It syncs the directory just before the manifest.
+    Those are harmless after a failed fsync: a running compaction (merge) continues until the database is
+    closed, but only copies older data and acknowledges nothing. It syncs the directory just before the
+    manifest.
     """
     return [
         operation
@@ -65,10 +66,11 @@ def without_merges(operations: list[str], data_folder: str, failed_file: str) ->
 
 
 def forbidden_operations(report: Mapping[str, Any], data_folder: str) -> list[str]:
-    """Return the operations that a node must not have made after a failed fsync, from ``FuseDisk.look``.
+    """Return the writes and syncs that a node wrongly made after a failed fsync, given ``FuseDisk.look()``.
 
-    The writer and the compaction are separate threads, and each notices the other's failure late. So the
-    writer may still append to an intact log. Both sync the directory: the second may try once, and must fail.
+    LevelDB's writer and compaction are separate threads, and each notices the other's failure late. So the
+    writer may still append to an intact log file. Both threads sync the directory: after that has failed for
+    one, the other may try once, and must fail too.
     """
     failed_file, sync_directory = report["failed_file"], f"sync {data_folder}"
     operations = [operation for operation in report["after_failed_sync"] if operation != "write audit.log"]
@@ -106,8 +108,8 @@ class FuseDisk:
             raise
 
     def lose_power(self, keep: str = "nothing", seed: int = 0) -> dict[str, int]:
-        """Discard unsynced data according to ``keep`` (``model.KEEPS``). The disk must be idle, so stop the
-        node first. Return the number of unsynced bytes and of lost directory changes."""
+        """Simulate a power loss; ``keep`` (see ``model.KEEPS``) selects the unsynced data that survives. Stop
+        the node first. Return the number of unsynced bytes and of lost directory changes."""
         lost: dict[str, int] = self._send_command("lose-power", keep=keep, seed=seed)
         return lost
 
@@ -156,8 +158,8 @@ class FuseDisk:
         self._send_command("forget-pages")
 
     def look(self) -> dict[str, Any]:
-        """Return ``counts`` of operations, ``used_bytes``, ``free_bytes``, and the amounts that a
-        power loss would discard: ``unsynced_bytes`` and ``unsynced_names``.
+        """Return the disk's statistics: ``counts`` of operations, ``used_bytes``, ``free_bytes``, and what a
+        power loss would discard: ``unsynced_bytes`` and ``unsynced_names`` (directory changes).
 
         Also, since the last ``heal``: ``failed_syncs``, the first ``failed_file``, and ``after_failed_sync``.
         """

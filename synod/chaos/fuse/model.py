@@ -45,10 +45,10 @@ class File:
     mode: int
     names: dict[bytes, int] | None = None
     durable_names: dict[bytes, int] = field(default_factory=dict)
-    """The durable directory entries."""
+    """The directory entries that would survive a power loss."""
     data: bytearray = field(default_factory=bytearray)
     durable_data: bytearray = field(default_factory=bytearray)
-    """The durable contents."""
+    """The contents that would survive a power loss."""
     unsynced: list[tuple[int, int]] = field(default_factory=list)
     """The (begin, end) offsets of every write since the last fsync, in order."""
     truncated_to: int | None = None
@@ -68,7 +68,7 @@ class Change:
 
 
 class Disk:
-    """One file system. Times are given by the caller, in nanoseconds since the epoch."""
+    """An in-memory file system that tracks what was fsynced. Callers pass the time, in epoch nanoseconds."""
 
     def __init__(self, capacity_bytes: int) -> None:
         self.capacity_bytes = capacity_bytes

@@ -1,7 +1,8 @@
-"""A local cluster on simulated machines, each with its own network, disk and boot id. It needs the sandbox.
+"""A local cluster on simulated machines, each with its own network, disk and boot id.
 
 Machine N runs agent N, and node N and scheduler N if they exist. All other programs run in the clients'
 namespace. Each boot is a new mount namespace, in which a file is bind-mounted over the kernel's boot id.
+Use it only inside ``network.enclosed``.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ _LIST_TASKS = (
 
 
 def programs_of(machine: int) -> list[str]:
-    """Return the names of the programs that a machine may have."""
+    """Return the process names of a machine's agent, scheduler and node, whether or not it runs them all."""
     return [f"{kind}-{machine}" for kind in PROGRAMS]
 
 
@@ -79,7 +80,8 @@ class MachineCluster(LocalCluster):
         return self.disks[agent].folder / "agent"
 
     def tasks_of(self, agent: int) -> list[ProcessRef]:
-        """List the tasks from inside the machine, because they are recorded under its boot id."""
+        """Return an agent's task processes. They are listed on its machine, whose boot id their records
+        carry."""
         pids = output(*self._enter(agent), sys.executable, "-c", _LIST_TASKS, str(self.agent_folder(agent)))
         return [task for pid in pids.split() if (task := ProcessRef.of(int(pid)))]
 
@@ -87,8 +89,10 @@ class MachineCluster(LocalCluster):
         return [task for machine in self.disks for task in self.tasks_of(machine)]
 
     def can_lose(self, name: str) -> bool:
-        """Return whether killing a program now would be only a brief single-process fault. On a busy host
-        programs start slowly, so successive kills could lose the majority or outlast the grace period."""
+        """Return whether the program ``name`` may be killed now: for a node, the other nodes must be healthy;
+        an agent or a balancer must be healthy itself. On a busy host programs start slowly, so successive
+        kills could otherwise lose the majority, or keep an agent down until the schedulers replace its tasks.
+        """
         match kind_of(name):
             case "node":
                 needed = [plan.http for plan in self.plans() if plan.name != name]
@@ -155,7 +159,8 @@ class MachineCluster(LocalCluster):
         return [f"the task with pid {task.pid}" for task in self.tasks_of(machine)]
 
     def power_off(self, machine: int) -> None:
-        """Stop and then kill all its processes, so that none sees another exit; discard unsynced writes."""
+        """Cut a machine's power: freeze its processes so that none sees another exit, kill them, and discard
+        unsynced writes."""
 
         def signal_all(number: signal.Signals) -> list[int]:
             for pid in (pids := pids_in(machine)):

@@ -32,9 +32,10 @@ from synod.chaos.machines.probes import GREEDY, WITNESS
 RECOVERY_S = 120.0
 PUT_EVERY_S = 0.5
 LEASE_S = 10.0
-"""The agents' lease TTL. The grace period begins when an agent's lease has expired."""
+"""The agents' lease TTL. After it, schedulers wait a grace period before they replace an agent's tasks."""
 CALM_S = (3.0, 12.0)
-"""The pause between faults. Nodes may be killed only then, or during a fault of a machine without a node."""
+"""The range of the pause between machine faults. The process nemesis may kill journal nodes only then, or
+while the faulty machine has no node."""
 OFF_S = (1.0, 15.0)
 SHORT_CUT_S = (3.0, GRACE_S / 2)
 LONG_CUT_S = LEASE_S + GRACE_S + 5
@@ -46,7 +47,8 @@ LEFT_BYTES = (0, 0, 32 << 20)
 def schedule(
     rng: random.Random, servers: Sequence[int], machines: Sequence[int]
 ) -> Iterator[tuple[Fault, int]]:
-    """Yield (fault, machine) pairs. A round has each fault once; every other round targets only servers."""
+    """Yield (fault, machine) pairs forever, in rounds that contain each fault once. Every other round targets
+    only ``servers``, the machines that run a journal node."""
     for victims in itertools.cycle((servers, machines)):
         yield from ((fault, rng.choice(victims)) for fault in rng.sample(list(Fault), len(Fault)))
 
@@ -176,7 +178,8 @@ class MachineNemesis(Background):
 
 
 async def require_write(journal: Journal, fault: str) -> None:
-    """Raise ``Broken`` unless a put is accepted. It is shielded: the end of the fault cannot cancel it."""
+    """Raise ``Broken`` unless the journal accepts a put. The put is shielded from cancellation, so a write
+    that stalls during ``fault`` is not abandoned when the fault ends."""
     try:
         with trio.CancelScope(shield=True):
             await journal.put(b"chaos/write", b"1")

@@ -15,7 +15,8 @@ from cluster.state import TaskView
 from synod.chaos.outcomes import Outcome
 
 GRACE_S = 60.0
-"""The schedulers' ``--grace``. On a busy host a killed agent can take 40 s to come back."""
+"""How long schedulers wait for a disconnected agent before they replace its tasks (``--grace``). On a busy
+host a killed agent can take 40 s to come back."""
 KEEPALIVE_S = 20.0
 """The time within which a balancer closes its idle connections to an unresponsive machine."""
 NOT_READY_S = 10.0
@@ -74,7 +75,8 @@ def _explains(outage: Outage, view: TaskView) -> bool:
 
 
 def _is_given_up(reason: str) -> bool:
-    """Return whether the task was stopped as abandoned. One already stopping keeps its reason and time."""
+    """Return whether ``reason`` says that a scheduler stopped the task because its agent was gone. A task
+    that was already stopping by then keeps its earlier reason and time."""
     return reason.startswith(("Given up", "Container instance"))
 
 

@@ -28,7 +28,8 @@ with open("hoard", "wb") as file:
         time.sleep(0.08)
 """
 GREEDY_COMMAND = (sys.executable, "-I", "-S", "-c", _GROW)
-"""Consumes 100 MiB per second. It allocates without writing, because all machines share one real disk."""
+"""A command that fills the disk at 100 MiB/s. It allocates without writing: all machines share one real
+disk."""
 
 
 def job_id(name: str, outage: int) -> str:
@@ -36,7 +37,8 @@ def job_id(name: str, outage: int) -> str:
 
 
 def witness_command(file: str, folder: str) -> list[str]:
-    """Return a command that logs to ``file`` and exits once ``folder`` has a file named after its job."""
+    """Return the command of a job that runs throughout a machine fault. It logs its start and end to
+    ``file``, and exits once ``folder`` contains a file named after the job."""
     script = (
         f'me="$SYNOD_JOB $SYNOD_STEP $SYNOD_TASK_INDEX $SYNOD_ATTEMPT"; echo "begin $me" >> {file};'
         f' until [ -e {folder}/$SYNOD_JOB ]; do sleep 0.5; done; echo "done $me" >> {file}'
@@ -52,7 +54,7 @@ def job_on(machine: int, name: str, definition: str, now: float, disk_mib: int |
 
 
 def greedy_jobs(outages: Sequence[Outage]) -> dict[str, str]:
-    """Return the expected prefix of each greedy job's stop reason, by job id."""
+    """Return the ids of the disk-filling jobs, each with the expected prefix of its stop reason."""
     return {
         job_id(GREEDY, number): EVICTIONS[outage.fault]
         for number, outage in enumerate(outages)
@@ -61,7 +63,8 @@ def greedy_jobs(outages: Sequence[Outage]) -> dict[str, str]:
 
 
 def problems(history: JobHistory, outages: Sequence[Outage]) -> Iterator[str]:
-    """Check that witnesses succeed, with a free retry after a reboot only, and greedy jobs are evicted."""
+    """Yield a violation for each probe job with a wrong outcome. The job that runs throughout a fault must
+    succeed, after one lost attempt if the machine restarted. A disk-filling job must be evicted."""
     for number, outage in enumerate(outages):
         job = job_id(WITNESS, number)
         expected = ["LOST", "SUCCEEDED"] if outage.fault in RESTART_STOP_REASONS else ["SUCCEEDED"]

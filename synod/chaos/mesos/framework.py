@@ -1,4 +1,4 @@
-"""A Mesos framework that may be killed at any moment. It keeps a few tasks running, or hoards its offers.
+"""A Mesos framework that may be killed at any moment. It runs a few tasks, or ignores its resource offers.
 
 Its only state is the notes file, a write-ahead log of its id, of each task before it is launched, and of
 each update before it is acknowledged. After any failure it resubscribes with its id at any master, and
@@ -23,15 +23,15 @@ from synod.chaos.mesos.wire import FAILURES, RETRY_S, Peer
 
 PATH = "/api/v1/scheduler"
 TASK_LOG, STOP_FILE = "tasks.log", "enough"
-"""Files in its directory: the log that tasks write, and a flag that stops further launches."""
+"""Files in the framework's directory: the log that tasks write, and a flag that stops further launches."""
 TIMEOUT_S = 7.0
 """The timeout of a call or a stream. A master may be paused for longer than this."""
 REVIEW_S = 3.0
-"""The interval at which it reconciles, and kills its long-running ("stays") tasks."""
+"""The interval at which the framework reconciles its tasks, and kills the long-running ("stays") ones."""
 OPEN_MAX = 4
 CPUS, MEM = 0.03125, 64
 KINDS = [f"{how}-{what}" for what in ("finishes", "fails", "stays") for how in ("command", "executor")]
-"""The suffixes of task ids, used round-robin."""
+"""The suffixes of task ids, used round-robin. A suffix selects how the task is run and how it ends."""
 SCRIPTS = {
     "finishes": 'sleep 1; echo "done $MESOS_TASK_ID" >> {file}',
     "fails": "sleep 1; exit 3",
@@ -40,7 +40,7 @@ SCRIPTS = {
 
 
 def read_notes(file: Path) -> list[Json]:
-    """Return the notes in a file, skipping a partly written last line."""
+    """Return the records of a framework's write-ahead log, skipping a partly written last line."""
     return [json.loads(line) for line in file.read_text().split("\n")[:-1]]
 
 
@@ -73,7 +73,7 @@ class Framework:
             self._open[note["task"]] = note["state"]
 
     def follow(self) -> None:
-        """Subscribe, and act until the stream ends. Raises ``FAILURES``."""
+        """Subscribe to a master and handle its events until the stream ends. Raises one of ``FAILURES``."""
         info = {**self._info, **({"id": value(self._id)} if self._id else {})}
         call = {"type": "SUBSCRIBE", "subscribe": {"framework_info": info}}
         with closing(self._master.events(PATH, call)) as events:

@@ -28,7 +28,7 @@ def without_terminal_update(notes: Sequence[Json]) -> list[str]:
 
 
 def moves(notes: Iterable[Json]) -> int:
-    """Count how often a framework subscribed again at another master."""
+    """Count how often a Mesos framework resubscribed at a different master than before."""
     last: dict[str, str] = {}
     count = 0
     for note in (note for note in notes if note["what"] == "subscribed"):
@@ -40,7 +40,8 @@ def moves(notes: Iterable[Json]) -> int:
 def problems(
     history: FrameworkHistory, notes: Sequence[Json], written: Iterable[str], casualties: Container[str] = ()
 ) -> Iterator[str]:
-    """Yield violations. ``written`` is the tasks' own log; ``casualties`` were killed by machine faults."""
+    """Yield each mismatch between the commit log, the status updates that frameworks logged (``notes``), and
+    the tasks' own log (``written``). ``casualties`` are the tasks killed by machine faults."""
     lines = Counter(written)
     yield from (f"{line!r} was written {times} times" for line, times in lines.items() if times > 1)
     begun = {line.removeprefix("begin ") for line in lines if line.startswith("begin ")}

@@ -34,13 +34,15 @@ MASTERS = ("mesos-1", "mesos-2")
 STEADY, FLEETING, HOARDER = "steady", "fleeting", "hoarder"
 TEAM, SHARE = "green", Share(maximum={"cpu": 1024})
 OPTIONS = {STEADY: (), FLEETING: ("--failover-timeout", "1", "--role", TEAM), HOARDER: ("--hoard",)}
-"""The fleeting framework often exceeds its failover timeout, is removed, and registers again."""
+"""Each framework's options. ``FLEETING`` often exceeds its short failover timeout, is removed, and registers
+again. ``HOARDER`` never answers its resource offers."""
 VICTIMS = (*(MASTERS[0], FLEETING, MASTERS[1], STEADY) * 8, HOARDER)
-"""The order of fault targets. The hoarder is rarely killed, so that its resource offers can age."""
+"""The order in which masters and frameworks are killed: ``HOARDER`` rarely, so its resource offers can
+expire."""
 
 
 class FrameworkLoad:
-    """Runs the frameworks from ``start`` until ``finish`` or ``stop``."""
+    """Runs three Mesos frameworks against a local cluster, from ``start`` until ``finish`` or ``stop``."""
 
     def __init__(self, cluster: LocalCluster, folder: Path) -> None:
         self._cluster, self._folder = cluster, folder.absolute()
@@ -90,9 +92,10 @@ class FrameworkLoad:
         return (self._folder / TASK_LOG).read_text().splitlines()
 
     def finish(self, timeout_s: float, *, awaits_expiry: bool) -> list[str]:
-        """Wait for the steady framework's terminal updates, then remove all frameworks. Return any problems.
+        """Wait until every task of the framework ``STEADY`` has ended, remove all frameworks, return any
+        problems.
 
-        With ``awaits_expiry``, first let the hoarder run alone, so that its resource offers last to expiry.
+        With ``awaits_expiry``, also check that the resource offers which ``HOARDER`` never answers expire.
         """
         problems = poll(self._unfinished, timeout_s, pause_s_max=0.2)
         if awaits_expiry and not problems:
@@ -138,7 +141,8 @@ class FrameworkLoad:
             await change(journal, feed, lambda state: (decide(state), None))
 
     async def _remove_all(self, timeout_s: float) -> None:
-        """Remove all frameworks, even those killed before logging their id. The checker finds leftovers."""
+        """Remove all Mesos frameworks, even those that were killed before they logged their id. Returns
+        silently on timeout: the history check reports any records left behind."""
 
         def remove(state: ClusterState) -> Offer | None:
             names = state.records(Kind.FRAMEWORK, DEFAULT_CLUSTER)

@@ -22,7 +22,7 @@ from tests.support.waiting import until
 
 READY_TIMEOUT_S = 30.0
 FAST = ("--election-timeout-ms", "500", "--heartbeat-interval-ms", "50")
-"""Short timeouts, because a test waits for many elections."""
+"""Node options with short election timeouts, because a test waits for many elections."""
 END_TIMEOUT_S = 60.0
 """A generous timeout for shutdown steps: a busy machine can slow them, and their speed is not under test."""
 

@@ -74,7 +74,8 @@ class ReferenceJournal:
         self._commit(effects, "", 0, f"lease {lease} expired")
 
     def move_on(self) -> None:
-        """Make the leader's empty commit, which raises the revision above the floor of evicted clients."""
+        """Make the empty commit with which a leader raises the revision after it has evicted client
+        sessions."""
         self._commit(Effects(), "", 0, "above the forgotten clients")
 
 
@@ -298,7 +299,7 @@ def doubled_commit(events: list[Event]) -> None:
 
 
 def doubled_commit_under_a_new_id(events: list[Event]) -> None:
-    """The same offer, resubmitted by its client as if it were another."""
+    """An offer is committed twice, the second time under a new sequence number."""
 
     def change(commits: list[list[Any]]) -> None:
         again = [*commits[5]]
@@ -595,7 +596,7 @@ def test_injected_anomaly_is_detected_by_its_rule(
     assert "VIOLATED" in str(report)
 
 
-def test_every_rule_has_an_injected_anomaly() -> None:
+def test_every_checker_rule_is_tested_with_an_injected_anomaly() -> None:
     assert {rule for _, rule in FAULTS} == set(Rule)
 
 
@@ -605,7 +606,7 @@ def test_lease_expiry_within_the_ttl_of_its_grant_is_detected(tmp_path: Path) ->
     assert Rule.LEASE_TERM in judged(events, tmp_path).rules()
 
 
-def test_history_with_a_base_is_checked_from_that_revision(tmp_path: Path) -> None:
+def test_history_that_starts_from_a_recorded_state_is_checked_from_that_revision(tmp_path: Path) -> None:
     """A valid history that starts from a base state passes, even with offers on keys that predate it.
     An incorrect base is detected."""
     events = since(record(3), 15)
@@ -675,7 +676,7 @@ def test_report_shows_the_first_violation_with_its_operations_and_faults(tmp_pat
     assert "and also:" in text
 
 
-def test_unknown_outcome_may_be_committed_or_not(tmp_path: Path) -> None:
+def test_checker_accepts_a_committed_offer_whose_response_was_lost(tmp_path: Path) -> None:
     events = record(2)
     assert pairs(events, "unknown")
     labels = {commit[3] for commit in commits_of(events, "tail1")}
@@ -683,7 +684,7 @@ def test_unknown_outcome_may_be_committed_or_not(tmp_path: Path) -> None:
     assert judged(events, tmp_path).ok
 
 
-def test_killed_client_leaves_an_unknown_outcome(tmp_path: Path) -> None:
+def test_checker_accepts_a_killed_clients_unfinished_operation_and_torn_last_line(tmp_path: Path) -> None:
     """SIGKILL leaves an operation without a completion, and a torn last line."""
     events = record(3)
     _, done = pairs(events, "accepted")[-1]
@@ -695,7 +696,7 @@ def test_killed_client_leaves_an_unknown_outcome(tmp_path: Path) -> None:
     assert check(load([tmp_path / "one.jsonl", tmp_path / "two.jsonl"])).ok
 
 
-def test_commits_of_unrecorded_clients_pass_only_with_foreign_any(tmp_path: Path) -> None:
+def test_commits_of_unrecorded_clients_pass_only_if_the_history_declares_them(tmp_path: Path) -> None:
     events = record(1)
     invented_commit(events)
     assert not judged(events, tmp_path).ok
@@ -787,7 +788,7 @@ def test_empty_history_is_invalid() -> None:
 
 
 @pytest.mark.parametrize("changes", [[], [["etcd/a", "b", 0]]])
-def test_clientless_etcd_commit_is_valid_only_if_empty(tmp_path, changes):
+def test_commit_that_a_node_makes_for_etcd_clients_is_valid_only_if_empty(tmp_path, changes):
     events = [event for event in record(1, steps=0) if event.get("client") in (None, "tail1")]
     messages(events, "tail1")[-1].update(first=1, last=1, commits=[[1, "", 0, ETCD_LABEL, changes, 0]])
     events[0]["foreign_any"] = False
@@ -799,7 +800,9 @@ def test_clientless_etcd_commit_is_valid_only_if_empty(tmp_path, changes):
     ("revision", "value", "is_right"),
     [(1, retention.DEFAULTS, True), (1, b"7", False), (2, retention.DEFAULTS, False)],
 )
-def test_default_retention_commit_is_valid_only_unchanged_at_revision_1(tmp_path, revision, value, is_right):
+def test_retention_commit_without_a_client_must_set_the_defaults_at_revision_1(
+    tmp_path, revision, value, is_right
+):
     commits = [[1, "", 0, "above the forgotten clients", [], 0]][: revision - 1]
     commits.append([revision, "", 0, DEFAULTS_LABEL, [[retention.KEY.decode(), value.decode(), 0]], 0])
     events = [event for event in record(1, steps=0) if event.get("client") in (None, "tail1")]

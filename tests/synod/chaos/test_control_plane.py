@@ -86,7 +86,7 @@ def test_unexpected_task_exit_is_detected() -> None:
         check_history(world.history)
 
 
-def test_abandoned_task_is_reported_as_stopped_by_a_fault() -> None:
+def test_task_replaced_after_its_agent_disconnected_is_reported_as_stopped_by_a_fault() -> None:
     world = ServiceWorld(0, cluster="default")
     world.add_instance("i0")
     world.create("worker", desired=1)
@@ -124,7 +124,8 @@ def test_service_above_its_maximum_task_count_is_detected() -> None:
 
 
 def moving(seed: int = 0) -> tuple[ServiceWorld, dict[str, str]]:
-    """Return a world in which ``worker`` has just begun to move to a second zone, and its moves."""
+    """Return a simulated cluster whose service ``worker`` has begun to rebalance zones, and its task
+    moves."""
     world = ServiceWorld(seed, cluster="default", copies=2)
     world.checks.remove(within_bounds)  # it forbids surplus tasks in the primary deployment
     world.add_instance("a", zone="a", cpu=2000, memory=2000)
@@ -135,7 +136,7 @@ def moving(seed: int = 0) -> tuple[ServiceWorld, dict[str, str]]:
     return world, dict(world.steps[-1].rollout.moves)
 
 
-def test_moves_between_zones_pass_and_are_counted() -> None:
+def test_checker_accepts_and_counts_tasks_rebalanced_between_zones() -> None:
     world, _ = moving()
     world.run(60)
     assert check_history(world.history) == 2
@@ -143,7 +144,7 @@ def test_moves_between_zones_pass_and_are_counted() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", in_ci(1, range(12)))
-def test_zone_move_passes_despite_concurrent_updates_and_disconnects(seed: int) -> None:
+def test_checker_accepts_zone_rebalancing_during_service_updates_and_agent_disconnects(seed: int) -> None:
     (world, _), rng = moving(seed), random.Random(seed)
     for _ in range(4):
         world.disconnect(away := rng.choice("ab"))

@@ -87,7 +87,9 @@ def test_placement_check_passes_if_all_nodes_have_the_acknowledged_commits(demo:
         differs_elsewhere,
     ],
 )
-def test_wrong_placement_commits_fail_the_check(demo: Any, fault: Callable[[Tails], None]) -> None:
+def test_demo_fails_if_a_placement_is_lost_duplicated_or_differs_between_nodes(
+    demo: Any, fault: Callable[[Tails], None]
+) -> None:
     demo.seen.placed = {"t1": 2, "t2": 3}
     tails = _tails()
     fault(tails)
@@ -119,7 +121,9 @@ async def test_demo_without_haproxy_reports_what_to_install(
 
 
 @pytest.mark.parametrize("began", [1.0, 4.5, 7.0])
-def test_only_in_flight_requests_may_fail(script: ModuleType, demo: Any, began: float) -> None:
+def test_demo_excuses_a_failed_request_only_if_it_was_in_flight_when_the_machine_was_lost(
+    script: ModuleType, demo: Any, began: float
+) -> None:
     demo.ecs = None
     part = script.TrafficPart(demo)
     part.loss = (5.0, 5.1)

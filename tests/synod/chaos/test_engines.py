@@ -14,7 +14,7 @@ PHASE = "import pathlib, sys, synod.chaos.engines as it; it.run(pathlib.Path(sys
 
 
 @pytest.mark.timeout(900)
-def test_a_service_survives_an_engine_that_hangs_and_one_that_dies(
+def test_service_survives_a_docker_engine_that_hangs_and_one_that_dies(
     tmp_path: Path, pytestconfig: pytest.Config
 ) -> None:
     init = ["sh", "-c", '"$@"; exit $?', "init"]  # PID 1 reaps the orphans of a killed engine

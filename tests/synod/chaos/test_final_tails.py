@@ -36,7 +36,9 @@ class Node:
             yield TailMessage(Revision(first), Revision(last), commits, Revision(last))
 
 
-async def test_final_tails_end_at_one_revision_for_all_nodes(tmp_path: Path) -> None:
+async def test_recorded_final_tails_stop_at_the_same_revision_even_if_a_node_has_later_commits(
+    tmp_path: Path,
+) -> None:
     recorder = Recorder(tmp_path / "h.jsonl")
     for number, node in enumerate([Node((1, 3), (4, 5)), Node((1, 6)), Node((1, 5), (6, 6))]):
         await record_tail(cast(Connection, node), recorder, f"end-{number}", upto=5, final=True)

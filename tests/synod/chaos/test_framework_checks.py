@@ -1,4 +1,4 @@
-"""The checkers for holds and Mesos frameworks accept a valid history and detect injected anomalies."""
+"""The checkers for capacity reservations and Mesos frameworks accept a valid history and detect anomalies."""
 
 import pytest
 
@@ -63,7 +63,8 @@ def test_task_larger_than_its_resource_offer_is_detected(commits):
 
 
 def held(claimant, *later):
-    """Check a history with a 60 s hold taken at time 0, then ``later`` commits as (time, client, changes)."""
+    """Check a history in which ``claimant`` reserves capacity for 60 s at time 0. The ``later`` commits
+    follow, each given as (time, client, changes)."""
     hold = {"claimant": claimant, "takenAt": 0, "heldUntil": 60}
     steps = [(0, "master", {"subscription/f": {}}), (0, "scheduler", {"hold/m/h": hold}), *later]
     commits = []
@@ -81,7 +82,7 @@ def busy(client, first, last):
 
 
 @pytest.mark.parametrize("claimant", ["framework/f", "job/j/step"])
-def test_hold_is_overdue_only_while_a_leader_and_a_scheduler_are_running(claimant):
+def test_expired_reservation_counts_as_overdue_only_while_a_leader_and_a_scheduler_run(claimant):
     release = (200, "scheduler", {"hold/m/h": None})
     assert not held(claimant, *busy("scheduler", 1, 70), release).violations, "no leader"
     assert not held(claimant, *busy("scheduler", 1, 70), *busy("agent", 71, 200)).violations, "no scheduler"
@@ -89,13 +90,13 @@ def test_hold_is_overdue_only_while_a_leader_and_a_scheduler_are_running(claiman
     assert "has outlived its limit" in violation
 
 
-def test_extended_resource_offer_is_detected():
+def test_resource_offer_whose_expiry_is_postponed_is_detected():
     again = {"claimant": "framework/f", "takenAt": 50, "heldUntil": 110}
     (violation,) = held("framework/f", (50, "scheduler", {"hold/m/h": again})).violations
     assert "is prolonged" in violation
 
 
-def test_only_resubscribing_at_another_master_counts_as_a_move():
+def test_framework_failover_is_counted_only_if_it_resubscribes_at_a_different_master():
     steps = ("f", "one"), ("g", "two"), ("f", "one"), ("f", "two")
     assert moves({"what": "subscribed", "framework": name, "at": at} for name, at in steps) == 1
 

@@ -195,7 +195,7 @@ def test_compaction_reclaims_space_when_all_disks_are_full(tmp: Path) -> None:
 
 
 @pytest.mark.long
-def test_a_bounded_history_never_fills_the_smallest_disk(tmp: Path) -> None:
+def test_automatic_compaction_keeps_the_smallest_disk_of_the_cluster_from_filling(tmp: Path) -> None:
     """The leader's disk is large, so only the follower's disk can trigger compaction."""
     with small_disk(tmp / "node-2", 96), started(tmp, "--bound-history", reserve_mib=24) as nodes:
         with connect(list(nodes.endpoints.values()), config=PATIENT) as journal:
@@ -209,7 +209,7 @@ def test_a_bounded_history_never_fills_the_smallest_disk(tmp: Path) -> None:
 
 @pytest.mark.parametrize("is_bounded", in_ci(1, [True, False]))
 def test_data_that_fills_the_disk_can_be_deleted_in_one_offer(tmp: Path, is_bounded: bool) -> None:
-    """The deleted values become history, for which there is no free space."""
+    """Deleting keeps the old values as MVCC history, although the disk has no space for a second copy."""
     disk = tmp / "node-1"
     with small_disk(disk, 256), started(tmp, reserve_mib=8, count=1) as nodes:
         with connect(list(nodes.endpoints.values()), config=PATIENT) as journal:
@@ -224,7 +224,7 @@ def test_data_that_fills_the_disk_can_be_deleted_in_one_offer(tmp: Path, is_boun
             assert not journal.scan(b"bulk/", b"bulk0").items
             if not is_bounded:
                 journal.compact(journal.revision())
-            # The filler file's size depends on whether the node had released its ballast for a compaction.
+            # The filler file's size depends on whether the node had freed its reserve file for a compaction.
             others_mib = (disk / "rubbish").stat().st_size >> 20
             until(lambda: free_mib(disk) + others_mib > 157 + 40, "the space is back")
             until(lambda: is_taken(journal, b"again"), "offers are taken again")
@@ -235,7 +235,7 @@ def test_data_that_fills_the_disk_can_be_deleted_in_one_offer(tmp: Path, is_boun
 
 @pytest.mark.parametrize("is_down", in_ci(1, [True, False]))
 def test_node_recovers_when_another_program_fills_its_disk_completely(tmp: Path, is_down: bool) -> None:
-    """The node's log file is on that disk too."""
+    """The node's own log output goes to the full disk too."""
     disk = tmp / "disk"
     with small_disk(disk, 256), started(disk, reserve_mib=8, count=1) as nodes:
         with connect(list(nodes.endpoints.values()), config=PATIENT) as journal:
@@ -280,8 +280,10 @@ def test_node_started_on_a_full_disk_waits_for_space_while_the_others_commit(tmp
 
 @pytest.mark.long
 @pytest.mark.parametrize("data_mib", [20, 60])
-def test_a_snapshot_fits_a_small_disk_and_leaves_no_garbage(tmp: Path, data_mib: int) -> None:
-    """The larger data fits twice, but not three times."""
+def test_follower_installs_a_snapshot_on_a_small_disk_and_reclaims_the_old_data(
+    tmp: Path, data_mib: int
+) -> None:
+    """The disk has space for two copies of the 60 MiB data set, but not for three."""
     with (
         small_disk(tmp / "node-2", 200),
         started(tmp, "--log-slots-retained", "1", reserve_mib=8) as nodes,

@@ -46,7 +46,9 @@ def word(harness, *of_history):
 
 
 @pytest.mark.parametrize(("failures", "result"), [(3, "PASSED"), (10**6, "FAILED")])
-async def test_last_promotion_is_retried(autojump_clock, harness, monkeypatch, failures, result):
+async def test_harness_retries_promoting_a_learner_after_the_faults_and_fails_at_the_deadline(
+    autojump_clock, harness, monkeypatch, failures, result
+):
     async def grow():
         nonlocal failures
         if (failures := failures - 1) >= 0:
@@ -73,7 +75,9 @@ async def test_added_node_is_marked_to_rejoin_if_it_loses_its_directory(harness,
     assert harness.cluster.plans()[-1].created
 
 
-def test_overloaded_machine_excuses_only_missed_deadlines(harness, monkeypatch):
+def test_run_on_an_overloaded_machine_is_inconclusive_only_if_all_failures_are_missed_deadlines(
+    harness, monkeypatch
+):
     load(monkeypatch, 15)
     harness.failed(ExceptionGroup("", [NoProgress("0 offers")]))
     assert word(harness) == "INCONCLUSIVE"

@@ -62,7 +62,7 @@ def test_corrupted_job_history_is_detected(commits, part, edit, found):
     assert found in "\n".join(JobHistory(C).fold(parsed(edited(commits, part, edit))).violations)
 
 
-def test_capacity_reserved_without_a_hold_is_detected(commits):
+def test_capacity_subtracted_without_a_reservation_record_is_detected(commits):
     assert Placements().fold(parsed(edited(commits, b"/hold/", lambda _: None))).violations
 
 

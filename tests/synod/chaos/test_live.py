@@ -33,7 +33,7 @@ SHORT_EPISODES = "import synod.chaos.live as live, synod.cli; live.EPISODE_ROUND
 @pytest.mark.parametrize(
     ("program", "episodes"), in_ci(1, [(["-c", SHORT_EPISODES], 1), (["-m", "synod"], 2)])
 )
-def test_up_chaos_prints_each_episode_result_and_exits_on_ctrl_c(tmp_path: Path, program, episodes) -> None:
+def test_up_chaos_prints_each_history_check_and_exits_on_ctrl_c(tmp_path: Path, program, episodes) -> None:
     command = [sys.executable, *program, "up", "--chaos", "--seed", "1", "--agents", "0"]
     command += ["--dir", str(tmp_path / "c"), "--base-port", str(free_ports(4)[0])]
     up = subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
@@ -90,7 +90,7 @@ def test_up_chaos_with_detach_is_a_usage_error(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("nodes", [3, 5])
-def test_mild_schedule_never_takes_a_majority_down(nodes: int) -> None:
+def test_fault_schedule_of_up_chaos_never_takes_a_majority_down(nodes: int) -> None:
     drawn = [step for step in islice(rounds(1, nodes, MILD), 200) if lives._is_mild(step, nodes)]
     assert len(drawn) > 80
     assert {fault.kind for step in drawn for fault in step.faults} == set(MILD)
@@ -100,7 +100,7 @@ def test_mild_schedule_never_takes_a_majority_down(nodes: int) -> None:
         assert not (len(step.faults) > 1 and any(f.kind == "rolling-restart" for f in step.faults))
 
 
-def test_first_failed_episode_stops_the_run_and_keeps_its_history(
+def test_up_chaos_stops_at_the_first_failed_history_check_and_keeps_that_history(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     verdicts = [RunResult("fine"), RunResult("bad", ["a commit was lost"])]
@@ -119,7 +119,7 @@ def test_first_failed_episode_stops_the_run_and_keeps_its_history(
     assert [path.name for path in (cluster.folder / "chaos").iterdir()] == ["0002"]
 
 
-def test_live_display_shows_episode_results() -> None:
+def test_up_chaos_display_shows_the_result_of_each_history_check() -> None:
     live = Live(seed=4, episodes=[(1, RunResult("")), (2, RunResult("", ["lost"]))])
     console = Console(width=120, record=True, file=(Path("/dev/null")).open("w"))  # noqa: SIM115
     console.print(lives._screen(live))

@@ -36,7 +36,7 @@ def serving():
 
 
 def rebooted():
-    """Return a world that has just lost a task with its machine, and that outage."""
+    """Return a simulated cluster that has just lost a task to a machine's reboot, and that ``Outage``."""
     world = serving()
     task = world.running()[0]
     end = {"stop_code": StopCode.TERMINATION_NOTICE, "stopped_reason": MACHINE_SHUT_DOWN}
@@ -52,7 +52,7 @@ def test_task_stop_is_excused_only_by_an_outage_of_its_machine_at_that_time():
             check_history(world.history, [outage._replace(**other)])
 
 
-def test_update_may_not_stop_another_task_during_an_outage():
+def test_scheduler_stopping_a_healthy_task_below_the_minimum_is_detected_even_during_an_outage():
     world, outage = rebooted()
     world.must(stopping(world.running()[0], StopCode.SERVICE_SCHEDULER_INITIATED, REASONS[0], world.now))
     with pytest.raises(Broken, match="4 healthy tasks of web"):
@@ -87,7 +87,9 @@ def excusing(task):
         (StopCode.ESSENTIAL_CONTAINER_EXITED, "DiskPressureError: a neighbour of the greedy task", set()),
     ],
 )
-def test_stop_reported_by_an_agent_is_excused_only_by_matching_faults(task, code, reason, faults):
+def test_task_stop_reported_by_an_agent_is_allowed_only_if_the_machine_fault_explains_it(
+    task, code, reason, faults
+):
     status = TaskStatus(last_status=LastStatus.STOPPED, stop_code=code, stopped_reason=reason, stopped_at=150)
     for created_at, expected in ((105, faults), (115, faults - {Fault.FULL_DISK})):
         placed = At(replace(task.task, created_at=created_at), 1)
@@ -103,7 +105,9 @@ def test_stop_reported_by_an_agent_is_excused_only_by_matching_faults(task, code
         ("Task failed ELB health checks", 101, set()),
     ],
 )
-def test_stop_by_a_scheduler_is_excused_only_by_matching_faults(task, reason, after_s, faults):
+def test_task_stop_by_a_scheduler_is_allowed_only_if_the_machine_fault_explains_it(
+    task, reason, after_s, faults
+):
     record = replace(task.task, stopped_reason=reason, stopping_at=100 + after_s)
     assert excusing(replace(task, desired=At(record, 1))) == faults
 
@@ -112,7 +116,7 @@ CUT = Outage(Fault.POWER_CUT, "i0", 100.0, 200.0, connections=1)
 HUNG = Outcome(Route("127.0.0.1", 80, "web"), 99.9, 114.9, "", "TimeoutError")
 
 
-def test_each_cut_connection_excuses_one_failed_request():
+def test_one_request_may_fail_per_balancer_connection_to_a_machine_that_lost_power():
     assert lost_requests([HUNG, HUNG._replace(began=100.1)], [CUT]) == {HUNG}
 
 
@@ -125,7 +129,7 @@ def test_each_cut_connection_excuses_one_failed_request():
         (HUNG._replace(began=101 + KEEPALIVE_S, ended=150.0), Fault.POWER_CUT),
     ],
 )
-def test_failed_request_unrelated_to_a_cut_connection_is_not_excused(outcome, fault):
+def test_failed_request_is_a_violation_unless_it_was_sent_to_an_unresponsive_machine(outcome, fault):
     assert not lost_requests([outcome], [CUT._replace(fault=fault)])
 
 
@@ -144,7 +148,9 @@ def test_failed_request_unrelated_to_a_cut_connection_is_not_excused(outcome, fa
         (Fault.EXCEEDED_CLAIM, ["SUCCEEDED"], "DiskPressureError: ", False),
     ],
 )
-def test_probe_job_outcomes_must_match_the_machine_fault(fault, outcomes, greedy_reason, is_right):
+def test_jobs_on_a_faulty_machine_must_have_the_outcomes_expected_for_that_fault(
+    fault, outcomes, greedy_reason, is_right
+):
     history = JobHistory(
         outcomes={("witness-0", "witness", 0, number): outcome for number, outcome in enumerate(outcomes, 1)},
         attempts={("greedy-0", "greedy", 0, 1): {"stoppedReason": greedy_reason}},

@@ -83,7 +83,9 @@ def random_offer(rng: random.Random, revision: int, label: str) -> Offer:
 @examples(25, 60)
 @example(seed=212)  # an offer that puts a new key and deletes it again
 @given(seed=st.integers(0, 2**32))
-def test_model_agrees_with_the_fold(seed: int, tmp_path_factory: Any) -> None:
+def test_checkers_reference_model_agrees_with_the_journal_on_random_offers(
+    seed: int, tmp_path_factory: Any
+) -> None:
     rng = random.Random(seed)
     path: Path = tmp_path_factory.mktemp("fold") / "h.jsonl"
     recorder = Recorder(path)

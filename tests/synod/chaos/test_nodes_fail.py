@@ -12,7 +12,9 @@ Chaos = Any  # tests/synod/chaos/conftest.py
 
 
 @pytest.mark.timeout(240)
-def test_three_nodes_under_kills_and_pauses(chaos: Callable[[int], Chaos]) -> None:
+def test_three_nodes_keep_committing_a_valid_history_under_kills_and_pauses(
+    chaos: Callable[[int], Chaos],
+) -> None:
     c = chaos(3)
     c.start_client("ann")
     bob = c.start_client("bob")

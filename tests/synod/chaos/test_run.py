@@ -32,7 +32,7 @@ from tests.support.readme import recipe
 ROOT = Path(__file__).resolve().parents[3]
 SHORT_MINUTES = 0.5
 PACED_MINUTES = 4
-"""Only a deadline: the run ends after the rounds of ``paced``."""
+"""An upper bound on the duration of a run of ``paced.py``, which normally ends after its fixed faults."""
 SHORT_SEED = 839819
 """This seed yields a disk error during a client pause, a node restored from a stale copy, a power loss on
 all nodes, and lossy links."""
@@ -173,7 +173,7 @@ def test_faults_are_biased_toward_the_leader() -> None:
     assert sum(hit) / len(hit) > 0.4
 
 
-def test_injectors_match_the_schedule_and_mild_faults_need_no_namespaces() -> None:
+def test_every_fault_can_be_scheduled_and_those_of_up_chaos_need_no_namespaces() -> None:
     assert set(faults.INJECTORS) <= set(BY_NAME)
     assert set(MILD) <= set(faults.INJECTORS)
     assert not [name for name in MILD if BY_NAME[name].network]
@@ -208,7 +208,7 @@ HEAR += "print('up', flush=True); heard = set()\\n"
 HEAR += "while True:\\n  word = s.recv(99).decode()\\n  if word == 'end': break\\n  heard.add(word)\\n"
 HEAR += "print(*sorted(heard))"
 def heard_by(node):
-    "Everybody sends to node; return who was heard. The node's own word, over lo, ends it."
+    "Send UDP from all others to node; return the senders it received. A loopback packet ends the wait."
     hear = subprocess.Popen([*inside(node), *PYTHON, HEAR], stdout=subprocess.PIPE, text=True)
     hear.stdout.readline()
     for other in (0, 1, 2, 3):
@@ -269,7 +269,7 @@ def test_sandbox_is_invisible_to_the_host_and_dies_with_the_run() -> None:
 
 
 @pytest.mark.system
-def test_small_disk_fills_and_empties(tmp_path: Path) -> None:
+def test_filled_test_disk_fails_writes_with_enospc_until_it_is_emptied(tmp_path: Path) -> None:
     program = (
         f"from pathlib import Path; from synod.chaos.disk import *\n"
         f"disk = SmallDisk(Path({str(tmp_path)!r}) / 'disk'); disk.mount()\n"
@@ -283,7 +283,7 @@ def test_small_disk_fills_and_empties(tmp_path: Path) -> None:
     assert done.stdout.split() == ["True", "28", "room"], done.stderr
 
 
-def test_wall_clock_moves_and_the_monotonic_one_does_not(tmp_path: Path) -> None:
+def test_clock_fault_shifts_the_wall_clock_but_not_the_monotonic_clock(tmp_path: Path) -> None:
     file = tmp_path / "clock"
     file.write_text("0")
     program = (
@@ -358,7 +358,7 @@ def samples() -> list[dict[str, Any]]:
     ]
 
 
-def test_timeline_counts_what_was_recorded() -> None:
+def test_timeline_shows_the_recorded_offer_outcomes_faults_and_node_states() -> None:
     timeline = draw(events(), samples())
     assert timeline.seconds == pytest.approx(5.2)
     assert sum(bucket.outcomes["accepted"] for bucket in timeline.buckets) == 1

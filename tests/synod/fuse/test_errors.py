@@ -78,7 +78,7 @@ def start_again(cluster: FuseCluster, node: int, journal: SyncJournal) -> None:
 def test_disk_error_stops_its_node_immediately_and_the_cluster_continues(
     cluster: FuseCluster, journal: SyncJournal, operation: str
 ) -> None:
-    """First the leader, then a follower. The failed operation is never retried.
+    """The error hits the leader, then a follower. Neither may retry the failed operation.
 
     The kernel splits a write that starts within a page into two. If the second piece fails, the node sees
     a short write and continues with the remainder, so that write has to fail too.
@@ -140,7 +140,7 @@ def test_read_error_stops_a_running_node(cluster: FuseCluster, journal: SyncJour
     assert journal.get(b"wide/0") is not None
 
 
-def test_majority_of_full_disks_refuses_growth_and_recovers_automatically(
+def test_puts_are_refused_while_a_majority_of_disks_is_full_and_resume_automatically(
     cluster: FuseCluster, journal: SyncJournal
 ) -> None:
     node = follower(cluster)
@@ -206,8 +206,8 @@ def test_slow_disk_on_a_minority_does_not_slow_commits(cluster: FuseCluster, jou
 
 
 def test_node_recovers_fully_or_refuses_to_start_after_losing_random_unsynced_sectors(stormy) -> None:
-    """Each unsynced sector survives at random. The node either finds its data intact or reports that it
-    cannot be opened; it never continues with partial data."""
+    """After a power loss that keeps random unsynced sectors, the node either finds its data intact or reports
+    that it cannot be opened; it never continues with partial data."""
     cluster = stormy().cluster  # not the shared cluster: the node may be lost permanently
     with cluster.journal() as journal:
         node = follower(cluster)

@@ -39,7 +39,9 @@ def test_fuse_disk_detects_a_retried_fsync(disks: Callable[[int], dict[int, Fuse
 
 
 @pytest.mark.parametrize("first", ["write", "reclaim"])
-def test_neither_writer_nor_reclaimer_retries_the_others_failing_fsync(disks, first) -> None:
+def test_concurrent_write_and_space_reclaim_both_fail_on_one_failed_fsync_without_a_retry(
+    disks, first
+) -> None:
     [disk] = disks(1).values()
     with closing(LevelDBStorage(disk.folder / "data")) as storage, ThreadPoolExecutor() as threads:
         calls = {
@@ -56,7 +58,7 @@ def test_neither_writer_nor_reclaimer_retries_the_others_failing_fsync(disks, fi
         assert disk.look()["counts"]["sync"] == syncs + 1
 
 
-def test_a_growing_ballast_writes_nothing_after_a_failed_sync(disks) -> None:
+def test_storage_stops_growing_its_disk_reserve_file_after_a_failed_fsync(disks) -> None:
     [disk] = disks(1).values()
     with closing(LevelDBStorage(disk.folder / "data")) as storage, ThreadPoolExecutor() as threads:
         disk.fail("sync", files=LOG_FILES, times=1)
@@ -101,13 +103,13 @@ def test_leveldb_compaction_that_outlasts_a_failed_fsync_is_not_a_retry_and_lose
 @pytest.mark.parametrize(
     "operation", ["sync 000017.log", "write 000019.log", "write SYNCED", "sync data", "write 000020.dbtmp"]
 )
-def test_compaction_filter_does_not_hide_a_retry_a_new_write_or_a_reopen(operation: str) -> None:
+def test_fsync_retry_check_ignores_leveldb_compaction_but_not_a_retry_write_or_reopen(operation: str) -> None:
     merge = ["write MANIFEST-000015", "sync data", "sync MANIFEST-000015", "write LOG", "write 000018.ldb"]
     assert without_merges([*merge, operation, *merge, operation], "data", "000017.log") == [operation] * 2
 
 
 @pytest.mark.parametrize("failed_file", ["000018.ldb", "MANIFEST-000015", "data"])
-def test_compaction_filter_never_excuses_the_file_whose_fsync_failed(failed_file: str) -> None:
+def test_fsync_retry_check_reports_a_compaction_that_syncs_the_failed_file_again(failed_file: str) -> None:
     merge = ["sync 000018.ldb", "sync data", "sync MANIFEST-000015"]
     assert without_merges(merge, "data", failed_file) == [f"sync {failed_file}"]
     report = {"failed_file": failed_file, "failed_syncs": 1, "after_failed_sync": ["sync 000019.log", *merge]}

@@ -53,7 +53,7 @@ def test_synced_data_survives_and_later_writes_are_lost() -> None:
     assert kept(model) == {"a": b"first"}
 
 
-def test_unsynced_truncation_is_undone() -> None:
+def test_power_loss_undoes_an_unsynced_truncation() -> None:
     model = disk()
     file = model.make(ROOT, b"a", 0o644, 0)
     model.write(file.number, 0, b"x" * 100, 0)
@@ -179,7 +179,7 @@ STEPS = st.lists(
 
 @examples(60, 200)
 @given(steps=STEPS, keep=st.sampled_from(KEEPS), seed=st.integers(0, 99))
-def test_every_sector_left_is_one_that_was_synced_or_written_since(
+def test_after_power_loss_every_byte_is_from_the_last_fsync_or_a_later_write(
     steps: list[tuple[str, int, bytes]], keep: str, seed: int
 ) -> None:
     model, synced = disk(), b""

@@ -70,8 +70,9 @@ def test_power_loss_loses_no_acknowledged_write(stormy: Callable[..., Chaos], mo
     assert c.finish().counts["accepted"] > 200
 
 
-def test_nodes_that_skip_their_syncs_are_caught(stormy: Callable[..., Chaos]) -> None:
-    """The bug is planted in the node's program; the node keeps running, and the history check detects it."""
+def test_history_check_detects_a_node_that_skips_fsync_before_a_power_loss(
+    stormy: Callable[..., Chaos],
+) -> None:
     c = stormy(("-c", SKIPS_SYNCS), nodes=1)
     ann = c.start_client("ann")
     c.progress(100)
