@@ -16,7 +16,7 @@ class Background(ABC):
     """A journal client in a background thread. It runs a subclass's ``_work`` from creation to ``stop``."""
 
     def __init__(self, cluster: LocalCluster) -> None:
-        self._over = threading.Event()
+        self._stopping = threading.Event()
         self._error: BaseException | None = None
         self._thread = threading.Thread(target=self._run, args=(cluster,), daemon=True)
         self._thread.start()
@@ -27,7 +27,7 @@ class Background(ABC):
 
     def stop(self) -> None:
         """Stop and join the thread. Re-raise its exception, if it failed."""
-        self._over.set()
+        self._stopping.set()
         self._thread.join()
         error, self._error = self._error, None
         while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
@@ -38,9 +38,9 @@ class Background(ABC):
     @abstractmethod
     async def _work(self, journal: Journal, feed: Feed) -> None: ...
 
-    async def _rest(self, seconds: float) -> bool:
+    async def _sleep_or_stop(self, seconds: float) -> bool:
         """Sleep for up to ``seconds``; return True if ``stop`` was called."""
-        return await trio.to_thread.run_sync(self._over.wait, seconds)
+        return await trio.to_thread.run_sync(self._stopping.wait, seconds)
 
     def _run(self, cluster: LocalCluster) -> None:
         async def connected() -> None:

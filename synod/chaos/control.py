@@ -341,20 +341,20 @@ class ControlChaos:
     def run(self, seconds: float) -> None:
         """Inject faults and update services for ``seconds``, then restore all processes."""
         end = time.monotonic() + seconds
-        next_update = next_harm = time.monotonic()
-        next_victim = next_harm + VICTIM_EVERY_S[0]
+        next_update = next_fault = time.monotonic()
+        next_mesos_fault = next_fault + VICTIM_EVERY_S[0]
         faults = None
         if self._machines:
             seed = self.rng.getrandbits(32)
             faults = MachineNemesis(self._machines, self._kills, self._jobs_file, seed, self._outages)
         while (now := time.monotonic()) < end and (faults is None or faults.is_working):
             self._kills.recover(now)
-            if now >= next_harm:
+            if now >= next_fault:
                 self._kills.harm()
-                next_harm = now + self.rng.uniform(0.3, 1.5)
-            if now >= next_victim:
+                next_fault = now + self.rng.uniform(0.3, 1.5)
+            if now >= next_mesos_fault:
                 self._kills.inject_mesos_fault(next(self._victims))
-                next_victim = now + self.rng.uniform(*VICTIM_EVERY_S)
+                next_mesos_fault = now + self.rng.uniform(*VICTIM_EVERY_S)
             if now >= next_update:
                 self.update()
                 next_update = now + self.rng.uniform(2.0, 5.0)
@@ -380,10 +380,10 @@ class ControlChaos:
         self._wait_steady()
         self.report.steady_after_s = time.monotonic() - began
         self._check_requests(self._load.stop() if self._load else [])
-        trio.run(self._wait_for_ends, "jobs", unfinished_jobs)
+        trio.run(self._wait_until_finished, "jobs", unfinished_jobs)
         if violations := self._frameworks.finish(STEADY_S, awaits_expiry=awaits_expiry):
             raise Broken(violations[0])
-        self._end_moves()
+        self._finish_zone_moves()
         if self._recording:
             self._recording.stop()
         commits = self._recording.commits if self._recording else trio.run(commits_of, self.cluster)
@@ -404,14 +404,14 @@ class ControlChaos:
         if services := poll(unsteady, STEADY_S, pause_s_max=0.2):
             raise Broken("not steady: " + "; ".join(services))
 
-    def _end_moves(self) -> None:
+    def _finish_zone_moves(self) -> None:
         """Disable zone rebalancing and wait for task moves in progress, so that the set of tasks is
         stable."""
         for service in sorted(self._services.keys() - {DAEMON}):
             self._call("update_service", service=service, availabilityZoneRebalancing="DISABLED")
-        trio.run(self._wait_for_ends, "moves between zones", moving_services)
+        trio.run(self._wait_until_finished, "moves between zones", moving_services)
 
-    async def _wait_for_ends(self, what: str, unfinished: Callable[[ClusterState], list[str]]) -> None:
+    async def _wait_until_finished(self, what: str, unfinished: Callable[[ClusterState], list[str]]) -> None:
         async with connect(self.cluster.endpoints, **self.cluster.terms) as journal, follow(journal) as feed:
             with trio.move_on_after(STEADY_S):
                 await feed.until(lambda state: not unfinished(state))
@@ -508,7 +508,7 @@ def client(endpoint: str) -> Any:
     return aws.client_at(endpoint)
 
 
-def _obstacle_to_machines() -> str:
+def _why_no_machines() -> str:
     if os.geteuid() != 0:
         return "they need root"
     try:
@@ -539,7 +539,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     seed = random.SystemRandom().randrange(10**6) if options.seed is None else options.seed
     is_enclosed = bool(os.environ.get(network.INSIDE))
     if not is_enclosed:
-        if not (obstacle := _obstacle_to_machines()):
+        if not (obstacle := _why_no_machines()):
             return _run_enclosed(f"--minutes={options.minutes}", f"--seed={seed}", f"--tls={options.tls}")
         print(f"without full disks, reboots, power cuts, cut links and Docker faults: {obstacle}", flush=True)
     elif obstacle := engines.obstacle():

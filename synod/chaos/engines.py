@@ -71,11 +71,11 @@ def run(folder: Path, tell: Callable[[str], None], tls: str) -> None:
         cluster.wait_ready(WAIT_S_MAX)
         cluster.start_api(free_ports(1)[0])
         wait_api(cluster, WAIT_S_MAX)
-        site = _Scenario(cluster, first, second, tell)
-        site.start_service()
-        site.hang_under_bad_release()
-        site.kill_under_good_tasks()
-        site.recover()
+        steps = _Scenario(cluster, first, second, tell)
+        steps.start_service()
+        steps.hang_under_bad_release()
+        steps.kill_under_good_tasks()
+        steps.recover()
 
 
 class _Scenario:
@@ -130,14 +130,14 @@ class _Scenario:
         assert not survivors, "without their shims, they would run and not be counted"
         steady_s = 0.0
         for dead_s in _polls(REPLACED_S_MAX):
-            is_called_steady = self._is_called_steady()
+            is_reported_steady = self._is_reported_steady()
             count = len(_running(GOOD, self._second))
             if count >= TASKS:
                 self._tell(
                     f"its tasks run elsewhere after {dead_s:.0f} s; called steady for {steady_s:.0f} s"
                 )
                 return
-            steady_s = dead_s if is_called_steady else steady_s
+            steady_s = dead_s if is_reported_steady else steady_s
             if steady_s > STEADY_S_MAX:
                 raise Broken(f"steady with {count} of {TASKS} containers, {dead_s:.0f} s after Docker died")
         raise Broken(f"tasks are not replaced {REPLACED_S_MAX:g} s after Docker died")
@@ -173,7 +173,7 @@ class _Scenario:
         words = [kind, "list", "--json", "--dir", str(self._cluster.folder)]
         return json.loads(output(sys.executable, "-m", "synod", *words))[f"{kind}s"]
 
-    def _is_called_steady(self) -> bool:
+    def _is_reported_steady(self) -> bool:
         return any(row["health"] == "steady" for row in self._listed("service"))
 
     def _are_machines_ready(self) -> bool:
@@ -182,7 +182,7 @@ class _Scenario:
     def _is_settled(self) -> bool:
         """Return whether only the healthy deployment's tasks run, all of them, and the service is steady."""
         counts = [len(_running(command, self._first, self._second)) for command in (GOOD, BAD)]
-        return counts == [TASKS, 0] and steady(self._service()) and self._is_called_steady()
+        return counts == [TASKS, 0] and steady(self._service()) and self._is_reported_steady()
 
     def _wait(
         self, failure: str, is_done: Callable[[], bool], check: Callable[[], None] = lambda: None

@@ -108,8 +108,8 @@ async def _flapping(harness: Harness, fault: Fault, nodes: list[int]) -> None:
     cuts = between([node], harness.nodes)
     with harness.fault(fault.kind, f"node {node} flaps every {period_s} s", nodes[:1]) as number:
         with trio.move_on_after(fault.for_s):
-            for turn in range(FLAPS_MAX):
-                await harness.cut(number, cuts if turn % 2 == 0 else {})
+            for flap in range(FLAPS_MAX):
+                await harness.cut(number, cuts if flap % 2 == 0 else {})
                 await trio.sleep(period_s)
         await harness.cut(number, {})
 

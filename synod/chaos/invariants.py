@@ -87,20 +87,20 @@ def check_web(outages: Sequence[Outage] = ()) -> Callable[[ClusterState], None]:
     The service may have at most twice its desired count. Once all its tasks have run, it may fall below
     only by losing tasks to the machine faults in ``outages``.
     """
-    whole, before = False, set[str]()
+    was_full, before = False, set[str]()
 
     def check_state(state: ClusterState) -> None:
-        nonlocal whole, before
+        nonlocal was_full, before
         tasks = state.service_tasks("default", WEB)
         running = {view.id for view in _up(state, WEB)}
         ended, before = [state.task("default", task) for task in before - running], running
         up = len(running)
-        whole = whole or up >= WEB_TASKS
+        was_full = was_full or up >= WEB_TASKS
         if len(tasks) > 2 * WEB_TASKS:
             raise Broken(
                 f"revision {state.revision}: {len(tasks)} tasks of {WEB}, the maximum is {2 * WEB_TASKS}"
             )
-        if whole and up < WEB_TASKS and not all(view and is_casualty(view, outages) for view in ended):
+        if was_full and up < WEB_TASKS and not all(view and is_casualty(view, outages) for view in ended):
             raise Broken(
                 f"revision {state.revision}: {up} healthy tasks of {WEB}, the minimum is {WEB_TASKS}"
             )

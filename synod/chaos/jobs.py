@@ -53,7 +53,7 @@ class JobLoad(Background):
         while True:
             with suppress(JournalError):  # expected while faults are injected
                 await self._act(journal, feed)
-            if await self._rest(self._rng.uniform(0.5, 2.0)):
+            if await self._sleep_or_stop(self._rng.uniform(0.5, 2.0)):
                 return
 
     async def _act(self, journal: Journal, feed: Feed) -> None:

@@ -48,16 +48,16 @@ def judge(files: Sequence[Path], problems: Sequence[str] = ()) -> RunResult:
     except (HistoryInvalid, OSError) as error:
         text = f"the history cannot be judged: {error}"
         return RunResult(text, [*problems, text])
-    verdict = RunResult(str(report), list(problems), dict(report.counts))
+    result = RunResult(str(report), list(problems), dict(report.counts))
     violated = Counter(violation.rule for violation in report.violations)
-    verdict.rules = {rule.value: violated[rule] for rule in Rule}
+    result.rules = {rule.value: violated[rule] for rule in Rule}
     if not report.ok:
-        verdict.problems.append(verdict.text)
+        result.problems.append(result.text)
     space = {key: record.value for key, record in history.base.items}
     checker = Invariants(space).fold(c for c in report.commits if c.revision > history.base.revision)
-    verdict.counts["invariants"] = checker.judged
-    verdict.rules[INVARIANTS] = len(checker.violations)
-    verdict.problems.extend(checker.violations[:SHOWN_MAX])
+    result.counts["invariants"] = checker.judged
+    result.rules[INVARIANTS] = len(checker.violations)
+    result.problems.extend(checker.violations[:SHOWN_MAX])
     if checker.violations:
-        verdict.text += f"\ninvariants: VIOLATED: {checker.violations[0]} (of {len(checker.violations)})"
-    return verdict
+        result.text += f"\ninvariants: VIOLATED: {checker.violations[0]} (of {len(checker.violations)})"
+    return result

@@ -41,7 +41,7 @@ class ProcessNemesis:
     ) -> None:
         self.tell, self._can_lose = tell, can_lose
         self._cluster, self._frameworks, self._rng, self._counts = cluster, frameworks, rng, counts
-        self._later: list[tuple[float, int, Callable[[], None]]] = []
+        self._recoveries: list[tuple[float, int, Callable[[], None]]] = []
         self._order = itertools.count()
         self._down: set[str] = set()
         self._spared: frozenset[str] = frozenset()
@@ -61,8 +61,8 @@ class ProcessNemesis:
 
     def recover(self, now: float) -> None:
         """Restart or resume the processes whose downtime is over."""
-        while self._later and self._later[0][0] <= now:
-            heapq.heappop(self._later)[2]()
+        while self._recoveries and self._recoveries[0][0] <= now:
+            heapq.heappop(self._recoveries)[2]()
 
     def harm(self) -> None:
         with self._lock:
@@ -109,30 +109,30 @@ class ProcessNemesis:
     def _may_target(self, name: str) -> bool:
         return name not in self._down and name not in self._spared and self._can_lose(name)
 
-    def _kill(self, what: str, name: str, back: Callable[[], object], away_s: float) -> None:
+    def _kill(self, what: str, name: str, restart: Callable[[], object], down_s: float) -> None:
         if not self._may_target(name):
             return
         try:
             self._cluster.kill(name, signal.SIGKILL)
         except LocalClusterError:
             return  # the process is just starting, or has exited
-        self._schedule_recovery(what, name, back, self._rng.uniform(0.2, away_s))
+        self._schedule_recovery(what, name, restart, self._rng.uniform(0.2, down_s))
 
-    def _pause(self, what: str, name: str, away_s: float) -> None:
+    def _pause(self, what: str, name: str, down_s: float) -> None:
         if not self._may_target(name):
             return
         with contextlib.suppress(LocalClusterError):
             self._cluster.kill(name, signal.SIGSTOP)
             self._schedule_recovery(
-                what, name, lambda: self._cluster.kill(name, signal.SIGCONT), self._rng.uniform(0.3, away_s)
+                what, name, lambda: self._cluster.kill(name, signal.SIGCONT), self._rng.uniform(0.3, down_s)
             )
 
-    def _schedule_recovery(self, what: str, name: str, back: Callable[[], object], away_s: float) -> None:
+    def _schedule_recovery(self, what: str, name: str, restart: Callable[[], object], down_s: float) -> None:
         self._down.add(name)
-        self.note(what, f"{what} {name} down for {away_s:.1f} s")
+        self.note(what, f"{what} {name} down for {down_s:.1f} s")
 
-        def return_() -> None:
-            back()
+        def run_recovery() -> None:
+            restart()
             self._down.discard(name)
 
-        heapq.heappush(self._later, (time.monotonic() + away_s, next(self._order), return_))
+        heapq.heappush(self._recoveries, (time.monotonic() + down_s, next(self._order), run_recovery))

@@ -92,12 +92,12 @@ async def _run_episodes(cluster: LocalCluster, seed: int, tell: Callable[[str], 
             nursery.start_soon(_show, live)
         for number in itertools.count(1):
             path = folder / f"{number:04}"
-            verdict = await _episode(cluster, live, path, number, schedule, tell, is_tty)
-            live.episodes.append((number, verdict))
+            result = await _episode(cluster, live, path, number, schedule, tell, is_tty)
+            live.episodes.append((number, result))
             if not is_tty:
-                tell(f"episode {number}: {_summary(verdict)}")
-            if not verdict.ok:
-                raise Violated(f"episode {number} (seed {seed}): {verdict.problems[0]}\n  history: {path}")
+                tell(f"episode {number}: {_summary(result)}")
+            if not result.ok:
+                raise Violated(f"episode {number} (seed {seed}): {result.problems[0]}\n  history: {path}")
             shutil.rmtree(path, ignore_errors=True)
 
 
@@ -164,10 +164,10 @@ async def _base(harness: Harness) -> int:
 # -- display --------------------------------------------------------------------------
 
 
-def _summary(verdict: RunResult) -> str:
-    if not verdict.ok:
-        return f"VIOLATED: {verdict.problems[0]}"
-    counts = verdict.counts
+def _summary(result: RunResult) -> str:
+    if not result.ok:
+        return f"VIOLATED: {result.problems[0]}"
+    counts = result.counts
     names = ("accepted", "rejected", "unknown", "reads", "keep-alives")
     return "all holds (" + ", ".join(f"{counts.get(name, 0)} {name}" for name in names) + ")"
 
@@ -202,10 +202,10 @@ def _screen(live: Live) -> RenderableType:
             facts = (status.ballot, f"{status.revision:,}") if status else ("-", "-")
             nodes.add_row(str(node), Text(state, style=_STYLES.get(state, "")), *facts)
     now = Text("now: " + ("; ".join(harness.active.values()) if harness and harness.active else "no fault"))
-    verdicts = [
-        Text(f"episode {number}: {_summary(verdict)}", style="green" if verdict.ok else "bold red")
-        for number, verdict in live.episodes[-SHOWN_EPISODES:]
+    results = [
+        Text(f"episode {number}: {_summary(result)}", style="green" if result.ok else "bold red")
+        for number, result in live.episodes[-SHOWN_EPISODES:]
     ]
-    passed = sum(verdict.ok for _, verdict in live.episodes)
+    passed = sum(result.ok for _, result in live.episodes)
     tally = Text(f"{passed} of {len(live.episodes)} episodes hold every promise. Ctrl-C stops the cluster.")
-    return Group(head, nodes, now, *verdicts, tally)
+    return Group(head, nodes, now, *results, tally)

@@ -111,15 +111,15 @@ class Network:
         output("ip", "addr", "add", f"{address(CLIENTS)}/24", "dev", "synod")
         output("ip", "link", "set", "synod", "up")
         for node in self.nodes:
-            self._place(node)
+            self._add_namespace(node)
 
     def join(self, node: int) -> None:
         """Create the network namespace of an additional node."""
         if node not in self.nodes:
-            self._place(node)
+            self._add_namespace(node)
             self.nodes.append(node)
 
-    def _place(self, node: int) -> None:
+    def _add_namespace(self, node: int) -> None:
         name, port = _name(node), f"to-n{node}"
         output("ip", "netns", "add", name)
         output("ip", "link", "add", "name", port, "type", "veth", "peer", "name", "eth0", "netns", name)

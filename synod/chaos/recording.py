@@ -24,7 +24,7 @@ class Recording(Background):
     async def _work(self, journal: Journal, _feed: Feed) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._follow, journal)
-            while not await self._rest(1.0):
+            while not await self._sleep_or_stop(1.0):
                 pass
             end = await journal.revision()
             while self._revision < end:  # noqa: ASYNC110  # once, at the end

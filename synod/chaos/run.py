@@ -179,13 +179,13 @@ def _run_inside(options: Options) -> int:
         with cluster.as_operator():
             facts = trio.run(_run, harness, options)
         print("chaos: judging", flush=True)
-        verdict = judge(harness.files(), harness.problems)
+        result = judge(harness.files(), harness.problems)
     finally:
         cluster.kill_all()
         harness.close()
-    _write_results(harness, options, verdict, facts)
+    _write_results(harness, options, result, facts)
     return {"PASSED": 0, "INCONCLUSIVE": EXIT_INCONCLUSIVE, "FAILED": EXIT_FAILED}[
-        verdict.word(harness.excused)
+        result.word(harness.excused)
     ]
 
 
@@ -215,7 +215,7 @@ async def _run(harness: Harness, options: Options) -> dict[str, Any]:
     return facts
 
 
-def _write_results(harness: Harness, options: Options, verdict: RunResult, facts: dict[str, Any]) -> None:
+def _write_results(harness: Harness, options: Options, result: RunResult, facts: dict[str, Any]) -> None:
     """Write the run's output files and print the summary."""
     _merge(harness.files(), options.folder / "history.jsonl")
     about = {
@@ -224,12 +224,12 @@ def _write_results(harness: Harness, options: Options, verdict: RunResult, facts
         "seconds": options.seconds,
         "kinds": list(options.kinds),
         "again": options.command(),
-        "ok": verdict.ok,
-        "result": verdict.word(harness.excused),
-        "problems": verdict.problems,
-        "verdict": verdict.text,
-        "counts": verdict.counts,
-        "rules": verdict.rules,
+        "ok": result.ok,
+        "result": result.word(harness.excused),
+        "problems": result.problems,
+        "verdict": result.text,
+        "counts": result.counts,
+        "rules": result.rules,
         "clients": {name: kind for client in harness.clients for name, kind in client.names().items()},
         "disks": {str(node): disk.kind for node, disk in harness.disks.items()}
         | {str(node): "in userspace" for node in harness.fuse},
@@ -237,16 +237,16 @@ def _write_results(harness: Harness, options: Options, verdict: RunResult, facts
     }
     (options.folder / "run.json").write_text(json.dumps(about, indent=2) + "\n")
     write_page(options.folder)
-    if verdict.ok:
+    if result.ok:
         for disk in harness.disks.values():
             disk.folder.with_suffix(".img").unlink(missing_ok=True)
-    print(verdict.text)
+    print(result.text)
     for problem in harness.problems:
         print(f"PROBLEM: {problem}")
     slowest = max(facts["recovery_s"], default=0.0)
     print(f"chaos: {facts['rounds']} rounds; at most {slowest:.1f} s from the end of a fault to progress")
     print(f"chaos: report {options.folder / 'report.html'}")
-    if verdict.ok:
+    if result.ok:
         print(f"chaos: PASSED, seed {options.seed}")
         return
     if about["result"] == "INCONCLUSIVE":

@@ -54,7 +54,7 @@ class Load:
 
     def __init__(self, routes: Sequence[Route], rate: int) -> None:
         self.outcomes: list[Outcome] = []
-        self._over = threading.Event()
+        self._stopping = threading.Event()
         clients = max(len(routes), rate // RATE_PER_CLIENT)
         self._threads = [
             threading.Thread(
@@ -68,7 +68,7 @@ class Load:
             thread.start()
 
     def stop(self) -> list[Outcome]:
-        self._over.set()
+        self._stopping.set()
         for thread in self._threads:
             thread.join()
         return self.outcomes
@@ -78,7 +78,7 @@ class Load:
         with closing(
             http.client.HTTPConnection(route.address, route.port, timeout=REQUEST_TIMEOUT_S)
         ) as connection:
-            while not self._over.wait(max(0.0, due - time.monotonic())):
+            while not self._stopping.wait(max(0.0, due - time.monotonic())):
                 due += every_s
                 began, answer, failure = time.monotonic(), "", ""
                 try:

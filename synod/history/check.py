@@ -101,7 +101,7 @@ class _Checker:
         self._outcomes()
         self._leases()
         self._gone_leases()
-        self._chains()
+        self._hash_chains()
         self.report.commits = [self.commits[revision] for revision in sorted(self.commits)]
         return self.report
 
@@ -234,14 +234,14 @@ class _Checker:
         backwards = (revision for _, revision, _ in reversed(self.committed))
         self.lowest_later = list(accumulate(backwards, min, initial=self.last + 1))[::-1]
         for invoked, revision, operation in self.committed:
-            highest, witness = self.seen.before(invoked)
+            highest, observer = self.seen.before(invoked)
             if highest >= revision:
-                assert witness is not None
+                assert observer is not None
                 text = (
-                    f"{operation.name} is at revision {revision}, but {witness.name} had seen "
+                    f"{operation.name} is at revision {revision}, but {observer.name} had seen "
                     f"revision {highest} before {operation.name} was invoked"
                 )
-                self.violated(operation.completed or invoked, Rule.REAL_TIME, text, witness, operation)
+                self.violated(operation.completed or invoked, Rule.REAL_TIME, text, observer, operation)
 
     def _window(self, operation: Operation) -> tuple[int, int]:
         """Return the (lowest, highest) revision at which ``operation`` may have taken effect."""
@@ -440,22 +440,22 @@ class _Checker:
                 self.violated(time, Rule.READ_CONTENT, text, operation)
             return
         if asked.consistency == "linearizable":
-            highest, witness = self.seen.before(operation.invoked)
+            highest, observer = self.seen.before(operation.invoked)
             if revision < highest:
-                assert witness is not None
+                assert observer is not None
                 text = (
-                    f"{operation.name} read revision {revision}, but {witness.name} had seen revision "
+                    f"{operation.name} read revision {revision}, but {observer.name} had seen revision "
                     f"{highest} before {operation.name} was invoked"
                 )
-                self.violated(time, Rule.STALE_READ, text, witness, operation)
+                self.violated(time, Rule.STALE_READ, text, observer, operation)
         if revision < asked.at_least:
             text = f"{operation.name} asked for revision {asked.at_least} or later and got {revision}"
             self.violated(time, Rule.STALE_READ, text, operation)
-        highest, witness = session.before(operation.invoked)
+        highest, observer = session.before(operation.invoked)
         if revision < highest:
-            assert witness is not None
-            text = f"{operation.client} had seen revision {highest} ({witness.name}), then read {revision}"
-            self.violated(time, Rule.BACKWARDS, text, witness, operation)
+            assert observer is not None
+            text = f"{operation.client} had seen revision {highest} ({observer.name}), then read {revision}"
+            self.violated(time, Rule.BACKWARDS, text, observer, operation)
 
     def _content(
         self, operation: Operation, asked: GetRequest | ScanRequest, answer: GetResponse | ScanResponse
@@ -521,14 +521,14 @@ class _Checker:
                 text = f"lease {lease} was renewed, but existed at no revision from {lowest} to {highest}"
                 self.violated(operation.completed or 0, Rule.LEASE_TERM, text, operation)
             elif ends and all(end in expired for end in ends):
-                time, witness = first_observed(ends[-1] or 0)
+                time, observer = first_observed(ends[-1] or 0)
                 early = operation.invoked + int(ttl_ms * 1_000_000 / (1 + self.clock_rates)) - time
                 if early > 0:
                     text = (
                         f"lease {lease} expired at revision {ends[-1]}, which was seen {early / 1e6:.0f} ms "
                         f"before its term of {ttl_ms} ms was over"
                     )
-                    self.violated(time, Rule.LEASE_TERM, text, operation, witness)
+                    self.violated(time, Rule.LEASE_TERM, text, operation, observer)
 
     def _lease_guarantees(self) -> Iterator[tuple[Operation, int, int, tuple[int, int]]]:
         """Yield (operation, lease, TTL in ms, revision range in which it took effect) for each committed
@@ -560,7 +560,7 @@ class _Checker:
         earliest.reverse()
         return lambda revision: earliest[bisect_left(seen, revision, key=itemgetter(1))]
 
-    def _chains(self) -> None:
+    def _hash_chains(self) -> None:
         by_slot: dict[int, tuple[int, str]] = {}
         for chain in self.history.chains:
             node, digest = by_slot.setdefault(chain.slot, (chain.node, chain.chain))

@@ -63,9 +63,8 @@ class FrameworkHistory:
         spans, before = _schedulers(timed), -inf
         for now, commit in timed:
             is_working = any(first < commit.revision <= last for first, last in spans)
-            problems = list(
-                self._wait(now, min(max(now - before, 0.0), COMMIT_GAP_S_MAX) if is_working else 0.0)
-            )
+            worked_s = min(max(now - before, 0.0), COMMIT_GAP_S_MAX) if is_working else 0.0
+            problems = list(self._check_overdue_holds(now, worked_s))
             # Holds come last: they are checked against the capacity and subscriptions after the commit.
             for key, value, *_ in sorted(commit.changes, key=lambda change: "/hold/" in change[0]):
                 root, *parts = key.split("/")
@@ -94,7 +93,7 @@ class FrameworkHistory:
             return None  # its agent will delete it eventually
         return self._links.get(path[2], {}).get("id") if kind in _BY_TASK else None
 
-    def _wait(self, now: float, worked_s: float) -> Iterator[str]:
+    def _check_overdue_holds(self, now: float, worked_s: float) -> Iterator[str]:
         for path, before_s in self._late_s.items():
             hold = self._records[path]
             framework = _offered_to(hold)

@@ -121,7 +121,7 @@ class Disk:
             raise DiskError(errno.EEXIST)
         if self.free_bytes == 0:
             raise DiskError(errno.ENOSPC)
-        made = self._fresh(mode, {} if is_folder else None)
+        made = self._new_inode(mode, {} if is_folder else None)
         made.changed_ns = now_ns
         self.files[made.number] = made
         self._change(now_ns, Change(folder, name, made.number))
@@ -166,7 +166,7 @@ class Disk:
             _set(self._names(change.folder), change)
             self.files[change.folder].changed_ns = now_ns
 
-    def _fresh(self, mode: int, names: dict[bytes, int] | None) -> File:
+    def _new_inode(self, mode: int, names: dict[bytes, int] | None) -> File:
         self._last += 1
         return File(self._last, mode, names)
 
@@ -240,7 +240,7 @@ class Disk:
     ) -> None:
         for name, number in before.durable_names.items():
             old_file = old[number]
-            new_file = self._fresh(old_file.mode, None if old_file.names is None else {})
+            new_file = self._new_inode(old_file.mode, None if old_file.names is None else {})
             new_file.changed_ns = old_file.changed_ns
             self.files[new_file.number] = new_file
             assert now.names is not None
@@ -259,7 +259,7 @@ def _surviving_data(file: File, keep: str, rng: random.Random) -> bytearray:
         return contents
     if keep == "torn":
         *whole, (begin, end) = file.unsynced
-        sectors = range(_down(begin) + SECTOR, end, SECTOR)
+        sectors = range(_sector_start(begin) + SECTOR, end, SECTOR)
         pieces = [*whole, (begin, rng.choice([begin, *sectors]))]
     else:
         pieces = [piece for write in file.unsynced for piece in _sectors(*write) if rng.random() < 0.5]
@@ -273,12 +273,12 @@ def _surviving_data(file: File, keep: str, rng: random.Random) -> bytearray:
 def _sectors(begin: int, end: int) -> Iterator[tuple[int, int]]:
     """Split a byte range at sector boundaries."""
     while begin < end:
-        border = min(end, _down(begin) + SECTOR)
+        border = min(end, _sector_start(begin) + SECTOR)
         yield begin, border
         begin = border
 
 
-def _down(offset: int) -> int:
+def _sector_start(offset: int) -> int:
     return offset - offset % SECTOR
 
 

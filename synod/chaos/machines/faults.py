@@ -68,7 +68,7 @@ class MachineNemesis(Background):
     async def _work(self, journal: Journal, feed: Feed) -> None:
         self._journal, self._feed, nodes = journal, feed, self._machines.nodes
         for fault, machine in schedule(self._rng, nodes, sorted(self._machines.disks)):
-            if await self._rest(self._rng.uniform(*CALM_S)):
+            if await self._sleep_or_stop(self._rng.uniform(*CALM_S)):
                 return
             self._current = f"{fault} of machine {machine}"
             majority = [f"node-{node}" for node in nodes if machine in nodes]
