@@ -34,7 +34,7 @@ down: $(RUNTIME) ## Stop the cluster of DIR
 status: $(RUNTIME) ## Show the nodes of DIR's cluster
 	@$(BIN)/synod status --dir $(DIR)
 
-demo: $(STAMP) ## Services, traffic and two teams' jobs, with processes killed on the way: does every promise hold?
+demo: $(STAMP) ## Services, traffic and two teams' jobs, with processes killed on the way: checks the guarantees
 	@$(BIN)/python scripts/demo.py $(ARGS)
 
 .PHONY: demo-shared
@@ -165,7 +165,7 @@ mutants: $(STAMP) ## Plant protocol bugs in the simulated clusters, and show the
 model: ## Check the Promela model of elections, the fence, a lease and a removal (needs spin and gcc)
 	@sh tests/model/check $(ARGS)
 
-chaos: $(RUNTIME) ## Harm real nodes, judge what their clients saw, leave a report: MINUTES=5 SEED= NODES=3
+chaos: $(RUNTIME) ## Inject faults into real nodes, check the clients' history, write a report: MINUTES=5 SEED= NODES=3
 	@$(BIN)/python -m synod.chaos --minutes $(MINUTES) --nodes $(NODES) --seed '$(SEED)' $(ARGS)
 
 chaos-control: $(STAMP) ## Kill the control plane under load; as root, also harm machines and Docker: MINUTES=5 SEED=

@@ -232,7 +232,9 @@ class Demo:
 
     async def run(self) -> None:
         with self.progress:
-            self.tasks_bar = self.progress.add_task(f"tasks decided, of {TASKS}", total=TASKS, more="")
+            self.tasks_bar = self.progress.add_task(
+                f"tasks placed or refused, of {TASKS}", total=TASKS, more=""
+            )
             self.offers_bar = self.progress.add_task("client's transactions", total=None, more="")
             with trio.fail_after(DEADLINE_S):
                 await self._start()
@@ -250,7 +252,7 @@ class Demo:
         self.say(f"{NODES} nodes start")
         await trio.to_thread.run_sync(cluster.start)
         await trio.to_thread.run_sync(cluster.wait_ready)
-        self.say(f"{len(ROOM)} agents start: room for {sum(ROOM.values())} tasks")
+        self.say(f"{len(ROOM)} agents start: capacity for {sum(ROOM.values())} tasks")
         for agent, room in ROOM.items():
             await trio.to_thread.run_sync(cluster.start_agent, agent, room * TASK_CPU, 65_536)
         await trio.to_thread.run_sync(cluster.wait_agents)
@@ -259,7 +261,9 @@ class Demo:
         client = ["-m", "synod.history.load", *common, "--name", "client", "--clients", "2", "--workers", "2"]
         self.spawn("client", [*client, "--file", str(self.seen.client.path)])
         await self.until(lambda: self.seen.client_accepted > 20, "the client's first transactions", 20)
-        self.say(f"{len(SCHEDULERS)} schedulers start: {TASKS} tasks compete for {sum(ROOM.values())} places")
+        self.say(
+            f"{len(SCHEDULERS)} schedulers start: {TASKS} tasks compete for {sum(ROOM.values())} task slots"
+        )
         for number, name in enumerate(SCHEDULERS):
             file = str(self.seen.schedulers[name].path)
             scheduler = [
@@ -276,18 +280,18 @@ class Demo:
     async def _kill_in_the_middle(self) -> None:
         await self.until(lambda: self.seen.decided >= KILL_AFTER_DECIDED, "the first tasks", 30)
         leader = await trio.to_thread.run_sync(self.cluster.leader)
-        assert leader is not None, "nobody leads"
+        assert leader is not None, "there is no leader"
         self.killed_at = time.monotonic_ns()
         self.say(f"[bold red]SIGKILL to the leader, node {leader}[/]")
         await trio.to_thread.run_sync(self.cluster.kill_node, leader)
         before = self.seen.client_accepted
         await self.until(lambda: self.seen.client_accepted > before + 10, "offers without that node", 30)
         new = await trio.to_thread.run_sync(self.cluster.leader)
-        self.say(f"offers are accepted again: node {new} leads")
+        self.say(f"offers are accepted again: node {new} is the leader")
         await self.until(
             lambda: self.seen.client_accepted > before + RETURN_AFTER_OFFERS, "more transactions", 40
         )
-        self.say(f"node {leader} comes back")
+        self.say(f"node {leader} restarts")
         await trio.to_thread.run_sync(self.cluster.start_node, leader)
         await trio.to_thread.run_sync(self.cluster.wait_ready)
 
@@ -295,7 +299,7 @@ class Demo:
         await self.until(lambda: self.seen.decided == TASKS, "all tasks decided", 60)
         for name in SCHEDULERS:
             await self.until(lambda name=name: self.processes[name].poll() == 0, f"the end of {name}", 20)  # type: ignore[misc]
-        self.say("all tasks are decided; the client ends what it has begun")
+        self.say("all tasks are placed or refused; the client finishes its open transactions")
         self.processes["client"].terminate()
         await self.until(lambda: self.processes["client"].poll() == 0, "the end of the client", 30)
         async with (
@@ -358,7 +362,7 @@ class Demo:
         slots = {chain.slot for chain in history.chains}
         newest = max(history.chains, key=lambda chain: chain.slot, default=None)
         self.note(
-            "chain hashes are equal on all nodes",
+            "the log's hash chain is equal on all nodes",
             f"at slots {', '.join(map(str, sorted(slots)))}: {newest.chain[:16]}…" if newest else "none read",
             bool(slots) and len(chains) == len(slots) and len(history.chains) == len(slots) * NODES,
         )
@@ -371,10 +375,10 @@ class Demo:
             not placements.violations and placements.claims_max == sum(ROOM.values()),
         )
         silence = self.seen.silence_s(self.killed_at)
-        self.note("offers were refused, while a new leader was found", f"for {silence:.2f} s", None)
+        self.note("writes were unavailable during the leader election", f"for {silence:.2f} s", None)
         rejected = report.counts["rejected"]
         conflicts = f"{self.seen.conflicts} between schedulers, {rejected} of the client's offers"
-        self.note("conflicts seen, and resolved", conflicts, None)
+        self.note("conflicts detected and resolved", conflicts, None)
 
     def _check_acknowledged(self, tails: dict[int, list[Commit]], report: Report) -> None:
         """What the client and the schedulers were told of, in every node's history, exactly once.
@@ -416,10 +420,10 @@ class Demo:
             os.kill(pid, 9)
 
     def show(self) -> bool:
-        table = Table(title="What must hold", show_lines=False)
+        table = Table(title="Checks", show_lines=False)
         table.add_column("", justify="center")
-        table.add_column("promise")
-        table.add_column("found")
+        table.add_column("check")
+        table.add_column("result")
         marks = {True: "[green]✓[/]", False: "[bold red]✗[/]", None: "·"}
         for finding in self.findings:
             table.add_row(marks[finding.ok], finding.what, finding.result)
@@ -438,7 +442,7 @@ def final_commits(history: History) -> dict[int, list[Commit]]:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="make demo", description=(__doc__ or "").partition("\n\n")[0])
-    parser.add_argument("--dir", type=Path, help="keep everything in this new folder")
+    parser.add_argument("--dir", type=Path, help="keep logs and data in this new directory")
     parser.add_argument(
         "--tls", choices=["off", "require"], default="require", help="require: with identities and roles"
     )
@@ -474,7 +478,7 @@ def run_demo(options: argparse.Namespace) -> int:
     if failure:
         console.print(f"[bold red]the demo could not be finished:[/] {failure}")
     elapsed = time.monotonic() - began
-    console.print(f"{'All of it holds' if holds else '[bold red]Not all of it holds[/]'} ({elapsed:.0f} s)")
+    console.print(f"{'All checks passed' if holds else '[bold red]Some checks failed[/]'} ({elapsed:.0f} s)")
     if holds and options.dir is None:
         shutil.rmtree(folder, ignore_errors=True)
     else:
@@ -487,7 +491,7 @@ def _why(error: BaseException) -> str:
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     if isinstance(error, trio.TooSlowError):
-        return "it took too long"
+        return "timed out"
     if isinstance(error, KeyboardInterrupt):
         return "interrupted"
     return str(error) if isinstance(error, JournalError | OSError | RuntimeError) else repr(error)

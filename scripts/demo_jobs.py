@@ -109,13 +109,15 @@ class JobsPart:
         await self._synod("quota", "set", "data", "--guaranteed", f"cpu={GUARANTEED_SLOTS * TASK_CPU}")
         await self._synod("job", "run", "filler.yaml")
         found = _tasks(await feed.until(lambda state: state.counts(CLUSTER).running == slots))
-        self.note("an unused guarantee is lent", _shown(found), found == {"batch": slots})
+        self.note(
+            "a team borrows another's unused guaranteed capacity", _shown(found), found == {"batch": slots}
+        )
         await self._synod("job", "run", "sum.yaml")
         state = await feed.until(lambda state: _tasks(state).get("data", 0) >= GUARANTEED_SLOTS)
         expected = {"data": GUARANTEED_SLOTS, "batch": slots - GUARANTEED_SLOTS}
         found = _tasks(state)
         self.note(
-            "its team takes it back",
+            "the owning team reclaims it by preemption",
             _shown(found),
             found == expected,
         )
@@ -124,7 +126,7 @@ class JobsPart:
     async def _kill(self, feed: Feed) -> None:
         cluster = self.cluster
         leader = await trio.to_thread.run_sync(cluster.leader)
-        assert leader is not None, "nobody leads"
+        assert leader is not None, "there is no leader"
         faults: list[tuple[str, str, Callable[[], object]]] = [
             *((f"agent-{n}", f"agent {n}", partial(cluster.start_agent, n)) for n in range(1, AGENTS + 1)),
             ("scheduler-1", "the scheduler", cluster.start_schedulers),

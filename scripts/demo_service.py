@@ -116,7 +116,7 @@ class ServicePart:
         self._show("updated")
         definitions = {definition for _, _, _, definition in self._tasks()}
         self.note(
-            "all of it runs the new revision",
+            "all tasks run the new revision",
             f"{', '.join(sorted(definitions))}; stable after {took:.1f} s",
             definitions == {f"{SERVICE}:2"},
         )
@@ -124,7 +124,7 @@ class ServicePart:
     async def _check_bounds(self) -> None:
         """Look at every revision so far, as the journal has them."""
         state, look = ClusterState(), check_web()
-        found = f"never under {TASKS} running, never over {2 * TASKS} in all"
+        found = f"never under {TASKS} running, never over {2 * TASKS} in total"
         try:
             async with connect(self.cluster.endpoints, cluster=self.cluster.cluster_id) as journal:
                 end = await journal.revision()
@@ -137,7 +137,7 @@ class ServicePart:
                         state.advance(message.last)
         except Broken as broken:
             found = str(broken)
-        self.note("the update kept its bounds at every revision", found, found.startswith("never"))
+        self.note("the update kept its task count limits at every revision", found, found.startswith("never"))
 
     def _lose_an_instance(self) -> None:
         where = Counter(instance for _, _, instance, _ in self._tasks())
@@ -155,8 +155,8 @@ class ServicePart:
         took = time.monotonic() - began
         self._show("after the loss of an instance")
         self.note(
-            "the loss of an instance is made good on others, in its zone",
-            f"{len(self._tasks())} tasks run again after {took:.1f} s, detection and grace included",
+            "a lost instance's tasks are replaced in its zone",
+            f"{len(self._tasks())} tasks run again after {took:.1f} s, with detection and grace period",
             len(self._tasks()) == TASKS
             and Counter(zone for _, zone, _, _ in self._tasks()) == dict.fromkeys(ZONES, TASKS // len(ZONES)),
         )

@@ -55,7 +55,7 @@ class TrafficPart:
         began, load = time.monotonic(), Load([Route("127.0.0.1", port, SERVICE)], RATE)
         try:
             for what, step in steps.items():
-                self.say(f"under {RATE} requests a second: {what}")
+                self.say(f"under {RATE} requests per second: {what}")
                 step()
                 time.sleep(AFTER_S)
                 spans[what] = (began, began := time.monotonic())
@@ -111,7 +111,7 @@ class TrafficPart:
             time.sleep(0.2)
 
     def _judge(self, outcomes: list[Outcome], spans: dict[str, tuple[float, float]]) -> None:
-        table = Table("what happened", "took", "requests", "failed", "slowest", "answered by")
+        table = Table("event", "duration", "requests", "failed", "slowest", "served by")
         for what, (began, ended) in spans.items():
             during = [one for one in outcomes if began <= one.began < ended]
             table.add_row(

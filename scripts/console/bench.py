@@ -114,7 +114,7 @@ def measure(stage: Stage, page: Page, tasks: int) -> Iterator[tuple[str, list[fl
     page.add_init_script(TIMING)
     began = time.monotonic()
     page.goto(f"{stage.url}#/cluster?cluster={CLUSTER}")
-    page.get_by_text(f"of {tasks:,} wanted").wait_for()
+    page.get_by_text(f"of {tasks:,} desired").wait_for()
     yield "first load", [(time.monotonic() - began) * 1000]
     page.wait_for_timeout(3_000)
     yield "open a page", [go(name) for name in ("Services", "Machines", "Cluster", "Tasks") * 2]

@@ -116,15 +116,15 @@ def share(site: Site, say: Callable[[str], None]) -> Iterator[Finding]:
         counts = json.loads((folder / "counts.json").read_text())
         workers = len({file.name.split(".")[2] for file in folder.glob("begun.*")})
         found = f"{sum(counts.values())} words, on {workers} workers"
-        yield "Spark's word count is right", found, counts == expected_counts()
-        say("Spark has finished; its workers go")
+        yield "Spark's word count is correct", found, counts == expected_counts()
+        say("Spark has finished; its workers scale in")
         left = poll(site.spark_workers, STEP_S, pause_s_max=5.0)
-        yield "its workers go when idle", f"{len(left)} left", not left
+        yield "idle Spark workers are removed", f"{len(left)} left", not left
         total = cubes.result(STEP_S)
-        yield "the framework's sum of cubes is right", str(total), total == sum(n**3 for n in range(CUBES))
+        yield "the framework's sum of cubes is correct", str(total), total == sum(n**3 for n in range(CUBES))
         site.synod("job", "wait", "batch-sum", team="batch")
         total = int(site.synod("job", "logs", "batch-sum", "add", team="batch").split()[-1])
-        yield "the job's sum of squares is right", str(total), total == sum(n**2 for n in range(SQUARES))
+        yield "the job's sum of squares is correct", str(total), total == sum(n**2 for n in range(SQUARES))
     failed = sum(bool(one.failure or one.is_misrouted) for one in load.outcomes)
     yield "no request failed", f"{failed} of {len(load.outcomes)}", bool(load.outcomes) and not failed
 
@@ -160,9 +160,9 @@ def main() -> int:
     try:
         findings += share(site, lambda text: console.print(f"{time.monotonic() - began:4.0f} s  {text}"))
         findings += judge(site, file)
-        console.print(f"who had what over time: {file}")
+        console.print(f"chart of cores per team: {file}")
     except (RuntimeError, OSError, LocalClusterError, TimeoutExpired, KeyboardInterrupt) as error:
-        findings.append(("the demo runs to its end", str(error) or repr(error), False))
+        findings.append(("the demo completes", str(error) or repr(error), False))
     finally:
         site.cluster.stop()
     table = Table("promise", "found", "holds")
@@ -170,10 +170,10 @@ def main() -> int:
         table.add_row(promise, found, "yes" if holds else "NO")
     console.print(table)
     if not all(holds for _, _, holds in findings):
-        console.print(f"Not all of it holds. Logs: {folder}")
+        console.print(f"Some checks failed. Logs: {folder}")
         return 1
     shutil.rmtree(folder, ignore_errors=True)
-    console.print(f"All of it holds ({time.monotonic() - began:.0f} s)")
+    console.print(f"All checks passed ({time.monotonic() - began:.0f} s)")
     return 0
 
 

@@ -43,7 +43,7 @@ def picture(history: Sequence[Moment], teams: Mapping[str, Sequence[str]], cores
     panels = [("the cluster", "", cores_each * len(instances))]
     panels += [(f"agent {number}", name, cores_each) for number, name in enumerate(instances, 1)]
     shapes = [
-        label(LEFT, 24, "Who had what: cores claimed by each team's tasks", size=17),
+        label(LEFT, 24, "Cores reserved by each team's tasks", size=17),
         label(LEFT, 44, "One run of make demo-shared, drawn from the journal's history"),
     ]
     top = TOP

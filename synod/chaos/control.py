@@ -192,11 +192,11 @@ class Report:
             f" started, {self.rebalanced} moved to another zone,"
             f" {self.revisions} revisions; steady {self.steady_after_s:.1f} s after the last fault;"
             f" {self.requests} requests, all answered by their service{lost};"
-            f" {self.casualties} tasks ended by faults of machines; attempts of jobs: {attempts};"
-            f" {self.followers} tasks placed ahead, {self.handed_back} of them handed back;"
-            f" {seen.offers} resource offers ({seen.expired} expired), holds at most {seen.late_s_max:.1f} s"
+            f" {self.casualties} tasks killed by machine faults; job attempts: {attempts};"
+            f" {self.followers} tasks placed ahead, {self.handed_back} of them requeued;"
+            f" {seen.offers} resource offers ({seen.expired} expired), released up to {seen.late_s_max:.1f} s"
             f" late, {len(seen.placed)} Mesos tasks, {len(seen.removed)} frameworks removed,"
-            f" {self.moves} moves to the other master"
+            f" {self.moves} failovers between masters"
         )
 
 
@@ -417,7 +417,7 @@ class ControlChaos:
                 await feed.until(lambda state: not unfinished(state))
             left = unfinished(feed.state)
         if left:
-            raise Broken(f"{what} have not ended: {', '.join(left)}")
+            raise Broken(f"{what} have not finished: {', '.join(left)}")
 
     def _check_requests(self, outcomes: Sequence[Outcome]) -> None:
         wall = time.time() - time.monotonic()
@@ -459,15 +459,15 @@ class ControlChaos:
         self.report.started = len(begun)
         twice = [task for task, number in begun.items() if number > 1]
         if twice:
-            raise Broken(f"task {twice[0]} began {begun[twice[0]]} times")
+            raise Broken(f"task {twice[0]} started {begun[twice[0]]} times")
         dead = running & ended
         if dead:
-            raise Broken(f"task {min(dead)} is RUNNING, and has ended")
+            raise Broken(f"task {min(dead)} is RUNNING, but has exited")
         if running - set(begun):
-            raise Broken(f"task {min(running - set(begun))} is RUNNING, and never began")
+            raise Broken(f"task {min(running - set(begun))} is RUNNING, but never started")
         alive = len(self.cluster.tasks())
         if alive != len(running):
-            raise Broken(f"{alive} tasks' processes run, {len(running)} are RUNNING")
+            raise Broken(f"{alive} task processes are alive, but {len(running)} tasks are RUNNING")
 
     def stop(self) -> None:
         self._frameworks.stop()
@@ -562,7 +562,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if not obstacle:
             engines.run(folder / "docker", tell, options.tls)
     except Broken as broken:
-        print(f"BROKEN: {broken}\nagain: --seed {seed} --tls {options.tls}; logs: {folder}")
+        print(f"VIOLATED: {broken}\nreproduce: --seed {seed} --tls {options.tls}; logs: {folder}")
         return 1
     except (LocalClusterError, network.ChaosUnsupported) as error:
         print(f"cannot run the test: {error}")

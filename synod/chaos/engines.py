@@ -134,7 +134,7 @@ class _Scenario:
             count = len(_running(GOOD, self._second))
             if count >= TASKS:
                 self._tell(
-                    f"its tasks run elsewhere after {dead_s:.0f} s; called steady for {steady_s:.0f} s"
+                    f"its tasks run elsewhere after {dead_s:.0f} s; reported steady for {steady_s:.0f} s"
                 )
                 return
             steady_s = dead_s if is_reported_steady else steady_s

@@ -204,10 +204,10 @@ async def _require_progress_without(harness: Harness, node: int) -> None:
         while (refusal := await harness.put(b"full-disk")) is not None:
             harness.say(f"  {refusal}")
             await trio.sleep(SAMPLE_INTERVAL_S)
-        harness.say(f"  the others go on without node {node}")
+        harness.say(f"  the other nodes keep committing without node {node}")
         return
     states = {number: f"{status.role} {status.health}" for number, status in sorted(harness.statuses.items())}
-    harness.late(f"the others do not go on while the disk of node {node} is full; the nodes report {states}")
+    harness.late(f"no progress while the disk of node {node} is full; the nodes report {states}")
 
 
 def _has_failed_over(harness: Harness, node: int) -> bool:
@@ -309,7 +309,7 @@ async def _require_no_retry(harness: Harness, node: int) -> None:
     report = await trio.to_thread.run_sync(harness.fuse[node].look)
     if operations := forbidden_operations(report, harness.cluster.node_folder(node).name):
         harness.problem(
-            f"node {node} went on after a sync of {report['failed_file']} failed: {operations[:5]}"
+            f"node {node} kept writing after a sync of {report['failed_file']} failed: {operations[:5]}"
         )
 
 
@@ -318,7 +318,7 @@ async def _require_exit(harness: Harness, node: int, pid: int | None) -> None:
         if harness.cluster.pid(node) != pid or node in harness.paused:
             return
         await trio.sleep(POLL_INTERVAL_S)
-    harness.problem(f"node {node} goes on, {EXIT_TIMEOUT_S:g} s after its disk has failed")
+    harness.problem(f"node {node} is still running {EXIT_TIMEOUT_S:g} s after its disk failed")
 
 
 async def _slow_disk(harness: Harness, fault: Fault, nodes: list[int]) -> None:
@@ -382,7 +382,7 @@ async def _kill_client(harness: Harness, fault: Fault, nodes: list[int]) -> None
     """Kill a client process and start another with its workloads. The dead client must not block others."""
     client = harness.kill_client(fault.facts["number"])
     name = f"{client.name.partition('-')[0]}-{len(harness.clients)}"
-    with harness.fault(fault.kind, f"SIGKILL to client process {client.name}; {name} follows", ()):
+    with harness.fault(fault.kind, f"SIGKILL to client process {client.name}; {name} replaces it", ()):
         await trio.sleep(fault.for_s)
         harness.start_client(name, client.kinds, fault.facts["number"], late=True)
 
@@ -401,7 +401,7 @@ async def _members(harness: Harness, fault: Fault, nodes: list[int]) -> None:
     """Repeatedly add or remove a member, possibly the leader. Keep at least the initial number of members,
     and at least two of the initial nodes, since clients know only those."""
     with (
-        harness.fault(fault.kind, "a storm of membership changes", nodes),
+        harness.fault(fault.kind, "repeated membership changes", nodes),
         trio.move_on_after(fault.for_s + 20),
     ):
         end = trio.current_time() + fault.for_s

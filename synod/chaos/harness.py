@@ -277,7 +277,7 @@ class Harness:
                 )
             await trio.sleep(0.1)
         for node, number in self.wiped.items():
-            self.say(f"  node {node} votes again: number {number} has become {self.numbers[node]}")
+            self.say(f"  node {node} is a voter again: member id {number} is now {self.numbers[node]}")
         self.wiped.clear()
         self.restored.clear()
 
@@ -375,8 +375,8 @@ class Harness:
                 number = self.numbers.get(to, to)
                 await journal.transfer_leadership(number, timeout_s=3.0)
             except JournalError as error:
-                return f"not handed over: {error}"
-        return "handed over"
+                return f"leadership not transferred: {error}"
+        return "leadership transferred"
 
     # -- members -----------------------------------------------------------------------------
 

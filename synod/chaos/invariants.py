@@ -162,4 +162,4 @@ def shown(service: dict[str, Any]) -> str:
         (d["status"], d["desiredCount"], d["pendingCount"], d["runningCount"], d["rolloutState"])
         for d in service["deployments"]
     ]
-    return f"{service['serviceName']} wants {service['desiredCount']}: {deployments}; {event}"
+    return f"{service['serviceName']}, desired count {service['desiredCount']}: {deployments}; {event}"

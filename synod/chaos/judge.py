@@ -46,7 +46,7 @@ def judge(files: Sequence[Path], problems: Sequence[str] = ()) -> RunResult:
         history = load(files)
         report = check(history)
     except (HistoryInvalid, OSError) as error:
-        text = f"the history cannot be judged: {error}"
+        text = f"the history cannot be checked: {error}"
         return RunResult(text, [*problems, text])
     result = RunResult(str(report), list(problems), dict(report.counts))
     violated = Counter(violation.rule for violation in report.violations)

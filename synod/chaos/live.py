@@ -124,7 +124,7 @@ async def _episode(
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(harness.watch)
-                live.phase = "reading the base"
+                live.phase = "reading the initial state"
                 harness.after = await _base(harness)
                 harness.first_op = number * EPISODE_OPS
                 for name, kinds in PROCESSES:
@@ -134,12 +134,12 @@ async def _episode(
                 for _ in range(EPISODE_ROUNDS):
                     live.phase = "faults"
                     await faults.run_round(harness, next(schedule))
-                live.phase = "collecting"
+                live.phase = "reading the final state"
                 await harness.finish()
                 nursery.cancel_scope.cancel()
         except* FAILURES as group:
             harness.failed(group)
-        live.phase = "judging"
+        live.phase = "checking"
         return await trio.to_thread.run_sync(judge, harness.files(), harness.problems)
     finally:
         live.acknowledged += harness.accepted()
@@ -169,7 +169,7 @@ def _summary(result: RunResult) -> str:
         return f"VIOLATED: {result.problems[0]}"
     counts = result.counts
     names = ("accepted", "rejected", "unknown", "reads", "keep-alives")
-    return "all holds (" + ", ".join(f"{counts.get(name, 0)} {name}" for name in names) + ")"
+    return "no violations (" + ", ".join(f"{counts.get(name, 0)} {name}" for name in names) + ")"
 
 
 async def _show(live: Live) -> None:
@@ -201,11 +201,13 @@ def _screen(live: Live) -> RenderableType:
             state = state or (status.role if status else "unreachable")
             facts = (status.ballot, f"{status.revision:,}") if status else ("-", "-")
             nodes.add_row(str(node), Text(state, style=_STYLES.get(state, "")), *facts)
-    now = Text("now: " + ("; ".join(harness.active.values()) if harness and harness.active else "no fault"))
+    now = Text(
+        "active faults: " + ("; ".join(harness.active.values()) if harness and harness.active else "none")
+    )
     results = [
         Text(f"episode {number}: {_summary(result)}", style="green" if result.ok else "bold red")
         for number, result in live.episodes[-SHOWN_EPISODES:]
     ]
     passed = sum(result.ok for _, result in live.episodes)
-    tally = Text(f"{passed} of {len(live.episodes)} episodes hold every promise. Ctrl-C stops the cluster.")
+    tally = Text(f"{passed} of {len(live.episodes)} episodes passed. Ctrl-C stops the cluster.")
     return Group(head, nodes, now, *results, tally)

@@ -34,7 +34,7 @@ FAULT_COLOUR = "#b0563c"
 NODE_COLOURS = ("#1f5fa8", "#2a7f62", "#c2452d", "#e0a526", "#7a6a8a", "#4c9bb5", "#8a8a8a")
 SAMPLES_APART_S = 2.0
 AXIS_STEPS_S = (1, 2, 5, 10, 20, 30, 60, 120, 300, 600, 1800, 3600, 36000)
-LATENCIES = ((0.5, "median", "#2a7f62"), (0.95, "95 %", "#e0a526"), (0.99, "99 %", "#c2452d"))
+LATENCIES = ((0.5, "median", "#2a7f62"), (0.95, "p95", "#e0a526"), (0.99, "p99", "#c2452d"))
 STYLE = """
  body { font: 15px/1.5 system-ui, sans-serif; color: #1d2329; background: #fff; margin: 2rem auto;
    max-width: 1240px; padding: 0 1rem }
@@ -75,13 +75,13 @@ def page(about: dict[str, Any], timeline: Timeline) -> str:
         f"Synod chaos, seed {about['seed']}: {word.lower()}</title><style>{STYLE}</style>",
         f"<h1>Synod chaos <span class='verdict {style}'>{word}</span></h1>",
         f"<div>{about['nodes']} nodes, seed {about['seed']}, {about['rounds']} rounds of faults in ",
-        f"{timeline.seconds:.0f} s. Again: <code>{escape(about['again'])}</code></div>",
+        f"{timeline.seconds:.0f} s. Reproduce: <code>{escape(about['again'])}</code></div>",
         _facts(about, timeline),
     ]
     if about["problems"]:
-        parts.append("<h2>What is wrong</h2>")
+        parts.append("<h2>Failures</h2>")
         parts.extend(f"<pre>{escape(problem)}</pre>" for problem in about["problems"])
-    parts += ["<h2>Timeline</h2>", picture(timeline), "<h2>What was judged</h2>"]
+    parts += ["<h2>Timeline</h2>", picture(timeline), "<h2>Checks</h2>"]
     parts += [f"<pre>{escape(about['verdict'])}</pre>", rules_table(about.get("rules", {}))]
     parts += [kinds_table(timeline), faults_table(timeline), "</html>\n"]
     return "".join(parts)
@@ -96,16 +96,16 @@ def _facts(about: dict[str, Any], timeline: Timeline) -> str:
         [
             (f"{counts.get('offers', 0):,}", "offers"),
             (f"{counts.get('accepted', 0):,}", "acknowledged"),
-            (f"{counts.get('rejected', 0):,}", "rejected, each receipt judged"),
-            (f"{counts.get('unknown', 0):,}", "of unknown outcome"),
-            (f"{counts.get('reads', 0):,}", "reads judged"),
-            (f"{counts.get('keep-alives', 0):,}", "keep-alives judged"),
+            (f"{counts.get('rejected', 0):,}", "rejected, each reason checked"),
+            (f"{counts.get('unknown', 0):,}", "indeterminate"),
+            (f"{counts.get('reads', 0):,}", "reads checked"),
+            (f"{counts.get('keep-alives', 0):,}", "keep-alives checked"),
             (duration(percentile(latencies, 0.5)), "median latency"),
-            (duration(percentile(latencies, 0.99)), "99 % latency"),
+            (duration(percentile(latencies, 0.99)), "p99 latency"),
             (f"{timeline.longest_gap_s:.1f} s", "longest time without an acknowledgement"),
             (f"{max(timeline.recoveries_s, default=0.0):.1f} s", "slowest recovery"),
-            (f"{_peak_rss_mib(timeline):.0f} MiB", "most memory of a node"),
-            (f"{elections}", "changes of the leader"),
+            (f"{_peak_rss_mib(timeline):.0f} MiB", "peak node memory"),
+            (f"{elections}", "leader changes"),
         ]
     )
 
@@ -218,7 +218,7 @@ def _throughput(chart: _Picture) -> None:
             if rate:
                 tall = height * rate / top
                 base -= tall
-                title = f"{begin:.1f} s: {rate:.0f} {name} a second"
+                title = f"{begin:.1f} s: {rate:.0f} {name} per second"
                 chart.box(begin, begin + timeline.bucket_s * 0.92, base, tall, COLOURS[name], title)
     chart.y = bottom + 6
 

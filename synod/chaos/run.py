@@ -84,7 +84,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         source = str(Path(__file__).resolve().parents[2])
         os.environ["PYTHONPATH"] = source
         if without:
-            print(f"chaos: without {', '.join(without[0])}: {without[1]}", file=sys.stderr)
+            print(f"chaos: skipping {', '.join(without[0])}: {without[1]}", file=sys.stderr)
         again = [*given, "--seed", str(options.seed), "--dir", str(options.folder)]
         again += ["--kinds", ",".join(options.kinds)]
         command = enclosed([sys.executable, "-P", "-m", "synod.chaos", *again])
@@ -116,13 +116,13 @@ def _parse(arguments: list[str]) -> Options:
     parser.add_argument("--minutes", type=float, default=5.0)
     parser.add_argument("--seed", default="", help="determines the faults; default: random")
     parser.add_argument("--nodes", type=int, default=3, choices=[3, 5, 7])
-    parser.add_argument("--dir", default="", help="where the report goes; default: a new directory in /tmp")
+    parser.add_argument("--dir", default="", help="output directory; default: a new directory in /tmp")
     parser.add_argument("--kinds", default="", help="comma-separated kinds of faults; default: all")
     parser.add_argument(
         "--fuse",
         choices=["auto", "yes", "no"],
         default="auto",
-        help="whether nodes have disks in userspace that lose power and fail; auto: where there is FUSE",
+        help="use FUSE disks, for power loss and I/O errors; auto: if FUSE is available",
     )
     parser.add_argument(
         "--tls", choices=["off", "require"], default="require", help="off: plaintext, without identities"
@@ -178,7 +178,7 @@ def _run_inside(options: Options) -> int:
     try:
         with cluster.as_operator():
             facts = trio.run(_run, harness, options)
-        print("chaos: judging", flush=True)
+        print("chaos: checking the history", flush=True)
         result = judge(harness.files(), harness.problems)
     finally:
         cluster.kill_all()
@@ -211,7 +211,7 @@ async def _run(harness: Harness, options: Options) -> dict[str, Any]:
                 harness.failed(group)
             nursery.cancel_scope.cancel()
     if bound.cancelled_caught:
-        harness.late(f"the run was not over {EXTRA_S:g} s after its time")
+        harness.late(f"the run exceeded its duration by more than {EXTRA_S:g} s")
     return facts
 
 
@@ -244,14 +244,14 @@ def _write_results(harness: Harness, options: Options, result: RunResult, facts:
     for problem in harness.problems:
         print(f"PROBLEM: {problem}")
     slowest = max(facts["recovery_s"], default=0.0)
-    print(f"chaos: {facts['rounds']} rounds; at most {slowest:.1f} s from the end of a fault to progress")
+    print(f"chaos: {facts['rounds']} rounds; slowest recovery after a fault: {slowest:.1f} s")
     print(f"chaos: report {options.folder / 'report.html'}")
     if result.ok:
         print(f"chaos: PASSED, seed {options.seed}")
         return
     if about["result"] == "INCONCLUSIVE":
-        print("chaos: the history is correct, but this machine was too busy to judge the deadlines")
-    print(f"chaos: {about['result']}, seed {options.seed}; again: {options.command()}")
+        print("chaos: the history is correct, but this machine was too busy to check the deadlines")
+    print(f"chaos: {about['result']}, seed {options.seed}; reproduce: {options.command()}")
 
 
 def _merge(files: Sequence[Path], target: Path) -> None:

@@ -9,18 +9,18 @@ from typing import Any
 from synod.chaos.timeline import Timeline, WorkloadStats, percentile
 
 WORKLOAD_DESCRIPTIONS = {
-    "mixed": "every kind of condition and mutation on few keys",
+    "mixed": "every kind of condition and mutation, on a few keys",
     "register": "reads and conditional writes of single keys",
     "bank": "transfers between accounts",
     "lists": "appends to lists that only grow",
-    "counters": "adjust within bounds",
+    "counters": "increments and decrements of bounded counters",
     "sets": "adds to and removes from sets",
-    "leases": "grants, keeps alive, revokes or forgets",
+    "leases": "grants and renews leases, then revokes them or lets them expire",
     "schedulers": "several schedulers claim cpu and ports of the same instances",
     "recipes": "takes locks, and repeats a fenced write after it has lost one",
     "etcd": "transactions through etcd's API",
-    "readers": "asks each node by itself, leader or not",
-    "tails": "follows from anywhere, with and without filters",
+    "readers": "linearizable reads sent directly to each node, leader or not",
+    "tails": "tails from random revisions, with and without filters",
 }
 
 
@@ -31,7 +31,7 @@ def duration(seconds: float) -> str:
 def rules_table(rules: Mapping[str, int]) -> str:
     """Return an HTML list of the checked rules and their results."""
     items = [
-        f"<li><b class='{'bad' if count else 'good'}'>{f'violated {count} times' if count else 'holds'}</b> "
+        f"<li><b class='{'bad' if count else 'good'}'>{f'violated {count} times' if count else 'passed'}</b> "
         f"{escape(rule)}</li>"
         for rule, count in rules.items()
     ]
@@ -42,8 +42,8 @@ def kinds_table(timeline: Timeline) -> str:
     """Return an HTML table of operation counts and latencies by workload."""
     if not timeline.kinds:
         return ""
-    names = ["clients", "accepted", "rejected", "unknown", "refused", "reads, tails, …", "median", "99 %"]
-    head = "<th>kind</th><th>what they do</th>" + "".join(f"<th class='n'>{name}</th>" for name in names)
+    names = ["clients", "accepted", "rejected", "unknown", "refused", "reads, tails, …", "median", "p99"]
+    head = "<th>workload</th><th>operations</th>" + "".join(f"<th class='n'>{name}</th>" for name in names)
     rows = "".join(
         _kind(name, timeline.kinds[name]) for name in WORKLOAD_DESCRIPTIONS if name in timeline.kinds
     )
@@ -66,12 +66,12 @@ def faults_table(timeline: Timeline) -> str:
         f"{_cells(['' if span.recovered_after_s is None else duration(span.recovered_after_s)])}</tr>"
         for span in timeline.faults
     )
-    numbers = "<th class='n'>from</th><th class='n'>for</th>"
-    answers = "<th class='n'>longest silence in it</th><th class='n'>back after</th>"
-    head = f"<tr>{numbers}<th>kind</th><th>what was done</th>{answers}</tr>"
+    numbers = "<th class='n'>start</th><th class='n'>duration</th>"
+    answers = "<th class='n'>longest stall</th><th class='n'>recovery time</th>"
+    head = f"<tr>{numbers}<th>kind</th><th>description</th>{answers}</tr>"
     note = (
-        "<p class='note'>Silence: no offer of any client was acknowledged. Back after: from its end to the"
-        " next acknowledgement; where faults overlap, the other one may still go on.</p>"
+        "<p class='note'>Stall: no offer was acknowledged. Recovery time: from the end of the fault to the"
+        " next acknowledgement; an overlapping fault may still be active.</p>"
     )
     return f"<h2>Faults</h2>{note}<table>{head}{rows}</table>"
 

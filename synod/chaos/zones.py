@@ -42,7 +42,7 @@ class ZoneMoves:
             was = Counter(_zone(state, peer) for peer in desired if peer.id not in begun)
             will_be = Counter(_zone(state, peer) for peer in desired if peer.id not in begun.values())
             if will_be.total() != was.total() or _unevenness(will_be) >= _unevenness(was):
-                yield f"moves from {dict(was)} to {dict(will_be)}, which is no more even"
+                yield f"moves from {dict(was)} to {dict(will_be)}, which does not improve the balance"
         running = {peer.id for peer in desired if peer.last_status == "RUNNING"}
         successors = {old: new for new, old in before.items()}
         for task in tasks:

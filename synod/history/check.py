@@ -155,7 +155,7 @@ class _Checker:
                 )
             covered = max(covered, end)
         if not finals:
-            raise HistoryInvalid("no final tail was recorded: nothing says where the history ends")
+            raise HistoryInvalid("no final tail was recorded: the end of the history is unknown")
         for end, operation in finals:
             if end < self.last:
                 text = f"this final tail ends at {end}, the history at {self.last}"
@@ -215,7 +215,7 @@ class _Checker:
             text = f"acknowledged at revision {answer.revision}, but committed at {commit.revision}"
             self.violated(time, Rule.LOST, text, operation)
         if isinstance(answer, Rejected | Refused):
-            text = f"answered as {type(answer).__name__.lower()}, but committed at {commit.revision}"
+            text = f"reported as {type(answer).__name__.lower()}, but committed at {commit.revision}"
             self.violated(time, Rule.NOT_ACCEPTED, text, operation)
 
     def _first_seen(self, revision: int) -> int:
@@ -309,7 +309,7 @@ class _Checker:
         if isinstance(expected, Effects) and expected.changes == actual:
             return expected
         if not self.history.foreign_any:
-            text = f"revision {commit.revision} ({commit.label!r}) is of no client and not the leader's"
+            text = f"revision {commit.revision} ({commit.label!r}) is not a valid system commit"
             self.violated(self._first_seen(commit.revision), Rule.INVENTED, text)
         return None
 
@@ -346,7 +346,7 @@ class _Checker:
         if not is_justified:
             text = (
                 f"{operation.name} was rejected ({receipt.reason} {receipt.key!r} at {receipt.revision}), "
-                f"which was not so at any revision from {lowest} to {highest}"
+                f"which was not true at any revision from {lowest} to {highest}"
             )
             self.violated(time, Rule.RECEIPT, text, operation)
         winner = self.commits.get(receipt.revision)
@@ -526,7 +526,7 @@ class _Checker:
                 if early > 0:
                     text = (
                         f"lease {lease} expired at revision {ends[-1]}, which was seen {early / 1e6:.0f} ms "
-                        f"before its term of {ttl_ms} ms was over"
+                        f"before its TTL of {ttl_ms} ms had elapsed"
                     )
                     self.violated(time, Rule.LEASE_TERM, text, operation, observer)
 

@@ -78,7 +78,7 @@ class FrameworkHistory:
     def leftovers(self) -> list[str]:
         """Return a violation for each record that still belongs to a removed framework."""
         return [
-            f"{'/'.join(path)} of the removed framework {owner} stays"
+            f"{'/'.join(path)} of the removed framework {owner} was not deleted"
             for path, record in self._records.items()
             if (owner := self._owner(path, record)) in self.removed
         ]
@@ -124,7 +124,7 @@ class FrameworkHistory:
             if old is None and _offered_to(record):
                 yield from self._offered(path[1], record)
             elif _offered_to(record) and record["heldUntil"] > old["heldUntil"]:
-                yield f"an offer to {record['claimant']} is prolonged"
+                yield f"an offer to {record['claimant']} was extended"
 
     def _task(self, own_id: str, record: dict[str, Any]) -> Iterator[str]:
         link = record["framework"]
@@ -141,7 +141,7 @@ class FrameworkHistory:
         self.offers += 1
         left = self._records.get(("capacity", instance), {})
         if min(left.get("cpu", 0), left.get("memory", 0)) < 0:
-            yield f"room on {instance} is offered that is not free"
+            yield f"a resource offer on {instance} exceeds its free capacity"
         if ("subscription", _offered_to(hold)) not in self._records:
             yield f"{hold['claimant']} gets an offer, but is not subscribed"
         if round(hold["heldUntil"] - hold["takenAt"]) > OFFER_S:

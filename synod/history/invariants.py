@@ -71,7 +71,7 @@ class Invariants:
         before, after = self.space.get(change.key, ""), change.value
         if after is None or not after.startswith(before) or after.count(",") != before.count(",") + 1:
             self._add_violation(
-                commit, f"{change.key} was {before!r} and became {after!r}: not one element more"
+                commit, f"{change.key} was {before!r} and became {after!r}: not a single append"
             )
             return
         element = after[len(before) :]
@@ -86,7 +86,7 @@ class Invariants:
         elif change.key == "tally/all" and decode(after) != ({"count": _count(before) + 1} if before else {}):
             self._add_violation(commit, f"the count went from {_count(before)} to {_count(after)}")
         elif change.key == "tally/got":
-            self._require_unique(commit, f"got {after}", f"two have counted to {after}")
+            self._require_unique(commit, f"got {after}", f"two clients got the count {after}")
 
     def _queue(self, commit: Commit) -> None:
         """Check a commit's changes to the queue. Call this before applying them to ``space``."""
@@ -95,7 +95,7 @@ class Invariants:
             if key == "queue/done":
                 done.append(value)
             elif key.startswith("queue/taken/") and value is not None and key in self.space:
-                self._add_violation(commit, f"{key}: handed out while another one has it")
+                self._add_violation(commit, f"{key}: taken while another consumer holds it")
             elif key.startswith("queue/item/") and value is None:
                 removed.append(self.space.get(key))
             elif key.startswith("queue/item/"):
@@ -108,7 +108,7 @@ class Invariants:
         total = sum(int(value) for value in accounts.values())
         if total != ACCOUNTS * BALANCE or any(int(value) < 0 for value in accounts.values()):
             self._add_violation(
-                commit, f"the accounts hold {accounts}, in all {total} of {ACCOUNTS * BALANCE}"
+                commit, f"the accounts hold {accounts}, total {total}, expected {ACCOUNTS * BALANCE}"
             )
 
     def _counters(self, commit: Commit) -> None:
@@ -116,7 +116,7 @@ class Invariants:
             if change.key.startswith("counter/"):
                 fields = decode(change.value)
                 if not all(0 <= value <= COUNTER_MAX for value in fields.values()):
-                    self._add_violation(commit, f"{change.key} is {fields}, beyond 0 to {COUNTER_MAX}")
+                    self._add_violation(commit, f"{change.key} is {fields}, outside 0 to {COUNTER_MAX}")
 
     def _instance(self, commit: Commit, name: str) -> None:
         tasks: list[dict[str, Any]] = [

@@ -88,7 +88,7 @@ class Report:
         checked = ", ".join(f"{count} {name}" for name, count in self.counts.items())
         first = self.first
         if first is None:
-            return f"history check: all holds ({checked})"
+            return f"history check: no violations ({checked})"
         zero = min((operation.invoked for operation in self.history.operations), default=0)
         lines = [
             f"history check: VIOLATED: {first.rule.value} [{first.rule.name}]",
@@ -97,11 +97,13 @@ class Report:
         ]
         before = [note for note in self.history.notes if note.time <= first.time][-NOTES_SHOWN:]
         if before:
-            lines.append("  before that:")
+            lines.append("  preceding events:")
             lines.extend(f"    {seconds(note.time, zero)} {note.text}" for note in before)
         others = Counter(violation.rule.name for violation in self.violations if violation is not first)
         if others:
-            lines.append("  and also: " + ", ".join(f"{count} {name}" for name, count in others.items()))
+            lines.append(
+                "  other violations: " + ", ".join(f"{count} {name}" for name, count in others.items())
+            )
         lines.append(f"  checked: {checked}")
         return "\n".join(lines)
 
@@ -161,7 +163,7 @@ def _describe_response(operation: Operation) -> str:
         return f"revision {answer.revision}: {len(answer.items)} keys"
     if isinstance(answer, KeptAlive):
         return f"alive for {answer.ttl_ms} ms"
-    return type(answer).__name__.lower() if answer is not None else "no answer"
+    return type(answer).__name__.lower() if answer is not None else "no response"
 
 
 def _short(text: str) -> str:

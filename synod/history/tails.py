@@ -49,7 +49,7 @@ def _classify_anomaly(time: int, operation: Operation, previous: int, got: int) 
         rule, text = Rule.TAIL_ORDER, f"revision {got} is delivered before revision {previous + 1}"
     else:
         missing = f"{previous + 1}" if got == previous + 2 else f"{previous + 1} to {got - 1}"
-        rule, text = Rule.TAIL_GAP, f"revision {missing} is left out"
+        rule, text = Rule.TAIL_GAP, f"revision {missing} is missing"
     return TailAnomaly(time, rule, text, previous + 1)
 
 
@@ -68,7 +68,7 @@ def filter_anomaly(operation: Operation, commits: Mapping[int, Commit]) -> TailA
         if got != expected:
             wrong = min(r for r in got.keys() | expected.keys() if got.get(r) != expected.get(r))
             about = [*asked.prefixes, *(f"exactly {key}" for key in asked.keys)]
-            text = f"prefixes {about}: revision {wrong} is not delivered as it was"
+            text = f"prefixes {about}: revision {wrong} differs from the commit log"
             return TailAnomaly(message.time, Rule.TAIL_FILTER, text, wrong)
     return None
 

@@ -50,7 +50,7 @@ def growth(series: Series) -> str:
     quantity, values = series.quantity, [value for _, value in series.points]
     name = f"{series.process}, {quantity.name}"
     if len(values) < SAMPLES_MIN:
-        return f"{name}: {len(values)} samples are too few to judge; {SAMPLES_MIN} are needed"
+        return f"{name}: {len(values)} samples are too few; {SAMPLES_MIN} are needed"
     third = len(values) // 3
     before, after = _percentile(values[-2 * third : -third], 0.9), _percentile(values[-third:], 0.5)
     if after > before + quantity.allowance:

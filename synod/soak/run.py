@@ -51,8 +51,8 @@ PREPARE = 'ip link set lo up && mount -t tmpfs -o size="$1" none "$2" && shift 2
 
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m synod.soak", description=__doc__)
-    parser.add_argument("--minutes", type=float, default=20.0, help="how long it runs (default: 20)")
-    parser.add_argument("--out", type=Path, default=Path(".soak"), help="for the results (default: .soak)")
+    parser.add_argument("--minutes", type=float, default=20.0, help="duration (default: 20)")
+    parser.add_argument("--out", type=Path, default=Path(".soak"), help="output directory (default: .soak)")
     parser.add_argument("--disk", type=Path, help=argparse.SUPPRESS)
     options = parser.parse_args(arguments)
     if not 1 <= options.minutes <= 10_080:
@@ -96,7 +96,7 @@ def _soak(disk: Path, seconds: float, out: Path) -> int:
         )
         expose(cluster, SERVICE, 8080)
         print(
-            f"soaking for {seconds / 60:g} minutes; what is kept for hours is kept for {keep_s:g} s",
+            f"soaking for {seconds / 60:g} minutes; retention periods of hours are shortened to {keep_s:g} s",
             flush=True,
         )
         series, problems = _churn_and_measure(cluster, churn, seconds)
@@ -105,7 +105,7 @@ def _soak(disk: Path, seconds: float, out: Path) -> int:
         shutil.copytree(cluster.log("api").parent, out / "logs", dirs_exist_ok=True)
     problems += filter(None, map(growth, series))
     work = ", ".join(f"{count:,} {kind}" for kind, count in sorted(churn.done.items()))
-    verdict = "FAILED" if problems else "everything levels off"
+    verdict = "FAILED" if problems else "no sustained growth"
     title = f"{seconds / 60:g} minutes on a disk of {DISK_MIB} MiB: {verdict}"
     (out / "soak.svg").write_text(plot(series, title, f"{work}. Grey: warm-up."))
     samples = {f"{one.process}, {one.quantity.name}": one.points for one in series}

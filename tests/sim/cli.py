@@ -23,18 +23,18 @@ def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.sim", description=__doc__)
     parser.add_argument("--seed", type=int, help="run this seed alone, and show it")
     parser.add_argument("--runs", type=int, help=f"how many seeds (default {RUNS}, or as many as --minutes)")
-    parser.add_argument("--minutes", type=float, help="go on for so long")
+    parser.add_argument("--minutes", type=float, help="run for this many minutes")
     parser.add_argument("--first", type=int, default=1, help="the first seed (default 1)")
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1)
     parser.add_argument("--set", action="append", default=[], metavar="NAME=VALUE", help="change an option")
     parser.add_argument("--trace", action="store_true", help="log every message, too")
-    parser.add_argument("--digest", action="store_true", help="print a hash of all that happened")
+    parser.add_argument("--digest", action="store_true", help="print a hash of all events")
     parser.add_argument("--history", type=Path, help="write the clients' history there (JSON lines)")
     parser.add_argument(
         "--lines", type=int, default=report.LINES_SHOWN, help="log lines to show of a failure"
     )
     parser.add_argument("--keep-going", action="store_true", help="do not stop at the first failure")
-    parser.add_argument("--quiet", action="store_true", help="no line for each run that goes well")
+    parser.add_argument("--quiet", action="store_true", help="print no line for passing runs")
     o = parser.parse_args(arguments)
     if o.seed is not None:
         return _one(o)
@@ -121,9 +121,9 @@ def _many(o: argparse.Namespace) -> int:
     took = time.monotonic() - began
     print(
         f"{done} runs, {failed} failed: {virtual_s / 60:.1f} virtual minutes and {revisions} revisions"
-        f" in {took:.1f} s ({done / max(took, 1e-9):.1f} runs/s; {cpu_s / max(done, 1):.2f} CPU s a run)"
+        f" in {took:.1f} s ({done / max(took, 1e-9):.1f} runs/s; {cpu_s / max(done, 1):.2f} CPU s per run)"
     )
-    print("they saw " + ", ".join(f"{count} {name}" for name, count in seen.items()))
+    print("totals: " + ", ".join(f"{count} {name}" for name, count in seen.items()))
     return 1 if failed else 0
 
 

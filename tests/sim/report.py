@@ -16,7 +16,7 @@ def summary(result: Result) -> str:
     what = "ok" if result.ok else f"FAILED  {result.rule}"
     return (
         f"seed {result.options.seed}: {what}  ({result.options.nodes} nodes, {result.virtual_s:.1f} virtual s"
-        f" in {result.cpu_s:.2f} s, {counts.get('revisions', 0)} revisions, {counts.get('lives', 0)} lives,"
+        f" in {result.cpu_s:.2f} s, {counts.get('revisions', 0)} revisions, {counts.get('lives', 0)} starts,"
         f" {counts.get('sent', 0)} messages)"
     )
 
@@ -28,7 +28,7 @@ def failure(result: Result, *, replay: str, lines: int = LINES_SHOWN) -> str:
     parts = [
         summary(result),
         "",
-        "drawn options:",
+        "options for this seed:",
         *textwrap.wrap(str(result.options), 110, initial_indent="  ", subsequent_indent="  "),
         "",
         *([columns(shown[-lines:], result.options.nodes), ""] if lines else []),

@@ -16,14 +16,16 @@ from tests.sim_cluster.run import Options, simulate
 
 def parse():
     parser = argparse.ArgumentParser(prog="python -m tests.sim_cluster", description=__doc__)
-    parser.add_argument("--seed", type=int, help="run this seed alone, and tell its story")
+    parser.add_argument("--seed", type=int, help="run this seed alone, and print its events")
     parser.add_argument("--first", type=int, default=1, help="the first seed")
     parser.add_argument("--runs", type=int, default=20)
     parser.add_argument("--jobs", type=int, default=os.cpu_count())
-    parser.add_argument("--work", nargs="+", choices=work.KINDS, default=work.KINDS, help="draw only these")
+    parser.add_argument(
+        "--work", nargs="+", choices=work.KINDS, default=work.KINDS, help="use only these workloads"
+    )
     parser.add_argument("--faults", nargs="*", choices=faults.KINDS, default=faults.KINDS, help="likewise")
     parser.add_argument("--plant", choices=BUGS, help="run with this bug until it is caught")
-    parser.add_argument("--trace", action="store_true", help="add the programs' logs to the story")
+    parser.add_argument("--trace", action="store_true", help="add the programs' logs to the events")
     return parser.parse_args()
 
 

@@ -56,7 +56,7 @@ export function serviceActions({ id, wanted, daemon, deleted, definition }) {
       verb: "Delete",
       subject: id,
       effect:
-        "Its tasks stop, and a route created with it goes unless it has a host. Definitions and volumes stay.",
+        "Its tasks stop. A route created with it is deleted unless it has a host. Definitions and volumes stay.",
       operation: "DeleteService",
       send: () => operate("DeleteServices", { names: [id], force: true }),
       next: () => href("services"),
@@ -95,7 +95,7 @@ export function jobActions({ id, state, placed, waiting }) {
       ...(waiting ? [unqueue] : []),
       action("Cancel", "CancelJob", "Its tasks are stopped, and no others start."),
     ];
-  return state === "succeeded" ? [] : [action("Retry", "RetryJob", "What has not succeeded runs again.")];
+  return state === "succeeded" ? [] : [action("Retry", "RetryJob", "Unsuccessful tasks run again.")];
 }
 
 /** @param {Schedule} schedule @returns {Action[]} */
@@ -135,7 +135,7 @@ export const drainAction = ({ id, draining }) => ({
   subject: machineName(id),
   effect: draining
     ? "It takes new tasks again."
-    : "It takes no new tasks, and those of services move elsewhere.",
+    : "It takes no new tasks, and its service tasks move to other machines.",
   operation: "UpdateContainerInstancesState",
   params: () => ({ containerInstances: [id], status: draining ? "ACTIVE" : "DRAINING" }),
   line: () => synod(`instance ${draining ? "activate" : "drain"} ${short(id)}`),

@@ -167,15 +167,11 @@ export function dialog() {
       action.aside?.(values),
       !awaitsPreview(asked) && asked.previewed?.view,
       problem(asked.isBusy ? staleness() : asked.trouble),
-      h("div", null, quiet("The same on the command line"), command(action.line(values))),
+      h("div", null, quiet("Equivalent command"), command(action.line(values))),
       h(
         "div.buttons",
         null,
-        h(
-          "button",
-          { type: "button", onclick: closeDialog },
-          action.verb === "Cancel" ? "Keep it" : "Cancel",
-        ),
+        h("button", { type: "button", onclick: closeDialog }, action.verb === "Cancel" ? "Back" : "Cancel"),
         h(
           "button.primary",
           { "aria-disabled": asked.isBusy },

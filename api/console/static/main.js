@@ -65,7 +65,7 @@ function header({ user, clusters }) {
   return h(
     "header",
     null,
-    h("button.skip", { onclick: focusPage }, "Skip to the page"),
+    h("button.skip", { onclick: focusPage }, "Skip to content"),
     h("a.brand", { href: href("cluster") }, h("img", { src: "icon.svg", alt: "" }), "Synod"),
     names.join() !== "default" &&
       select(
@@ -89,7 +89,7 @@ function page() {
     return h(
       "div.page",
       null,
-      title("Not here"),
+      title("Not found"),
       note("There is no such page, or your policies do not allow it."),
     );
   if (replica.head?.cluster !== clusterName())
@@ -102,7 +102,7 @@ function page() {
     return h(
       "div.page",
       null,
-      title("Which one?", `${ids.length} ${here.section} begin with ${here.id}`),
+      title("Ambiguous ID", `${ids.length} ${here.section} begin with ${here.id}`),
       h(
         "ul",
         null,

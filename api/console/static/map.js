@@ -72,7 +72,7 @@ export function tiles(machine, by, isLarge) {
 function card(machine, by, isLarge) {
   const { id, state, left } = machine;
   const [name, full] = [machineName(id), percent(used(machine, by))];
-  const rest = `${state === "active" ? ` of its ${by} claimed` : ""}, ${count(tasksOn(machine).length, "task")}`;
+  const rest = `${state === "active" ? ` of ${by} reserved` : ""}, ${count(tasksOn(machine).length, "task")}`;
   return h(
     "div.machine",
     { key: id, class: state },
@@ -84,7 +84,7 @@ function card(machine, by, isLarge) {
       h("span.unseen", null, rest),
     ),
     tiles(machine, by, isLarge),
-    isLarge && h("p", null, `${cpu(left.cpu)} and ${memory(left.memory)} left`),
+    isLarge && h("p", null, `${cpu(left.cpu)} and ${memory(left.memory)} free`),
     isLarge && machine.offered && h("p", null, `${offeredOn(machine)} offered to frameworks`),
   );
 }
@@ -121,7 +121,7 @@ function overview(all, by) {
   }
   return h("canvas.overview", {
     role: "img",
-    "aria-label": `How full each of ${count(all.length, "machine")} is`,
+    "aria-label": `Reserved capacity of ${count(all.length, "machine")}`,
     title: machineName(state.pointed),
     drawn,
     onmousemove: (event) => (state.pointed = under(event)),
@@ -151,7 +151,7 @@ function legend(by) {
     ),
     names.length > shown.size && quiet(`and ${number(names.length - shown.size)} more`),
     names.length > 0 && quiet(h("i.swatch.hollow"), "starting or stopping"),
-    names.length > 0 && quiet(h("i.swatch.broken"), "unhealthy or away"),
+    names.length > 0 && quiet(h("i.swatch.broken"), "unhealthy or unreachable"),
     h(
       "span.by",
       { key: "sized by" },

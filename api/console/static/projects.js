@@ -22,7 +22,7 @@ async function apply(values, isPreview) {
 
 /** Of a change only the place is shown: its values may be passwords. @type {Column<Step>[]} */
 const STEPS = [
-  ["What", ({ kind, name }) => `${kind} ${name}`],
+  ["Resource", ({ kind, name }) => `${kind} ${name}`],
   ["Action", ({ action }) => h("span.unbroken", null, action)],
   ["Changes", ({ changes, is_new }) => !is_new && changes.map(({ place }) => h("div", null, place)), "minor"],
 ];

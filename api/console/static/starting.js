@@ -19,8 +19,8 @@ const NO_DEFINITION = "TaskDefinition not found.";
 
 const IMAGE_FIELD = { Image: { placeholder: "nginx:1.27" } };
 const CONTAINER_FIELDS = {
-  [COMMAND]: { required: false, placeholder: "the image's own" },
-  [VARIABLES]: { required: false, rows: 2, placeholder: "NAME=value, one a line" },
+  [COMMAND]: { required: false, placeholder: "the image's default" },
+  [VARIABLES]: { required: false, rows: 2, placeholder: "NAME=value, one per line" },
 };
 const PORT_FIELD = { type: "number", min: 1, max: 65535, required: false, placeholder: "none" };
 
@@ -56,7 +56,7 @@ export const START_SERVICE = {
   subject: "a service",
   label: "Start a service",
   effect:
-    "Its tasks are kept running. To give it a URL, name the port that the container listens at, and a public port for the load balancers.",
+    "Its tasks are kept running. To give it a URL, name the port that the container listens on, and a public port for the load balancers.",
   operation: "CreateService",
   fields: {
     Name: { placeholder: "web" },
@@ -68,7 +68,7 @@ export const START_SERVICE = {
   },
   send: async (values) => {
     if (values[EXPOSE] && !values[PORT])
-      throw new Error("A public port needs the port that the container listens at.");
+      throw new Error("A public port needs the port that the container listens on.");
     await operate("CreateService", {
       name: values.Name.trim(),
       ...container(values),
@@ -95,14 +95,14 @@ export const updateActions = ({ id, project, deleted }, containers) =>
       verb: "Update",
       subject: id,
       label: `Update ${container}`.trim(),
-      effect: `A rolling update to a new revision of its definition. What you leave empty stays as it is.${
+      effect: `A rolling update to a new revision of its definition. Empty fields stay unchanged.${
         project ? ` Applying project ${project} again undoes it.` : ""
       }`,
       operation: "UpdateService",
       fields: {
         Image: { required: false, value: image },
         ...CONTAINER_FIELDS,
-        [COMMAND]: { required: false, placeholder: "as it is" },
+        [COMMAND]: { required: false, placeholder: "unchanged" },
         [REMOVED]: { required: false, placeholder: "NAME NAME" },
       },
       send: async (values) => {

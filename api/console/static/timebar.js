@@ -145,7 +145,7 @@ export function timebar() {
     h(
       "div.buttons.minor",
       null,
-      select("Span of the slider", span(), Object.keys(SPANS), (value) => (state.span = value)),
+      select("Time range", span(), Object.keys(SPANS), (value) => (state.span = value)),
       h(
         "button",
         { "aria-label": "Previous commit", disabled: revision <= 1, onclick: () => stopAt(revision - 1) },

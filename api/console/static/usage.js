@@ -28,8 +28,8 @@ export const spanChoice = () =>
   h(
     "p",
     null,
-    quiet("Usage of the last "),
-    select("Span of usage", spanName(), Object.keys(SPANS), (plots) => amend({ plots })),
+    quiet("Usage over the last "),
+    select("Usage time range", spanName(), Object.keys(SPANS), (plots) => amend({ plots })),
   );
 
 /** @template {"usage" | "traffic"} N @param {N} name @param {Params} params */
@@ -46,7 +46,7 @@ function course(name, params) {
 }
 
 /** @param {{missing: number}} answer @param {string} who */
-const silent = ({ missing }, who) => (missing ? `no answer from ${count(missing, who)}` : undefined);
+const silent = ({ missing }, who) => (missing ? `no response from ${count(missing, who)}` : undefined);
 
 /**
  * Of a service, the mean of its tasks.
@@ -61,7 +61,7 @@ export function usage(of, id, has) {
   return [
     plot(`CPU${what}`, used.cpu, cpu, {
       axis: used.axis,
-      remark: lacks ?? (has && (has.cpu ? `of ${cpu(has.cpu)}` : "none is reserved")),
+      remark: lacks ?? (has && (has.cpu ? `of ${cpu(has.cpu)}` : "no reservation")),
     }),
     plot(`Memory${what}`, used.memory, memory, {
       axis: used.axis,
@@ -74,7 +74,7 @@ export function usage(of, id, has) {
 export function traffic(id) {
   const served = course("traffic", { id });
   if (!served?.requests.length) return null;
-  const remark = silent(served, "balancer") ?? "a minute";
+  const remark = silent(served, "balancer") ?? "per minute";
   const isBad = Boolean(served.errors.at(-1)?.[1]);
   return h(
     "div.cards",

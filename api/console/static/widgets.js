@@ -129,7 +129,7 @@ export const missing = (what) =>
   h(
     "div.page",
     null,
-    title("Not here"),
+    title("Not found"),
     note(`There is no ${what} at this moment. The slider below goes to other times.`),
   );
 
@@ -182,8 +182,8 @@ export function whyBox(why, heading = "Why it is not running", output = null) {
     "div.why",
     { class: !why.help.length && "calm" },
     section(heading, null, list(reasons), why.task && link("tasks", why.task, "See its logs")),
-    output && section("Its last lines", null, output),
-    why.help.length > 0 && section("What would help", null, list(why.help)),
+    output && section("Last log lines", null, output),
+    why.help.length > 0 && section("Suggestions", null, list(why.help)),
   );
 }
 

@@ -98,7 +98,7 @@ class MachineNemesis(Background):
         if machine in self._machines.nodes:
             await self._until_caught_up([machine])
         self.outages.append(Outage(fault, instance, began, time.time(), connections))
-        self._kills.tell(f"machine {machine} works again, after {time.time() - began:.1f} s")
+        self._kills.tell(f"machine {machine} has recovered after {time.time() - began:.1f} s")
 
     async def _apply_fault(self, fault: Fault, machine: int, instance: str) -> int:
         """Inject one fault; return the number of balancer connections that it cut."""

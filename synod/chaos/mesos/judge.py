@@ -49,7 +49,7 @@ def problems(
     first: dict[str, Json] = {}
     for note in terminal_updates(notes):
         if (before := first.setdefault(note["task"], note)["state"]) != note["state"]:
-            yield f"task {note['task']} has two ends: {before} and {note['state']}"
+            yield f"task {note['task']} has two terminal states: {before} and {note['state']}"
     # A response to RECONCILE has no uuid, and must not hide the loss of the update itself.
     delivered = {note["task"]: note for note in terminal_updates(notes) if note["uuid"]}
     for task in sorted(history.acknowledged - delivered.keys()):

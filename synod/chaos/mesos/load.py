@@ -117,7 +117,7 @@ class FrameworkLoad:
         if len(ran) < len(KINDS):
             return [f"only {len(ran)} tasks of framework {STEADY} have run"]
         (self._folder / STOP_FILE).touch()
-        return [f"the end of task {task} was never heard" for task in without_terminal_update(notes)]
+        return [f"task {task} got no terminal update" for task in without_terminal_update(notes)]
 
     async def _unexpired(self) -> list[str]:
         hoarder = self.notes(HOARDER)[-1]["framework"]

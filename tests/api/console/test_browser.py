@@ -142,7 +142,7 @@ def test_a_service_is_scaled_rolled_back_and_redeployed(me, stage):
     me.does("Redeploy", "synod service restart shop")
     assert deployment() != before
     me.does("Scale", "synod service scale shop 1", Tasks="1")
-    me.sees("1 of 1 wanted")
+    me.sees("1 of 1 desired")
     me.open("journal?q=shop")
     me.sees("boss: service shop")
     me.open("services/shop")
@@ -154,11 +154,9 @@ def test_what_waits_says_why_and_what_would_help(me, stage):
     stage.define("huge", memory=9000)
     me.open("cluster")
     stage.serve("huge", 1)
-    expect(me.the("region", "What waits")).to_contain_text(re.compile(r"Would help: \d+ more MiB"))
-    me.the("region", "What waits").get_by_role("link", name="huge").click()
-    expect(me.the("region", "What would help")).to_contain_text(
-        "one more instance with 128 CPU units, 9000 MiB"
-    )
+    expect(me.the("region", "Waiting work")).to_contain_text(re.compile(r"Suggestion: \d+ more MiB"))
+    me.the("region", "Waiting work").get_by_role("link", name="huge").click()
+    expect(me.the("region", "Suggestions")).to_contain_text("one more instance with 128 CPU units, 9000 MiB")
     me.open("tasks")
     me.the("button", "Run a definition").click()
     me.the("combobox", "Task definition").fill("huge")
@@ -174,8 +172,8 @@ def test_a_service_whose_tasks_fail_leads_to_their_logs(me, stage):
     me.open("services/broken")
     expect(me.the("region", "Why tasks are missing")).to_contain_text("exit code 3")
     expect(me.the("region", "Why tasks are missing")).to_contain_text("The next attempt is in")
-    expect(me.the("region", "Its last lines")).to_contain_text("no config")
-    expect(me.the("region", "What would help")).not_to_contain_text("rollback")
+    expect(me.the("region", "Last log lines")).to_contain_text("no config")
+    expect(me.the("region", "Suggestions")).not_to_contain_text("rollback")
     me.the("link", "See its logs").click()
     expect(me.the("region", "Why it is not running")).to_contain_text("exit code 3")
     expect(me.the("log", "Log lines")).to_contain_text("no config")
@@ -216,7 +214,7 @@ def test_logs_follow_and_stay_text_and_usage_is_plotted(me, stage, tmp_path):
     assert me.page.locator("main img").count() == 0
     expect(me.the("figure", "Memory")).to_contain_text(re.compile(r"\d MiB of 64 MiB"))
     with me.page.expect_response(re.compile(r"/usage\?.*span=86400")) as answered:
-        me.page.get_by_label("Span of usage").select_option("1 day")
+        me.page.get_by_label("Usage time range").select_option("1 day")
     assert answered.value.ok
     stage.synod("service", "autoscale", "talker", "--max", "1", "--cpu", "60")
     me.open("services/talker")
@@ -350,7 +348,7 @@ def test_schedules_jobs_and_balancers(me, stage):
     expect(me.the("button", "Resume")).to_be_visible()
     me.open("jobs")
     me.the("table", "queue").get_by_role("link", name="backup").click()
-    expect(me.the("region", "What would help")).to_contain_text("9000 MiB")
+    expect(me.the("region", "Suggestions")).to_contain_text("9000 MiB")
     run_id = me.page.url.rpartition("/")[2]
     me.open("cluster")
     me.the("combobox", "Find").fill(run_id)
@@ -482,14 +480,14 @@ def test_lists_sort_by_a_column_and_the_start_of_an_id_will_do(me, stage):
     expect(me.the("table", "tasks").get_by_title("Its Mesos task ID")).to_have_text(MARKUP)
     check_fit_and_axe(me, 1280)
     me.open(f"tasks/{task[:8]}?cluster=sizes")
-    expect(me.the("region", "About")).to_contain_text(task)
+    expect(me.the("region", "Details")).to_contain_text(task)
 
 
 @pytest.mark.parametrize(("scheme", "width"), in_ci(1, [("dark", 360), ("light", 1280)]))
 def test_pages_fit_the_screen_and_pass_axe(me, scheme, width):
     me.page.emulate_media(color_scheme=scheme)
     me.page.set_viewport_size({"width": width, "height": 720})
-    for path, text in {"cluster": "leader", "services/web": MARKUP, "journal": "Offered by"}.items():
+    for path, text in {"cluster": "leader", "services/web": MARKUP, "journal": "Client"}.items():
         me.open(path)
         me.sees(text)
         check_fit_and_axe(me, width)

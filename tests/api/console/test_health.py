@@ -88,7 +88,7 @@ def test_a_crashing_release_over_a_healthy_one_is_failing_and_waits_for_no_place
     stage.ecs.update_service(service="shop", taskDefinition="shop:2")
     shows(me, stage, "shop", "failing", "exit code 3")
     me.open("cluster")
-    expect(me.the("region", "What waits")).to_contain_text(re.compile("shop failing.*exit code 3"))
+    expect(me.the("region", "Waiting work")).to_contain_text(re.compile("shop failing.*exit code 3"))
     expect(me.the("figure", "Waiting")).to_contain_text(re.compile(r"Waiting\s*0"))
 
     stage.define("shop", memory=9000)
@@ -112,7 +112,7 @@ def test_a_dead_balancer_agent_and_scheduler_are_named(me, stage):
     assert httpx.get(f"http://127.0.0.1:{outside}/", trust_env=False).status_code == 200
     expect(me.the("figure", "Latency")).to_contain_text(re.compile(r"\d ms on average"))
     expect(me.the("figure", "Requests")).to_contain_text(re.compile(r"peak [1-9]"))
-    expect(me.the("figure", "Errors")).to_contain_text("0 a minute")
+    expect(me.the("figure", "Errors")).to_contain_text("0 per minute")
     me.open("balancers")
 
     for name in ("balancer-1", "agent-1"):

@@ -73,7 +73,7 @@ def an_image_becomes_a_service_with_a_url(me, stage):
         ("Image", IMAGE, ""),
         ("Environment", "WORD", ""),
         ("Command", f"sh -c '{SERVER}", ""),
-        ("Public port", str(port), "needs the port that the container listens at"),
+        ("Public port", str(port), "needs the port that the container listens on"),
         ("Container port", "80", "a quote that is not closed"),
         ("Command", "true && httpd", "&& would be plain text. Quote it, or write: sh -c 'true && httpd'"),
         ("Command", "echo $WORD", "so $ would be plain text"),

@@ -673,7 +673,7 @@ def test_report_shows_the_first_violation_with_its_operations_and_faults(tmp_pat
     assert f"{asked['client']}/{asked['op']} [" in text
     assert f"accepted at {done['accepted']}" in text
     assert "SIGKILL to node 1" in text
-    assert "and also:" in text
+    assert "other violations:" in text
 
 
 def test_checker_accepts_a_committed_offer_whose_response_was_lost(tmp_path: Path) -> None:

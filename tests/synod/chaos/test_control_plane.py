@@ -175,7 +175,7 @@ def test_zone_move_that_does_not_improve_balance_is_detected(monkeypatch: pytest
 
     monkeypatch.setattr(zones, "within_zones", wrong_zone)
     monkeypatch.setattr(zones, "settled_zone", lambda *_: "b")
-    with pytest.raises(Broken, match="which is no more even"):
+    with pytest.raises(Broken, match="does not improve the balance"):
         check_history(moving()[0].history)
 
 

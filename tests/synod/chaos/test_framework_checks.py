@@ -41,12 +41,12 @@ def keeping(change):
 @pytest.mark.parametrize(
     ("part", "edit", "found"),
     [
-        (b"/capacity/", keeping({"cpu": -1}), "is offered that is not free"),
+        (b"/capacity/", keeping({"cpu": -1}), "exceeds its free capacity"),
         (b"/subscription/", lambda _: None, "is not subscribed"),
         (b"/hold/", keeping({"heldUntil": 2e6}), "for more than 60 s"),
         (b"/task/", keeping({"framework": {"id": "f", "taskId": "same"}}), "same is placed twice"),
         (b"/launched/", lambda it: it, "launched/f/"),
-        (b"launch/", lambda it: it, "f-1 of the removed framework f stays"),
+        (b"launch/", lambda it: it, "f-1 of the removed framework f was not deleted"),
         (b"/hold/", lambda it: it, "hold/m"),
         (b"/subscription/", lambda it: it, "subscription/f of"),
         (b"/framework/", lambda it: it, "framework/f of"),
@@ -93,7 +93,7 @@ def test_expired_reservation_counts_as_overdue_only_while_a_leader_and_a_schedul
 def test_resource_offer_whose_expiry_is_postponed_is_detected():
     again = {"claimant": "framework/f", "takenAt": 50, "heldUntil": 110}
     (violation,) = held("framework/f", (50, "scheduler", {"hold/m/h": again})).violations
-    assert "is prolonged" in violation
+    assert "was extended" in violation
 
 
 def test_framework_failover_is_counted_only_if_it_resubscribes_at_a_different_master():
@@ -129,7 +129,11 @@ def update(state, uuid="u", reason="", message=""):
         ([update("LOST", reason="REASON_AGENT_RESTARTED")], WRITTEN[:1], "ended by a fault"),
         ([update("RUNNING")], WRITTEN, "is lost"),
         ([update("FINISHED", "")], WRITTEN, "is lost"),
-        ([update("LOST", ""), update("FINISHED")], WRITTEN, "two ends: TASK_LOST and TASK_FINISHED"),
+        (
+            [update("LOST", ""), update("FINISHED")],
+            WRITTEN,
+            "two terminal states: TASK_LOST and TASK_FINISHED",
+        ),
         ([update("LOST", "", message="Reconciliation: Task is unknown")], WRITTEN, "Task is unknown"),
         ([update("LOST", "", message="invalid offers")], WRITTEN, "was placed, but its framework was told"),
         ([update("FINISHED")], [*WRITTEN, WRITTEN[0]], "written 2 times"),

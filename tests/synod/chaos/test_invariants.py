@@ -127,22 +127,22 @@ def counted_to_the_same(written: list[Written]) -> None:
 @pytest.mark.parametrize(
     ("fault", "words"),
     [
-        (money_lost, "in all 470 of 500"),
+        (money_lost, "total 470, expected 500"),
         (overdrawn, "the accounts hold"),
         (appended_twice, "is appended a second time"),
-        (append_lost, "not one element more"),
-        (reordered, "not one element more"),
-        (over_the_bound, "beyond 0 to 20"),
+        (append_lost, "not a single append"),
+        (reordered, "not a single append"),
+        (over_the_bound, "outside 0 to 20"),
         (oversubscribed, "-1 left and 11 claimed of 10"),
         (claim_without_task, "1 left and 4 claimed of 10"),
         (port_twice, "ports [9000] taken, [9000, 9000] claimed"),
         (written_by_a_former_holder, "holder 11 of the lock wrote after holder 12"),
-        (handed_out_twice, "handed out while another one has it"),
+        (handed_out_twice, "taken while another consumer holds it"),
         (done_twice, "items [] left the queue, and ['x:1'] were done"),
         (item_lost, "items ['x:2'] left the queue, and [] were done"),
         (item_doubled, "item x:1 is in the queue a second time"),
         (counted_twice, "the count went from 1 to 3"),
-        (counted_to_the_same, "two have counted to 1"),
+        (counted_to_the_same, "two clients got the count 1"),
     ],
 )
 def test_injected_invariant_violation_is_detected(fault: Callable[[list[Written]], Any], words: str) -> None:

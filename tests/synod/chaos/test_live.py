@@ -55,7 +55,7 @@ def test_up_chaos_prints_each_history_check_and_exits_on_ctrl_c(tmp_path: Path, 
     assert code == 0, output
     verdicts = [line for line in lines if line.startswith("episode ")]
     assert len(verdicts) >= episodes, output
-    assert all("all holds" in line for line in verdicts), output
+    assert all("no violations" in line for line in verdicts), output
     assert "Traceback" not in output
     assert not LocalCluster.load(tmp_path / "c").running()
 
@@ -126,6 +126,6 @@ def test_up_chaos_display_shows_the_result_of_each_history_check() -> None:
     console.file.close()
     shown = console.export_text()
     assert "seed 4" in shown
-    assert "episode 1: all holds" in shown
+    assert "episode 1: no violations" in shown
     assert "episode 2: VIOLATED: lost" in shown
-    assert "1 of 2 episodes hold every promise" in shown
+    assert "1 of 2 episodes passed" in shown

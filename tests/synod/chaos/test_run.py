@@ -393,7 +393,7 @@ def test_timeline_reports_downtime_per_fault_and_outcomes_per_workload() -> None
 @pytest.mark.parametrize("good", [True, False])
 def test_report_page_is_self_contained_and_escapes_html(good: bool) -> None:
     about = {"ok": good, "seed": 5, "nodes": 3, "rounds": 1, "again": "make chaos SEED=5", "counts": {}}
-    about |= {"problems": [] if good else ["node <2> ended"], "verdict": "all holds"}
+    about |= {"problems": [] if good else ["node <2> ended"], "verdict": "no violations"}
     about |= {"rules": {"nothing <acknowledged> is lost": 0 if good else 3}}
     html = page(about, draw(events(), samples(), {"c": "bank"}))
     assert "transfers between accounts" in html

@@ -29,8 +29,8 @@ const listeners = (routes) => [...new Set(routes.map(({ listener }) => listener)
 /** @type {Column<Route>[]} */
 const ROUTES = [
   ["Listener", ({ listener }) => listener],
-  ["When", ({ when }) => when],
-  ["Then", ({ action, groups }) => (groups.length ? `${action} to ${groups.join(", ")}` : action)],
+  ["Condition", ({ when }) => when],
+  ["Action", ({ action, groups }) => (groups.length ? `${action} to ${groups.join(", ")}` : action)],
 ];
 
 /** @param {Balancing} all @returns {Column<Target>[]} */

@@ -78,15 +78,15 @@ function figures() {
     null,
     plot("Tasks", history(tasks()).tasks, number, {
       value: number(running),
-      remark: `of ${number(running + others + missing + queued)} wanted`,
+      remark: `of ${number(running + others + missing + queued)} desired`,
     }),
     plot(
-      "Room left",
+      "Free capacity",
       claimed.map(([time, value]) => [time, has && Math.min(1, Math.max(0, unclaimed - value) / has)]),
       percent,
       { remark: other },
     ),
-    plot("Waiting", observed(waiting), number, { isBad: waiting > 0, remark: "for a place" }),
+    plot("Waiting", observed(waiting), number, { isBad: waiting > 0, remark: "for placement" }),
     commitsPlot(),
     session.known?.journal && isLive() && latencyPlot("Commit latency", "commits"),
   );
@@ -95,7 +95,7 @@ function figures() {
 /** @param {"services" | "jobs"} kind @param {string} id @param {string} name @param {string} lack */
 function waiter(kind, id, name, lack, reason = "") {
   const why = watch(kind, { id }, 2000).value?.why;
-  const hint = why?.help.length && !why.task ? `Would help: ${why.help[0]}` : reason || why?.reasons[0];
+  const hint = why?.help.length && !why.task ? `Suggestion: ${why.help[0]}` : reason || why?.reasons[0];
   return h(
     "li",
     { key: id },
@@ -112,7 +112,7 @@ function waitingList() {
   const items = [
     ...short.slice(0, WAITING_MAX).map((service) => {
       const { id, health, running, wanted } = service;
-      const lack = `${health}, runs ${running} of ${count(wanted, "task")}`;
+      const lack = `${health}, ${running} of ${count(wanted, "task")} running`;
       return waiter("services", id, id, lack, reasonOf(service));
     }),
     ...queued
@@ -129,7 +129,7 @@ function waitingList() {
   const more = short.length + queued.length - items.length;
   return (
     items.length > 0 &&
-    section("What waits", more > 0 && `and ${number(more)} more`, h("ul.entries", null, items))
+    section("Waiting work", more > 0 && `and ${number(more)} more`, h("ul.entries", null, items))
   );
 }
 
@@ -156,7 +156,7 @@ function failedList() {
   const more = recent.length - items.length;
   return (
     items.length > 0 &&
-    section("Failed jobs", more > 0 && `and ${number(more)} more in a day`, h("ul.entries", null, items))
+    section("Failed jobs", more > 0 && `and ${number(more)} more in 24 h`, h("ul.entries", null, items))
   );
 }
 
@@ -187,11 +187,11 @@ function happening() {
       event(
         since ?? 0,
         machineLink(id),
-        state === "away" ? h("span.warning", null, "lost its agent") : "connected",
+        state === "away" ? h("span.warning", null, "disconnected") : "connected",
       ),
     ),
   ];
-  return section("Happening", null, feed(latest(events, ({ time }) => time)));
+  return section("Recent events", null, feed(latest(events, ({ time }) => time)));
 }
 
 function journal() {
@@ -209,7 +209,7 @@ function journal() {
   );
   return section(
     "Journal",
-    !isLive() && "as it is now",
+    !isLive() && "current state",
     h("ul.nodes", null, nodes),
     sample && !leaderOf(sample) && NO_LEADER,
   );

@@ -108,7 +108,7 @@ export function definitionPage(name) {
     null,
     title(
       shown.id,
-      [badge(shown.state), users(shown.id).length > 0 && [" · run by ", users(shown.id)]],
+      [badge(shown.state), users(shown.id).length > 0 && [" · used by ", users(shown.id)]],
       shown.state === "active" && startButtons([runDefinition(shown.id)]),
     ),
     columns(

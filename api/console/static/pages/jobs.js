@@ -44,7 +44,7 @@ const COLUMNS = [
   ["Tasks", ({ tasks }) => progress(tasks), "", ({ tasks }) => sum(Object.values(tasks), Number)],
   ["Team", ({ team }) => teamName(team), "minor"],
   ["Priority", ({ priority }) => number(priority), "number minor", ({ priority }) => priority],
-  ["Ran for", took, "number minor", ({ started, ended }) => (started ? (ended ?? moment()) - started : 0)],
+  ["Duration", took, "number minor", ({ started, ended }) => (started ? (ended ?? moment()) - started : 0)],
   ["Submitted", ({ created }) => ago(created), "number minor", ({ created }) => -created],
 ];
 
@@ -52,7 +52,7 @@ const COLUMNS = [
 const STEP_COLUMNS = [
   ["Step", ({ step }) => step],
   ["State", ({ state }) => stateBadge(state)],
-  ["Why", ({ waiting, reason }) => withLinks([reason, waiting].filter(Boolean).join("; "))],
+  ["Reason", ({ waiting, reason }) => withLinks([reason, waiting].filter(Boolean).join("; "))],
 ];
 
 export function jobsPage() {
@@ -101,7 +101,7 @@ function pictures(job, steps) {
   return [
     section("Steps", null, steps.length > 0 && graph(steps)),
     explained.length > 0 &&
-      section("What waits or failed", null, pagedTable("steps", explained, STEP_COLUMNS, 15)),
+      section("Waiting or failed steps", null, pagedTable("steps", explained, STEP_COLUMNS, 15)),
     failures(job),
     section(
       "Timeline",
@@ -129,10 +129,10 @@ export function jobPage(id) {
     job.state === "waiting" && whyBox(more?.why),
     columns(
       job.placed
-        ? section("Placed so far", null, taskList(job.placed.flatMap((task) => rows.tasks.get(task) ?? [])))
+        ? section("Placed tasks", null, taskList(job.placed.flatMap((task) => rows.tasks.get(task) ?? [])))
         : pictures(job, more?.steps ?? []),
       section(
-        "About",
+        "Details",
         null,
         facts([
           ["ID", h("code", null, id)],
@@ -140,7 +140,7 @@ export function jobPage(id) {
           ["Owner", job.owner],
           ["Priority", number(job.priority)],
           ["Submitted", ago(job.created)],
-          ["Ran for", took(job)],
+          ["Duration", took(job)],
         ]),
         isLive() && !job.placed && command(synod(`job logs ${quoted(id)}`)),
       ),

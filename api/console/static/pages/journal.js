@@ -19,7 +19,7 @@ export function commitsPlot() {
   const lately = rates.filter(([time]) => time > moment() - RATE_OVER_S);
   return plot("Commits", rates, number, {
     value: number(sum(lately, ([, rate]) => rate) / lately.length || 0),
-    remark: "a second",
+    remark: "per second",
   });
 }
 
@@ -58,7 +58,7 @@ const card = (node) =>
         ["Ballot", node.ballot],
         ["Sync", node.syncs && syncLatency(node)],
         [
-          "Up",
+          "Uptime",
           node.uptime !== undefined &&
             `${duration(node.uptime)} · ${memory((node.disk ?? 0) / 2 ** 20)} on disk`,
         ],
@@ -84,7 +84,7 @@ function elections() {
 const COLUMNS = [
   ["Revision", ({ revision }) => revisionLink(revision, number(revision)), "number"],
   ["Time", ({ time }) => h("time", null, clock(time)), "minor"],
-  ["Offered by", ({ who }) => h("span.unbroken", null, short(who))],
+  ["Client", ({ who }) => h("span.unbroken", null, short(who))],
   [
     "Offer",
     ({ label, keys }) => h("span", { title: keys.join("\n") }, short(label) || quiet(short(keys[0] ?? ""))),

@@ -33,13 +33,13 @@ const COLUMNS = [
   ["Zone", ({ zone }) => zone, "minor"],
   [
     "CPU",
-    (machine) => [meter(used(machine, "cpu")), `${cpu(machine.left.cpu)} left`],
+    (machine) => [meter(used(machine, "cpu")), `${cpu(machine.left.cpu)} free`],
     "minor",
     ({ left }) => left.cpu,
   ],
   [
     "Memory",
-    (machine) => [meter(used(machine, "memory")), `${memory(machine.left.memory)} left`],
+    (machine) => [meter(used(machine, "memory")), `${memory(machine.left.memory)} free`],
     "minor",
     ({ left }) => left.memory,
   ],
@@ -74,14 +74,14 @@ export function machinePage(id) {
       "div.cards",
       null,
       h("div.machine", { class: machine.state }, tiles(machine, measure(), true)),
-      plot("CPU claimed", history(own).cpu, cpu, { remark: `of ${cpu(machine.has.cpu)}` }),
-      plot("Memory claimed", history(own).memory, memory, { remark: `of ${memory(machine.has.memory)}` }),
+      plot("CPU reserved", history(own).cpu, cpu, { remark: `of ${cpu(machine.has.cpu)}` }),
+      plot("Memory reserved", history(own).memory, memory, { remark: `of ${memory(machine.has.memory)}` }),
       more?.usage && usage("machines", id, machine.has),
     ),
     more?.usage && spanChoice(),
     columns(section("Tasks", null, taskList(liveFirst(own), "Machine")), [
       section(
-        "About",
+        "Details",
         null,
         facts([
           ["ID", h("code", null, id)],
@@ -89,7 +89,10 @@ export function machinePage(id) {
           ["Pool", machine.pool],
           ["Offered to frameworks", offeredOn(machine)],
           ["Address", more?.address],
-          [machine.state === "away" ? "Went away" : "Connected", machine.since ? ago(machine.since) : null],
+          [
+            machine.state === "away" ? "Disconnected" : "Connected",
+            machine.since ? ago(machine.since) : null,
+          ],
         ]),
       ),
       attributes.length > 0 &&

@@ -39,7 +39,7 @@ export const scheduleTexts = (schedule) => [
 const COLUMNS = [
   ["Schedule", ({ id }) => link("schedules", id)],
   ["State", (schedule) => badge(stateOf(schedule))],
-  ["When", when, "minor"],
+  ["Expression", when, "minor"],
   ["Definition", ({ definition }) => definitionLink(definition), "minor"],
   [
     "Last run",
@@ -84,11 +84,11 @@ export function schedulePage(id) {
         more && list("runs", more.runs, ({ time, state, reason }) => [clock(time), state, reason], RUNS),
       ),
       section(
-        "About",
+        "Details",
         null,
         facts([
-          ["When", when(schedule)],
-          ["Next", more?.next && clock(more.next)],
+          ["Expression", when(schedule)],
+          ["Next run", more?.next && clock(more.next)],
           ["Definition", definitionLink(schedule.definition)],
           ["Overlap", more?.overlap],
           ["Description", more?.description],

@@ -179,7 +179,7 @@ export function servicePage(id) {
         axis: running.axis,
         value: number(service.running),
         isBad: isBad(service.health),
-        remark: service.health === "finished" ? "all have finished" : `of ${number(service.wanted)} wanted`,
+        remark: service.health === "finished" ? "all have finished" : `of ${number(service.wanted)} desired`,
       }),
       usage("services", id, ordered[0]),
     ),

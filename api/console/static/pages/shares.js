@@ -24,7 +24,7 @@ const amounts = (given) =>
 const STANDING = [
   ["Team", ({ id }) => teamName(id)],
   ["Share", ({ dominant }) => h("span.unbroken", null, meter(dominant), percent(dominant))],
-  ["Uses", ({ used }) => amounts(used)],
+  ["Usage", ({ used }) => amounts(used)],
   ["Weight", ({ weight }) => String(weight), "number minor"],
   ["Guaranteed", ({ guaranteed }) => amounts(guaranteed), "minor"],
   ["Maximum", ({ maximum }) => amounts(maximum), "minor"],
@@ -36,13 +36,13 @@ const TURN = [
   ["Work", ({ section, name, step }) => [link(section, name), step && quiet(` ${step}`)]],
   ["Team", ({ team }) => teamName(team), "minor"],
   ["Tasks", ({ count: tasks }) => number(tasks), "number"],
-  ["Why", ({ reason }) => h("span.clipped", { title: reason }, short(reason))],
+  ["Reason", ({ reason }) => h("span.clipped", { title: reason }, short(reason))],
   ["Priority", ({ priority }) => number(priority), "number minor"],
 ];
 
 export function sharesSection() {
   const teams = watch("shares", {}, EVERY_MS).value?.teams ?? [];
-  const remark = "a team's share is its largest part of any resource";
+  const remark = "dominant share: a team's largest fraction of any resource";
   return (
     teams.some(({ id }) => id) && section("Shares of this cluster", remark, table("shares", teams, STANDING))
   );
@@ -53,6 +53,6 @@ export function queueSection() {
   const turns = value?.waiting ?? [];
   return [
     problem(trouble),
-    turns.length > 0 && section("Waiting for room", "the next turns", table("queue", turns, TURN)),
+    turns.length > 0 && section("Waiting for capacity", "in scheduling order", table("queue", turns, TURN)),
   ];
 }

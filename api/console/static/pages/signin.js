@@ -51,7 +51,7 @@ export const signInPage = () =>
       hasKeys() &&
         note(
           "The keys in this browser are no longer valid. ",
-          h("button.plain", { type: "button", onclick: forget }, "Forget them"),
+          h("button.plain", { type: "button", onclick: forget }, "Remove them"),
         ),
       h(
         "label",

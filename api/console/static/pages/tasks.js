@@ -162,7 +162,7 @@ export function taskPage(id) {
       ],
       [
         section(
-          "About",
+          "Details",
           null,
           facts([
             ["ID", h("code", null, id)],
@@ -173,7 +173,7 @@ export function taskPage(id) {
             ["Executor", task.mesos?.executor_id],
             ["Machine", machineLink(task.machine)],
             ["Definition", definitionLink(task.definition)],
-            ["Claims", `${cpu(task.cpu)}, ${memory(task.memory)}`],
+            ["Reserved", `${cpu(task.cpu)}, ${memory(task.memory)}`],
             ["Started by", more?.startedBy],
             ...(more?.tags ?? []),
           ]),

@@ -11,7 +11,7 @@ import { sharesSection } from "./shares.js";
 /** @type {Column<User>[]} */
 const COLUMNS = [
   ["Name", ({ id }) => id],
-  ["Kind", ({ role }) => (role ? "role of tasks" : "user"), "minor"],
+  ["Kind", ({ role }) => (role ? "task role" : "user"), "minor"],
   ["Policies", ({ policies }) => policies.join(", ")],
   ["Clusters", ({ clusters }) => clusters.join(", ")],
   ["Access keys", ({ keys }) => number(keys), "number minor"],
@@ -40,7 +40,7 @@ export function teamsPage() {
     title(
       "Teams",
       value?.all === false
-        ? "Your policies show only yourself."
+        ? "Your policies do not allow listing other users."
         : "A team may do everything in its own clusters, and run its own work where it has a share.",
     ),
     problem(trouble),
