@@ -55,7 +55,7 @@ _RENAMED_MODULES = {
     "journal.program": "families=metric_families secure=node_tls watched=monitoring",
     "journal.recipes": "alike=decorators meetings=barriers places=waiting_lines",
     "journal.repair": "care=disk_repair",
-    "journal.rpc.client": "line=blocking sealed_line=blocking_tls secure=http2_connection",
+    "journal.rpc.client": "ask=blocking line=blocking sealed_line=blocking secure=http2_connection",
     "journal.rpc.http2": "conversation=streams packing=compression seal=tls sealed=tls_transport tunnel=tls",
     "journal.rpc.peers": "pulse=pings",
     "journal.rpc.server": "direct_port=dispatch door=listener strangers=unauthenticated",
@@ -138,14 +138,13 @@ _RENAMED_NAMES = {
     "journal.repair.rebuild": "is_of_space=is_key_space_damage",
     "journal.repair.scrub": "gone=missing_records",
     "journal.rpc.channels": "notice_silence=enable_keepalive",
-    "journal.rpc.client.blocking": "Line=BlockingConnection",
-    "journal.rpc.client.blocking_tls": "SealedLine=BlockingTlsConnection sealed_line=blocking_tls",
-    "journal.rpc.client.direct_port": "DirectClient=DirectPortLink",
+    "journal.rpc.client.blocking": (
+        "Line=BlockingConnection SealedLine=BlockingTlsConnection sealed_line=blocking_tls"
+    ),
     "journal.rpc.client.http2_connection": (
         "SecureConnector=Http2Connector SecureLink=MainPortLink SecureConnection=Http2Connection"
     ),
     "journal.rpc.client.identity": "PATIENCE_S=JOIN_TIMEOUT_S finish_with=mark_token_used",
-    "journal.rpc.client.link": "AGAIN_S=REPROBE_S",
     "journal.rpc.client.submit_stream": "Submits=SubmitStream",
     "journal.rpc.core_settings": (
         "POLLERS_OWN_IO=NO_EVENT_ENGINE KNOWN_FROM=TESTED_FROM KNOWN_BELOW=TESTED_BELOW"
@@ -164,9 +163,10 @@ _RENAMED_NAMES = {
     "journal.rpc.http2.table": "BYTES_AT_FIRST=DEFAULT_TABLE_BYTES",
     "journal.rpc.http2.tls": "Seal=TlsSession SpeaksPlain=PlaintextServer Tunnel=ClientTlsSession",
     "journal.rpc.http2.tls_transport": "LAST_WORDS_S=LINGER_S Sealed=TlsTransport",
-    "journal.rpc.peers.calls": "End=StreamEnd GrpcCall=GrpcioPeerCall SecureCall=TlsPeerCall",
+    "journal.rpc.peers.calls": "End=StreamEnd GrpcCall=GrpcioPeerCall SecureCall=BuiltinPeerCall",
     "journal.rpc.peers.incoming": "Incoming=IncomingStream",
     "journal.rpc.peers.link": "LOOK_S=ADDRESS_TIMEOUT_S Home=LinkOwner",
+    "journal.rpc.peers.outgoing": "DirectStream=BuiltinStream",
     "journal.rpc.peers.pings": "PONG_PATIENCE_S=PONG_TIMEOUT_S Pulse=PeerPings",
     "journal.rpc.server.dialect": (
         "STRANGERS_MAX=UNAUTHENTICATED_MAX STRANGERS_SHARE=UNAUTHENTICATED_SHARE Served=MethodHandler"

@@ -19,7 +19,7 @@ from journal.connection import LINEARIZABLE, LOCAL, OUT_OF_REACH_S, Consistency,
 from journal.errors import JournalError, NotLeader, Overloaded, SpaceFull, Unavailable, WrongCluster
 from journal.model.witness import Pin, find_witness
 from journal.rpc import methods
-from journal.rpc.client.ask import ask
+from journal.rpc.client.blocking import ask
 from journal.rpc.errors import unpack_error
 from journal.rpc.pb import journal_pb2 as pb
 from journal.security.access import find_access

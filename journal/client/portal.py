@@ -77,7 +77,7 @@ class ClientThread:
             endpoints = parse_endpoints(endpoints)
             terms = settings.get("cluster"), settings.get("identity"), settings.get("tls")
             is_quiet = getattr(settings.get("config"), "is_quiet", False)
-            settings = {**settings, "connector": new_connector(*terms, may_fork=True, is_quiet=is_quiet)}
+            settings = {**settings, "connector": new_connector(*terms, is_quiet=is_quiet)}
         self.process = _process()
         self.journal: Journal
         self.nursery: trio.Nursery

@@ -84,6 +84,7 @@ from journal.storage.relocation import read_relocation
 from journal.storage.sizing import manifest_bytes_max, scaled_limits
 from journal.types import NodeId
 from journal.util.open_files import raise_limit
+from journal.util.transports import chosen_transport
 
 EXIT_STOPPED = 0
 EXIT_REFUSED = 1
@@ -312,6 +313,7 @@ async def _run_node(options: NodeOptions, log: FilteringBoundLogger) -> None:
             log=log,
             access=access,
             mark=identity.mark,
+            implementation=chosen_transport(options.transport),
         )
         node = Node(
             config,

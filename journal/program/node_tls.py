@@ -36,15 +36,19 @@ def find_identity(named: Path | None, folder: Path) -> Path | None:
     return folder / IDENTITY if (folder / IDENTITY).exists() else None
 
 
+def tls_mode(identity: Path | None, tls: str) -> Tls:
+    """Return a node's TLS mode. If ``tls`` is empty: require if there is an identity, otherwise off."""
+    return Tls(tls) if tls else Tls.OFF if identity is None else Tls.REQUIRE
+
+
 def node_access(
     identity: Path | None, tls: str, *, cluster: str, node: NodeId, life: timedelta = LIFE
 ) -> Access | None:
-    """Return a node's TLS settings; None: plaintext. ``tls``: a ``Tls`` mode; empty: require if there is an
-    identity, otherwise off. ``life``: validity period, if it has to issue its own certificate.
+    """Return a node's TLS settings; None: plaintext. ``life`` applies if it issues its own certificate.
 
     Raises ``ValueError`` or ``CredentialsUnusable``.
     """
-    mode = Tls(tls) if tls else Tls.OFF if identity is None else Tls.REQUIRE
+    mode = tls_mode(identity, tls)
     if mode is Tls.OFF:
         return None
     if identity is None:

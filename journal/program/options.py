@@ -12,9 +12,10 @@ from journal.model.workload import Workload
 from journal.node import NodeConfig
 from journal.paxos.config import PaxosConfig
 from journal.paxos.membership import Member, Membership
-from journal.program.node_tls import find_identity, node_access
+from journal.program.node_tls import find_identity, node_access, tls_mode
 from journal.program.rejoin_plan import REJOIN_MODES
 from journal.rpc.server.edge import EdgeLimits
+from journal.rpc.server.server import check_transport
 from journal.security.access import Access
 from journal.security.authority import LIFE
 from journal.security.policy import Policy
@@ -22,6 +23,7 @@ from journal.status import DISK_FREE_BYTES_MIN
 from journal.types import NodeId
 from journal.util.endpoints import host_port
 from journal.util.lazy import dataclass
+from journal.util.transports import chosen_transport
 
 ROLES_MODES = ("enforce", "warn")
 
@@ -51,7 +53,9 @@ class NodeOptions:
     election_timeout_s: float = 1.0
     heartbeat_interval_s: float = 0.1
     direct_listen: str = ""
-    """Listen address of the direct port (``rpc.http2``), ``host:port``. Empty: none."""
+    """A second listen address, always served by the built-in HTTP/2. Empty: none."""
+    transport: str = ""
+    """grpcio or builtin, for ``listen`` and for calling peers. Empty: SYNOD_TRANSPORT, else builtin."""
     identity: Path | None = None
     """Certificate directory. None: ``dir/identity`` if that exists, otherwise no identity."""
     tls: str = ""
@@ -133,6 +137,8 @@ class NodeOptions:
         )
         config.validate()
         self.edge_limits.validate()
+        tls = tls_mode(find_identity(self.identity, self.dir), self.tls)
+        check_transport(chosen_transport(self.transport), tls, self.direct_listen)
         return config
 
     def _bounds_history(self) -> bool:

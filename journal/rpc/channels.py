@@ -1,4 +1,4 @@
-"""grpcio's channel options and related transport constants, each with its rationale."""
+"""grpcio's channel and server options, and related transport constants, each with its rationale."""
 
 from __future__ import annotations
 
@@ -15,6 +15,10 @@ CLIENT_MESSAGE_BYTES_MAX = 3 * 1024 * 1024
 KEEPALIVE_TIME_MS = 2_000
 KEEPALIVE_TIMEOUT_MS = 2_000
 """A peer or client whose host fails silently is detected within the sum of these two."""
+
+CONNECTION_IDLE_MS = 30_000
+"""grpcio's server closes a connection that has had no call for this long, since it cannot evict one to admit
+another. A client that still needs it reconnects at its next call."""
 
 _COMMON: Options = [
     ("grpc.enable_http_proxy", 0),  # ignore any http_proxy in the environment
@@ -35,7 +39,7 @@ def channel_options() -> Options:
         # Reconnect to a restarted node within a second. The "min" option is the timeout of
         # one connection attempt, not a backoff.
         ("grpc.initial_reconnect_backoff_ms", 100),
-        ("grpc.min_reconnect_backoff_ms", 1_000),
+        ("grpc.min_reconnect_backoff_ms", 2_500),
         ("grpc.max_reconnect_backoff_ms", 500),
         # Do not inherit another channel's backoff.
         ("grpc.use_local_subchannel_pool", 1),
@@ -45,6 +49,25 @@ def channel_options() -> Options:
         ("grpc.max_receive_message_length", -1),  # the node bounds the size of its responses
         ("grpc.max_send_message_length", -1),
         ("grpc.enable_retries", 0),  # the caller decides whether to retry
+    ]
+
+
+def server_options(request_bytes_max: int, streams_max: int, sockets_max: int, calls_max: int) -> Options:
+    """Return the options of a node's grpcio server. ``streams_max`` is per connection."""
+    return [
+        *_COMMON,
+        ("grpc.so_reuseport", 0),  # otherwise a second node on the same port would start, and share it
+        ("grpc.max_receive_message_length", request_bytes_max),
+        ("grpc.max_send_message_length", -1),
+        ("grpc.max_metadata_size", 16 * 1024),
+        ("grpc.max_concurrent_streams", streams_max),
+        ("grpc.max_allowed_incoming_connections", sockets_max),
+        ("grpc.server_handshake_timeout_ms", 5_000),
+        ("grpc.max_connection_idle_ms", CONNECTION_IDLE_MS),
+        # By default grpcio cancels calls at random once 1,000 wait. The dispatcher's limit says why.
+        ("grpc.server.max_pending_requests", 2 * calls_max),
+        ("grpc.server.max_pending_requests_hard_limit", 2 * calls_max),
+        ("grpc.http2.max_ping_strikes", 0),  # idle clients ping every KEEPALIVE_TIME_MS
     ]
 
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from google.protobuf.message import DecodeError
 
-from journal.connection import NotSent
+from journal.connection import NotSent, NotTrusted
 from journal.errors import (
     ChangeRefused,
     Disowned,
@@ -64,6 +64,10 @@ class Status(IntEnum):
     UNAVAILABLE = 14
     DATA_LOSS = 15
     UNAUTHENTICATED = 16
+
+
+class UnknownMethod(WrongCluster):
+    """The server lacks the method that was called: it is not a node, or one of an earlier release."""
 
 
 class _Row(NamedTuple):
@@ -202,6 +206,13 @@ case. If the wording changes, the caller safely gets "outcome unknown" instead o
 _WHY_NOT_CONNECTED = re.compile(r"connect: ([^:()]+) \(\d+\)$")
 """The operating system's error at the end of grpcio's message, such as "Connection refused"."""
 
+_WHY_NOT_TRUSTED = {
+    "CERTIFICATE_VERIFY_FAILED": "its certificate is not trusted by this client",
+    "Hostname Verification": "the server there is not a node: its certificate has another role",
+    "WRONG_VERSION_NUMBER": "the node there has no TLS, and grpcio does not fall back to plaintext",
+}
+"""The failures of a TLS handshake that a retry will not fix, by a substring of grpcio's message."""
+
 _BY_CODE = {row.code: row for row in TABLE}
 
 
@@ -265,6 +276,8 @@ def trailers(error: JournalError, *, taken_in: bool = False) -> tuple[tuple[str,
 def _why_not_connected(text: str) -> str:
     if "http1.x server" in text:
         return "the server there speaks HTTP/1, so this is not a node's gRPC port"
+    if "Secure read failed" in text:
+        return "it closed the connection after the TLS handshake, so it may not accept this certificate"
     why = _WHY_NOT_CONNECTED.search(text)
     return why[1] if why else text
 
@@ -290,7 +303,10 @@ def error_of_call(
     if status.name == Status.RESOURCE_EXHAUSTED.name:
         return InvalidRequest("message", text)
     if status.name == Status.UNIMPLEMENTED.name:
-        return WrongCluster(f"the server at {endpoint} is not a Synod node: {text}")
+        return UnknownMethod(f"the server at {endpoint} is not a Synod node: {text}")
     if status.name == Status.UNAVAILABLE.name and text.startswith(_NOT_CONNECTED):
+        for marker, why in _WHY_NOT_TRUSTED.items():
+            if marker in text:
+                return NotTrusted(f"{endpoint}: {why}")
         return NotSent(f"{endpoint}: {_why_not_connected(text)}")
     return Unavailable(f"{endpoint}: {text} ({status.name})")

@@ -15,7 +15,7 @@ import ssl
 import time
 from enum import StrEnum
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from journal.errors import JournalError
 from journal.security.identity import Identity, IdentityInvalid, Role, parse_identity
@@ -47,6 +47,13 @@ class Tls(StrEnum):
     """TLS only."""
 
 
+class PemFiles(NamedTuple):
+    """The contents of an identity's two files, for libraries that do not take an ``ssl.SSLContext``."""
+
+    own: bytes
+    trusted: bytes
+
+
 def host_name_of(role: Role) -> str:
     """Return the host name that only this role's certificates contain. Host name verification then keeps
     an agent from impersonating a node. The name is not in DNS."""
@@ -60,6 +67,7 @@ class Credentials:
         self.folder = Path(folder)
         self._seen: tuple[tuple[int, int], ...] = ()
         self._contexts: dict[str, ssl.SSLContext] = {}
+        self._pem_files: PemFiles | None = None
         self.identity = self._read()
 
     @property
@@ -91,6 +99,25 @@ class Credentials:
         if name not in self._contexts:
             self._contexts[name] = self._context(ssl.PROTOCOL_TLS_CLIENT, *extra_protocols)
         return self._contexts[name]
+
+    def pem_files(self) -> PemFiles:
+        """Return the current contents of the identity's files."""
+        self._refresh()
+        if self._pem_files is None:
+            self.client_context()  # which validates them
+            try:
+                self._pem_files = PemFiles(*((self.folder / name).read_bytes() for name in (OWN, TRUSTED)))
+            except OSError as error:
+                raise self._unusable(f"{error.filename}: {error.strerror}") from None
+        return self._pem_files
+
+    def unexpired(self) -> Credentials:
+        """Return these credentials, or raise ``CredentialsUnusable`` if the certificate has expired."""
+        if self.is_expired():
+            raise CredentialsUnusable(
+                f"the certificate of {self.identity.short} in {self.folder} has expired: it needs a new one"
+            )
+        return self
 
     def _context(self, protocol: int, *extra_protocols: str) -> ssl.SSLContext:
         context = ssl.SSLContext(protocol)
@@ -128,6 +155,7 @@ class Credentials:
         made_at = issued_at(int(certificate["serialNumber"], 16))
         self._life = Lifetime(made_at, ssl.cert_time_to_seconds(certificate["notAfter"]))
         self._contexts.clear()
+        self._pem_files = None
         return who
 
     def _unusable(self, why: str) -> CredentialsUnusable:

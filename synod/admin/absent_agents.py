@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from journal.errors import Unavailable
 from journal.rpc import methods
-from journal.rpc.client.ask import ask
+from journal.rpc.client.blocking import ask
 from journal.rpc.pb import journal_pb2 as pb
 from journal.status import Alarm
 

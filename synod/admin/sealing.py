@@ -24,7 +24,7 @@ from journal.connection import NotTrusted
 from journal.errors import InvalidRequest, JournalError, Unavailable, VaultClosed, WrongCluster
 from journal.offers import Offer, Put
 from journal.rpc import methods
-from journal.rpc.client.ask import ask
+from journal.rpc.client.blocking import ask
 from journal.rpc.pb import vault_pb2 as pb
 from journal.security.access import Access
 from journal.security.vault import key_id_of, new_key

@@ -17,7 +17,7 @@ from journal.fleet import longest_backoff_s
 from journal.model.witness import Pin
 from journal.rpc import methods
 from journal.rpc.client import identity as client
-from journal.rpc.client.ask import ask
+from journal.rpc.client.blocking import ask
 from journal.rpc.pb import identity_pb2
 from journal.rpc.pb.identity_pb2 import RotateRequest
 from journal.rpc.pb.journal_pb2 import StatusRequest

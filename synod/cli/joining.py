@@ -12,7 +12,7 @@ import click
 from journal.errors import JournalError, Unavailable
 from journal.security.credentials import Credentials, CredentialsUnusable
 from synod.cli.failures import misuse, validating
-from synod.cli.options import InSeconds, identity_option, option, options, tls_option
+from synod.cli.options import InSeconds, connection_options, identity_option, option, options
 
 if TYPE_CHECKING:
     from journal.security.tokens import JoinToken
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 NEEDS_IDENTITY = "--join-token needs --identity, the directory to store the certificate in"
 
 own_identity_options = options(
-    identity_option("Certificate directory.  [default: identity/ in --dir, if it exists]"), tls_option
+    identity_option("Certificate directory.  [default: identity/ in --dir, if it exists]"), connection_options
 )
 certificate_hours_option = option(
     "--certificate-hours",

@@ -7,6 +7,7 @@ seconds. The parser functions raise ``click.BadParameter``, to which click adds 
 from __future__ import annotations
 
 import math
+import os
 import re
 import time
 from collections.abc import Callable, Iterable, Mapping
@@ -20,6 +21,7 @@ from journal.errors import InvalidRequest
 from journal.security.access import IDENTITY_VARIABLE, TLS_CHOICES, TLS_VARIABLE
 from journal.util import endpoints
 from journal.util.text import printable
+from journal.util.transports import TRANSPORT_VARIABLE, TRANSPORTS
 from synod import units
 from synod.cli.output import warn
 
@@ -370,8 +372,28 @@ tls_option = option(
     f"this machine (local), never (require). Env {TLS_VARIABLE}."
     "  [default: require with an identity, else off]",
 )
+
+
+def _set_transport(_context: click.Context, _option: click.Parameter, transport: str | None) -> None:
+    if transport:  # in the environment, where every client in this process finds it
+        os.environ[TRANSPORT_VARIABLE] = transport
+
+
+def transport_option(text: str, **settings: Any) -> Decorator:
+    choices = click.Choice(TRANSPORTS, case_sensitive=False)
+    return option("--transport", type=choices, envvar=TRANSPORT_VARIABLE, help=text, **settings)
+
+
+connection_options = options(
+    tls_option,
+    transport_option(
+        f"gRPC implementation for the journal's traffic (env {TRANSPORT_VARIABLE}).  [default: builtin]",
+        callback=_set_transport,
+        expose_value=False,
+    ),
+)
 identity_options = options(
-    identity_option(f"Client certificate directory (env {IDENTITY_VARIABLE})."), tls_option
+    identity_option(f"Client certificate directory (env {IDENTITY_VARIABLE})."), connection_options
 )
 machine_options = options(
     roles_option("This machine's roles: server, worker, edge.  [default: all that it may have]"),

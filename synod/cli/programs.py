@@ -87,8 +87,8 @@ from synod.cli.providers import providers_option
 )
 @address_option(
     "--direct-listen",
-    help="Another address, to which nodes and Synod's clients without TLS send with less CPU. They "
-    "discover it, on the host of --listen.  [default: everything uses --listen]",
+    help="A second address, always served by the built-in HTTP/2. With --transport grpcio, it serves etcd's "
+    "JSON gateway and callers without a certificate.  [default: everything uses --listen]",
 )
 @own_identity_options
 @option(

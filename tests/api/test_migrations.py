@@ -143,7 +143,7 @@ async def test_a_command_that_borrows_volumes_waits_for_an_agent_that_lends_them
         assert (job.instance, job.task.confined, job.task.borrows_from) == ("i-d", True, "data-shop")
 
 
-async def test_both_ways_say_that_replicas_do_not_share_an_images_volume(tmp_path, autojump_clock):
+async def test_both_transports_say_that_replicas_do_not_share_an_images_volume(tmp_path, autojump_clock):
     async with site(tmp_path, KINDS) as shop:
         await shop.start("d", **{RUNTIME: DOCKER})
         await shop.apply(migrated("1", count=2, **IN_DOCKER))

@@ -23,10 +23,10 @@ import pytest
 from journal.rpc import core_settings
 
 ROOT = Path(__file__).resolve().parents[2]
-_CLIENT = "journal.rpc.client.connection journal.rpc.client.connector journal.rpc.client.http2_connection"
+_CLIENT = "journal.rpc.client.connector journal.rpc.client.http2_connection"
 _PROGRAM = (
     "synod.cli.programs journal.program.metric_families journal.program.node_tls journal.rpc.client.identity"
-    " journal.rpc.client.blocking_tls encodings.idna _strptime"
+    " journal.rpc.client.blocking encodings.idna _strptime"
 )
 IMPORTS = {
     "node": f"{_PROGRAM} cluster.access.policy journal.program.node journal.program.node_metrics",

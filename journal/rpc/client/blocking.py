@@ -1,22 +1,78 @@
-"""A single call over a blocking socket, in plaintext or TLS."""
+"""A single call to one node without an event loop, for short-lived commands.
+
+grpcio and TLS are imported only if they are used; those imports would take most of such a command's time.
+"""
 
 from __future__ import annotations
 
 import socket
 import time
 from collections.abc import Iterable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from google.protobuf.message import DecodeError, Message
 
+from journal.connection import NotSent
 from journal.errors import Unavailable
+from journal.rpc.client.connector import uses_grpcio
 from journal.rpc.client.failures import error_of
-from journal.rpc.errors import Status
+from journal.rpc.errors import Status, error_of_call
 from journal.rpc.http2.client import Failure, Http2Client, headers_of, transfer_s
 from journal.rpc.methods import Method
 from journal.util.endpoints import address_of
 
+if TYPE_CHECKING:
+    from journal.rpc.http2.tls import ClientTlsSession
+    from journal.security.access import Access
+
 _READ_BYTES = 256 * 1024
+
+
+def ask(
+    endpoint: str,
+    method: Method,
+    request: Message,
+    metadata: Iterable[tuple[str, str]],
+    timeout_s: float,
+    access: Access | None = None,
+) -> Any:
+    """Make a unary call and return its response; over TLS if ``access`` is given.
+
+    Raises ``NotSent`` if the node certainly did not receive the request, ``Unavailable`` if that is unknown,
+    or the error with which the node responded.
+    """
+    if uses_grpcio(access):
+        return _ask_by_grpcio(endpoint, method, request, metadata, timeout_s, access)
+    deadline = time.monotonic() + timeout_s
+    try:
+        line = connected(endpoint, deadline) if access is None else blocking_tls(endpoint, deadline, access)
+    except OSError as error:
+        raise NotSent(f"{endpoint}: {error.strerror or error}") from None
+    with line:
+        return call_on(line, endpoint, method, request, metadata, timeout_s)
+
+
+def _ask_by_grpcio(
+    endpoint: str,
+    method: Method,
+    request: Message,
+    metadata: Iterable[tuple[str, str]],
+    timeout_s: float,
+    access: Access | None,
+) -> Any:
+    import grpc
+
+    from journal.rpc.grpcio_tls import client_files, open_channel
+
+    with open_channel(grpc, endpoint, client_files(access)) as channel:
+        call = channel.unary_unary(method.path, response_deserializer=method.decode_reply)
+        try:
+            return call(request.SerializeToString(), metadata=tuple(metadata), timeout=timeout_s)
+        except grpc.RpcError as error:
+            if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
+                raise Unavailable(f"{endpoint}: no answer within {timeout_s:g} s") from None
+            trailers: Any = error.trailing_metadata()
+            raise error_of_call(error.code(), error.details(), trailers, endpoint) from None
 
 
 class BlockingConnection:
@@ -55,6 +111,70 @@ def left_s(deadline: float) -> float:
 def connected(endpoint: str, deadline: float) -> BlockingConnection:
     """Connect in plaintext. Raises ``OSError``."""
     return BlockingConnection(socket.create_connection(address_of(endpoint), left_s(deadline)), deadline)
+
+
+class BlockingTlsConnection(BlockingConnection):
+    """A ``BlockingConnection`` over TLS. The constructor performs the handshake."""
+
+    def __init__(self, connected: socket.socket, deadline: float, tunnel: ClientTlsSession) -> None:
+        """Raises ``OSError``, ``PlaintextServer``, ``NotTrusted``."""
+        super().__init__(connected, deadline)
+        self._tunnel = tunnel
+        self._early = b""
+        self._handshake(str(connected.getpeername()[0]))
+
+    def _handshake(self, address: str) -> None:
+        try:
+            super().send(self._tunnel.unsent)
+            while not self._tunnel.is_open:
+                plaintext = self.receive()
+                if plaintext is None:
+                    raise OSError("the connection was closed")
+                self._early = plaintext  # some servers send data right after the handshake
+        except TimeoutError:
+            raise
+        except OSError:
+            self._tunnel.check_answered(address)
+            raise
+
+    def send(self, data: bytes) -> None:
+        super().send(self._tunnel.seal(data))
+
+    def receive(self) -> bytes | None:
+        """Return the next plaintext, possibly empty, or None if the remote end has closed."""
+        if self._early:
+            early, self._early = self._early, b""
+            return early
+        data = super().receive()
+        if data is None:
+            return None
+        try:
+            return self._tunnel.received(data)
+        finally:  # also on failure, so that an untrusted server gets the TLS alert
+            if unsent := self._tunnel.unsent:
+                super().send(unsent)
+
+
+def blocking_tls(endpoint: str, deadline: float, access: Access) -> BlockingConnection:
+    """Connect over TLS, or in plaintext if the node has no TLS and that is allowed.
+
+    Raises ``OSError``, ``NotSent`` and ``NotTrusted``.
+    """
+    from journal.rpc.http2.tls import ClientTlsSession, PlaintextServer
+
+    tunnel = ClientTlsSession(access.credentials, endpoint)
+    sock = socket.create_connection(address_of(endpoint), left_s(deadline))
+    try:
+        return BlockingTlsConnection(sock, deadline, tunnel)
+    except PlaintextServer as no_tls:
+        sock.close()
+        if not no_tls.is_sure:  # a stopping node also hangs up
+            raise OSError(str(no_tls)) from None
+        no_tls.check_allowed(access, endpoint)
+    except BaseException:
+        sock.close()
+        raise
+    return connected(endpoint, deadline)
 
 
 def call_on(

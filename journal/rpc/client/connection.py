@@ -4,16 +4,16 @@ grpcio calls run on the asyncio side (``bridge``): the process's second thread, 
 loop if the program runs in guest mode. Nothing is retried or redirected here; every
 failure becomes one of ``journal.errors``.
 
-Offers and reads bypass grpcio if the node has a direct port (``direct_port``). If it has none, or that
-is unreachable, batches share a Submit stream (``submit_stream``).
+Batches share one Submit stream (``submit_stream``); everything else is a call of its own.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, closing
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from copy import copy
 from typing import Any
 
 import grpc
@@ -27,14 +27,15 @@ from journal.model.witness import Pin
 from journal.pages import Page
 from journal.rpc import bridge, methods
 from journal.rpc.bridge import AsyncioSide, AsyncioThread
-from journal.rpc.channels import channel_options
-from journal.rpc.client.direct_port import DirectPortLink
 from journal.rpc.client.requests import Requests
 from journal.rpc.client.streamed import page_of, tail_message
 from journal.rpc.client.submit_stream import SubmitStream, ended, to_trio
 from journal.rpc.errors import error_of_call
+from journal.rpc.grpcio_tls import client_files, open_channel
 from journal.rpc.methods import Method
 from journal.rpc.pb import journal_pb2 as pb
+from journal.security.access import Access
+from journal.security.credentials import Credentials, PemFiles
 from journal.util.endpoints import parse_endpoint
 
 TAIL_MESSAGES_AHEAD_MAX = 4
@@ -44,11 +45,14 @@ TAIL_MESSAGES_AHEAD_MAX = 4
 class GrpcConnector:
     """``journal.connection.Connector`` over grpcio. All nodes must belong to the first cluster contacted.
 
-    ``cluster``: the expected cluster id or a saved ``history``, if known in advance.
+    ``cluster``: the expected cluster id or a saved ``history``; by default the identity's.
+    ``access``: the identity for mutual TLS; None means plaintext.
     """
 
-    def __init__(self, cluster: str | None = None) -> None:
-        self.pin = Pin(cluster)
+    def __init__(self, cluster: str | None = None, access: Access | None = None) -> None:
+        self.credentials: Credentials | None = access.credentials if access else None
+        self.pin = Pin(cluster or (access.credentials.identity.cluster if access else None))
+        self._access = access
         self._side: AsyncioSide | None = None
         self._own_thread = False
         self._connections: set[GrpcConnection] = set()
@@ -59,9 +63,9 @@ class GrpcConnector:
         endpoint = parse_endpoint(endpoint)
         if self._closed:
             raise NotSent("the connector is closed")
-        side = self._asyncio_side()
-        channel = await side.run(_open_channel, endpoint)
-        connection = GrpcConnection(endpoint, side, channel, self.pin, self._connections.discard)
+        connection = GrpcConnection(
+            endpoint, self._asyncio_side(), self._access, self.pin, self._connections.discard
+        )
         self._connections.add(connection)
         return connection
 
@@ -86,10 +90,6 @@ class GrpcConnector:
                 await trio.to_thread.run_sync(AsyncioThread.release)
 
 
-async def _open_channel(endpoint: str) -> grpc.aio.Channel:
-    return grpc.aio.insecure_channel(endpoint, options=channel_options())
-
-
 class GrpcConnection(Requests):
     """``journal.connection.Connection`` over grpcio."""
 
@@ -97,60 +97,40 @@ class GrpcConnection(Requests):
         self,
         endpoint: str,
         side: AsyncioSide,
-        channel: grpc.aio.Channel,
+        access: Access | None,
         pin: Pin,
         closed: Callable[[GrpcConnection], None],
     ) -> None:
         self._endpoint = endpoint
         self._side = side
-        self._channel = channel
+        self._access = access
         self._pin = pin
         self._on_close = closed
         self._closed = False
-        self._submits = SubmitStream(channel, side, pin, endpoint)
-        self._direct = DirectPortLink(endpoint, pin, self._status)
-        self.transfer_listeners = self._direct.transfer_listeners
-        self._order_lock = trio.StrictFIFOLock()
+        self._opening = trio.StrictFIFOLock()
+        self._is_verified = False  # whether the node has reported the expected cluster
+        self._failure: NotSent | None = None  # of the latest attempt to verify that
+        self._files: PemFiles | None = None  # the certificate that the channel was opened with
+        self._channel: grpc.aio.Channel
+        self._submits: SubmitStream | None = None  # None until the channel is opened
 
     async def _submit(self, data: bytes) -> pb.SubmitResult:
-        self._check_open()
-        if self._order_lock.locked() or not self._direct.is_open:
-            async with (
-                self._order_lock
-            ):  # keeps batches in call order, even while the direct port is being probed
-                begun = self._begin(data, is_direct=await self._direct.open())
-        else:
-            begun = self._begin(data, is_direct=True)
-        return await begun
-
-    def _begin(self, data: bytes, *, is_direct: bool) -> Awaitable[pb.SubmitResult]:
-        """Send a batch without yielding; return an awaitable for its result."""
-        if is_direct:
-            return self._direct.submitted(
-                self._direct.begin(methods.SUBMIT_ONCE, pb.SubmitRequest(packed=data, forward=self.forwards))
-            )
-        return self._submits.result_of(self._submits.begin(data, forward=self.forwards))
+        await self._open()
+        assert self._submits is not None
+        return await self._submits.result_of(self._submits.begin(data, forward=self.forwards))
 
     async def _get(self, request: pb.GetRequest) -> pb.GetReply:
-        self._check_open()
-        call = self._direct.ask if await self._direct.open() else self._call
-        reply: pb.GetReply = await call(methods.GET, request)
+        reply: pb.GetReply = await self._call(methods.GET, request)
         return reply
 
-    async def _scan(self, request: pb.ScanRequest, page: Page) -> pb.ScanReply:
-        self._check_open()
-        if await self._direct.open():
-            return await self._direct.scan(request, page)
-        last: pb.ScanReply = await self._run(self._ask_scan, request, page)
+    async def _scan_in_parts(self, request: pb.ScanRequest, page: Page) -> pb.ScanReply:
+        await self._open()
+        last: pb.ScanReply = await self._run(self._ask_parts, request, page)
         return last
 
     @asynccontextmanager
     async def _tail(self, request: pb.TailRequest) -> AsyncIterator[AsyncIterator[TailMessage]]:
-        self._check_open()
-        if await self._direct.open():
-            with closing(self._direct.tail(request)) as messages:
-                yield messages
-            return
+        await self._open()
         stream = _TailStream(self._channel, self._side, self._pin, self._endpoint)
         try:
             await self._run(stream.open, request)
@@ -159,60 +139,84 @@ class GrpcConnection(Requests):
             with trio.CancelScope(shield=True):
                 await self._side.run(stream.close)
 
+    async def _call(self, method: Method, request: Message) -> Any:
+        await self._open()
+        return await self._run(self._ask, method, request)
+
+    async def _call_stream(self, method: Method, request: Message) -> Any:
+        await self._open()
+        return await self._run(self._ask_stream, method, request)
+
+    async def _status(self) -> pb.NodeStatus:
+        status: pb.NodeStatus = await self._call(methods.STATUS, pb.StatusRequest())
+        self._pin.observe(status.cluster, status.history)
+        return status
+
     async def aclose(self) -> None:
         if self._closed:
             return
         self._closed = True
         self._on_close(self)
-        self._direct.close()
         with trio.CancelScope(shield=True):
-            await self._side.run(self._close)
+            await self._side.run(self._close_channel)
 
-    async def _close(self) -> None:
-        await self._submits.close()
-        await self._channel.close()
+    # -- the channel ----------------------------------------------------------------------
 
-    # -- calls ----------------------------------------------------------------------------
+    async def _open(self) -> None:
+        """Wait until calls can be made. Raises ``NotSent``, ``WrongCluster`` and ``NotTrusted``.
 
-    def _check_open(self) -> None:
+        A node serves any request that names no cluster, so the first call asks for the node's cluster.
+        Callers continue in the order in which they came, which keeps their batches in order.
+        """
         if self._closed:
             raise NotSent(f"the connection to {self._endpoint} is closed")
+        if self._is_verified and not self._opening.locked() and client_files(self._access) == self._files:
+            return
+        failure_before = self._failure
+        async with self._opening:
+            if self._failure is not None and self._failure is not failure_before:
+                raise copy(self._failure)  # callers that waited for one attempt share its result
+            try:
+                await self._connect()
+            except Unavailable as error:
+                self._failure = NotSent(str(error))
+                raise copy(self._failure) from None
 
-    async def _pin_cluster(self) -> None:
-        """Pin the cluster id before any other call, because a node serves any request that names no
-        cluster."""
-        self._check_open()
-        if self._pin.cluster is None:
-            await self._status()
-
-    async def _call(self, method: Method, request: Message) -> Any:
-        await self._pin_cluster()
-        return await self._run(self._ask, method, request)
-
-    async def _call_stream(self, method: Method, request: Message) -> Any:
-        await self._pin_cluster()
-        return await self._run(self._ask_stream, method, request)
+    async def _connect(self) -> None:
+        files = client_files(self._access)
+        if self._submits is None or files != self._files:
+            with trio.CancelScope(shield=True):
+                await self._side.run(self._replace_channel, files)
+        if not self._is_verified:
+            status = await self._run(self._ask, methods.STATUS, pb.StatusRequest())
+            self._pin.observe(status.cluster, status.history)
+            self._is_verified = True
 
     async def _run(self, function: Callable[..., Any], *arguments: Any) -> Any:
         """Run a coroutine on the asyncio side, converting its exceptions to journal errors."""
         try:
             return await self._side.run(function, *arguments)
         except grpc.aio.AioRpcError as error:
-            raise self.error_of(error) from None
+            raise error_of_call(
+                error.code(), error.details(), error.trailing_metadata(), self._endpoint
+            ) from None
         except (grpc.aio.UsageError, asyncio.InvalidStateError, DecodeError) as error:
             raise Unavailable(f"{self._endpoint}: {error or 'the connection is closed'}") from None
 
-    def error_of(self, error: grpc.aio.AioRpcError) -> JournalError:
-        """Convert a grpcio error to a journal error."""
-        return error_of_call(error.code(), error.details(), error.trailing_metadata(), self._endpoint)
-
-    async def _status(self) -> pb.NodeStatus:
-        self._check_open()
-        status: pb.NodeStatus = await self._run(self._ask, methods.STATUS, pb.StatusRequest())
-        self._pin.observe(status.cluster, status.history)
-        return status
-
     # asyncio side:
+
+    async def _replace_channel(self, files: PemFiles | None) -> None:
+        """Open a channel. A renewed certificate needs a new one, and calls on the old one fail."""
+        await self._close_channel()
+        if self._closed:
+            raise NotSent(f"the connection to {self._endpoint} is closed")
+        self._channel, self._files = open_channel(grpc.aio, self._endpoint, files), files
+        self._submits = SubmitStream(self._channel, self._side, self._pin, self._endpoint)
+
+    async def _close_channel(self) -> None:
+        if self._submits is not None:
+            await self._submits.close()
+            await self._channel.close()
 
     async def _ask(self, method: Method, request: Message) -> Any:
         call = self._channel.unary_unary(
@@ -220,19 +224,8 @@ class GrpcConnection(Requests):
         )
         return await call(request, metadata=self._pin.metadata)
 
-    async def _ask_scan(self, request: pb.ScanRequest, page: Page) -> Any:
-        """Append the scanned records to ``page``; return the last response."""
-        try:
-            return await self._ask_parts(request, page)
-        except grpc.aio.AioRpcError as error:
-            if error.code() is not grpc.StatusCode.UNIMPLEMENTED:
-                raise
-            reply = await self._ask(methods.SCAN, request)  # a node of an earlier version
-            page.extend(page_of(reply))
-            return reply
-
     async def _ask_parts(self, request: pb.ScanRequest, page: Page) -> Any:
-        """Like ``_ask_scan``, over a stream. Each part is decoded while the next one is in transit."""
+        """Append the scanned records to ``page``, each part while the next is in transit; return the last."""
         method = methods.SCAN_IN_PARTS
         call = self._channel.unary_stream(
             method.path, request_serializer=methods.encode, response_deserializer=method.decode_reply

@@ -1,7 +1,7 @@
 """Chooses a client's transport, grpcio or the built-in HTTP/2, and imports only the chosen one.
 
 grpcio has process-wide threads and state, and a forked child that uses what its parent started hangs or
-crashes. So such a child, like every client with an identity, uses the built-in HTTP/2.
+crashes. So such a child uses the built-in HTTP/2.
 """
 
 from __future__ import annotations
@@ -12,7 +12,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from journal.connection import Connector
-from journal.security.access import find_access
+from journal.errors import InvalidRequest
+from journal.security.access import Access, find_access
+from journal.util.transports import GRPCIO, TRANSPORT_VARIABLE, chosen_transport
 
 if TYPE_CHECKING:
     from journal.security.credentials import Credentials
@@ -31,6 +33,23 @@ def _in_child() -> None:
 os.register_at_fork(after_in_child=_in_child)
 
 
+def uses_grpcio(access: Access | None) -> bool:
+    """Return whether this process's calls go over grpcio. Raises ``InvalidRequest``."""
+    global _grpc_pid
+    try:
+        transport = chosen_transport()
+    except ValueError as error:
+        raise InvalidRequest(TRANSPORT_VARIABLE, str(error)) from None
+    if transport != GRPCIO or _grpc_pid not in (None, os.getpid()):
+        return False
+    if access is not None and access.tls == "allow":
+        raise InvalidRequest(
+            "tls", "'allow' needs --transport builtin: grpcio does not fall back to plaintext"
+        )
+    _grpc_pid = os.getpid()
+    return True
+
+
 def new_connector(
     cluster: str | None = None,
     identity: str | Path | Credentials | None = None,
@@ -44,13 +63,11 @@ def new_connector(
 
     Raises ``InvalidRequest``, ``CredentialsUnusable``.
     """
-    global _grpc_pid
     access = find_access(identity, tls)
-    if access is None and not may_fork and _grpc_pid in (None, os.getpid()):
+    if not may_fork and uses_grpcio(access):
         from journal.rpc.client.connection import GrpcConnector
 
-        _grpc_pid = os.getpid()
-        return GrpcConnector(cluster)
+        return GrpcConnector(cluster, access)
     from journal.rpc.client.http2_connection import Http2Connector
 
     return Http2Connector(access, cluster, is_deferrable=is_quiet)

@@ -1,8 +1,6 @@
-"""A client that sends all its calls over one built-in HTTP/2 connection to a node's main port.
+"""``journal.connection`` implemented over the built-in HTTP/2, with or without TLS.
 
-Clients with an identity use it, over TLS. Every node accepts this client (``rpc.http2``) on that port,
-including nodes of earlier versions, so grpcio is not imported at all. A client without an identity that must
-avoid grpcio (``connector``) uses it too, in plaintext.
+All calls to a node share one connection. Either server accepts this client, in every release.
 """
 
 from __future__ import annotations
@@ -76,7 +74,7 @@ class Http2Connector:
 
 
 class MainPortLink(Link):
-    """A link to a node's main port: over TLS, or plaintext if either side has no TLS and that is allowed."""
+    """A ``Link`` that dials a node: over TLS, or in plaintext if either side lacks TLS and may do so."""
 
     def __init__(
         self, endpoint: str, pin: Pin, access: Access | None, *, is_deferrable: bool = False
@@ -112,11 +110,6 @@ class MainPortLink(Link):
     def _hang_up(self) -> None:
         if self._dial is not None:
             self._dial.close()
-
-    async def open(self) -> bool:
-        if not await super().open():
-            raise NotSent(f"the connection to {self._endpoint} is closed")
-        return True
 
     async def status(self) -> pb.NodeStatus:
         """Fetch the node's status. Raises ``WrongCluster`` if it belongs to another cluster."""
@@ -234,7 +227,7 @@ class Http2Connection(Requests):
         reply: pb.GetReply = await self._call(methods.GET, request)
         return reply
 
-    async def _scan(self, request: pb.ScanRequest, page: Page) -> pb.ScanReply:
+    async def _scan_in_parts(self, request: pb.ScanRequest, page: Page) -> pb.ScanReply:
         await self._link.open()
         return await self._link.scan(request, page)
 

@@ -17,8 +17,7 @@ from google.protobuf.message import Message
 from journal.connection import NotSent, NotTrusted
 from journal.errors import InvalidRequest, JournalError, NotLeader, PermissionDenied, Unavailable
 from journal.rpc import methods
-from journal.rpc.client.ask import ask
-from journal.rpc.client.blocking import BlockingConnection, call_on
+from journal.rpc.client.blocking import BlockingConnection, ask, call_on
 from journal.rpc.methods import Method
 from journal.rpc.pb import identity_pb2 as pb
 from journal.security.access import Access
@@ -43,6 +42,7 @@ JOINING = "joining.pem"
 """File with a joining client's key. Retries reuse the key, since a response may be lost."""
 JOINED = "joined"
 """File with the hash of the token that was used, so that a restart with the same token does nothing."""
+_JOIN_HINT = "It has no TLS, or it runs with --transport grpcio: then join at its --direct-listen address"
 
 
 class NotJoined(JournalError):
@@ -231,7 +231,7 @@ def _call(endpoint: str, context: ssl.SSLContext, method: Method, request: Messa
         raise NotJoined(f"{endpoint} is not a node of this cluster: {error.verify_message}") from None
     except (ssl.SSLError, ConnectionResetError) as error:
         why = getattr(error, "reason", None) or error.strerror
-        raise NotSent(f"{endpoint} has no TLS, or does not accept this certificate: {why}") from None
+        raise NotSent(f"{endpoint} refused TLS without a certificate: {why}. {_JOIN_HINT}") from None
     except OSError as error:
         raise NotSent(f"{endpoint}: {error.strerror or error}") from None
 

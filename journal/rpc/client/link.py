@@ -1,7 +1,4 @@
-"""A self-reconnecting connection to one port of a node, over the built-in HTTP/2.
-
-Subclasses decide which port to use, and whether to use it at all. Everything runs on trio.
-"""
+"""Calls on a built-in HTTP/2 connection that reconnects when needed. Everything runs on trio."""
 
 from __future__ import annotations
 
@@ -26,8 +23,6 @@ from journal.rpc.http2.on_trio import TrioConnection
 from journal.rpc.methods import Method
 from journal.rpc.pb import journal_pb2 as pb
 
-REPROBE_S = 10.0
-"""Time before probing again after the port was found unavailable."""
 _REPORTED_S_MIN = 0.05
 """Transfer time is reported in steps of this size, so that a fast link with many reads pays little for it."""
 
@@ -42,17 +37,13 @@ class Link:
         self._socket: TrioConnection | None = None
         self._opening = trio.Lock()
         self._room = trio.lowlevel.ParkingLot()
-        self._not_before = -1.0
         self._failure: NotSent | None = None
         self._is_closed = False
         self.transfer_listeners: set[Callable[[float], None]] = set()
         self._unreported_s = 0.0
 
-    async def _opened(self) -> TrioConnection | None:
-        """Return a new connection, or None if the port is unavailable and calls must take another route.
-
-        Raises ``NotSent`` or ``WrongCluster``.
-        """
+    async def _opened(self) -> TrioConnection:
+        """Return a new connection. Raises ``NotSent`` or ``WrongCluster``."""
         raise NotImplementedError
 
     @property
@@ -61,46 +52,35 @@ class Link:
         opened = self._socket
         return opened is not None and not (opened.caller.is_full or opened.caller.is_spent)
 
-    async def open(self) -> bool:
-        """Wait until a call can be started immediately. Return False if calls must take another route.
-
-        Raises ``NotSent`` or ``WrongCluster`` if the node cannot be used at all.
-        """
+    async def open(self) -> None:
+        """Wait until a call can be started immediately. Raises ``NotSent`` or ``WrongCluster``."""
         while not self.is_open:
             if self._socket is None:
-                if not await self._connect():
-                    return False
+                await self._connect()
             elif self._socket.caller.is_spent:
                 self._socket.retire()
                 self._socket = None
             else:
                 await self._room.park()
-        return True
 
-    async def _connect(self) -> bool:
+    async def _connect(self) -> None:
         earlier = self._failure
         async with self._opening:
             if self._socket is not None:
-                return True
+                return
             if self._failure and self._failure is not earlier:  # calls that wait for one attempt share it
                 raise copy(self._failure)
-            if trio.current_time() < self._not_before or self._is_closed:
-                return False
-            try:
-                opened = await self._opened()
-            except NotSent as error:
-                self._failure = copy(error)
-                raise
-            if opened is None:
-                self._not_before = trio.current_time() + REPROBE_S
-                return False
-            if self._is_closed:  # closed while connecting
-                opened.close()
-                return False
-            opened.on_ready = self._room.unpark_all
-            opened.waited_for_link = self._report_transfer
-            self._socket = opened
-            return True
+            if not self._is_closed:
+                try:
+                    self._socket = opened = await self._opened()
+                except NotSent as error:
+                    self._failure = copy(error)
+                    raise
+                opened.on_ready = self._room.unpark_all
+                opened.waited_for_link = self._report_transfer
+            if self._is_closed:  # possibly while connecting
+                self.close()
+                raise NotSent(f"the connection to {self._endpoint} is closed")
 
     def _report_transfer(self, seconds: float) -> None:
         self._unreported_s += seconds

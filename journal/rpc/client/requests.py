@@ -1,7 +1,6 @@
 """The transport-independent part of a client connection: builds requests and decodes responses.
 
-``connection`` subclasses it for grpcio plus the direct port, and ``http2_connection`` for the built-in HTTP/2
-alone.
+``connection`` subclasses it for grpcio, and ``http2_connection`` for the built-in HTTP/2.
 """
 
 from __future__ import annotations
@@ -22,8 +21,9 @@ from journal.paxos.changes import AddLearner, MemberChange, Move, Promote
 from journal.rpc import methods
 from journal.rpc.channels import CLIENT_MESSAGE_BYTES_MAX
 from journal.rpc.client.replies import members_of, record_of, status_of
+from journal.rpc.client.streamed import page_of
 from journal.rpc.codec import unpack_verdict
-from journal.rpc.errors import unpack_error
+from journal.rpc.errors import UnknownMethod, unpack_error
 from journal.rpc.methods import Method
 from journal.rpc.pb import admin_pb2, vault_pb2
 from journal.rpc.pb import journal_pb2 as pb
@@ -59,7 +59,7 @@ class Requests(ABC):
     async def _get(self, request: pb.GetRequest) -> pb.GetReply: ...
 
     @abstractmethod
-    async def _scan(self, request: pb.ScanRequest, page: Page) -> pb.ScanReply:
+    async def _scan_in_parts(self, request: pb.ScanRequest, page: Page) -> pb.ScanReply:
         """Append the scanned records to ``page``; return the last part."""
 
     @abstractmethod
@@ -119,7 +119,11 @@ class Requests(ABC):
             columns=True,
         )
         page = Page()
-        last = await self._scan(request, page)
+        try:
+            last = await self._scan_in_parts(request, page)
+        except UnknownMethod:  # a node of an earlier release
+            last = await self._call(methods.SCAN, request)
+            page.extend(page_of(last))
         return ScanReply(Revision(last.revision), page, last.next if last.HasField("next") else None)
 
     def tail(

@@ -1,4 +1,4 @@
-"""A client's grpcio Submit stream, which carries batches if the node has no direct port.
+"""A grpcio client's Submit stream, which carries its batches of offers.
 
 All batches of a connection share one stream, opened by the first batch and reopened by the first after a
 failure. On a failure, a batch that was never written raises ``NotSent``; one written but not answered

@@ -108,12 +108,7 @@ class ClientTlsSession(TlsSession):
         """Raises ``NotTrusted`` if the client's own credentials are expired or unusable."""
         self._endpoint = endpoint
         try:
-            if credentials.is_expired():
-                raise NotTrusted(
-                    f"the certificate of {credentials.identity.short} in {credentials.folder} has expired: it"
-                    " needs a new one"
-                )
-            context = credentials.client_context(*[DEFERRABLE] * is_deferrable)
+            context = credentials.unexpired().client_context(*[DEFERRABLE] * is_deferrable)
         except CredentialsUnusable as error:
             raise NotTrusted(str(error)) from None
         self._who = f"{credentials.identity.short} ({credentials.folder})"

@@ -1,36 +1,31 @@
-"""Opening a stream to a peer, and reporting why it ended.
-
-Nodes with identities use the built-in HTTP/2 over TLS, straight to the peer's endpoint. Otherwise grpcio
-opens the stream, and the parcels go to the peer's direct port if it has one (``outgoing``).
-"""
+"""Opening a stream to a peer over either transport, and reporting why it ended."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
+from itertools import count
 from typing import Any, NamedTuple, Protocol
 
 import grpc
 import grpc.aio
-from structlog.typing import FilteringBoundLogger
 
-from journal.connection import NotTrusted
+from journal.connection import NotSent, NotTrusted
 from journal.errors import JournalError, Unavailable
-from journal.rpc import methods
-from journal.rpc.channels import channel_options
+from journal.rpc import grpcio_tls, methods
 from journal.rpc.client.failures import error_of
 from journal.rpc.errors import Status, error_of_call
 from journal.rpc.http2.on_asyncio import AsyncioConnection
 from journal.rpc.http2.tls import ClientTlsSession, PlaintextServer
-from journal.rpc.pb import paxos_pb2 as px
-from journal.rpc.peers.outgoing import DirectStream, Ended, GrpcStream, Stream
+from journal.rpc.peers.outgoing import BuiltinStream, Ended, GrpcStream, Stream
 from journal.security.access import Access
 from journal.security.credentials import caller_by
 from journal.security.identity import is_node
 from journal.security.policy import NOBODY, Caller
 from journal.types import NodeId
-from journal.util.endpoints import host_of
+from journal.util.endpoints import host_port
+from journal.util.transports import GRPCIO
 
 DIAL_S = 2.5
 """Time limit for connecting to a peer and completing the TLS handshake."""
@@ -40,6 +35,7 @@ Answer = Mapping[str, str | bytes]
 
 _REFUSALS = frozenset((Status.FAILED_PRECONDITION, Status.UNIMPLEMENTED, Status.PERMISSION_DENIED))
 """Statuses with which a peer rejects a stream, and would reject an immediate retry too."""
+_channel_numbers = count()
 
 
 class StreamEnd(NamedTuple):
@@ -62,7 +58,7 @@ class PeerCall(Protocol):
         """Return the peer's response metadata, which lacks ``MD_NODE`` if it rejects the stream."""
         ...
 
-    async def stream(self, answer: Answer, ready: Callable[[], None], ended: Ended) -> Stream:
+    def stream(self, ready: Callable[[], None], ended: Ended) -> Stream:
         """Return the stream to write parcels to."""
         ...
 
@@ -73,79 +69,71 @@ class PeerCall(Protocol):
 
 @asynccontextmanager
 async def call_peer(
-    peer: NodeId, endpoint: str, metadata: Metadata, access: Access | None, log: FilteringBoundLogger
+    transport: str, peer: NodeId, endpoint: str, metadata: Metadata, access: Access | None
 ) -> AsyncIterator[PeerCall]:
     """Open an Exchange call to a peer. ``access`` holds this node's credentials; None means plaintext.
 
     Raises ``NotTrusted`` if either node distrusts the other, ``Unavailable`` or ``OSError``.
     """
-    secure = await _call_by_tls(peer, endpoint, metadata, access) if access is not None else None
-    if secure is not None:
-        try:
-            yield secure
-        finally:
-            secure.close()
+    if transport != GRPCIO:
+        with closing(await _dial(peer, endpoint, metadata, access)) as call:
+            yield call
         return
-    # Use a new channel each time: it tries to connect at once, whereas the old one would first wait
-    # out its backoff.
-    async with grpc.aio.insecure_channel(endpoint, options=channel_options()) as channel:
-        yield GrpcioPeerCall(channel, endpoint, metadata, log)
+    # A new channel connects at once, whereas an old one would first wait out its backoff. The resolver
+    # ignores the query, which makes the target unique for ``server_certificate``.
+    target = f"dns:///{endpoint}?channel={next(_channel_numbers)}"
+    files = grpcio_tls.client_files(access)
+    async with grpcio_tls.open_channel(grpc.aio, target, files) as channel:
+        yield GrpcioPeerCall(channel, endpoint, metadata, peer, tls_target=target if files else "")
 
 
 class GrpcioPeerCall:
-    """A ``PeerCall`` over grpcio, in plaintext."""
+    """A ``PeerCall`` over grpcio. ``tls_target`` is the channel's target if it uses TLS, otherwise empty."""
 
     peer = NOBODY
 
     def __init__(
-        self, channel: grpc.aio.Channel, endpoint: str, metadata: Metadata, log: FilteringBoundLogger
+        self, channel: grpc.aio.Channel, endpoint: str, metadata: Metadata, node: NodeId, *, tls_target: str
     ) -> None:
-        exchange: Any = channel.stream_stream(
-            methods.EXCHANGE.path,
-            request_serializer=None,  # parcels are bytes already
-            response_deserializer=px.Empty.FromString,
-        )
-        self._call = exchange(metadata=metadata, wait_for_ready=True)
+        self._call: Any = channel.stream_stream(methods.EXCHANGE.path)(metadata=metadata)
         self._endpoint = endpoint
-        self._cluster = dict(metadata)[methods.MD_CLUSTER]
-        self._log = log
+        self._node = node
+        self._tls_target = tls_target
 
     async def answer(self) -> Answer:
         accepted = dict(await self._call.initial_metadata() or ())
-        if methods.MD_NODE not in accepted:
-            await self._call.code()  # rejected: the status with the reason follows the metadata
+        # If the peer rejects the stream, the status with the reason follows the metadata.
+        is_answered = methods.MD_NODE in accepted or (await self._call.code()).value[0] in _REFUSALS
+        if is_answered and self._tls_target:  # a rejection, too, counts only if it is from that peer
+            certificate = grpcio_tls.server_certificate(self._tls_target)
+            if certificate is None:
+                raise ConnectionError(f"{self._endpoint}: grpcio does not report the peer's certificate")
+            self.peer = _verified(grpcio_tls.read_certificate(certificate, self._endpoint)[0], self._node)
         return accepted
 
-    async def stream(self, answer: Answer, ready: Callable[[], None], ended: Ended) -> Stream:
-        """Return a stream to the peer's direct port if it has a reachable one, otherwise grpcio's stream."""
+    def stream(self, ready: Callable[[], None], ended: Ended) -> Stream:
         self._call.add_done_callback(lambda _call: ended(None))
-        port, invitation = answer.get(methods.MD_DIRECT_PORT), answer.get(methods.MD_INVITATION)
-        if port and invitation:
-            metadata = ((methods.MD_CLUSTER, self._cluster), (methods.MD_INVITATION, str(invitation)))
-            try:
-                return await DirectStream.open(host_of(self._endpoint), int(port), metadata, ready, ended)
-            except (OSError, ValueError, Unavailable) as error:
-                self._log.warning("peer.direct_port_unreached", port=port, reason=str(error))
         return GrpcStream(self._call, ready, ended)
 
     async def end(self) -> StreamEnd:
         self._call.cancel()
         status, details = await self._call.code(), await self._call.details()
-        trailing = await self._call.trailing_metadata()
-        why = f"{details or 'the stream ended'} ({status.name})"
-        if Status(status.value[0]) not in _REFUSALS:
-            return StreamEnd(why)
-        return StreamEnd(why, True, error_of_call(status, details, trailing, self._endpoint))
+        error = error_of_call(status, details, await self._call.trailing_metadata(), self._endpoint)
+        if isinstance(error, NotTrusted):
+            return StreamEnd(str(error), True, error)
+        if isinstance(error, NotSent):
+            return StreamEnd(str(error))
+        is_refused = status.value[0] in _REFUSALS
+        return StreamEnd(details or "the stream ended", is_refused, error if is_refused else None)
 
 
-class TlsPeerCall:
-    """A ``PeerCall`` over the built-in HTTP/2, with TLS."""
+class BuiltinPeerCall:
+    """A ``PeerCall`` over the built-in HTTP/2."""
 
     def __init__(self, dialed: AsyncioConnection, peer: Caller, endpoint: str, metadata: Metadata) -> None:
         self.peer = peer
         self._endpoint = endpoint
-        self._stream = DirectStream(dialed, endpoint, metadata)
-        self._stream.by = "TLS"
+        self._stream = BuiltinStream(dialed, endpoint, metadata)
 
     async def answer(self) -> Answer:
         try:
@@ -153,7 +141,7 @@ class TlsPeerCall:
         except Unavailable:
             return {}
 
-    async def stream(self, _answer: Answer, ready: Callable[[], None], ended: Ended) -> Stream:
+    def stream(self, ready: Callable[[], None], ended: Ended) -> Stream:
         self._stream.set_callbacks(ready, ended)
         return self._stream
 
@@ -172,18 +160,34 @@ class TlsPeerCall:
         self._stream.close()
 
 
-async def _call_by_tls(peer: NodeId, endpoint: str, metadata: Metadata, access: Access) -> TlsPeerCall | None:
-    """Open the call over TLS. Return None if the peer has no TLS and plaintext is allowed."""
+async def _dial(peer: NodeId, endpoint: str, metadata: Metadata, access: Access | None) -> BuiltinPeerCall:
+    """Connect with the built-in HTTP/2: over TLS, or in plaintext if either node lacks TLS and may do so."""
     try:
         async with asyncio.timeout(DIAL_S):
-            dialed = await AsyncioConnection.through(ClientTlsSession(access.credentials, endpoint), endpoint)
-    except PlaintextServer as plain:
-        plain.check_allowed(access, endpoint)
-        return None
+            if access is not None:
+                try:
+                    return await _dial_tls(peer, endpoint, metadata, access)
+                except PlaintextServer as no_tls:
+                    no_tls.check_allowed(access, endpoint)
+            return BuiltinPeerCall(
+                await AsyncioConnection.to(*host_port(endpoint)), NOBODY, endpoint, metadata
+            )
     except TimeoutError:
         raise Unavailable(f"{endpoint} was not reached within {DIAL_S:g} s") from None
-    presented = caller_by(dialed.certificate, endpoint)
-    if not is_node(presented.identity, peer):
+
+
+async def _dial_tls(peer: NodeId, endpoint: str, metadata: Metadata, access: Access) -> BuiltinPeerCall:
+    dialed = await AsyncioConnection.through(ClientTlsSession(access.credentials, endpoint), endpoint)
+    try:
+        presented = _verified(caller_by(dialed.certificate, endpoint), peer)
+    except NotTrusted:
         dialed.close()
-        raise NotTrusted(f"{endpoint}: found {presented.identity}, expected node {peer}")
-    return TlsPeerCall(dialed, presented, endpoint, metadata)
+        raise
+    return BuiltinPeerCall(dialed, presented, endpoint, metadata)
+
+
+def _verified(presented: Caller, expected: NodeId) -> Caller:
+    """Return the owner of a server's certificate, or raise ``NotTrusted`` if it is not the expected node."""
+    if not is_node(presented.identity, expected):
+        raise NotTrusted(f"{presented.address}: found {presented.identity}, expected node {expected}")
+    return presented

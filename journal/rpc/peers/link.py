@@ -62,6 +62,9 @@ def _varint(number: int) -> bytes:
 class LinkOwner(Protocol):
     """The local node's transport, as a link uses it."""
 
+    implementation: str
+    """grpcio or builtin."""
+
     @property
     def access(self) -> Access | None:
         """The credentials for calling peers; None means plaintext."""
@@ -244,9 +247,9 @@ class Link:
     async def _attempt(self) -> StreamEnd:
         """Open a stream and write to it until it ends; return the reason."""
         metadata = (*self._metadata, *self._owner.own_endpoint)
-        why = ""
+        transport, access, why = self._owner.implementation, self._owner.access, ""
         try:
-            async with call_peer(self._peer, self.endpoint, metadata, self._owner.access, self._log) as call:
+            async with call_peer(transport, self._peer, self.endpoint, metadata, access) as call:
                 try:
                     await self._write_to(call, ADDRESS_TIMEOUT_S if len(self._addresses) > 1 else None)
                 except asyncio.CancelledError:  # grpcio also raises this when a call has ended
@@ -304,12 +307,12 @@ class Link:
                 self._stream = None
                 end(Unavailable(revoked))
 
-        stream = await call.stream(answer, self.flush, end)
+        stream = call.stream(self.flush, end)
         self._connected = True
         self._trouble = None
         self._why = ""
         self._dropped = 0
-        self._log.info("peer.connected", by=stream.by)
+        self._log.info("peer.connected", by=stream.by, tls=call.peer.is_tls)
         pings = self._loop.create_task(self._wake_for_pings(self._owner.pings(self._peer)))
         self._stream, self._recheck = stream, recheck
         try:

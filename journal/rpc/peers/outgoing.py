@@ -1,9 +1,4 @@
-"""The two ways to write parcels to a peer: a grpcio stream, or the built-in HTTP/2 client.
-
-grpcio spends about 100 µs on a message at each end, and the built-in HTTP/2, in the node's own loop, a
-quarter of that. So without TLS the grpcio stream identifies the nodes and detects a peer's failure, while
-parcels use the direct port if possible. If either of the two streams ends, both do.
-"""
+"""The writing end of a stream to a peer, on grpcio or on the built-in HTTP/2."""
 
 from __future__ import annotations
 
@@ -15,10 +10,7 @@ from journal.errors import Unavailable
 from journal.rpc import methods
 from journal.rpc.http2.client import Failure, headers_of
 from journal.rpc.http2.on_asyncio import AsyncioConnection
-from journal.util.endpoints import endpoint_of
-
-OPEN_S = 1.0
-"""Time limit for the direct port to accept the stream; after it, parcels go over grpcio."""
+from journal.util.transports import BUILTIN, GRPCIO
 
 Ended = Callable[[Unavailable | None], None]
 """Receives the reason that a stream ended, or None if the call's own status gives it."""
@@ -47,7 +39,7 @@ class Stream(Protocol):
 class GrpcStream:
     """A ``Stream`` over grpcio. Calls ``ready`` after each successful write, and ``ended`` if one fails."""
 
-    by = "grpc"
+    by = GRPCIO
 
     def __init__(self, call: Any, ready: Callable[[], None], ended: Ended) -> None:
         self._call = call
@@ -76,11 +68,10 @@ class GrpcStream:
         self._is_closed = True
 
 
-class DirectStream:
-    """A ``Stream`` over the built-in HTTP/2. Either ``open`` one to a direct port, or construct one on an
-    open connection, await ``accepted``, and then call ``set_callbacks``."""
+class BuiltinStream:
+    """A ``Stream`` over the built-in HTTP/2. Await ``accepted``, and then call ``set_callbacks``."""
 
-    by = "direct port"
+    by = BUILTIN
 
     def __init__(
         self, dialed: AsyncioConnection, authority: str, metadata: Iterable[tuple[str, str]]
@@ -97,33 +88,8 @@ class DirectStream:
         block = headers_of(methods.EXCHANGE.path, authority, metadata)
         call = dialed.caller.call(block, None, _no_reply, self._over, self._accept)
         if call is None:
-            raise Unavailable("the direct port takes no calls")
+            raise Unavailable(f"{authority} accepts no calls")
         self._call = call
-
-    @classmethod
-    async def open(
-        cls,
-        host: str,
-        port: int,
-        metadata: Iterable[tuple[str, str]],
-        ready: Callable[[], None],
-        ended: Ended,
-    ) -> DirectStream:
-        """Open a stream to the direct port of the peer that issued the invitation in ``metadata``.
-
-        Raises ``OSError`` or ``Unavailable``.
-        """
-        authority = endpoint_of(host, port)
-        async with asyncio.timeout(OPEN_S):
-            dialed = await AsyncioConnection.to(host, port)
-            try:
-                stream = cls(dialed, authority, metadata)
-                await stream.accepted
-            except BaseException:
-                dialed.close()
-                raise
-        stream.set_callbacks(ready, ended)
-        return stream
 
     def set_callbacks(self, ready: Callable[[], None], ended: Ended) -> None:
         """Set the callbacks: ``ready`` when the stream becomes writable again, ``ended`` when it ends."""
@@ -154,9 +120,7 @@ class DirectStream:
 
     @property
     def _error(self) -> Unavailable:
-        return Unavailable(
-            f"{self.by}: {self.failure.text if self.failure is not None else 'the stream ended'}"
-        )
+        return Unavailable(self.failure.text if self.failure is not None else "the stream ended")
 
     def _over(self, failure: Failure | None) -> None:
         self._is_over, self.failure = True, failure

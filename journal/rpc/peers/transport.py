@@ -33,7 +33,6 @@ from journal.errors import JournalError, PermissionDenied, ProtocolViolation, Un
 from journal.model.witness import check_mark, is_mark
 from journal.paxos.messages import Accept, Envelope, Message, Reached
 from journal.rpc import methods
-from journal.rpc.http2.call import Call
 from journal.rpc.pb import paxos_pb2 as px
 from journal.rpc.peers.codec import pack_message, pack_reached, unpack_message, unpack_reached
 from journal.rpc.peers.incoming import IncomingStream
@@ -46,6 +45,7 @@ from journal.status import LinkStatus
 from journal.storage.peers import INCARNATION_BYTES
 from journal.types import NodeId
 from journal.util.endpoints import is_endpoint
+from journal.util.transports import BUILTIN
 
 _PACKED_KEPT_MAX = 4
 """Encoded Accepts cached for reuse, since the same Accept goes to all peers at about the same time."""
@@ -103,8 +103,11 @@ class GrpcTransport:
         log: FilteringBoundLogger,
         access: Access | None = None,
         mark: str = "",
+        implementation: str = BUILTIN,
     ) -> None:
-        """``access`` holds the credentials for calling peers; None means plaintext."""
+        """``access`` holds the credentials for calling peers; None means plaintext. ``implementation`` is one
+        of ``TRANSPORTS``; the node's server uses the same one."""
+        self.implementation = implementation
         self.cluster = cluster
         self.access = access
         self._mark = mark
@@ -127,7 +130,6 @@ class GrpcTransport:
         the current members."""
         self._links: dict[NodeId, Link] = {}
         self._incoming: dict[NodeId, IncomingStream] = {}
-        self._invited: dict[str, IncomingStream] = {}
         self._pings: dict[NodeId, PeerPings] = {}
         self._packed: deque[tuple[Message, bytes]] = deque(maxlen=_PACKED_KEPT_MAX)
         self._closed = False
@@ -338,7 +340,6 @@ class GrpcTransport:
             self._end_incoming(sender, f"node {sender} has opened a newer stream")
         incoming = IncomingStream(sender, self._take_parcel, self._parcel_bytes_max)
         self._incoming[sender] = incoming
-        self._invited[incoming.invitation] = incoming
         if is_endpoint(endpoint) and len(self._callers) < CALLERS_MAX:
             self._callers[sender] = endpoint
             self._follow()
@@ -346,17 +347,11 @@ class GrpcTransport:
             yield incoming
         finally:
             incoming.close()
-            del self._invited[incoming.invitation]
             if self._incoming.get(sender) is incoming:
                 del self._incoming[sender]
                 self._hung_up(sender)
                 if self._callers.pop(sender, None) is not None:
                     self._follow()
-
-    def invited(self, invitation: str) -> Callable[[Call], None] | None:
-        """Return the receiver for a stream invited to the direct port; None if the invitation is unknown."""
-        incoming = self._invited.get(invitation)
-        return incoming.follow if incoming is not None else None
 
     def _take_parcel(self, sender: NodeId, parcel: px.Parcel) -> None:
         link = self._links.get(sender)

@@ -8,12 +8,13 @@ limit's name. So leaked connections lock nobody out, and busy ones lock out only
 
 from __future__ import annotations
 
+import asyncio
 from functools import partial
-from typing import cast
+from typing import Protocol, cast
 
-from journal.rpc.http2.call import Call
-from journal.rpc.http2.server import Connection
+from journal.rpc.http2.call import Call, Trailers
 from journal.security.identity import Role
+from journal.security.policy import Caller
 from journal.util.open_files import ConnectionPool, allowed
 
 LIMIT = "direct_connections_max"
@@ -22,6 +23,59 @@ CLIENTS_SHARE = 0.4
 OVERFLOW_MAX, OVERFLOW_SHARE = 128, 1 / 16
 PEERS_MAX, PEERS_SHARE = 64, 1 / 16
 OPERATORS_MAX, OPERATORS_SHARE = 64, 1 / 32
+
+
+class ServedConnection(Protocol):
+    """A client's connection to either server, as the dispatcher manages it."""
+
+    caller: Caller
+    trusted_until: float
+    """Expiry of the client's certificate, as Unix time."""
+    stream_bytes: int
+    """Buffered stream messages: responses blocked by flow control, and requests not yet consumed."""
+    done: asyncio.Future[None]
+    """Resolved when the connection has ended."""
+
+    @property
+    def calls_open(self) -> int: ...
+
+    @property
+    def unread_bytes(self) -> int:
+        """Response bytes that the client has not read, apart from ``stream_bytes``."""
+
+    @property
+    def unflushed_bytes(self) -> int:
+        """Bytes written in this loop iteration, which are not yet in ``unread_bytes``."""
+
+    def largest_stream(self) -> Call:
+        """Return the call with the most of ``stream_bytes``."""
+
+    def end_unfinished(self) -> None:
+        """Fail the calls whose requests were incomplete at the previous check and still are."""
+
+    def check_alive(self) -> None:
+        """Ping a silent client, and disconnect it if it has not answered by the next check."""
+
+    def leave(self, why: str) -> None:
+        """Ask the client to reconnect."""
+
+    def dismiss(self, status: int, why: str, trailers: Trailers = ()) -> None:
+        """Fail all calls with a gRPC status, and close."""
+
+    def evict(self, why: str) -> None:
+        """Close an idle connection to make room for another."""
+
+    def abort(self) -> None:
+        """Close without waiting for the client to read anything."""
+
+    def close(self) -> None:
+        """Close after the pending responses, because the node stops."""
+
+
+def sockets_max(clients_max: int) -> int:
+    """Return the combined capacity of the pools of ``Connections``."""
+    reserves = (OVERFLOW_MAX, OVERFLOW_SHARE), (PEERS_MAX, PEERS_SHARE), (OPERATORS_MAX, OPERATORS_SHARE)
+    return allowed(clients_max, CLIENTS_SHARE) + sum(allowed(*reserve) for reserve in reserves)
 
 
 class Connections:
@@ -38,19 +92,19 @@ class Connections:
         """The effective limit: the configured one, or less if the open-file limit is low."""
         return self._clients.capacity()
 
-    def opened(self, connection: Connection) -> bool:
+    def opened(self, connection: ServedConnection) -> bool:
         """Count a new connection; return whether it is within the limit."""
         is_within = not self._clients.is_full
         (self._clients if is_within else self.overflow).admit(connection)
         return is_within
 
-    def closed(self, connection: Connection) -> None:
+    def closed(self, connection: ServedConnection) -> None:
         for pool in (self._clients, self._peers, self._operators, self.overflow):
             pool.discard(connection)
 
     def admit(self, call: Call, *, is_of_peers: bool) -> bool:
         """Move a new call's connection out of the overflow pool if needed. Return False if no pool fits."""
-        connection = cast(Connection, call.connection)
+        connection = cast(ServedConnection, call.connection)
         if connection not in self.overflow:
             self._clients.touch(connection)
             return True
@@ -66,9 +120,9 @@ class Connections:
         return True
 
 
-def _is_idle(connection: Connection) -> bool:
+def _is_idle(connection: ServedConnection) -> bool:
     return not connection.calls_open and not connection.unread_bytes
 
 
-def _evict(connection: Connection) -> None:
+def _evict(connection: ServedConnection) -> None:
     connection.evict(f"{LIMIT} is reached: connect again")

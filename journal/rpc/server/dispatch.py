@@ -1,17 +1,17 @@
 """Dispatch of calls to their handlers, and the resource limits shared by all connections.
 
-The main port and the direct port are served alike. Offers need no task or future of their own: a client's
-batch goes straight to the node, and the responses from one turn of the node are sent together.
+Both servers (``builtin_port``, ``grpcio_port``) pass every call to the one ``Dispatcher``. Offers need no
+task of their own here: a client's batch goes straight to the node, and the responses from one iteration of
+the node's loop are sent together.
 """
 
 from __future__ import annotations
 
 import asyncio
-import socket
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 from google.protobuf.message import Message
 from grpc_health.v1 import health_pb2  # type: ignore[import-untyped]
@@ -21,21 +21,20 @@ from journal.rpc import methods
 from journal.rpc.errors import status_of, trailers
 from journal.rpc.http2.call import Call, CallFailed
 from journal.rpc.http2.compression import ENCODINGS, PLAIN, Decompressor
-from journal.rpc.http2.server import LINGER_S, Connection
+from journal.rpc.http2.server import LINGER_S
 from journal.rpc.http2.streams import Http2BidiStream, ResponseWriter
 from journal.rpc.methods import Method
 from journal.rpc.pb.journal_pb2 import LeaseKeepAliveReply
-from journal.rpc.server.connections import LIMIT, Connections
+from journal.rpc.server.connections import LIMIT, Connections, ServedConnection
 from journal.rpc.server.dialect import BridgedStream, Http1
 from journal.rpc.server.edge import BidiStream, Edge, Writer, decoded
 from journal.rpc.server.generic import HEALTH_CHECK
-from journal.rpc.server.listener import Listener, PendingConnection
+from journal.rpc.server.listener import Listener
 from journal.rpc.server.peers import Peers
 from journal.rpc.server.submissions import Answer, Submissions
 from journal.rpc.server.unauthenticated import UnauthenticatedConnections
 from journal.security.identity import Role
 from journal.security.policy import Caller
-from journal.util.open_files import allowed
 
 RETRY_AFTER_MS = 50
 CONNECT_AFTER_MS = 500
@@ -52,10 +51,21 @@ DuplexHandler = Callable[[BidiStream], Awaitable[None]]
 """Handler of a bidirectional streaming call."""
 
 _NOT_FOUND, _FAILED_PRECONDITION, _UNIMPLEMENTED, _INTERNAL = 5, 9, 12, 13
-_BACKLOG = 1_024
-_ACCEPTS_MAX, _ACCEPTS_SHARE = 100, 1 / 128
-"""Accepts per loop iteration. Each holds a descriptor for a few iterations before any limit counts it."""
-_ANY = ("", "0.0.0.0", "::")
+
+
+class Port(Protocol):
+    """A server on one address. It registers each connection with the dispatcher, and passes it the calls."""
+
+    async def listen(self, host: str, port: int) -> int:
+        """Start to accept connections, and return the port number. Raises ``OSError``."""
+
+    def close_unregistered(self) -> None:
+        """Close the connections that have completed a handshake but are not registered yet."""
+
+    async def stop_accepting(self) -> None: ...
+
+    async def aclose(self) -> None:
+        """Finish stopping, after the dispatcher has closed the connections."""
 
 
 class _Route(NamedTuple):
@@ -70,6 +80,8 @@ class _Route(NamedTuple):
     """The call is short, and is served even on a connection over the limit."""
     has_priority: bool = False
     """The call is admitted until twice the call limit is reached."""
+    is_ordered: bool = False
+    """Such calls of one connection must be served in the order in which the client made them."""
 
 
 def _refused(status: int, text: str, *trailers: tuple[str, str]) -> _Route:
@@ -108,7 +120,7 @@ class Dispatcher:
         self._edge = edge
         self._submissions = submissions
         self._routes = {
-            methods.SUBMIT_ONCE.path: _Route(self._submit),
+            methods.SUBMIT_ONCE.path: _Route(self._submit, is_ordered=True),
             methods.LEASE_RENEW.path: _Route(self._renew, has_priority=True),
             HEALTH_CHECK.path: _Route(self._check_health, is_for_operators=True),
         }
@@ -129,9 +141,9 @@ class Dispatcher:
             http1.refusal = listener.refusal
         self._unauthenticated = UnauthenticatedConnections()
         self._counted = Connections(edge.limits.connections_max)
-        self._servers: list[asyncio.Server] = []
-        self._connections: set[Connection] = set()
-        self._plain: set[Connection] = set()  # those served without TLS
+        self._ports: list[Port] = []
+        self._connections: set[ServedConnection] = set()
+        self._plain: set[ServedConnection] = set()  # those served without TLS
         edge.unsent_bytes = self._unsent_bytes
         self._calls: set[Call] = set()  # in progress, including those that the client has abandoned
         self._waiting = 0  # calls that a client is waiting for
@@ -145,47 +157,24 @@ class Dispatcher:
         self.streams_max = edge.limits.streams_per_connection_max
         self.request_bytes_max = request_bytes_max
 
-    async def listen(self, host: str, port: int) -> int:
-        """Listen on a port and return its number. Raises ``OSError``."""
-        loop = self._edge.loop
-        accepts = allowed(_ACCEPTS_MAX, _ACCEPTS_SHARE)
-        if host in _ANY and socket.has_dualstack_ipv6():  # like grpcio: IPv4 and IPv6 on one port
-            both = socket.create_server(("", port), family=socket.AF_INET6, dualstack_ipv6=True)
-            server = await loop.create_server(self._accepted, sock=both, backlog=accepts)
-        else:
-            server = await loop.create_server(
-                self._accepted, host or None, port, backlog=accepts, reuse_address=True
-            )
-        # asyncio uses ``backlog`` for accepts per iteration and for the kernel's queue, which costs no fds.
-        for listening in server.sockets:
-            with listening.dup() as same:
-                same.listen(_BACKLOG)
-        self._servers.append(server)
+    async def listen(self, port: Port, host: str, number: int) -> int:
+        """Serve the calls that arrive at a port, and return its number. Raises ``OSError``."""
+        number = await port.listen(host, number)
+        self._ports.append(port)
         if self._expiry is None:
-            self._expiry = loop.call_later(REQUEST_S, self._expire)
-        number: int = server.sockets[0].getsockname()[1]
+            self._expiry = self._edge.loop.call_later(REQUEST_S, self._expire)
         return number
-
-    def _accepted(self) -> asyncio.Protocol:
-        connection = Connection(self, self._edge.loop)
-        return connection if self._listener is None else PendingConnection(self._listener, connection)
 
     async def aclose(self) -> None:
         """Fail all calls with ``Unavailable`` and close all connections. Idempotent."""
-        servers, self._servers = self._servers, []
-        if not servers:
+        ports, self._ports = self._ports, []
+        if not ports:
             return
         self._is_closing = True
         if self._expiry is not None:
             self._expiry.cancel()
-        for listening in [listening for server in servers for listening in server.sockets]:
-            self._edge.loop.remove_reader(listening.fileno())
-        for _turn in range(4):
-            # Let ``opened`` reject connections that were just accepted. Once closed, asyncio's server
-            # would leak their sockets.
-            await asyncio.sleep(0)
-        for server in servers:
-            server.close()
+        for port in ports:
+            await port.stop_accepting()
         if self._listener is not None:
             self._listener.close()
         self._answer()
@@ -202,6 +191,8 @@ class Dispatcher:
             connection.close()
         if connections:
             await asyncio.wait([connection.done for connection in connections], timeout=2 * LINGER_S)
+        for port in ports:
+            await port.aclose()
 
     def _expire(self) -> None:
         soon = time.time() + 2 * REQUEST_S
@@ -213,6 +204,8 @@ class Dispatcher:
                 connection.leave(f"the certificate of {connection.caller} expires: reconnect with a new one")
             elif is_rotated and connection.caller.is_tls:
                 connection.leave("the CA was rotated: reconnect with a certificate from the new one")
+        for port in self._ports if is_rotated else ():
+            port.close_unregistered()
         self._end_http1(lambda conn: conn.trusted_until < soon or (is_rotated and conn.caller.is_tls))
         self._unauthenticated.end_old()
         self._expiry = self._edge.loop.call_later(REQUEST_S, self._expire)
@@ -240,7 +233,7 @@ class Dispatcher:
 
     # -- callbacks from connections ---------------------------------------------------------------
 
-    def opened(self, connection: Connection) -> bool:
+    def opened(self, connection: ServedConnection) -> bool:
         if self._is_closing:
             return False
         if self._listener is not None:
@@ -261,13 +254,13 @@ class Dispatcher:
         self._connections.add(connection)
         return True
 
-    def closed(self, connection: Connection) -> None:
+    def closed(self, connection: ServedConnection) -> None:
         self._connections.discard(connection)
         self._plain.discard(connection)
         self._unauthenticated.closed(connection)
         self._counted.closed(connection)
 
-    def hand_over(self, connection: Connection, transport: asyncio.Transport, data: bytes) -> bool:
+    def hand_over(self, connection: ServedConnection, transport: asyncio.Transport, data: bytes) -> bool:
         if self._http1 is None:
             return False
         bridged = BridgedStream(transport, connection.caller, connection.trusted_until)
@@ -310,7 +303,7 @@ class Dispatcher:
             why = f"this port does not support grpc-encoding {encoding!r}, only {supported}"
             return _refused(_UNIMPLEMENTED, why, ("grpc-accept-encoding", supported))
         if path == methods.EXCHANGE.path:
-            return self._route_of_peer(metadata)
+            return _Route(begin=partial(self._take_peer, metadata), is_of_peers=True)
         return self._routes.get(path) or self._route_of_dialect(path, metadata)
 
     def _route_of_dialect(self, path: str, metadata: Mapping[str, str]) -> _Route:
@@ -323,15 +316,6 @@ class Dispatcher:
         if served.method.client_streams:
             return _Route(begin=partial(self._converse, *served))
         return _Route(partial(self._answer_in_dialect, *served))
-
-    def _route_of_peer(self, metadata: Mapping[str, str]) -> _Route:
-        invitation = metadata.get(methods.MD_INVITATION)
-        if invitation is None:
-            return _Route(begin=partial(self._take_peer, metadata), is_of_peers=True)
-        invited = self._peers.invited(invitation)
-        if invited is None:
-            return _refused(_NOT_FOUND, f"no stream has this {methods.MD_INVITATION}")
-        return _Route(begin=invited, is_of_peers=True)
 
     def _take_peer(self, metadata: Mapping[str, str], call: Call) -> None:
         def too_early(_parcel: bytes) -> None:

@@ -16,6 +16,7 @@ import ssl
 import time
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import cast
 
@@ -27,7 +28,7 @@ from journal.rpc.http2.tls_transport import TlsTransport
 from journal.rpc.server.edge import Edge
 from journal.rpc.server.pacing import HANDSHAKES_MAX, HANDSHAKES_SHARE, Pacing
 from journal.security.access import Access
-from journal.security.credentials import CredentialsUnusable, Tls, caller_of
+from journal.security.credentials import Credentials, CredentialsUnusable, PemFiles, Tls, caller_of
 from journal.security.policy import Caller
 from journal.util.endpoints import host_of
 from journal.util.open_files import allowed
@@ -54,6 +55,8 @@ class Listener:
     ) -> None:
         self._access = access
         self._context = access.credentials.server_context()
+        self._own_credentials = Credentials(access.credentials.folder)  # they are not thread-safe
+        self._pem_files = self._own_credentials.pem_files()
         self._edge = edge
         self._log = edge.log
         self._counters = edge.counters
@@ -93,6 +96,12 @@ class Listener:
                 self._log.error("identity.unusable", reason=str(error), action="keeping the previous one")
             self._trouble = str(error)
         return self._context
+
+    def pem_files(self) -> PemFiles:
+        """Like ``context``, for grpcio's server, which calls this from its own thread."""
+        with suppress(CredentialsUnusable):  # ``context`` logs it
+            self._pem_files = self._own_credentials.pem_files()
+        return self._pem_files
 
     def has_dropped_authority(self) -> bool:
         """Return whether a CA has been removed from the trusted set since the last call."""

@@ -1,6 +1,7 @@
 """A node's RPC server: registration of handlers, start-up and shutdown.
 
-The built-in HTTP/2 server (``dispatch``) serves both ports, with or without TLS.
+The main port is served by the node's transport, grpcio or the built-in HTTP/2. The optional second one, the
+*direct port*, is always served by the built-in HTTP/2.
 
 Besides the journal's own services it serves ``grpc.health.v1`` and reflection, for
 generic tools (grpcurl, load balancers). Health: ``""`` means that the node runs and
@@ -28,9 +29,11 @@ from journal.rpc.methods import Method
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.peers.transport import GrpcTransport
 from journal.rpc.server import generic
+from journal.rpc.server.builtin_port import BuiltinPort
 from journal.rpc.server.dialect import Dialect, Http1
-from journal.rpc.server.dispatch import Dispatcher, DuplexHandler, Handler, StreamHandler
+from journal.rpc.server.dispatch import Dispatcher, DuplexHandler, Handler, Port, StreamHandler
 from journal.rpc.server.edge import Edge, EdgeLimits
+from journal.rpc.server.grpcio_port import GrpcioPort
 from journal.rpc.server.health import Health
 from journal.rpc.server.heartbeats import exchange
 from journal.rpc.server.identity import IdentityService
@@ -48,6 +51,7 @@ from journal.security.keyring import Keyring
 from journal.security.policy import Caller
 from journal.security.registrar import Registrar
 from journal.util.endpoints import host_port
+from journal.util.transports import GRPCIO
 
 if TYPE_CHECKING:
     from journal.node import Node
@@ -138,9 +142,11 @@ class Server:
             methods.SUBMIT: submissions.stream,
             methods.LEASE_KEEP_ALIVE: service.lease_keep_alive,
         }
+        listener = None
         if self._access is not None:
             self._revocations = Revocations(self.edge, self._transport, self.disconnect)
-        self._dispatcher = Dispatcher(
+            listener = Listener(self._access, self.edge, self._revocations.is_caller_revoked)
+        self._dispatcher = dispatcher = Dispatcher(
             self.edge,
             submissions,
             unary,
@@ -149,27 +155,33 @@ class Server:
             request_bytes_max=request_bytes_max,
             health=self._health_of,
             peers=peers,
-            listener=self._listener(),
+            listener=listener,
             http1=self._http1,
         )
         _check_listen(self._listen)
         if self._direct_listen:
-            self.edge.direct_port = self.direct_port = await self._serve(self._direct_listen)
+            self.direct_port = await self._serve(BuiltinPort(dispatcher, listener), self._direct_listen)
+            self.edge.direct_port = self.direct_port
             self._log.info("direct.listening", listen=self._direct_listen, port=self.direct_port)
-        self.port = await self._serve(self._listen)
-        self._log.info("rpc.listening", listen=self._listen, port=self.port, tls=str(self.tls))
+        transport = self._transport.implementation
+        if transport == GRPCIO:
+            self.port = await self._serve(GrpcioPort(dispatcher, listener, self.edge.limits), self._listen)
+        else:
+            self.port = await self._serve(BuiltinPort(dispatcher, listener), self._listen)
+        self._log.info(
+            "rpc.listening", listen=self._listen, port=self.port, tls=str(self.tls), transport=transport
+        )
+        if transport == GRPCIO:
+            where = (
+                f"served only at {self._direct_listen}" if self._direct_listen else "needs --direct-listen"
+            )
+            self._log.info("rpc.grpcio_lacks", what=_lacking_in_grpcio(self.tls), where=where)
 
-    def _listener(self) -> Listener | None:
-        if self._access is None:
-            return None
-        assert self._revocations is not None
-        return Listener(self._access, self.edge, self._revocations.is_caller_revoked)
-
-    async def _serve(self, listen: str) -> int:
-        """Listen on a port and return its number. Raises ``ListenFailed``."""
+    async def _serve(self, port: Port, listen: str) -> int:
+        """Listen on an address and return its port number. Raises ``ListenFailed``."""
         assert self._dispatcher is not None
         try:
-            return await self._dispatcher.listen(*_check_listen(listen))
+            return await self._dispatcher.listen(port, *_check_listen(listen))
         except OSError as error:
             raise ListenFailed(f"cannot listen on {listen}: {error}") from None
 
@@ -211,6 +223,26 @@ class Server:
         except NotLeader:  # its disk is full
             return int(_NOT_SERVING)
         return int(_SERVING if self._node.leader_endpoint[0] is not None else _NOT_SERVING)
+
+
+def check_transport(transport: str, tls: Tls, direct_listen: str) -> None:
+    """Raise ``ValueError`` if a node with these options could not serve every caller that they admit."""
+    if transport == GRPCIO and tls is Tls.ALLOW:
+        raise ValueError(
+            "--transport grpcio cannot be combined with --tls allow, because grpcio cannot serve plaintext"
+            " and TLS peers on one port: use --transport builtin until every node has TLS"
+        )
+    if transport == GRPCIO and tls is not Tls.OFF and not direct_listen:
+        raise ValueError(
+            f"--transport grpcio with --tls {tls} needs --direct-listen, an address for what grpcio cannot"
+            f" serve: {_lacking_in_grpcio(tls)}"
+        )
+
+
+def _lacking_in_grpcio(tls: Tls) -> str:
+    """Name what a node serves in this TLS mode, but grpcio's server cannot."""
+    joining = "callers that join with a token, and etcd's JSON gateway"
+    return {Tls.OFF: "etcd's JSON gateway", Tls.LOCAL: f"plaintext callers, {joining}"}.get(tls, joining)
 
 
 def _unary_handlers(service: Service, vault: VaultService) -> dict[Method, Handler]:

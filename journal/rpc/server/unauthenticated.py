@@ -9,8 +9,8 @@ from __future__ import annotations
 import time
 from typing import NamedTuple, cast
 
-from journal.rpc.http2.call import Call, CallConnection
-from journal.rpc.http2.server import Connection
+from journal.rpc.http2.call import Call
+from journal.rpc.server.connections import ServedConnection
 from journal.util.open_files import allowed
 
 UNAUTHENTICATED_MAX, UNAUTHENTICATED_SHARE = 128, 1 / 16
@@ -32,42 +32,45 @@ class UnauthenticatedConnections:
     """Tracks a node's unauthenticated connections and enforces their limits."""
 
     def __init__(self) -> None:
-        self._connections: dict[CallConnection, _Unauthenticated] = {}
+        self._connections: dict[ServedConnection, _Unauthenticated] = {}
 
-    def opened(self, connection: Connection, why: str) -> None:
+    def opened(self, connection: ServedConnection, why: str) -> None:
         """Track a connection. ``why`` is the reason to refuse all its calls; empty if it may join."""
         if len(self._connections) >= allowed(UNAUTHENTICATED_MAX, UNAUTHENTICATED_SHARE):
             oldest = next(iter(self._connections))
             del self._connections[oldest]
-            cast(Connection, oldest).abort()
+            oldest.abort()
         self._connections[connection] = _Unauthenticated(why, time.monotonic())
 
     def __len__(self) -> int:
         return len(self._connections)
 
-    def __contains__(self, connection: Connection) -> bool:
+    def __contains__(self, connection: ServedConnection) -> bool:
         return connection in self._connections
 
-    def closed(self, connection: Connection) -> None:
+    def closed(self, connection: ServedConnection) -> None:
         self._connections.pop(connection, None)
 
     def refusal(self, call: Call) -> str:
         """Return the reason to refuse a new call; empty if it is allowed or its connection is not tracked."""
-        stranger = self._connections.get(call.connection)
-        if stranger is None:
+        connection = cast(ServedConnection, call.connection)
+        tracked = self._connections.get(connection)
+        if tracked is None:
             return ""
-        if stranger.why:
-            return stranger.why
-        is_busy = cast(Connection, call.connection).calls_open > UNAUTHENTICATED_CALLS_MAX
+        if tracked.why:
+            return tracked.why
+        is_busy = connection.calls_open > UNAUTHENTICATED_CALLS_MAX
         return f"{call.caller} may have {UNAUTHENTICATED_CALLS_MAX} calls open" if is_busy else ""
 
     def is_too_large(self, call: Call) -> bool:
         """Return whether an unauthenticated caller's request has exceeded the size limit."""
-        return call.held > UNAUTHENTICATED_REQUEST_BYTES_MAX and call.connection in self._connections
+        return (
+            call.held > UNAUTHENTICATED_REQUEST_BYTES_MAX and cast(ServedConnection, call.connection) in self
+        )
 
     def end_old(self) -> None:
         """Close the connections older than ``UNAUTHENTICATED_LIFETIME_S``."""
         since = time.monotonic() - UNAUTHENTICATED_LIFETIME_S
-        for connection, stranger in list(self._connections.items()):
-            if stranger.since < since:
-                cast(Connection, connection).leave("connections without an identity are closed")
+        for connection, tracked in list(self._connections.items()):
+            if tracked.since < since:
+                connection.leave("connections without an identity are closed")

@@ -189,7 +189,7 @@ async def test_bad_calls_are_refused_and_harm_nothing(cluster: LocalCluster, doc
         assert await puppet.states(task) == ["RUNNING", "FINISHED"]
 
 
-async def test_messages_go_both_ways(cluster: LocalCluster, docker: Dockerd) -> None:
+async def test_messages_go_both_transports(cluster: LocalCluster, docker: Dockerd) -> None:
     async with running(cluster, docker) as puppet:
         journal = puppet.console.journal
         inbox = Kind.FRAMEWORK_MESSAGE.key(CLUSTER, puppet.instance.id, puppet.name)

@@ -51,7 +51,7 @@ def link(cluster, monkeypatch, mock_clock):
         return packet
 
     monkeypatch.setattr(socket.socket, "recv", receive_packet)
-    for module in ("journal.once", "journal.rpc.client.ask", "journal.rpc.client.blocking"):
+    for module in ("journal.once", "journal.rpc.client.blocking"):
         clock = SimpleNamespace(monotonic=mock_clock.current_time, sleep=mock_clock.jump)
         monkeypatch.setattr(f"{module}.time", clock)
     return settings

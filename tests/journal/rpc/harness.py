@@ -18,6 +18,7 @@ import structlog
 import trio
 from google.protobuf.message import Message
 
+from journal.connection import Connection, Connector
 from journal.errors import JournalError
 from journal.limits import Limits
 from journal.node import Node, NodeConfig, TrioClock
@@ -26,7 +27,8 @@ from journal.paxos.config import PaxosConfig
 from journal.paxos.membership import Member, Membership
 from journal.rpc import bridge, methods
 from journal.rpc.channels import channel_options
-from journal.rpc.client.connection import GrpcConnection, GrpcConnector
+from journal.rpc.client.connection import GrpcConnector
+from journal.rpc.client.http2_connection import Http2Connector
 from journal.rpc.etcd.gateway import Etcd
 from journal.rpc.methods import Method
 from journal.rpc.peers.transport import GrpcTransport
@@ -36,6 +38,7 @@ from journal.security.access import Access
 from journal.status import Counters, NodeStatus
 from journal.storage.memory import MemoryStorage
 from journal.types import NodeId, Revision, Slot
+from journal.util.transports import BUILTIN, GRPCIO
 from tests.harness.sets import long
 from tests.support.waiting import DEADLINE_S, eventually
 
@@ -46,20 +49,18 @@ INCARNATION = b"folder-1"
 DIRECT = "127.0.0.1:0"
 
 
-class Way:
-    """Default for whether test nodes have a direct port. The ``both_ways`` fixture sets it."""
+class Default:
+    """The transport of test nodes and their clients, unless a test names one. ``both_transports`` sets it."""
 
-    direct = True
-
-    def of(self, direct: bool | None) -> bool:
-        return self.direct if direct is None else direct
+    transport = BUILTIN
 
 
-way = Way()
-direct_in_ci = pytest.mark.parametrize(
-    "both_ways", [True, long(False)], ids=["direct", "grpc"], indirect=True
-)
-"""Marks a ``both_ways`` test that does not depend on the port: its grpcio variant counts as a long test."""
+builtin_in_ci = pytest.mark.parametrize("both_transports", [BUILTIN, long(GRPCIO)], indirect=True)
+"""Marks a ``both_transports`` test that hardly depends on the transport: its grpcio variant is long."""
+
+
+def connector_of(transport: str, cluster: str | None = CLUSTER, access: Access | None = None) -> Any:
+    return GrpcConnector(cluster, access) if transport == GRPCIO else Http2Connector(access, cluster)
 
 
 def guest(test: Callable[P, Awaitable[None]]) -> Callable[P, None]:
@@ -148,6 +149,7 @@ def make_transport(
     log: Log | None = None,
     access: Access | None = None,
     mark: str = "",
+    transport: str = "",
 ) -> GrpcTransport:
     return GrpcTransport(
         cluster=cluster,
@@ -157,6 +159,7 @@ def make_transport(
         log=(log or Log()).logger,
         access=access,
         mark=mark,
+        implementation=transport or Default.transport,
     )
 
 
@@ -166,8 +169,8 @@ class Served(SimpleNamespace):
     node: Node
     server: Server
     endpoint: str
-    connector: GrpcConnector
-    connection: GrpcConnection
+    connector: Connector
+    connection: Connection
     channel: grpc.aio.Channel
     direct: grpc.aio.Channel
     """The grpcio channel to the direct port."""
@@ -216,14 +219,14 @@ async def served(
     *,
     limits: Limits | None = None,
     edge: EdgeLimits | None = None,
-    direct: bool | None = None,
+    transport: str = "",
     access: Access | None = None,
     etcd: bool = False,
+    client: Access | None = None,
 ) -> AsyncIterator[Served]:
     """Serve a cluster of one real node over memory storage, and wait until it leads.
 
-    ``direct``: whether the node has a direct port, which ``Served.connection`` then uses; None means the
-    default in ``way``. All connections of ``Served`` are plaintext."""
+    ``transport`` is that of the main port and of ``Served.connection``, whose identity is ``client``."""
     log = Log()
     limits = limits or Limits()
     config = NodeConfig(
@@ -234,11 +237,11 @@ async def served(
         paxos=PaxosConfig(node=NodeId(1), window_slots_max=limits.window_slots_max),
         read_timeout_s=1.0,
     )
-    transport = make_transport(log=log)
+    peers = make_transport(log=log, transport=transport)
     node = Node(
         config,
         storage=MemoryStorage(),
-        transport=transport,
+        transport=peers,
         clock=TrioClock(lambda: time.time_ns() // 1_000_000),
         rng=random.Random(1),
         log=log.logger,
@@ -247,17 +250,17 @@ async def served(
     )
     server = Server(
         node,
-        transport,
+        peers,
         listen="127.0.0.1:0",
         log=log.logger,
         limits=edge,
-        direct_listen=DIRECT * way.of(direct),
+        direct_listen=DIRECT,
         access=access,
     )
     http1 = server.add_dialect(Etcd(server.edge)) if etcd else trio.sleep_forever
     async with trio.open_nursery() as beside:
         beside.start_soon(http1)
-        async with trio.open_nursery() as nursery, reachable(server, node, log) as here:
+        async with trio.open_nursery() as nursery, reachable(server, node, log, client) as here:
             await nursery.start(node.run)
             node._on_timer()  # its first tick elects it
             await eventually(lambda: node.leader_endpoint[0] == 1)
@@ -267,12 +270,14 @@ async def served(
 
 
 @asynccontextmanager
-async def reachable(server: Server, node: Any, log: Log) -> AsyncIterator[Served]:
+async def reachable(
+    server: Server, node: Any, log: Log, client: Access | None = None
+) -> AsyncIterator[Served]:
     """Start a server, and connect to it with the journal's client and with plain grpcio channels."""
     side = bridge.host()
     await side.run(server.start)
     endpoint = f"127.0.0.1:{server.port}"
-    connector = GrpcConnector(CLUSTER)
+    connector = connector_of(server._transport.implementation, access=client)
     channel = grpc.aio.insecure_channel(endpoint, options=channel_options())
     direct = grpc.aio.insecure_channel(f"127.0.0.1:{server.direct_port or 1}", options=channel_options())
     try:
@@ -362,18 +367,18 @@ class FakeNode:
 
 @asynccontextmanager
 async def served_fake(
-    *, edge: EdgeLimits | None = None, direct: bool | None = None
+    *, edge: EdgeLimits | None = None, transport: str = ""
 ) -> AsyncIterator[tuple[FakeNode, Served]]:
-    """Serve a fake node. ``direct``: see ``served``."""
+    """Serve a fake node. ``transport``: see ``served``."""
     log = Log()
     node = FakeNode()
     server = Server(
         cast(Node, node),
-        make_transport(log=log),
+        make_transport(log=log, transport=transport),
         listen="127.0.0.1:0",
         log=log.logger,
         limits=edge,
-        direct_listen=DIRECT * way.of(direct),
+        direct_listen=DIRECT,
     )
     async with reachable(server, node, log) as here:
         yield node, here

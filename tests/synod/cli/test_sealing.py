@@ -13,7 +13,7 @@ from cluster.records.events import Webhook, webhook_key
 from journal import sync
 from journal.errors import PermissionDenied, Unavailable
 from journal.rpc import methods
-from journal.rpc.client.ask import ask
+from journal.rpc.client.blocking import ask
 from journal.rpc.pb.vault_pb2 import KeysRequest
 from journal.security.vault import SEALING, Vault, key_id_of
 from synod.admin import sealing

@@ -18,7 +18,7 @@ import pytest
 
 from journal import sync
 from journal.offers import Offer, Put
-from journal.rpc.client.ask import ask
+from journal.rpc.client.blocking import ask
 from journal.rpc.methods import OPEN
 from journal.rpc.pb.vault_pb2 import OpenRequest
 from journal.security.access import find_access

@@ -10,7 +10,7 @@ import trio
 from journal.connection import LINEARIZABLE, LOCAL, NotSent, NotTrusted
 from journal.errors import LeaseNotFound
 from journal.offers import LeaseGrant, Offer, Put
-from journal.rpc.client.ask import ask
+from journal.rpc.client.blocking import ask
 from journal.rpc.client.http2_connection import Http2Connector
 from journal.rpc.methods import STATUS
 from journal.rpc.pb import journal_pb2 as pb

@@ -35,9 +35,9 @@ from journal.rpc.server.edge import EdgeLimits
 from journal.rpc.server.service import _TURNS_BETWEEN_PARTS, Service
 from journal.types import NodeId, Revision, Slot
 from journal.versions import Record
-from tests.journal.rpc.harness import Served, batch, direct_in_ci, guest, served, served_fake
+from tests.journal.rpc.harness import Served, batch, builtin_in_ci, guest, served, served_fake
 
-pytestmark = pytest.mark.usefixtures("both_ways")
+pytestmark = pytest.mark.usefixtures("both_transports")
 
 
 @guest
@@ -105,7 +105,7 @@ async def test_scan_page_respects_the_byte_limit_but_holds_at_least_one_key() ->
         assert len(page.items) == 1 and page.next_key is not None
 
 
-@direct_in_ci
+@builtin_in_ci
 @guest
 async def test_scan_reads_a_large_page_in_steps_and_keys_only() -> None:
     async with served() as here:
@@ -119,7 +119,7 @@ async def test_scan_reads_a_large_page_in_steps_and_keys_only() -> None:
         assert not reply.HasField("next")
 
 
-@direct_in_ci
+@builtin_in_ci
 @guest
 @pytest.mark.parametrize("keys_only", [False, True])
 async def test_columnar_page_equals_the_typed_records(keys_only: bool) -> None:
@@ -435,7 +435,7 @@ async def test_late_barrier_of_a_cancelled_read_is_ignored() -> None:
         node.reads.pop()(Revision(1))
 
 
-@direct_in_ci
+@builtin_in_ci
 @guest
 async def test_future_and_compacted_revisions_raise_their_errors() -> None:
     async with served() as here:
@@ -486,7 +486,7 @@ BAD_REQUESTS: list[tuple[str, Method, Message, str]] = [
 ]
 
 
-@direct_in_ci
+@builtin_in_ci
 @pytest.mark.parametrize(
     ("method", "request_", "details"),
     [row[1:] for row in BAD_REQUESTS],
@@ -507,7 +507,7 @@ def test_bad_request_gets_its_error(method: Method, request_: Message, details: 
     run()
 
 
-@direct_in_ci
+@builtin_in_ci
 @pytest.mark.parametrize(
     ("method", "request_", "status"),
     [

@@ -25,13 +25,13 @@ from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server import shares, tails
 from journal.rpc.server.edge import EdgeLimits
 from journal.types import Revision
-from tests.journal.rpc.harness import Served, batch, direct_in_ci, guest, served, way
+from tests.journal.rpc.harness import Served, batch, builtin_in_ci, guest, served, way
 from tests.support.journal.shares import HeldCatchUp
 from tests.support.waiting import eventually
 
 ZERO = Revision(0)
 
-pytestmark = pytest.mark.usefixtures("both_ways")
+pytestmark = pytest.mark.usefixtures("both_transports")
 
 
 @contextlib.asynccontextmanager
@@ -135,7 +135,7 @@ async def test_filtered_out_revisions_are_reported_soon_if_no_match_follows() ->
             assert (message.first, message.last, list(message.commits)) == (revision, revision, [])
 
 
-@direct_in_ci
+@builtin_in_ci
 @guest
 async def test_filtered_tail_does_not_read_non_matching_commits() -> None:
     """A node could not keep up if each of thousands of tails read every slot."""
@@ -158,7 +158,7 @@ async def test_filtered_tail_does_not_read_non_matching_commits() -> None:
         assert read == [last - 1]
 
 
-@direct_in_ci
+@builtin_in_ci
 @guest
 async def test_progress_messages_to_many_tails_are_rate_limited_round_robin() -> None:
     """Each round notifies only as many tails as the total rate allows, and every tail is reached."""
@@ -261,7 +261,7 @@ async def test_filtered_tail_continues_after_a_partial_read() -> None:
         assert [commit.revision for commit in commits] == list(range(1, 20, 2))
 
 
-@direct_in_ci
+@builtin_in_ci
 @guest
 async def test_long_filtered_out_backlog_reports_progress_and_yields_between_reads() -> None:
     async with served(limits=Limits(tail_message_bytes_max=1000)) as here:
@@ -483,7 +483,7 @@ async def test_grpcio_tail_ends_with_unavailable_when_the_server_closes() -> Non
         assert ended.value.code() is grpc.StatusCode.UNAVAILABLE
 
 
-@direct_in_ci
+@builtin_in_ci
 @guest
 async def test_quiet_tail_skips_non_matching_history_and_gets_only_matching_commits(monkeypatch) -> None:
     monkeypatch.setattr("journal.rpc.server.tails.BEHIND_MIN", -1)
@@ -505,7 +505,7 @@ async def test_quiet_tail_skips_non_matching_history_and_gets_only_matching_comm
             assert [commit.revision for commit in await read_to(tail, 5, after=4)] == [5]
 
 
-@direct_in_ci
+@builtin_in_ci
 @guest
 async def test_a_quiet_tail_that_resumes_reads_only_its_own_commits_and_misses_none(monkeypatch) -> None:
     monkeypatch.setattr(tails, "BEHIND_MIN", -1)
@@ -528,7 +528,7 @@ async def test_a_quiet_tail_that_resumes_reads_only_its_own_commits_and_misses_n
             assert (len(read) == len(missed)) == (changes_max == 64)
 
 
-@direct_in_ci
+@builtin_in_ci
 @pytest.mark.parametrize("is_quiet", [False, True])
 @pytest.mark.parametrize("current_bytes_max", [-1, 10**6])
 @guest
@@ -577,7 +577,7 @@ async def test_tail_queued_for_catch_up_sends_progress_and_delays_no_current_tai
             assert len(await read_to(behind, 3)) == 3
 
 
-@direct_in_ci
+@builtin_in_ci
 @guest
 async def test_a_snapshot_is_read_within_the_share_for_catching_up(monkeypatch) -> None:
     catch_up = HeldCatchUp(monkeypatch)

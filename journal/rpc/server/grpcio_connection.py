@@ -1,0 +1,289 @@
+"""One client's connection to grpcio's server, adapted to the dispatcher's interface.
+
+The dispatcher responds without waiting, whereas grpcio takes one awaited operation at a time. So each call
+has a queue of operations, which grpcio's task for that call performs, and a task that reads its requests.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Iterable
+from typing import Any, cast
+
+import grpc
+import grpc.aio
+
+from journal.rpc.channels import CONNECTION_IDLE_MS
+from journal.rpc.errors import Status
+from journal.rpc.http2.call import Call, CallConnection, RequestHead, Trailers
+from journal.rpc.http2.frames import message_prefix
+from journal.rpc.http2.server import LINGER_S
+from journal.rpc.server.dispatch import Dispatcher
+from journal.security.policy import Caller
+
+_STATUS_CODES = {code.value[0]: code for code in grpc.StatusCode}
+_FORGET_AFTER_S = CONNECTION_IDLE_MS / 1_000 + 5
+"""After this long without a call, grpcio has closed the connection."""
+
+
+class _GrpcioCall(Call):
+    """A call, with the part of its response that grpcio has not sent yet."""
+
+    __slots__ = ("context", "has_output", "is_overdue", "is_taken", "output", "unsent_bytes")
+
+    def __init__(self, connection: GrpcioConnection, context: Any, route: Any) -> None:
+        super().__init__(cast(CallConnection, connection), 0, RequestHead(route, 0, ""))
+        self.context = context
+        self.output: deque[bytes | tuple[tuple[str, str], ...]] = deque()
+        """The response headers and messages. The first is being written."""
+        self.unsent_bytes = 0
+        """The size of the streamed messages in ``output``."""
+        self.has_output = asyncio.Event()
+        self.is_taken = asyncio.Event()
+        """Set when the handler has consumed the latest message of a streamed request."""
+        self.is_overdue = False
+        """True if the request was already missing at the previous ``end_unfinished``."""
+
+    def queue(self, item: bytes | tuple[tuple[str, str], ...]) -> None:
+        self.output.append(item)
+        self.has_output.set()
+
+    def wake_handler(self) -> None:
+        if self.room is not None and not self.room.done():
+            self.room.set_result(None)
+
+
+class GrpcioConnection:
+    """Implements ``ServedConnection`` and ``CallConnection``, where the methods are documented."""
+
+    unflushed_bytes = 0
+
+    def __init__(
+        self,
+        dispatcher: Dispatcher,
+        caller: Caller,
+        trusted_until: float,
+        *,
+        close_socket: Callable[[], None],
+        forget: Callable[[], None],
+    ) -> None:
+        """``forget`` is called once no further call can arrive on this connection."""
+        self.caller = caller
+        self.trusted_until = trusted_until
+        self.unread_bytes = self.stream_bytes = 0
+        self._dispatcher = dispatcher
+        self._close_socket = close_socket
+        self._forget = forget
+        self._loop = asyncio.get_running_loop()
+        self.done: asyncio.Future[None] = self._loop.create_future()
+        self._calls: dict[_GrpcioCall, None] = {}  # those that are not over
+        self._serving = 0  # also counts calls whose responses are still being written
+        self._idle_timer: asyncio.TimerHandle | None = None
+        self._previous_reader: asyncio.Task[None] | None = None  # of the latest call that must keep its order
+        self._closed_because = "" if dispatcher.opened(self) else "the node is stopping"
+
+    @property
+    def calls_open(self) -> int:
+        return len(self._calls)
+
+    # -- grpcio's side ----------------------------------------------------------------------------
+
+    async def serve(self, context: Any, route: Any) -> None:
+        """Serve one call until its response is written. grpcio cancels this if the client abandons it."""
+        call = _GrpcioCall(self, context, route)
+        self._calls[call] = None
+        self._serving += 1
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
+        reader = None
+        try:
+            if self._closed_because:
+                del self._calls[call]
+                call.is_over = True
+                _set_status(context, Status.UNAVAILABLE, self._closed_because)
+                self._close_socket()
+                return
+            self._dispatcher.begun(call)
+            if not call.is_over:
+                reader = self._start_reader(call)
+            await self._write(call)
+        finally:
+            if reader is not None:
+                reader.cancel()
+            self._drop(call)
+            self._serving -= 1
+            self._note_if_idle()
+
+    def _start_reader(self, call: _GrpcioCall) -> asyncio.Task[None]:
+        previous = self._previous_reader if call.route.is_ordered else None
+        reader = self._loop.create_task(self._read(call, previous))
+        if call.route.is_ordered:
+            self._previous_reader = reader
+        return reader
+
+    async def _read(self, call: _GrpcioCall, previous: asyncio.Task[None] | None) -> None:
+        """Deliver a call's requests. Reads complete in any order, so ``previous`` must finish first."""
+        while (message := await call.context.read()) is not grpc.aio.EOF and not call.is_over:
+            if call.receive is None:
+                if previous is not None and not previous.done():
+                    await asyncio.wait([previous])
+                call.is_served = True
+                if not call.is_over:
+                    self._dispatcher.serve(call, message)
+                return
+            if not call.is_paced:
+                call.receive(message)
+            elif self.hold(call, len(message := message_prefix(len(message)) + message)):
+                call.is_taken.clear()
+                call.receive(message)
+                await call.is_taken.wait()
+        if call.receive is None:
+            call.fail(Status.INVALID_ARGUMENT, "request: must be one message, got none")
+        elif not call.is_over:
+            (call.finished or call.end)()
+
+    async def _write(self, call: _GrpcioCall) -> None:
+        while call.output or not call.is_over:
+            if not call.output:
+                call.has_output.clear()
+                await call.has_output.wait()
+                continue
+            item = call.output[0]
+            write = call.context.write if isinstance(item, bytes) else call.context.send_initial_metadata
+            try:
+                await write(item)
+            except (grpc.aio.BaseError, RuntimeError):  # the client has gone
+                return
+            self._release(call, call.output.popleft())
+            call.wake_handler()
+
+    def _release(self, call: _GrpcioCall, item: object) -> None:
+        """Stop counting a queued item against the limits."""
+        if isinstance(item, bytes) and call.has_begun:
+            self._count_unsent(call, -min(len(item), call.unsent_bytes))
+        elif isinstance(item, bytes):
+            self.unread_bytes -= len(item)
+
+    def _count_unsent(self, call: _GrpcioCall, more: int) -> None:
+        call.unsent_bytes += more
+        self._count_stream_bytes(more)
+
+    def _count_stream_bytes(self, more: int) -> None:
+        self.stream_bytes += more
+        self._dispatcher.count_stream_bytes(more)
+
+    def _drop(self, call: _GrpcioCall) -> None:
+        """Release a call's response, and cancel its handler if the client has abandoned it."""
+        while call.output:
+            self._release(call, call.output.popleft())
+        if not call.is_over:
+            self._finish(call)
+            call.leave()
+            if call.gone is not None:
+                call.gone()
+
+    def _note_if_idle(self) -> None:
+        if self._serving:
+            return
+        if self._closed_because and not self.done.done():
+            self.done.set_result(None)
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
+        self._idle_timer = self._loop.call_later(_FORGET_AFTER_S, self._expire)
+
+    def _expire(self) -> None:
+        self._dispatcher.closed(self)
+        self._forget()
+
+    # -- the dispatcher's side: one call ----------------------------------------------------------
+
+    def taken(self, call: _GrpcioCall, size: int) -> None:
+        self.hold(call, -size)
+        call.is_taken.set()
+
+    def hold(self, call: _GrpcioCall, more: int) -> bool:
+        call.held += more
+        self._count_stream_bytes(more)
+        return not call.is_over
+
+    def begin(self, call: _GrpcioCall, metadata: Iterable[tuple[str, str]] = ()) -> None:
+        call.has_begun = True
+        call.queue(tuple(metadata))
+
+    def send(self, call: _GrpcioCall, message: bytes) -> bool:
+        call.has_begun = True
+        call.queue(message)
+        self._count_unsent(call, len(message))
+        return False
+
+    async def drained(self, call: _GrpcioCall) -> None:
+        while call.output and not call.is_over:
+            call.room = self._loop.create_future()
+            await call.room
+
+    def end(self, call: _GrpcioCall) -> None:
+        self._finish(call)
+
+    def reply(self, call: _GrpcioCall, message: bytes) -> None:
+        self._finish(call)
+        call.queue(message)
+        self.unread_bytes += len(message)
+        self._dispatcher.unread(len(message))
+
+    def fail(self, call: _GrpcioCall, status: int, text: str, trailers: Trailers) -> None:
+        _set_status(call.context, status, text, trailers)
+        if call.unsent_bytes:
+            # grpcio sends the status after the message that it is writing. If the client does not read, only
+            # closing the connection frees that message.
+            self._loop.call_later(LINGER_S, lambda: self.abort() if call.output else None)
+        self._finish(call)
+
+    def _finish(self, call: _GrpcioCall) -> None:
+        call.is_over = True
+        call.has_output.set()
+        call.wake_handler()
+        self.hold(call, -call.held)
+        self._count_unsent(call, -call.unsent_bytes)
+        del self._calls[call]
+        self._dispatcher.ended(call)
+
+    # -- the dispatcher's side: the whole connection ----------------------------------------------
+
+    def largest_stream(self) -> Call:
+        return max(self._calls, key=lambda call: call.held + call.unsent_bytes)
+
+    def end_unfinished(self) -> None:
+        for call in [call for call in self._calls if call.receive is None and not call.is_served]:
+            if call.is_overdue:
+                call.fail(Status.DEADLINE_EXCEEDED, "the request was not completed")
+            call.is_overdue = True
+
+    def check_alive(self) -> None:
+        pass  # grpcio sends its own pings
+
+    def dismiss(self, status: int, why: str, trailers: Trailers = ()) -> None:
+        for call in list(self._calls):
+            call.abandon(status, why, trailers)
+        if not self._closed_because:
+            self._closed_because = why
+            self._dispatcher.closed(self)
+            self._close_socket()
+            self._note_if_idle()
+
+    def leave(self, why: str) -> None:
+        self.dismiss(Status.UNAVAILABLE, why)  # grpcio cannot send GOAWAY on one connection
+
+    evict = leave
+
+    def abort(self) -> None:
+        self.leave("the client does not read its responses")
+
+    def close(self) -> None:
+        self.leave("the node is stopping")
+
+
+def _set_status(context: Any, status: int, text: str, trailers: Trailers = ()) -> None:
+    context.set_code(_STATUS_CODES[status])
+    context.set_details(text)
+    context.set_trailing_metadata(tuple(trailers))
