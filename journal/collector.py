@@ -5,13 +5,13 @@ from __future__ import annotations
 import gc
 
 CALM = 50_000, 20, 100
-"""Thresholds for ``gc.set_threshold``, much higher than the defaults."""
+"""Thresholds for ``gc.set_threshold``, much higher than Python's own, so that collections are rare."""
 _is_calmed = False
 
 
 def load_calmly() -> None:
-    """Raise the GC thresholds at program start. Imported objects are never freed, yet Python collects about
-    a hundred times during imports, which took a tenth of a short command's run time."""
+    """Raise the GC thresholds at program start. Imported objects are never freed, yet Python would collect
+    about a hundred times during imports, which takes a tenth of a short command's run time."""
     gc.set_threshold(*CALM)
 
 

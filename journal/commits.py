@@ -1,8 +1,8 @@
 """The commits of a slot, reconstructed from its log entry and the fold's outcome record. PURE.
 
-The outcome record holds only what is not in the entry: the offers that did not take effect, the results
-of computed mutations, and the chain hash. So live and historical tails run the same code
-on the same bytes, and cannot differ. Changes are fully resolved: a reader sees puts and deletes,
+The outcome record holds only what is not in the entry: the offers that did not take effect, the results of
+computed mutations, and the running hash of the folded log (*chain*). So live and historical tails run the
+same code on the same bytes, and cannot differ. Changes are fully resolved: a reader sees puts and deletes,
 never an ``adjust``, and does not need the key space to interpret them.
 
 The record: chain (32 bytes), revision before and after (8 and 8), then msgpack
@@ -57,7 +57,7 @@ class Commit(NamedTuple):
 
 
 class Outcome(NamedTuple):
-    """An outcome record with its header decoded and its body still packed."""
+    """The stored result of folding one slot: running hash, revisions before and after, and packed body."""
 
     chain: bytes
     before: Revision
@@ -66,7 +66,7 @@ class Outcome(NamedTuple):
 
 
 def outcome_head(record: bytes) -> Outcome:
-    """Return the parts of an outcome record. Raises ``ProtocolViolation``."""
+    """Decode the header of a slot's stored fold result. Raises ``ProtocolViolation``."""
     if len(record) < OUTCOME_HEAD.size:
         raise ProtocolViolation("outcome record is too short")
     chain, before, after = OUTCOME_HEAD.unpack_from(record)
@@ -74,7 +74,7 @@ def outcome_head(record: bytes) -> Outcome:
 
 
 def accepted_offers(entry: bytes, outcome: bytes) -> list[Any]:
-    """Return a slot's accepted offers in raw form, in revision order. Raises ``ProtocolViolation``."""
+    """Return a slot's accepted offers as msgpack tuples, in revision order. Raises ``ProtocolViolation``."""
     not_applied, _computed = msgpack.unpackb(outcome_head(outcome).body, use_list=False)
     accepted = []
     for batch, verdicts in zip(unpack_offers(entry)[1], not_applied, strict=True):
@@ -153,10 +153,8 @@ class Interest(NamedTuple):
         return sorted([*single, *map(prefix_range, self.prefixes)]) or [(b"", b"")]
 
     def asked(self) -> tuple[bytes, ...]:
-        """Return the prefixes to send, including the exact keys for nodes that do not support them.
-
-        Items that start with another item are kept, because on a newer node an exact key matches only itself.
-        """
+        """Return a tail request's prefixes. They include the exact keys, for nodes that know only prefixes.
+        None is dropped for starting with another, because on a newer node a key matches only itself."""
         return tuple(sorted([*self.prefixes, *self.keys]))
 
     def of(self, commits: Sequence[Commit]) -> Sequence[Commit]:
@@ -177,9 +175,7 @@ EVERYTHING: Final = Interest()
 
 
 def interest(prefixes: Sequence[bytes], keys: Sequence[bytes] = ()) -> Interest:
-    """Return the filter for ``prefixes`` and exact ``keys``. If both are empty, it matches everything.
-
-    Raises ``InvalidRequest``."""
+    """Return a tail's filter for ``prefixes`` and exact ``keys`` (none: all). Raises ``InvalidRequest``."""
     prefixes, keys = _list_of_bytes("prefixes", prefixes), _list_of_bytes("keys", keys)
     if b"" in keys:
         raise InvalidRequest(f"keys[{list(keys).index(b'')}]", "must not be empty")

@@ -1,8 +1,7 @@
 """An in-process connection to a ``Node`` in the same thread, for tests and simulation.
 
-It does the work of the gRPC server without serialization: read barriers, the tail loop and
-prefix filtering. So a client, a node and everything between them can run in
-one thread on virtual time.
+It does the work of the gRPC server without serialization: read barriers, the tail loop and prefix filtering.
+So a client, a node and everything between them can run in one thread on virtual time.
 """
 
 from __future__ import annotations
@@ -66,11 +65,8 @@ class _Call(Generic[T]):
 
 
 class LocalConnection:
-    """Implements ``journal.connection.Connection`` over a function that returns the node.
-
-    The function is called for each request, because a restart replaces the node object. It
-    returns None while the node is down.
-    """
+    """A ``journal.connection.Connection`` to a node in this thread. ``find`` returns that node, or None while
+    it is down; it is called for each request, because a restart replaces the node object."""
 
     def __init__(
         self,
@@ -277,11 +273,8 @@ class LocalConnection:
 
 
 class LocalConnector:
-    """Implements ``journal.connection.Connector`` over a map of nodes that run in this thread.
-
-    ``nodes`` may change while connections are open. An endpoint that is missing from it behaves like
-    a node that is down.
-    """
+    """A ``journal.connection.Connector`` to ``nodes``, by endpoint, which run in this thread. The map may
+    change while connections are open; a missing endpoint behaves like a node that is down."""
 
     def __init__(
         self, nodes: Mapping[str, Node], cluster: str | None = None, vault: Vault | None = None

@@ -1,8 +1,7 @@
 """The encoding of log entries: a no-op, a batch of offers, a membership, or a compaction. PURE.
 
-The first byte is the kind. Offers follow as one msgpack value
-``[time_ms, [batch, batch, ...]]`` whose batches are the clients' own packed bytes
-(``journal.offers``), concatenated without unpacking: an entry is
+The first byte is the kind. Offers follow as one msgpack value ``[time_ms, [batch, batch, ...]]`` whose
+batches are the clients' own packed bytes (``journal.offers``), concatenated without unpacking: an entry is
 decoded once on each node, when it is folded.
 """
 
@@ -31,12 +30,12 @@ def pack_offers(time_ms: int, batches: Sequence[bytes]) -> bytes:
 
 
 def time_ms_of(entry: bytes) -> int:
-    """Return the time of an offers entry, without unpacking its batches."""
+    """Return the leader's timestamp from a log entry of offers, without unpacking its batches."""
     return int.from_bytes(entry[3:11], "big")
 
 
 def unpack_offers(entry: bytes) -> tuple[int, Sequence[Any]]:
-    """Return (time in ms, packed-form batches as nested tuples) of an offers entry."""
+    """Decode a log entry of offers: the leader's timestamp in ms, and the batches as nested tuples."""
     try:
         time_ms, batches = msgpack.unpackb(memoryview(entry)[1:], use_list=False, strict_map_key=False)
     except (ValueError, TypeError, msgpack.UnpackException) as error:

@@ -1,10 +1,9 @@
 """The journal's exception classes. PURE.
 
-There are two families, as in h11: ``InvalidRequest`` is the caller's fault and
-``ProtocolViolation`` is a peer's. The others report a transient condition
-(``Unavailable``, ``NotLeader``, ``Overloaded``) or a problem with this node's own disk or
-data directory (``StorageError``). Each message states what is wrong and where, so
-that it can be shown to a user unchanged.
+There are two families, as in h11: ``InvalidRequest`` is the caller's fault and ``ProtocolViolation`` is a
+peer's. The others report a transient condition (``Unavailable``, ``NotLeader``, ``Overloaded``) or a problem
+with this node's own disk or data directory (``StorageError``). Each message states what is wrong and where,
+so that it can be shown to a user unchanged.
 """
 
 from __future__ import annotations
@@ -105,11 +104,12 @@ class ChangeRefused(Unavailable):
     def __init__(self, why: str = "", *more: object, slot: int = 0) -> None:
         super().__init__(why, *more)
         self.slot = slot
-        """All slots up to this one are chosen, and the membership after them does not include the change."""
+        """The leader's last chosen slot when it refused: the change is not in effect as of that slot."""
 
 
 class Unfinished(Unavailable):
-    """The leader has dropped an operator's request. It can take effect only in ``slot``; 0: not at all."""
+    """A node gave up on an operator's request, such as a compaction or a membership change. If the request
+    was proposed, it may still be chosen in ``slot``; if ``slot`` is 0, it will never take effect."""
 
     def __init__(self, why: str, slot: int = 0) -> None:
         super().__init__(why)
@@ -127,7 +127,7 @@ class NotLeader(Unavailable):
 
 
 class Overloaded(JournalError):
-    """A named limit is reached; try again after ``retry_after_ms``."""
+    """The node refused the request because its ``limit`` is reached; try again after ``retry_after_ms``."""
 
     def __init__(self, limit: str, value: int, retry_after_ms: int) -> None:
         cause = " (the node's disk is full)" if limit == "disk_reserve_bytes" else ""
@@ -144,7 +144,7 @@ class SpaceFull(JournalError):
     """
 
     def __init__(self, node: NodeId, free: int | None, reserve: int) -> None:
-        """``free`` is None if a peer of the full node reports this; ``reserve`` is then that peer's own."""
+        """``free`` and ``reserve`` are bytes. If another node reports this: None, and its own reserve."""
         left = "" if free is None else f" {free} bytes are free, disk_reserve_bytes={reserve};"
         super().__init__(
             f"the disk of node {node} is full:{left} writes that add data are refused; deletes, compaction"
@@ -163,7 +163,7 @@ class StorageError(JournalError):
 
 
 class DataFolderError(StorageError):
-    """The directory is another node's or cluster's, is locked by a running node, or has an unknown format."""
+    """The data directory is another node's or cluster's, is in use, or has an unknown format."""
 
 
 class DataLost(DataFolderError):

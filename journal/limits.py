@@ -1,9 +1,8 @@
 """All named limits of the journal. PURE.
 
-There are two kinds. ``Limits`` are settings: each node may have its own, because they only
-affect which requests it admits. The ``FOLD_*`` constants affect verdicts, so they are
-part of the journal's format: all nodes must agree on them and changing one is a
-format change.
+There are two kinds. ``Limits`` are settings: each node may have its own, because they only affect which
+requests it admits. The ``FOLD_*`` constants affect verdicts, so all nodes must agree on them, and changing
+one is a change of the journal's format.
 """
 
 from __future__ import annotations
@@ -22,16 +21,16 @@ FOLD_SESSION_WINDOW_OFFERS_MAX = 65_536
 """Maximum distance between a client's sequence number and its lowest unacknowledged one."""
 
 FOLD_DELETE_RANGE_KEYS_MAX = 10_000
-"""Keys that one ``delete_range`` may delete; more is rejected."""
+"""Keys that one ``delete_range`` may delete; an offer that would delete more is rejected."""
 
 FOLD_SESSION_BYTES_MAX = 64 * 1024 * 1024
-"""Packed size of the verdicts in all sessions together; above it the longest idle session is evicted."""
+"""Bytes of verdicts remembered for all clients' retries; above this the longest idle session is evicted."""
 
 FOLD_RECENT_BYTES_MAX = 8 * 1024 * 1024
-"""Size of the index of recently changed keys used for range checks; older ``at`` revisions need a scan."""
+"""Bytes of the index of recently changed keys. A range condition older than the index needs a scan."""
 
 FOLD_SCAN_RECORDS_MAX = 100_000
-"""Records that the fold examines for one range (of an old ``at``, or of a ``delete_range``)."""
+"""Records that the fold may scan to check one range condition or to apply one ``delete_range``."""
 
 FOLD_VALUE_BYTES_MAX = 1024 * 1024
 """Maximum size of a value produced by an ``adjust`` or ``set`` mutation."""
@@ -41,10 +40,10 @@ LEASE_ID_BITS = 52
 
 FOLD_LEASES_MAX = 100_000
 FOLD_LEASE_KEYS_MAX = 10_000
-"""Keys bound to one lease: they are all deleted at one revision when it ends."""
+"""Maximum keys bound to one lease: they are all deleted at one revision when it ends."""
 
 FOLD_BINDINGS_MAX = 1_000_000
-"""Keys bound to all leases together."""
+"""Maximum keys bound to all leases together."""
 
 LEASE_TTL_MS_MIN = 500
 LEASE_TTL_MS_MAX = 24 * 3600 * 1000
@@ -56,8 +55,8 @@ FIELD_BYTES_MAX = 256
 
 _VALUE_BYTES_MAX = 1536 * 1024
 _OFFER_BYTES_MAX = _VALUE_BYTES_MAX + 128 * 1024
-"""Large enough for the largest request of etcd's API. Messages between nodes are bounded by
-``batch_bytes_max``, which exceeds this in every version."""
+"""The default size limit of an offer; it fits the largest request of etcd's API. Messages between nodes
+are bounded by ``batch_bytes_max``, which exceeds this in every version."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,40 +66,40 @@ class Limits:
     value_bytes_max: int = _VALUE_BYTES_MAX
     offer_bytes_max: int = _OFFER_BYTES_MAX
     offer_operations_max: int = 1_024
-    """Conditions and mutations of one offer together."""
+    """Conditions plus mutations in one offer."""
     offer_result_bytes_max: int = 48 * 1024 * 1024
     """Bytes that one offer computes: the whole value after each ``adjust`` and ``set``, and the keys that its
     ranges delete. Over it the offer is rejected with ``LIMIT``; put many members into one mutation."""
     offer_replaced_bytes_max: int = 256 * 1024 * 1024
-    """Existing values that one offer overwrites or deletes. Over it the offer is rejected with ``LIMIT``."""
+    """Bytes of existing values that one offer may overwrite or delete; else it is rejected with ``LIMIT``."""
 
     batch_offers_max: int = 4_096
-    """Offers of one client message."""
+    """Offers in one batch, which is one message from a client."""
     batch_bytes_max: int = 2 * 1024 * 1024
-    """A client message, packed."""
+    """Serialized size of one client's batch of offers."""
 
     entry_offers_max: int = 4_096
     entry_bytes_max: int = 2 * 1024 * 1024 + 64 * 1024
-    """An entry may always carry one whole client batch."""
+    """Size of one log entry; it must hold the largest client batch."""
 
     entry_work_max: int = 4_096
-    """The cost of deciding an entry's offers, where a plain put costs 1 (``journal.space.work``): about 25
-    ms. A single offer may exceed it."""
+    """Estimated CPU cost of folding one log entry, in plain puts (``journal.space.work``); the default takes
+    about 25 ms. A single offer may exceed it."""
     turn_work_max: int = 2_048
-    """After this much checking or folding in one turn, a node handles peer messages and timers before it
-    begins another entry."""
+    """CPU cost, in plain puts, of checking or folding entries in one iteration of a node's loop. After this
+    much, it handles peer messages and timers before it begins another entry."""
     arrivals_work_max: int = 8_192
-    """Work spent checking client messages between two turns; further messages wait."""
+    """CPU cost, in plain puts, of validating batches between two loop iterations; further batches wait."""
     turn_answers_max: int = 1_000
-    """Peer messages handled, and responses sent to clients, in one turn."""
+    """Peer messages handled, and responses sent to clients, in one iteration of a node's loop."""
 
     window_slots_max: int = 32
-    """Slots in flight. A membership entry takes effect this many slots later, so it is
-    fixed when a cluster is created (it is checked between peers)."""
+    """Slots proposed but not yet chosen (Paxos's alpha). A membership entry takes effect this many slots
+    later, so the value is fixed when a cluster is created, and peers check that they agree."""
 
     offers_inflight_max: int = 65_536
     inflight_bytes_max: int = 64 * 1024 * 1024
-    """Offers admitted and not yet answered; past either limit the error is ``Overloaded``."""
+    """Bytes of offers that await a verdict; above this or ``offers_inflight_max``, ``Overloaded``."""
 
     lease_looks_max: int = 10_000
     """Leases that a leader checks for expiry in one tick, round-robin. With more leases, one may expire a few
@@ -108,32 +107,31 @@ class Limits:
     lease_ends_max: int = 250
     """Leases that a leader expires in one batch; the next batch follows once it is folded."""
     lease_end_keys_max: int = 1_000
-    """Keys bound to the leases of one such batch. One lease always expires atomically, with all its keys."""
+    """Keys deleted by one batch of lease expiries. A single lease always expires with all its keys."""
 
     reads_inflight_max: int = 65_536
     peer_queue_bytes_max: int = 64 * 1024 * 1024
     write_queue_bytes_max: int = 64 * 1024 * 1024
     """Accepted values queued for a slow disk. Above this, a node stops proposing, accepting and learning;
-    the others continue without it, and it catches up later."""
+    the other nodes continue without it, and it catches up later."""
     learn_bytes_max: int = 1024 * 1024
-    """Entries sent to a lagging peer in one message."""
+    """Bytes of chosen entries sent to a lagging peer in one message."""
     learned_bytes_max: int = 8 * 1024 * 1024
-    """Entries that a node has learned but not yet folded and stored; above this, it requests no more."""
+    """Bytes of chosen entries not yet folded and stored; above this, a lagging node requests no more."""
 
     log_slots_retained: int = 4_096
     """The most recent slots, kept despite compaction: a node that lags by fewer needs no snapshot."""
     log_bytes_retained: int = 512 * 1024 * 1024
-    """Fewer slots are kept if their entries exceed this: a busy journal's slots hold a megabyte each."""
+    """Byte cap on the ``log_slots_retained`` slots, since a busy journal's slots hold a megabyte each."""
     log_reach_bytes: int = 128 * 1024 * 1024
     """Extra log that may be kept beyond the retained history. If a key is overwritten within this much log,
-    its old value is read from the log (``older``) instead of being stored again. 1: old values are always
-    stored."""
+    its old value is read from the log instead of being stored again. With 1, old values are always stored."""
     late_bytes: int = 48 * 1024 * 1024
-    """Log bytes folded before a value that replaced another gets its own record, unless it was
-    overwritten again by then (``unstored``). A starting node reads this much of the log. 1: at once, as
-    always on a node that was the only member when it started."""
+    """Write-back delay, in log bytes: a key's new value stays only in the log for this long, so a hot key is
+    not stored on every put. A starting node reads this much of the log. With 1 there is no delay, as on any
+    node that was the only member when it started."""
     snapshot_chunk_bytes_max: int = 512 * 1024
-    """Records in one message of a snapshot (a single one may be bigger)."""
+    """Bytes of records in one message of a snapshot; a single record may be larger."""
     snapshot_views_max: int = 2
     """Snapshots sent concurrently; each pins on disk the data that is overwritten in the meantime."""
     snapshot_idle_s: float = 60.0
@@ -144,24 +142,24 @@ class Limits:
 
     scan_keys_max: int = 10_000
     scan_bytes_max: int = 1024 * 1024
-    """One page of a scan ends at whichever comes first."""
+    """Bytes in one page of a scan; the page also ends at ``scan_keys_max`` keys."""
 
     tails_max: int = 40_000
     """Open tails at one node. An agent has five to seven."""
     tail_message_bytes_max: int = 1024 * 1024
     tail_recent_bytes_max: int = 32 * 1024 * 1024
-    """Recent commits kept decoded for the tails that are up to date."""
+    """Bytes of recent commits cached, decoded, for the tails that are up to date."""
 
     space_cache_records_max: int = 1_200_000
-    """Records of the space kept decoded in memory (a cache, not a limit on the space). A put to any other
-    key costs each node twice as much: many gets make LevelDB compact its tables."""
+    """Records in the in-memory cache of the key space. A put to an uncached key costs each node twice as
+    much, because the many lookups make LevelDB compact its tables."""
 
     disk_reserve_bytes: int = 64 * 1024 * 1024
     """With less than this free on the data directory's file system, offers that add data are refused;
     deletes, compaction, elections and catching up use the reserve."""
 
     scrub_records_per_step: int = 25
-    """Records whose checksums are verified in one step of a scrub."""
+    """Records whose checksums are verified in one step of a scrub (the background check for corruption)."""
     scrub_step_ms: int = 50
     """The pause after each step of a scrub."""
     scrub_interval_s: int = 3_600

@@ -37,7 +37,7 @@ _MOVED_INTO = {
     "journal.storage": "checksum",
     "journal.util": "endpoints files lazy open_files text",
 }
-"""By package, the modules that were released directly under its top-level package."""
+"""By present package, the modules that were released directly under its top-level package."""
 
 _RENAMED_MODULES = {
     "journal.client": "gather=get_batching keeper=cert_renewal reach=reachability",
@@ -63,7 +63,7 @@ _RENAMED_MODULES = {
     "journal.space": "ground=view looked=range_set stretch=slot_index",
     "journal.storage": "course=positions",
 }
-"""By released package, old=new: both are relative to it."""
+"""By released package, its renamed modules as old=new, both relative to the package."""
 
 _RENAMED_NAMES = {
     "journal.client.cert_renewal": (
@@ -227,7 +227,7 @@ _RENAMED_NAMES = {
     "journal.storage.sizing": "fitted=scaled_limits",
     "journal.util.open_files": "EVICTION_LOOKS_MAX=EVICTION_SCAN_MAX",
 }
-"""By present module, old=new."""
+"""By present module, its renamed classes, functions and constants as old=new."""
 
 
 def _pairs(row: str) -> dict[str, str]:
@@ -239,7 +239,7 @@ NEW_PATHS = {
     for package, modules in _MOVED_INTO.items()
     for module in modules.split()
 } | {"synod.admin.volume_rows": "cluster.status.volume_rows"}
-"""By old path."""
+"""The present path of each moved module, by its released path."""
 NEW_PATHS |= {
     f"{package}.{old}": f"{package}.{new}"
     for package, row in _RENAMED_MODULES.items()
@@ -248,7 +248,7 @@ NEW_PATHS |= {
 
 
 class _OldPaths:
-    """A finder and a loader, without ``importlib.abc``, which is slow to import."""
+    """An import hook that resolves old module paths. It avoids ``importlib.abc``, which is slow to import."""
 
     def find_spec(self, name: str, path: object, target: object = None) -> ModuleSpec | None:
         return ModuleSpec(name, self) if name in NEW_PATHS else None  # type: ignore[arg-type]
@@ -261,7 +261,7 @@ class _OldPaths:
         sys.modules[placeholder.__name__] = sys.modules[NEW_PATHS[placeholder.__name__]]
 
     def get_code(self, name: str) -> CodeType:
-        """For ``python -m``."""
+        """Return code that runs the moved module, so that ``python -m`` works with its old path."""
         return compile(f"import runpy; runpy.run_module({NEW_PATHS[name]!r}, None, __name__)", name, "exec")
 
 

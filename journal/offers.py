@@ -58,7 +58,7 @@ SET_REMOVE: Final = 5
 LEASE_GRANT: Final = 6
 LEASE_REVOKE: Final = 7
 GROWING: Final = frozenset((PUT, ADJUST, SET_ADD, LEASE_GRANT))
-"""Mutations that can add data, and so are refused while a disk is full."""
+"""The kinds of mutation that can add data, and so are refused while a disk is full."""
 
 _pack: Final = msgpack.Packer().pack
 """Like ``msgpack.packb``, but without creating a packer for each call."""
@@ -153,7 +153,7 @@ class Offer(NamedTuple):
     ranges: tuple[tuple[bytes, bytes], ...] = ()
     """Ranges in which nothing may have changed since ``at``."""
     expect: tuple[tuple[bytes, int], ...] = ()
-    """(key, modification revision that it must have; 0: absent)."""
+    """Pairs of a key and the modification revision that it must have; 0 means that it must be absent."""
     at: int = 0
     label: str = ""
 
@@ -177,21 +177,21 @@ class Reason(StrEnum):
     EXPECT = "EXPECT"
     """A key is not at its expected modification revision."""
     BOUNDS = "BOUNDS"
-    """An adjusted field would leave its bounds or 64 bits."""
+    """An ``Adjust`` would take a field beyond its minimum or maximum, or overflow 64 bits."""
     SET = "SET"
-    """A member is already there (add) or not there (remove)."""
+    """A ``SetAdd`` found its member already in the list, or a ``SetRemove`` did not find it."""
     ABSENT = "ABSENT"
     """The key of an adjust or set mutation does not exist."""
     TYPE = "TYPE"
     """The value or field of an adjust or set mutation has the wrong type."""
     LEASE = "LEASE"
-    """The lease does not exist, or exists already."""
+    """A lease that the offer uses does not exist, or one that it grants exists already."""
     COMPACTED = "COMPACTED"
     """``at`` is below the compaction revision: the changes since then are unknown."""
     FUTURE = "FUTURE"
     """``at`` is a revision that the journal has not reached."""
     LIMIT = "LIMIT"
-    """A limit of the space (``FOLD_*``) or on an offer's effects would be exceeded; ``field`` names it."""
+    """A limit on the key space (``FOLD_*``) or an offer's effects would be exceeded; ``field`` names it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -207,11 +207,11 @@ class Rejected:
     label: str = ""
     """The label of the offer committed at ``revision``; filled in if the node has it in its log."""
     value: bytes | None = None
-    """The current value, if it was requested; filled in by the node."""
+    """The conflicting key's current value, if the client asked for it; filled in by the node."""
     actual: Number | str | None = None
-    """The current value of the field, or the conflicting member."""
+    """What was found instead: the field's current value, the conflicting member, or the lease id."""
     field: str = ""
-    """The field, or the name of the limit."""
+    """The name of the map field that the mutation failed on, or of the limit that was exceeded."""
 
     def __str__(self) -> str:
         return f"{self.where}: {self._why()}"
@@ -246,8 +246,8 @@ class Rejected:
 
 @dataclass(frozen=True, slots=True)
 class Expired:
-    """The id is too old to be remembered: the offer was not applied now and never will be.
-    The outcome of an earlier try is unknown."""
+    """The verdict of an offer whose id is too old for duplicate detection. It was not applied now and never
+    will be; the outcome of an earlier try is unknown."""
 
     def __str__(self) -> str:
         return "the offer id has expired: not applied now; the outcome of an earlier try is unknown"
@@ -262,7 +262,7 @@ _REASONS: Final = {reason.value: reason for reason in Reason}
 
 
 def verdict_to_raw(verdict: Verdict) -> int | list[Any]:
-    """Return the msgpack form of one verdict."""
+    """Return a verdict as the int or list that msgpack encodes."""
     if type(verdict) is int:
         return verdict
     if isinstance(verdict, Rejected):
@@ -280,7 +280,7 @@ def verdict_to_raw(verdict: Verdict) -> int | list[Any]:
 
 
 def verdict_from_raw(raw: Any) -> Verdict:
-    """Return the verdict of a msgpack form. Raises ``ProtocolViolation``."""
+    """The inverse of ``verdict_to_raw``. Raises ``ProtocolViolation``."""
     if type(raw) is int:
         return raw
     if raw == []:
@@ -293,7 +293,7 @@ def verdict_from_raw(raw: Any) -> Verdict:
 
 
 def pack_verdicts(verdicts: Sequence[Verdict]) -> bytes:
-    """Return the packed form of a batch's verdicts, in its order."""
+    """Serialize the verdicts of a batch, which are in the order of its offers."""
     packed: bytes = msgpack.packb(
         [verdict if type(verdict) is int else verdict_to_raw(verdict) for verdict in verdicts]
     )
@@ -301,7 +301,7 @@ def pack_verdicts(verdicts: Sequence[Verdict]) -> bytes:
 
 
 def unpack_verdicts(data: bytes) -> list[Verdict]:
-    """Return the verdicts of a packed form. Raises ``ProtocolViolation``."""
+    """Deserialize the verdicts of a batch. Raises ``ProtocolViolation``."""
     try:
         raws = msgpack.unpackb(data)
     except (ValueError, TypeError, msgpack.UnpackException) as error:
@@ -357,7 +357,7 @@ def _mutation_from_raw(raw: Any) -> Mutation:
 
 
 def offer_to_raw(sequence: int, offer: Offer) -> tuple[Any, ...]:
-    """Return the msgpack form of ``offer`` under its id."""
+    """Return an offer and its sequence number as the nested tuples that msgpack encodes."""
     return (
         sequence,
         offer.label,
@@ -370,7 +370,7 @@ def offer_to_raw(sequence: int, offer: Offer) -> tuple[Any, ...]:
 
 
 def offer_from_raw(raw: Any) -> tuple[int, Offer]:
-    """Return (sequence, offer) of a checked msgpack form (one of ``RawBatch.offers``)."""
+    """Return (sequence, offer) for validated nested tuples, such as an item of ``RawBatch.offers``."""
     sequence, label, at, reads, ranges, expect, mutations = raw
     return sequence, Offer(
         mutations=tuple(_mutation_from_raw(mutation) for mutation in mutations),
@@ -383,10 +383,7 @@ def offer_from_raw(raw: Any) -> tuple[int, Offer]:
 
 
 def pack_offer(sequence: int, offer: Offer) -> bytes:
-    """Return the packed form of one offer; a batch is a header followed by the concatenated offers.
-
-    Raises ``OfferInvalid`` if msgpack cannot encode the offer; the journal validates the rest.
-    """
+    """Serialize one offer for ``pack_batch``. Raises ``OfferInvalid`` only if msgpack cannot encode it."""
     try:
         packed: bytes = _pack(offer_to_raw(sequence, offer))
     except AttributeError:
@@ -397,7 +394,7 @@ def pack_offer(sequence: int, offer: Offer) -> bytes:
 
 
 def pack_batch(client: bytes, acked: int, base: int, packed_offers: Sequence[bytes]) -> bytes:
-    """Return a batch of packed offers. With a client id, their sequence numbers must increase."""
+    """Join serialized offers into a batch. With a client id, their sequence numbers must increase."""
     pack = msgpack.packb
     head: bytes = b"\x94" + pack(client) + pack(acked) + pack(base)
     return head + b"\xdd" + len(packed_offers).to_bytes(4, "big") + b"".join(packed_offers)
@@ -414,13 +411,13 @@ def has_client(batch: bytes) -> bool:
 
 
 def raw_offers(batch: bytes) -> Sequence[Any]:
-    """Return the offers of a packed batch that has been checked, as nested tuples."""
+    """Decode the offers of a validated batch into nested tuples."""
     offers: Sequence[Any] = msgpack.unpackb(batch, use_list=False, strict_map_key=False)[3]
     return offers
 
 
 class RawBatch(NamedTuple):
-    """A decoded and checked batch. ``offers`` are the packed form as nested tuples."""
+    """A client's batch, decoded and validated. Each of ``offers`` is nested tuples (``offer_to_raw``)."""
 
     client: bytes
     acked: int
@@ -429,7 +426,7 @@ class RawBatch(NamedTuple):
     data: bytes
     """The exact bytes that go into the log entry."""
     work: int = 0
-    """The total cost of the offers (``journal.space.work``)."""
+    """The estimated CPU cost of folding the offers, in plain puts (``journal.space.work``)."""
 
 
 def pack_raw_offers(batch: RawBatch, offers: Iterable[Sequence[Any]]) -> bytes:

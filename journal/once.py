@@ -1,9 +1,8 @@
 """A minimal client for short-lived programs, such as commands, that make one read or one offer.
 
 It keeps the relevant guarantees of ``journal.client``: an offer is committed at most once however often it
-is sent, a read has the requested consistency, and any node may crash meanwhile. It omits the features for
-long-running programs: persistent connections, batching and tails. In
-return it needs no event loop and does not import gRPC.
+is sent, a read has the requested consistency, and any node may crash meanwhile. It omits persistent
+connections, batching and tails. In return it needs no event loop and does not import gRPC.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ CLIENT_ID_BYTES = 16
 ATTEMPT_TIMEOUT_S = 3.0
 """Timeout of one attempt if there are other nodes to try."""
 PAUSE_S = 0.05
-"""Pause before another round over all nodes."""
+"""Pause before trying all nodes again, after each has failed."""
 
 _LEVELS = {
     Level.LINEARIZABLE: pb.CONSISTENCY_LINEARIZABLE,
@@ -58,10 +57,7 @@ def _cluster_metadata(cluster: str | None) -> tuple[tuple[str, str], ...]:
 def statuses(
     endpoints: Sequence[str], cluster: str | None, timeout_s: float, access: Access | None = None
 ) -> dict[str, NodeStatus | str]:
-    """Return each endpoint's status, or an error message if it returned none.
-
-    ``access``: the TLS settings (``journal.security.access``); None means plaintext.
-    """
+    """Return each endpoint's status or error message. ``access``: the TLS settings; None means plaintext."""
     from journal.rpc.client.replies import status_of
 
     metadata = _cluster_metadata(cluster)
@@ -200,12 +196,12 @@ class _Attempts:
         self._deadline += seconds
 
     def is_reachable(self, endpoint: str) -> bool:
-        """Guess whether ``endpoint`` is reachable. One known only from a hint may be behind a proxy."""
+        """Guess whether a leader is reachable. An address that was not configured may be behind a proxy."""
         now = time.monotonic()
         return endpoint in self._ring and now - self._silent_since.get(endpoint, now) < OUT_OF_REACH_S
 
     def first_response(self, call: Callable[[str, float], T]) -> T:
-        """Return what ``call(endpoint, timeout_s)`` returns.
+        """Try ``call(endpoint, timeout_s)`` on one node after another, and return the first result.
 
         Raises ``Unavailable`` at the deadline. Errors that every node would return are raised immediately.
         """

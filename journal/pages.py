@@ -3,8 +3,7 @@
 A scan moves thousands of records from storage to the caller, and the node, the wire and the client all use
 this one representation. With columns, each pass over the records is a single call that runs in C; an object
 per record, or per number, would cost several times as much. So a record object is created only on access.
-(Ten thousand unused objects are also traversed repeatedly by Python's garbage collector, which took a fifth
-of a scan's time.)
+Unused objects would also cost a fifth of a scan's time in Python's garbage collector.
 """
 
 from __future__ import annotations
@@ -41,7 +40,7 @@ class Page(Sequence[tuple[bytes, Record]]):
         numbers: bytes | array[int] = b"",
         values: list[bytes] | None = None,
     ) -> None:
-        """``numbers`` has ``NUMBERS_BYTES`` per key. The page takes ownership of the lists."""
+        """``numbers``: each key's revisions, version and lease (``NUMBERS_BYTES``). Lists are not copied."""
         self._keys = [] if keys is None else keys
         self._numbers = bytearray(numbers)
         self._values = [] if values is None else values

@@ -29,7 +29,7 @@ class Clock(Protocol):
         ...
 
     def wall_ms(self) -> int:
-        """Milliseconds since the epoch: stamped on entries. No verdict depends on it."""
+        """Milliseconds since the epoch, to timestamp log entries. No verdict depends on it."""
         ...
 
     async def sleep_until(self, deadline: float) -> None: ...
@@ -56,11 +56,11 @@ class Driver(Protocol):
     """Runs one node's loop in one OS thread. It never calls the node re-entrantly."""
 
     def wake(self) -> None:
-        """Schedule a turn soon. Multiple calls before that turn are coalesced."""
+        """Schedule an iteration of the node's loop soon. Multiple calls before it are coalesced."""
         ...
 
     def wake_in(self, delay_s: float) -> None:
-        """Schedule a turn in about ``delay_s``. The node does not call this again until that has happened."""
+        """Schedule a loop iteration in about ``delay_s``. The node does not call this again before then."""
         ...
 
     def set_timer(self, delay_s: float, ring: Callable[[], None]) -> None:
@@ -70,15 +70,13 @@ class Driver(Protocol):
     def write(
         self, storage: Storage, writes: Sequence[Write], *, sync: bool, written: Callable[[], None]
     ) -> None:
-        """Store one batch; on completion, call ``written`` and schedule a turn.
+        """Store one batch of writes; on completion, call ``written`` and schedule a loop iteration.
 
         Must not be called before the previous batch's ``written``. A failed write terminates ``run``.
         """
         ...
 
     async def run(self, turn: Callable[[], None]) -> None:
-        """Run until cancelled. A write in progress then still completes, and its ``written`` is called.
-
-        Raises ``StorageFailed``, and any exception from a turn.
-        """
+        """Call ``turn`` for each loop iteration until cancelled. A write in progress then still completes,
+        and its ``written`` is called. Raises ``StorageFailed``, and any exception from ``turn``."""
         ...

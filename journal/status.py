@@ -20,20 +20,19 @@ if TYPE_CHECKING:
 LATENCY_BOUNDS_S = (
     0.00005, 0.0001, 0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0
 )  # fmt: skip
-"""From a fold of one offer (tens of microseconds) to a disk that makes a leader step down."""
+"""Latency histogram buckets: from folding one offer, to a disk stall that costs a leader its role."""
 
 BATCH_BOUNDS = (1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1024, 2048, 4096)
 
 
 class Histogram:
-    """Counts of observed values, in buckets with the upper ``bounds``, and their sum."""
+    """Counts of observed values, in buckets with the upper ``bounds``, and their sum (``total``)."""
 
     __slots__ = ("_counts", "bounds", "total")
 
     def __init__(self, bounds: Sequence[float]) -> None:
         self.bounds = bounds
         self.total = 0.0
-        """The sum of the observed values."""
         self._counts = [0] * (len(bounds) + 1)
 
     def observe(self, value: float) -> None:
@@ -77,20 +76,20 @@ class Counters:
     requests_refused: Counter[str] = field(default_factory=Counter)
     """Requests refused by the gRPC server, by error name."""
     limits_hit: Counter[str] = field(default_factory=Counter)
-    """By the name of the limit."""
+    """How often each limit was reached, by the limit's name."""
     reads: Counter[str] = field(default_factory=Counter)
-    """By consistency."""
+    """Reads served, by consistency level; ``past`` for those at an earlier revision."""
     leases_expired: int = 0
     snapshots_installed: int = 0
     snapshot_sent_bytes: int = 0
-    """Packed snapshot records that others fetched from this node."""
+    """Bytes of snapshot records that peers and clients fetched from this node."""
     snapshot_received_bytes: int = 0
     inbox_dropped: int = 0
     """Peer messages dropped because the inbox was full."""
     entry_offers: Histogram = field(default_factory=lambda: Histogram(BATCH_BOUNDS))
-    """Offers in an entry that this node proposed."""
+    """The number of offers in each entry that this node proposed."""
     commit_s: Histogram = field(default_factory=_latencies)
-    """On the leader: from the proposal of an entry to its fold here."""
+    """Commit latency on the leader: from proposing an entry to folding it."""
     sync_s: Histogram = field(default_factory=_latencies)
     """Latency of an fsynced log write, as seen by the node."""
     fold_s: Histogram = field(default_factory=_latencies)
@@ -98,7 +97,7 @@ class Counters:
     calls_forwarded: int = 0
 
     def verdicts(self, batches: Iterable[Iterable[Verdict]]) -> None:
-        """Count the rejections among the verdicts of an entry that has some."""
+        """Add the rejected and expired offers of one log entry to ``offers_rejected``."""
         from journal.offers import Rejected  # imported late: programs that only read a status do not need it
 
         for batch in batches:
@@ -120,7 +119,7 @@ class Conflict(NamedTuple):
     lost_to: int
     """The revision of the conflicting write; 0 if there was none."""
     winner: str
-    """The label of that revision."""
+    """The label of the offer that made the conflicting write."""
     why: str
 
 
@@ -135,7 +134,7 @@ class Activity(NamedTuple):
 
 
 READY_LAG_SLOTS_MAX = 100
-"""A follower may lag by this much and still be ready, since every follower lags a little under load."""
+"""A follower passes its readiness probe up to this lag, since every follower lags a little under load."""
 
 DISK_FREE_BYTES_MIN = 512 * 1024 * 1024
 
@@ -169,11 +168,11 @@ class LinkStatus:
     queue_bytes: int = 0
     """Bytes queued for sending to the peer."""
     dropped: int = 0
-    """Messages that did not fit the queue, since the start."""
+    """Messages to the peer that were dropped because the send queue was full."""
     round_trips: Histogram | None = None
     """Round-trip times of all answered pings."""
     is_refused: bool = False
-    """The peer answers, but does not accept the stream."""
+    """True if the peer is reachable but rejects this node's stream."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -251,35 +250,35 @@ class NodeStatus:
     pid: int = 0
     """The process id, if the node runs in its own process."""
     peers: tuple[PeerStatus, ...] = ()
-    """Its view of each other member."""
+    """The node's view of each other member."""
     disk_free_bytes: int | None = None
     """Free space on the data directory's file system; None if unknown (in memory, or simulated)."""
     direct_port: int = 0
-    """The number of its direct port; 0 if it has none."""
+    """The node's second client port (``--direct-listen``); 0 if it has none."""
     http_port: int = 0
-    """The port that serves ``/metrics``; 0 if there is none or its version does not report it."""
+    """The port that serves ``/metrics``; 0 if there is none or the node is too old to report it."""
     tls: str = ""
     """The TLS mode: ``off`` (plaintext only), ``allow``, ``local`` or ``require``. Empty if unknown."""
     plain_callers: int = 0
-    """The number of plaintext connections, if it accepts both plaintext and TLS."""
+    """The number of plaintext connections, if the node accepts both plaintext and TLS."""
     identity_ends_s: int = 0
-    """The expiry time of its certificate, in Unix seconds; 0 if it has none."""
+    """The expiry time of the node's certificate, in Unix seconds; 0 if it has none."""
     retention: Retention | None = None
-    """Its retention policy; None if its version does not report one and uses only its own options."""
+    """The node's history retention policy; None from an older node, which uses only its own options."""
     history_bytes: int = 0
     """The approximate disk usage of the uncompacted history."""
     time_ms: int = 0
-    """Its wall clock. 0: its version reports neither this nor the next two."""
+    """The node's wall clock; 0 from a node that predates heartbeats, which also lists no ``processes``."""
     processes: tuple[Heartbeat, ...] = ()
-    """Schedulers and API processes that recently sent it a heartbeat, and others that have a problem."""
+    """Schedulers and API processes that recently sent the node a heartbeat, and any with a problem."""
     followed_by_older_clients: tuple[bytes, ...] = ()
     """Key prefixes that are tailed by clients which predate heartbeats."""
     restored_from: str = ""
-    """The cluster whose snapshot its data directory was restored from; empty if none or unknown."""
+    """The cluster whose snapshot the node's data directory was restored from; empty if none or unknown."""
     history: str = ""
-    """The id of its history (``journal.model.witness``); empty if it has none yet or does not report it."""
+    """The id of the history that ``revision`` belongs to (``journal.model.witness``); empty if unknown."""
     quiet_tails: int = 0
-    """The number of ``tails`` that belong to quiet clients."""
+    """The number of ``tails`` that belong to clients in low-traffic mode, such as agents."""
 
 
 def alarms_of(
@@ -302,7 +301,7 @@ def alarms_of(
     stalled_s: float = 0.0,
 ) -> tuple[Alarm, ...]:
     """Return the active alarms, the most severe first. A node that is out of the cluster (``stopping``,
-    ``disowned``, ``removed``) raises no alarms about leadership or lag.
+    ``removed``, or ``disowned`` by its peers for lost data) raises no alarms about leadership or lag.
 
     Each string describes a condition, and is empty if it does not apply. ``leaderless``: why there is no
     leader. ``snapshot``: progress of a snapshot needed to catch up. ``disk_full``: whose disk blocks offers.
@@ -347,7 +346,7 @@ def alarms_of(
 
 
 def health_of(alarms: tuple[Alarm, ...]) -> str:
-    """Return ``ok``, or the alarms in words."""
+    """Return ``NodeStatus.health``: the alarms' texts, or ``ok`` if there are none."""
     return "; ".join(alarm.text for alarm in alarms) or "ok"
 
 

@@ -1,8 +1,7 @@
 """Distinct types for numbers that must not be confused. PURE.
 
-A ``Ballot`` is a Paxos proposal number, a ``Slot`` numbers the Paxos instances, and a
-``Revision`` numbers the accepted offers. One slot carries many offers, so slots
-and revisions advance at different rates and are never interchangeable.
+A ``Ballot`` is a Paxos proposal number, a ``Slot`` numbers the Paxos instances, and a ``Revision`` numbers
+the accepted offers. One slot carries many offers, so slots and revisions are never interchangeable.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ class Ballot(_Ballot):
     ZERO: ClassVar[Ballot]
 
     def next_for(self, node: NodeId) -> Ballot:
-        """Return the lowest ballot of ``node`` that is above this one's round."""
+        """Return ``node``'s ballot in the next round."""
         return Ballot(self.round + 1, node)
 
     def __str__(self) -> str:

@@ -11,13 +11,13 @@ class Record(NamedTuple):
     """The value and metadata of an existing key at some revision."""
 
     create: Revision
-    """The revision that created it (again, if it was deleted before)."""
+    """The revision that created the key, or created it again after its last deletion."""
     mod: Revision
-    """The revision that modified it last."""
+    """The revision that last modified the key."""
     version: int
-    """The number of revisions that wrote it since it was created: 1 for a new key."""
+    """The number of revisions that wrote the key since it was created: 1 for a new key."""
     lease: int
-    """The lease that it is bound to; 0: none."""
+    """The lease that the key is bound to, or 0."""
     value: bytes
 
 

@@ -24,9 +24,9 @@ TEXT_CHARACTERS_MAX = 300
 ERRORS_MAX = 10
 """Maximum errors listed per process."""
 PREFIXES_MAX = 64
-"""Maximum prefixes reported as tailed by older clients; the shortest come first."""
+"""Maximum key prefixes that a node reports as tailed by clients that predate heartbeats; shortest first."""
 LEVEL, FIRST_LEVEL = 2, 1
-"""Feature levels: that of release 1.0.0, and that of releases that send no level."""
+"""Feature levels tell which records a process understands: that of 1.0.0, and of releases that send none."""
 LATEST_LEVEL = 3
 """The feature level of this release. Raise it when adding records that earlier programs would misread."""
 
@@ -37,13 +37,13 @@ class Heartbeat(NamedTuple):
     program: str
     name: str
     problem: str = ""
-    """A description of its clock problem; empty if there is none."""
+    """A description of the process's clock skew; empty if there is none."""
     is_listed: bool = True
-    """False removes it from the list. Programs with many instances are listed only if they have a problem."""
+    """Whether the node should list the process. Agents, being many, are listed only if they have a problem."""
     errors: tuple[str, ...] = ()
-    """The failing keys of its controllers, each with its error."""
+    """The items that the process's control loops fail to reconcile, each with its error."""
     level: int = 0
-    """The feature level. In a node's list, 0 means that the node is too old to record it."""
+    """Which records the process understands (``LATEST_LEVEL``); 0 if the node is too old to record that."""
 
 
 class Heartbeats:

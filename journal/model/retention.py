@@ -12,10 +12,10 @@ from typing import Final, NamedTuple
 
 KEY: Final = b"synod/retention"
 DEFAULTS: Final = b"{}"
-"""The record that a new cluster starts with."""
+"""The retention record of a new cluster: it selects ``HOURS`` and ``DISK_PERCENT``."""
 
 HOURS: Final = 72.0
-"""The default, long enough to investigate a Friday incident on Monday."""
+"""The default hours of history to keep, enough to investigate a Friday incident on Monday."""
 DISK_PERCENT: Final = 10.0
 
 SET_COMMAND: Final = "`synod retention set`"
@@ -25,13 +25,13 @@ _MAXIMA: Final = {"hours": 1_000_000, "revisions": 2**62, "disk_percent": 100}
 
 
 class Retention(NamedTuple):
-    """A retention policy. A limit of 0 is disabled."""
+    """How much history the journal keeps before it compacts. A limit of 0 is disabled."""
 
     hours: float = 0.0
     revisions: int = 0
-    """If ``hours`` is also set, the limit that retains more applies."""
+    """The number of revisions to keep. If ``hours`` is also set, the limit that retains more applies."""
     disk_percent: float = 0.0
-    """A percentage of each node's file system. It overrides the other two limits."""
+    """The share of a node's file system that history may fill. It overrides ``hours`` and ``revisions``."""
     is_chosen: bool = False
     """False if no retention was configured, so that everything is kept."""
 
@@ -50,10 +50,8 @@ class Retention(NamedTuple):
 def effective_retention(
     record: bytes | None, *, node_hours: float = 0.0, node_revisions: int = 0
 ) -> Retention:
-    """Return a node's effective retention policy. Raises ``ValueError`` for a malformed record.
-
-    The record takes precedence, then the node's options, then the defaults.
-    """
+    """Return a node's retention policy: that of the stored ``record``, else of the node's options, else the
+    defaults. With neither record nor options, all is kept. Raises ``ValueError`` for a malformed record."""
     has_options = bool(node_hours or node_revisions)
     if record is None:
         return Retention(node_hours, node_revisions, 0.0, has_options)

@@ -38,13 +38,13 @@ MD_HISTORY = "synod-history"
 """The metadata key for the history that the caller expects."""
 
 FOLDERS_MAX = 9
-"""Maximum incarnations in a witness; those of the highest (newest) node ids stay. A mark counts as one."""
+"""Maximum data directory ids in a history id, those of the newest nodes. A restore mark counts as one."""
 _MARKS_FROM = 5_000_000_000
-"""A mark's number is this plus the Unix time in seconds. Node ids are below 2**32."""
+"""A restore mark takes a node id's place in a history id, as this plus the Unix time: above any node id."""
 MARKED_AT_MAX = 10**10 - 1 - _MARKS_FROM
-"""The last time that fits into ten digits, in the year 2128."""
+"""The latest restore time that a history id's ten digits can hold, in the year 2128."""
 _PREFIX_BYTES = 4
-"""Bytes of each incarnation that a witness includes."""
+"""Bytes of each data directory's random id (incarnation) that a history id includes."""
 
 _EXAMPLE = "prod/1.0a1b2c3d,2.4e5f6a7b"
 _FOLDER = r"[1-9][0-9]{0,9}\.[0-9a-f]{8}"
@@ -52,11 +52,11 @@ _FORM = re.compile(rf"(.*)/({_FOLDER}(?:,{_FOLDER}){{0,{FOLDERS_MAX - 1}}})", re
 
 
 class Witness(NamedTuple):
-    """A history id: the cluster id, the known node incarnations, and the restore mark."""
+    """A history id: the cluster id, the ids of its nodes' data directories, and that of its last restore."""
 
     cluster: str
     folders: Mapping[NodeId, str]
-    """By node id, a prefix of the node's incarnation, in hex."""
+    """By node id, a prefix of its data directory's random id (incarnation), in hex."""
     mark: str = ""
 
     def __str__(self) -> str:
@@ -79,7 +79,7 @@ class Witness(NamedTuple):
 
 
 def new_mark(at_s: int, random: bytes) -> str:
-    """Return the mark of a restore at ``at_s``, in seconds since 1970."""
+    """Return a new restore mark, the id of the history that a restore at Unix time ``at_s`` begins."""
     return f"{_MARKS_FROM + at_s}.{random[:_PREFIX_BYTES].hex()}"
 
 
@@ -88,12 +88,12 @@ def is_mark(text: str) -> bool:
 
 
 def marked_at(mark: str) -> int:
-    """Return the time of a mark's restore; 0 for no mark."""
+    """Return the Unix time of the restore that ``mark`` identifies; 0 if it is empty."""
     return int(mark.partition(".")[0]) - _MARKS_FROM if mark else 0
 
 
 def mark_of(history: str) -> str:
-    """Return the mark in a witness's text; empty if there is none."""
+    """Return the restore mark (the id of the last restore) in a history id; empty if there is none."""
     witness = find_witness(history)
     return witness.mark if witness else ""
 
@@ -108,7 +108,7 @@ def describe_mark(mark: str) -> str:
 
 
 def check_mark(cluster: str, here: str, there: str) -> None:
-    """Raise ``WrongCluster`` unless the two marks are equal."""
+    """Raise ``WrongCluster`` unless both sides descend from the same restore, or both from none."""
     if here != there:
         raise WrongCluster(
             f"cluster {cluster} was restored from a backup: this is {describe_mark(here)}, not"
@@ -117,14 +117,14 @@ def check_mark(cluster: str, here: str, there: str) -> None:
 
 
 def witness_of(cluster: str, incarnations: Iterable[tuple[NodeId, bytes]], mark: str = "") -> Witness:
-    """Return the witness of a node that knows these incarnations. Empty incarnations are ignored."""
+    """Return the history id of a node that knows these data directory ids. Empty ones are ignored."""
     known = sorted((node, incarnation) for node, incarnation in incarnations if incarnation)
     newest = known[bool(mark) - FOLDERS_MAX :]
     return Witness(cluster, {node: incarnation[:_PREFIX_BYTES].hex() for node, incarnation in newest}, mark)
 
 
 def find_witness(text: str) -> Witness | None:
-    """Parse a witness; return None if ``text`` is not one, such as a bare cluster id."""
+    """Parse a history id; return None if ``text`` is not one, such as a bare cluster id."""
     match = _FORM.fullmatch(text)
     if match is None:
         return None
@@ -145,13 +145,13 @@ def is_same_history(one: str, other: str) -> bool:
 
 
 def without_members(history: str) -> str:
-    """Return the part of ``Journal.history`` that stays when members change: cluster id and mark."""
+    """Return the part of ``Journal.history`` that survives member changes: the ids of cluster and restore."""
     witness = find_witness(history)
     return str(witness._replace(folders={})).removesuffix("/") if witness else history
 
 
 def read_witness(text: str) -> Witness:
-    """Parse a witness. Raises ``InvalidRequest``."""
+    """Parse a history id. Raises ``InvalidRequest``."""
     witness = find_witness(text)
     if witness is None:
         raise InvalidRequest("history", f"{text[:100]!r} is not a history id; example: {_EXAMPLE}")
@@ -168,19 +168,18 @@ class Pin:
     def __init__(self, said: str | None = None) -> None:
         """``said``: a cluster id or a saved ``history``. With None, pin to the first cluster reached."""
         self.witness: Witness | None = find_witness(said) if said else None
-        """The latest witness of the history, if a node has reported one."""
+        """The latest id of the pinned history; None until one is given or a node reports one."""
         self.cluster: str | None = said if self.witness is None else self.witness.cluster
         """The id of the pinned cluster; None until it is known."""
 
     @property
     def history(self) -> str:
-        """The value to save with a revision in order to resume from it: the latest witness, or the
-        cluster id if no node reported a witness. Empty until a cluster is known."""
+        """The text to save with a revision to resume from it: the history id, else the cluster id, if any."""
         return str(self.witness or self.cluster or "")
 
     @property
     def metadata(self) -> tuple[tuple[str, str], ...]:
-        """The metadata to send with each call."""
+        """The gRPC metadata for each call, by which a node of another cluster or history refuses it."""
         cluster = self.cluster
         if cluster is None or not _VALID_METADATA.fullmatch(cluster):
             return ()  # ``observe`` still checks the node's response
@@ -189,10 +188,7 @@ class Pin:
         return ((MD_CLUSTER, cluster), (MD_HISTORY, str(self.witness)))
 
     def observe(self, cluster: str, history: str) -> None:
-        """Check and record the ``cluster`` and ``history`` that a node reported after receiving ``metadata``.
-
-        Raises ``WrongCluster`` if they are not the pinned ones.
-        """
+        """Record the ids in a node's response. Raises ``WrongCluster`` if they are not the pinned ones."""
         if not cluster:
             return  # a server that implements the node's methods but is not a node
         if self.cluster is None:

@@ -21,12 +21,12 @@ class Keys(Protocol):
 
 
 class Workload:
-    """The default hooks, which request nothing. Applications subclass this."""
+    """An application's hints to a node about full disks and compaction. Subclass it; the base gives none."""
 
     def is_urgent(self, key: bytes, *, exists: bool) -> bool:
         """Return whether ``key`` may be written on a full disk, because it stops work or frees resources."""
         return False
 
     def unread_after(self, keys: Keys) -> int | None:
-        """Return the revision after which a reader still needs the history, or None if no reader does."""
+        """Return the revision after which the application still needs history, to delay compaction; or None."""
         return None

@@ -13,7 +13,7 @@ from typing import NamedTuple
 SKEW_MAX_S = 30.0
 """Clocks that differ by more than this disagree."""
 DOUBT_MIN_S = 120.0
-"""If nothing shows which of two clocks is wrong, a process still works while they differ by less."""
+"""If nothing shows whether a process's clock or the nodes' is wrong, it trusts its own up to this skew."""
 FUTURE_MIN_S = 300.0
 """A stored time that is further ahead than this was written by a wrong clock."""
 SETTLE_S = 6.0
@@ -21,7 +21,7 @@ SETTLE_S = 6.0
 
 
 class Choice(NamedTuple):
-    """The time to use."""
+    """The wall clock time that a process should use: its own, or that of the journal's nodes."""
 
     time: float
     is_certain: bool
@@ -47,7 +47,7 @@ class RepairSchedule:
         self._due: dict[Hashable, float] = {}
 
     def wait_s(self, key: Hashable, now: float) -> float:
-        """Return the delay before checking ``key`` again; 0 or less means repair it now."""
+        """Return the delay before ``key``'s stored future time may be reset; 0 or less means now."""
         if self._due.get(key, now - 2 * SETTLE_S) < now - SETTLE_S:
             self._due[key] = now + SETTLE_S
         return self._due[key] - now
@@ -70,7 +70,7 @@ def majority_time(times: Collection[float], voters: int) -> float | None:
 
 
 def choose(own: float, nodes: Collection[float], voters: int, last_certain: float | None) -> Choice:
-    """Choose between this process's clock and those of the voters that answered (at least one).
+    """Choose between this process's time (``own``) and that of the voters that answered (``nodes``).
 
     ``last_certain``: the last certain choice, advanced by the monotonic clock; None if there was none.
     """

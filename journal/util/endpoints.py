@@ -27,10 +27,8 @@ def split(text: str) -> list[str]:
 
 
 def parse_endpoints(given: str | Iterable[str], where: str = "endpoints") -> tuple[str, ...]:
-    """Return the ``host:port`` of each endpoint in one or more strings, without duplicates.
-
-    Raises ``InvalidRequest`` naming the first invalid one. An empty result is left to the caller to handle.
-    """
+    """Return the ``host:port`` of each endpoint in one or more strings, without duplicates; possibly none.
+    Raises ``InvalidRequest`` naming the first invalid one."""
     texts = [given] if isinstance(given, str) else given
     parts = [part for text in texts for part in split(text)]
     return tuple(dict.fromkeys(parse_endpoint(part, f"{where}[{index}]") for index, part in enumerate(parts)))
@@ -51,10 +49,7 @@ def is_endpoint(text: str) -> bool:
 
 
 def host_port(listen: str) -> tuple[str, int]:
-    """Return the (host, port) to bind for ``host:port``. IPv6 brackets are removed; port 0 means any port.
-
-    Raises ``ValueError``.
-    """
+    """Return the (host, port) to bind, without IPv6 brackets; port 0 means any. Raises ``ValueError``."""
     parts = _parts(listen, 0)
     if parts is None:
         raise ValueError(f"{listen!r} must be {FORM}")

@@ -26,7 +26,7 @@ _GENERATED_WITH: dict[str, dict[str, bool]] = {
     **{name: {} for name in ("__dataclass_params__", "__getstate__", "__setstate__")},
     **({"__replace__": {}} if sys.version_info >= (3, 13) else {}),
 }
-"""The attributes that the standard ``dataclass`` generates, each with options that skip all other work."""
+"""For each attribute that the standard ``dataclass`` generates, the options that generate little else."""
 _OWN_METHODS = frozenset((*_GENERATED_WITH, "__setattr__", "__delattr__", "__slots__"))
 _NO_FIELDS = ("ClassVar", "InitVar", "KW_ONLY")
 
@@ -44,7 +44,7 @@ def lazy_exports(package: str, names_by_module: Mapping[str, Sequence[str]]) -> 
 
 
 class _Deferred:
-    """A descriptor that replaces itself with the attribute that ``dataclass`` generates for a dummy class."""
+    """Placeholder for a dataclass's method or attribute, such as ``__init__``; generates it on first use."""
 
     __slots__ = ("body", "cls", "name", "options")
 
@@ -74,7 +74,7 @@ class _Deferred:
         return value.__get__(instance, owner) if callable(value) else value
 
     def __call__(self, /, *arguments: object, **keywords: object) -> object:
-        """``unittest.mock`` takes a method from the class's dictionary, and asks whether it is callable."""
+        """Make the placeholder callable: ``unittest.mock`` reads it from the class, bypassing ``__get__``."""
         return self.__get__(None, self.cls)(*arguments, **keywords)
 
 

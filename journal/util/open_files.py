@@ -19,14 +19,14 @@ if TYPE_CHECKING:
 C = TypeVar("C")
 
 OPEN_FILES_WANTED = 65_536
-"""The soft limit is raised to this. It is enough for every listener's default limit."""
+"""The soft limit of open files is raised to this, enough for every listener's default connection limit."""
 RESERVE_FILES_MIN = 64
 EVICTION_SCAN_MAX = 256
 """Connections examined in one search for an idle one. The next search continues after them."""
 
 
 def raise_limit(log: FilteringBoundLogger) -> None:
-    """Raise the soft limit, often 1,024, as far as the hard limit allows; log it if that is low."""
+    """Raise the soft limit of open files, often 1,024, as the hard limit allows; log it if it stays low."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = OPEN_FILES_WANTED if hard == resource.RLIM_INFINITY else min(OPEN_FILES_WANTED, hard)
     if 0 <= soft < wanted:
@@ -48,7 +48,7 @@ def budget(files: int) -> int:
 
 
 def allowed(configured: int, share: float) -> int:
-    """Return a configured connection limit, capped at ``share`` of the budget."""
+    """Return a configured connection limit, capped at the fraction ``share`` of the process's ``budget``."""
     return min(configured, max(2, int(budget(limit()) * share)))
 
 
@@ -78,14 +78,14 @@ class ConnectionPool(Generic[C]):
         return len(self._members) >= self.capacity()
 
     def admit(self, connection: C) -> bool:
-        """Add a connection. False: the pool is full, and no member was found idle."""
+        """Add a connection, evicting an idle one if the pool is full. Return False if none was found idle."""
         if self.is_full and not self._evict():
             return False
         self._members[connection] = None
         return True
 
     def touch(self, connection: C) -> None:
-        """Note that a connection was just used, if it is a member."""
+        """Mark a connection as the most recently used, if it is in the pool."""
         if connection in self._members:
             self._members.move_to_end(connection)
 

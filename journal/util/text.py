@@ -10,8 +10,7 @@ _JOINERS = "\u200c\u200d"
 
 def printable(text: str, keep: str = "") -> str:
     """Return ``text`` with non-printable characters escaped: control characters, line breaks and
-    bidirectional overrides. Characters in ``keep`` are left unchanged.
-    """
+    bidirectional overrides. Characters in ``keep`` are left unchanged."""
     if text.isprintable():
         return text
     return "".join(character if _is_shown(character, keep) else _escaped(character) for character in text)
