@@ -6,7 +6,7 @@ import gc
 
 CALM = 50_000, 20, 100
 """Thresholds for ``gc.set_threshold``, much higher than Python's own, so that collections are rare."""
-_is_calmed = False
+_is_frozen = False
 
 
 def load_calmly() -> None:
@@ -21,10 +21,10 @@ def calm_the_collector() -> None:
     A node, a scheduler and the API hold hundreds of thousands of objects and create almost no cycles, so a
     full collection only costs throughput and pauses requests.
     """
-    global _is_calmed
-    if _is_calmed:  # a node restarted in the same process: let the previous instance be collected
+    global _is_frozen
+    if _is_frozen:  # a node restarted in the same process: let the previous instance be collected
         gc.unfreeze()
-    _is_calmed = True
+    _is_frozen = True
     gc.collect()
     gc.freeze()
     gc.set_threshold(*CALM)

@@ -108,7 +108,7 @@ class LocalConnection:
         if len(keys) > limit:
             raise InvalidRequest("keys", f"{len(keys)} keys is over offer_operations_max={limit}")
         await self._barrier(node, consistency)
-        revision = _pinned(node, at)
+        revision = _read_revision(node, at)
         return GetReply(revision, [node.space.get(key, at=revision) for key in keys])
 
     async def scan(
@@ -126,7 +126,7 @@ class LocalConnection:
             raise InvalidRequest("range", f"start {start!r} is not below end {end!r}: the range is empty")
         limits = node.config.limits
         await self._barrier(node, consistency)
-        revision = _pinned(node, at)
+        revision = _read_revision(node, at)
         page, next_key = node.space.page(
             start,
             end,
@@ -291,7 +291,7 @@ class LocalConnector:
         await trio.lowlevel.checkpoint()
 
 
-def _pinned(node: Node, at: Revision | None) -> Revision:
+def _read_revision(node: Node, at: Revision | None) -> Revision:
     current = node.space.revision
     if at is not None and at > current:
         raise RevisionInFuture(at, current)

@@ -97,7 +97,7 @@ class Once:
         self._ask = ask if self._access is None else partial(ask, access=self._access)
         from random import sample  # `synod status` needs only ``statuses``
 
-        self._ring = sample(endpoints, len(endpoints))
+        self._endpoints = sample(endpoints, len(endpoints))
         self._metadata = _cluster_metadata(cluster)
         self._timeout_s = timeout_s
 
@@ -109,7 +109,7 @@ class Once:
 
         level = consistency if at is None else LINEARIZABLE
         request = pb.GetRequest(keys=keys, at=at, consistency=_LEVELS[level.level], at_least=level.revision)
-        tries = _Attempts(self._ring, self._timeout_s)
+        tries = _Attempts(self._endpoints, self._timeout_s)
 
         def get(endpoint: str, try_s: float) -> pb.GetReply:
             due = time.monotonic() + try_s
@@ -127,11 +127,11 @@ class Once:
         from journal.offers import Expired, pack_batch, pack_offer, unpack_verdicts
 
         client = self._new_client()
-        tries = _Attempts(self._ring, self._timeout_s)
-        may_be_taken, data, metadata = False, b"", self._metadata
+        tries = _Attempts(self._endpoints, self._timeout_s)
+        may_be_applied, data, metadata = False, b"", self._metadata
 
         def submit(endpoint: str, try_s: float) -> Verdict:
-            nonlocal may_be_taken, data, metadata
+            nonlocal may_be_applied, data, metadata
             if not data:
                 # With a base revision, a retry is not taken for a new offer after the session is evicted.
                 request = pb.GetRequest(consistency=_LEVELS[LOCAL.level])
@@ -154,9 +154,9 @@ class Once:
             except (NotLeader, NotSent, Overloaded, SpaceFull, WrongCluster):
                 raise  # this attempt had no effect
             except Unavailable:
-                may_be_taken = True
+                may_be_applied = True
                 raise
-            if isinstance(verdict, Expired) and not may_be_taken:
+            if isinstance(verdict, Expired) and not may_be_applied:
                 data = b""
                 raise Unavailable("the journal cannot tell whether this offer is a duplicate")
             return verdict
@@ -168,7 +168,7 @@ class Once:
                 return verdict
             why = "the journal has forgotten this client; an earlier try may have been applied"
         except JournalError as error:
-            if not may_be_taken:
+            if not may_be_applied:
                 return error
             why = str(error)
         from journal.client.errors import OfferId, OfferUnknown
@@ -186,11 +186,11 @@ class Once:
 class _Attempts:
     """Tries the nodes in turn until one responds, following leader hints first."""
 
-    def __init__(self, ring: Sequence[str], timeout_s: float) -> None:
-        self._ring = list(ring)
+    def __init__(self, endpoints: Sequence[str], timeout_s: float) -> None:
+        self._endpoints = list(endpoints)
         self._timeout_s = timeout_s
         self._deadline = time.monotonic() + timeout_s
-        self._silent_since: dict[str, float] = {}
+        self._failing_since: dict[str, float] = {}
 
     def extend(self, seconds: float) -> None:
         self._deadline += seconds
@@ -198,7 +198,7 @@ class _Attempts:
     def is_reachable(self, endpoint: str) -> bool:
         """Guess whether a leader is reachable. An address that was not configured may be behind a proxy."""
         now = time.monotonic()
-        return endpoint in self._ring and now - self._silent_since.get(endpoint, now) < OUT_OF_REACH_S
+        return endpoint in self._endpoints and now - self._failing_since.get(endpoint, now) < OUT_OF_REACH_S
 
     def first_response(self, call: Callable[[str, float], T]) -> T:
         """Try ``call(endpoint, timeout_s)`` on one node after another, and return the first result.
@@ -207,7 +207,7 @@ class _Attempts:
         """
         last_error: JournalError | None = None
         while True:
-            waiting, asked = list(self._ring), set[str]()
+            waiting, asked = list(self._endpoints), set[str]()
             while waiting:
                 endpoint = waiting.pop(0)
                 left = self._deadline - time.monotonic()
@@ -217,10 +217,12 @@ class _Attempts:
                 asked.add(endpoint)
                 began = self._deadline - left
                 try:
-                    return call(endpoint, left if len(self._ring) == 1 else min(left, ATTEMPT_TIMEOUT_S))
+                    return call(endpoint, left if len(self._endpoints) == 1 else min(left, ATTEMPT_TIMEOUT_S))
                 except WrongCluster:
-                    self._ring = [other for other in self._ring if other != endpoint]  # it may be only a hint
-                    if not self._ring:
+                    self._endpoints = [
+                        other for other in self._endpoints if other != endpoint
+                    ]  # it may be only a hint
+                    if not self._endpoints:
                         raise
                 except NotLeader as error:
                     if not (error.endpoint and isinstance(last_error, Overloaded)):  # keep the leader's error
@@ -230,5 +232,5 @@ class _Attempts:
                 except (Unavailable, Overloaded) as error:
                     last_error = error
                     if isinstance(error, Unavailable):
-                        self._silent_since.setdefault(endpoint, began)
+                        self._failing_since.setdefault(endpoint, began)
             time.sleep(PAUSE_S)

@@ -361,8 +361,8 @@ _NOT_READY_ALARMS = ("stopping", "disowned", "removed", "no_leader", "refused")
 
 def not_ready(alarms: tuple[Alarm, ...], lag: int) -> str:
     """Return the reason why a node should not receive clients now; empty if it is ready."""
-    if unfit := tuple(alarm for alarm in alarms if alarm.name in _NOT_READY_ALARMS):
-        return health_of(unfit)
+    if blocking := tuple(alarm for alarm in alarms if alarm.name in _NOT_READY_ALARMS):
+        return health_of(blocking)
     if lag > READY_LAG_SLOTS_MAX:
         return f"{lag} slots behind, ready from {READY_LAG_SLOTS_MAX}"
     return ""

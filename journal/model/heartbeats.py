@@ -39,7 +39,7 @@ class Heartbeat(NamedTuple):
     problem: str = ""
     """A description of the process's clock skew; empty if there is none."""
     is_listed: bool = True
-    """Whether the node should list the process. Agents, being many, are listed only if they have a problem."""
+    """Whether the node should list the process. The many agents are listed only if they have a problem."""
     errors: tuple[str, ...] = ()
     """The items that the process's control loops fail to reconcile, each with its error."""
     level: int = 0
@@ -51,37 +51,37 @@ class Heartbeats:
 
     def __init__(self) -> None:
         self._latest: dict[str, dict[str, tuple[Heartbeat, float]]] = {program: {} for program in PROGRAMS}
-        self._followed: Counter[bytes] = Counter()
+        self._older_tails: Counter[bytes] = Counter()
 
     def receive(self, heartbeat: Heartbeat, now: float) -> None:
-        heard = self._latest.get(heartbeat.program)
-        if heard is None:
+        latest = self._latest.get(heartbeat.program)
+        if latest is None:
             return
         name = _shortened(heartbeat.name)
-        heard.pop(name, None)
+        latest.pop(name, None)
         if heartbeat.is_listed:
             errors = tuple(map(_shortened, heartbeat.errors[:ERRORS_MAX]))
             problem, level = _shortened(heartbeat.problem), heartbeat.level or FIRST_LEVEL
-            heard[name] = Heartbeat(heartbeat.program, name, problem, True, errors, level), now
-        if len(heard) > PROCESSES_MAX:
-            del heard[next(iter(heard))]  # the one with the oldest heartbeat
+            latest[name] = Heartbeat(heartbeat.program, name, problem, True, errors, level), now
+        if len(latest) > PROCESSES_MAX:
+            del latest[next(iter(latest))]  # the one with the oldest heartbeat
 
     def alive(self, now: float) -> list[Heartbeat]:
-        heard = (entry for of_program in self._latest.values() for entry in of_program.values())
-        return sorted(heartbeat for heartbeat, heard_at in heard if now - heard_at <= TTL_S)
+        latest = (entry for of_program in self._latest.values() for entry in of_program.values())
+        return sorted(heartbeat for heartbeat, received_at in latest if now - received_at <= TTL_S)
 
     def older_tail_opened(self, prefixes: Iterable[bytes]) -> None:
         """Note a tail of a client that predates heartbeats: it may be a scheduler or an API process."""
-        self._followed.update(prefixes)
+        self._older_tails.update(prefixes)
 
     def older_tail_closed(self, prefixes: Iterable[bytes]) -> None:
         for prefix in prefixes:
-            self._followed[prefix] -= 1
-            if not self._followed[prefix]:
-                del self._followed[prefix]
+            self._older_tails[prefix] -= 1
+            if not self._older_tails[prefix]:
+                del self._older_tails[prefix]
 
     def followed_by_older_clients(self) -> list[bytes]:
-        return sorted(self._followed, key=lambda prefix: (len(prefix), prefix))[:PREFIXES_MAX]
+        return sorted(self._older_tails, key=lambda prefix: (len(prefix), prefix))[:PREFIXES_MAX]
 
 
 def abridged(errors: Sequence[str]) -> tuple[str, ...]:

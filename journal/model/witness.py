@@ -39,16 +39,16 @@ MD_HISTORY = "synod-history"
 
 FOLDERS_MAX = 9
 """Maximum data directory ids in a history id, those of the newest nodes. A restore mark counts as one."""
-_MARKS_FROM = 5_000_000_000
+_MARK_BASE = 5_000_000_000
 """A restore mark takes a node id's place in a history id, as this plus the Unix time: above any node id."""
-MARKED_AT_MAX = 10**10 - 1 - _MARKS_FROM
+MARKED_AT_MAX = 10**10 - 1 - _MARK_BASE
 """The latest restore time that a history id's ten digits can hold, in the year 2128."""
 _PREFIX_BYTES = 4
 """Bytes of each data directory's random id (incarnation) that a history id includes."""
 
 _EXAMPLE = "prod/1.0a1b2c3d,2.4e5f6a7b"
-_FOLDER = r"[1-9][0-9]{0,9}\.[0-9a-f]{8}"
-_FORM = re.compile(rf"(.*)/({_FOLDER}(?:,{_FOLDER}){{0,{FOLDERS_MAX - 1}}})", re.DOTALL)
+_INCARNATION = r"[1-9][0-9]{0,9}\.[0-9a-f]{8}"
+_FORM = re.compile(rf"(.*)/({_INCARNATION}(?:,{_INCARNATION}){{0,{FOLDERS_MAX - 1}}})", re.DOTALL)
 
 
 class Witness(NamedTuple):
@@ -80,16 +80,16 @@ class Witness(NamedTuple):
 
 def new_mark(at_s: int, random: bytes) -> str:
     """Return a new restore mark, the id of the history that a restore at Unix time ``at_s`` begins."""
-    return f"{_MARKS_FROM + at_s}.{random[:_PREFIX_BYTES].hex()}"
+    return f"{_MARK_BASE + at_s}.{random[:_PREFIX_BYTES].hex()}"
 
 
 def is_mark(text: str) -> bool:
-    return re.fullmatch(_FOLDER, text) is not None and marked_at(text) >= 0
+    return re.fullmatch(_INCARNATION, text) is not None and marked_at(text) >= 0
 
 
 def marked_at(mark: str) -> int:
     """Return the Unix time of the restore that ``mark`` identifies; 0 if it is empty."""
-    return int(mark.partition(".")[0]) - _MARKS_FROM if mark else 0
+    return int(mark.partition(".")[0]) - _MARK_BASE if mark else 0
 
 
 def mark_of(history: str) -> str:
@@ -129,7 +129,7 @@ def find_witness(text: str) -> Witness | None:
     if match is None:
         return None
     parts = match[2].split(",")
-    mark = parts.pop() if int(parts[-1].partition(".")[0]) >= _MARKS_FROM else ""
+    mark = parts.pop() if int(parts[-1].partition(".")[0]) >= _MARK_BASE else ""
     pairs = (folder.split(".") for folder in parts)
     return Witness(match[1], {NodeId(int(node)): folder for node, folder in pairs}, mark)
 

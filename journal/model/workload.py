@@ -28,5 +28,5 @@ class Workload:
         return False
 
     def unread_after(self, keys: Keys) -> int | None:
-        """Return the revision after which the application still needs history, to delay compaction; or None."""
+        """Return the revision after which the application needs history, to delay compaction; or None."""
         return None

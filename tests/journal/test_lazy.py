@@ -1,4 +1,4 @@
-"""A lazy dataclass behaves as a standard one."""
+"""``journal.util.lazy.dataclass`` generates methods on first use, and behaves like the standard one."""
 
 import copy
 import dataclasses
@@ -68,11 +68,11 @@ def behaviour(dataclass, options):
 
 
 @pytest.mark.parametrize("options", [*OPTIONS, {}, {"order": True}, {"init": False}], ids=str)
-def test_it_behaves_as_the_standard_decorator(options):
+def test_lazy_dataclass_behaves_like_the_standard_decorator(options):
     assert list(behaviour(lazy.dataclass, options)) == list(behaviour(dataclasses.dataclass, options))
 
 
-def test_only_a_method_that_is_used_is_compiled():
+def test_lazy_dataclass_generates_only_the_methods_that_are_used():
     @lazy.dataclass(slots=True)
     class Point:
         x: int
@@ -83,8 +83,8 @@ def test_only_a_method_that_is_used_is_compiled():
 
 
 @pytest.mark.slow
-def test_every_dataclass_of_ours_can_be_generated():
-    """A wrong definition raises at its first use, not at import."""
+def test_every_lazy_dataclass_in_the_source_can_generate_its_init():
+    """An invalid lazy dataclass would otherwise go unnoticed: it raises at its first use, not at import."""
     root = Path(lazy.__file__).parents[2]
     packages = ("journal", "cluster", "schedulers", "agent", "balancer", "api", "synod")
     files = [file for package in packages for file in (root / package).rglob("*.py")]
@@ -99,7 +99,7 @@ def test_every_dataclass_of_ours_can_be_generated():
                 assert inspect.isfunction(cls.__init__), cls
 
 
-def test_a_method_can_be_mocked_before_its_first_use_and_a_subclass_has_slots_of_its_own():
+def test_ungenerated_init_can_be_mocked_and_subclass_of_frozen_class_can_set_its_own_slot():
     @lazy.dataclass(frozen=True, slots=True)
     class Point:
         x: int
