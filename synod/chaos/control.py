@@ -405,8 +405,7 @@ class ControlChaos:
             raise Broken("not steady: " + "; ".join(services))
 
     def _finish_zone_moves(self) -> None:
-        """Disable zone rebalancing and wait for task moves in progress, so that the set of tasks is
-        stable."""
+        """Disable zone rebalancing and wait for moves in progress, so that the set of tasks is stable."""
         for service in sorted(self._services.keys() - {DAEMON}):
             self._call("update_service", service=service, availabilityZoneRebalancing="DISABLED")
         trio.run(self._wait_until_finished, "moves between zones", moving_services)

@@ -54,8 +54,7 @@ class SmallDisk:
         _try_command(["sync", "--file-system", str(self.folder)])
 
     def lose_power(self) -> None:
-        """Drop unsynced writes (a no-op on tmpfs). Needs ext4's journal (``has_journal``) and no open
-        files."""
+        """Drop unsynced writes (a no-op on tmpfs). Needs ext4's own journal, and no open files."""
         assert self._has_journal
         if self.kind != EXT4:
             return

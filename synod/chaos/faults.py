@@ -429,8 +429,7 @@ async def _wipe(harness: Harness, fault: Fault, nodes: list[int]) -> None:
 
 
 async def _restore_stale_copy(harness: Harness, fault: Fault, nodes: list[int]) -> None:
-    """Restore a node's directory from a stale copy. The node must detect the rollback and rejoin by
-    itself."""
+    """Restore a node's directory from a stale copy. The node must detect that and rejoin by itself."""
     live = [node for node in [*nodes, *harness.nodes] if node in harness.statuses and node != harness.joining]
     if not live or live[0] in harness.paused or live[0] in harness.down:
         return

@@ -132,8 +132,7 @@ class Harness:
         self.problems: list[str] = []
         """Failures found during the run, apart from the history check."""
         self.excused: list[str] = []
-        """The ``problems`` that are only deadlines missed on an overloaded machine: they make a run
-        inconclusive."""
+        """The ``problems`` that are only deadlines missed on an overloaded machine."""
         self.down: set[int] = set()
         self.paused: set[int] = set()
         self.may_exit: set[int] = set()
@@ -173,8 +172,7 @@ class Harness:
         self.say(f"PROBLEM: {text}")
 
     def late(self, text: str) -> None:
-        """Report a missed deadline. On an overloaded machine it makes the run inconclusive instead of
-        failed."""
+        """Report a missed deadline. On an overloaded machine the run is inconclusive, not failed."""
         if load := overload():
             text = f"{text} ({load})"
             self.excused.append(text)

@@ -52,8 +52,7 @@ SHOW_INTERVAL_S = 0.25
 
 
 class Violated(Exception):
-    """The history of an episode (one period of load and faults) failed its check; the message has its
-    path."""
+    """An episode (one period of load and faults) failed its history check; the message has the path."""
 
 
 @dataclass(slots=True)

@@ -98,8 +98,7 @@ class Round:
 
 
 def rounds(seed: int, nodes: int, kinds: Collection[str]) -> Iterator[Round]:
-    """Yield an endless sequence of rounds of one or two faults each. The same arguments give the same
-    rounds."""
+    """Yield rounds of one or two faults forever. The same arguments give the same rounds."""
     rng = random.Random(f"synod chaos {seed}")
     chosen = [kind for kind in KINDS if kind.name in kinds]
     if not chosen:

@@ -381,8 +381,7 @@ class _Checker:
     def _candidate_revisions(
         self, asked: OfferRequest, receipt: Rejected, lowest: int, highest: int
     ) -> Iterable[int]:
-        """Return the revisions from ``lowest`` to ``highest`` at which a rejection's reason may start to
-        hold."""
+        """Return the revisions in [lowest, highest] at which a rejection's reason may start to hold."""
         if any(
             {"delete_range", "lease_grant", "lease_revoke"} & m.keys() or m.get("lease")
             for m in asked.mutations

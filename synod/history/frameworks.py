@@ -23,8 +23,7 @@ OFFER_S = 60.0
 LATE_S = 15.0
 """How long an expired capacity reservation (hold) may remain, counted only while a scheduler is running."""
 COMMIT_GAP_S_MAX = 1.0
-"""A longer gap between two commits adds only this much to a hold's overdue time: there may have been no
-leader."""
+"""The most that a gap between commits adds to a reservation's overdue time: there may have been no leader."""
 FRAMEWORK = "framework/"
 
 _BY_FRAMEWORK = ("framework", "subscription", "notice", "filter", "launched", "executor")
@@ -33,16 +32,14 @@ _BY_TASK = ("task", "launch", "outbox", "inbox", "charge")
 
 @dataclass(slots=True)
 class FrameworkHistory:
-    """Replays one ECS cluster's commits, and collects violations of the rules for Mesos frameworks and
-    holds."""
+    """Replays one ECS cluster's commits; collects violations by Mesos frameworks and reservations."""
 
     cluster: str = "default"
     violations: list[str] = field(default_factory=list)
     placed: set[str] = field(default_factory=set)
     """The Mesos ids of all placed tasks."""
     acknowledged: set[str] = field(default_factory=set)
-    """Tasks whose terminal update was acknowledged: the master deleted their record while the framework
-    existed."""
+    """Tasks whose record the Mesos master deleted while their framework still existed."""
     preempted: set[str] = field(default_factory=set)
     """Tasks that were preempted, directly or with their executor."""
     removed: set[str] = field(default_factory=set)

@@ -26,8 +26,7 @@ COUNTER_MAX = 20
 
 @dataclass(slots=True)
 class Invariants:
-    """Replays commits in order, and collects violations of the workloads' invariants, such as the bank's
-    total."""
+    """Replays commits and collects violations of the workloads' invariants, such as the bank's total."""
 
     space: dict[str, str] = field(default_factory=dict)
     violations: list[str] = field(default_factory=list)

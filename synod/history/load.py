@@ -102,8 +102,7 @@ class Mixed(Workload):
         await self.client.offer(Offer((Put(self.rng.choice(ITEMS), self._value()),)))
 
     async def _claim(self) -> None:
-        """Subtract from the shared capacity counter, or add the last claim back, to test its minimum and
-        maximum."""
+        """Subtract from the shared capacity counter, or add the last claim back, to test both its bounds."""
         amount = self.claimed if self.claimed else self.rng.randint(1, 4)
         delta = amount if self.claimed else -amount
         adjust = Adjust(CAPACITY, {"cpu": delta}, {"cpu": 0}, {"cpu": CAPACITY_CPU})

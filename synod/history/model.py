@@ -70,7 +70,7 @@ def encode(value: Any) -> str:
 
 
 class Model:
-    """All revisions of a key space."""
+    """The checker's reference key-value store, which keeps every version of every key."""
 
     def __init__(self, revision: int = 0, items: Iterable[tuple[str, Record]] = ()) -> None:
         """Start at ``revision``, with ``items`` as the contents of the key space."""

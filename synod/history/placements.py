@@ -37,8 +37,7 @@ class Instance:
 
 @dataclass(slots=True)
 class Placements:
-    """Replays commits, and collects violations: oversubscribed instances, and tasks or ports assigned
-    twice."""
+    """Replays commits and collects violations: oversubscribed instances, tasks or ports assigned twice."""
 
     instances: dict[str, Instance] = field(default_factory=dict)
     placed: dict[str, int] = field(default_factory=dict)

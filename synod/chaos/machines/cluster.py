@@ -80,8 +80,7 @@ class MachineCluster(LocalCluster):
         return self.disks[agent].folder / "agent"
 
     def tasks_of(self, agent: int) -> list[ProcessRef]:
-        """Return an agent's task processes. They are listed on its machine, whose boot id their records
-        carry."""
+        """Return an agent's task processes, listed on its machine, since their records carry its boot id."""
         pids = output(*self._enter(agent), sys.executable, "-c", _LIST_TASKS, str(self.agent_folder(agent)))
         return [task for pid in pids.split() if (task := ProcessRef.of(int(pid)))]
 

@@ -28,8 +28,7 @@ with open("hoard", "wb") as file:
         time.sleep(0.08)
 """
 GREEDY_COMMAND = (sys.executable, "-I", "-S", "-c", _GROW)
-"""A command that fills the disk at 100 MiB/s. It allocates without writing: all machines share one real
-disk."""
+"""A command that fills the disk at 100 MiB/s. It only allocates, since all machines share one real disk."""
 
 
 def job_id(name: str, outage: int) -> str:

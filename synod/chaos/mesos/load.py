@@ -37,8 +37,7 @@ OPTIONS = {STEADY: (), FLEETING: ("--failover-timeout", "1", "--role", TEAM), HO
 """Each framework's options. ``FLEETING`` often exceeds its short failover timeout, is removed, and registers
 again. ``HOARDER`` never answers its resource offers."""
 VICTIMS = (*(MASTERS[0], FLEETING, MASTERS[1], STEADY) * 8, HOARDER)
-"""The order in which masters and frameworks are killed: ``HOARDER`` rarely, so its resource offers can
-expire."""
+"""The order of Mesos fault targets. ``HOARDER`` is rarely killed, so that its resource offers can expire."""
 
 
 class FrameworkLoad:
@@ -92,8 +91,7 @@ class FrameworkLoad:
         return (self._folder / TASK_LOG).read_text().splitlines()
 
     def finish(self, timeout_s: float, *, awaits_expiry: bool) -> list[str]:
-        """Wait until every task of the framework ``STEADY`` has ended, remove all frameworks, return any
-        problems.
+        """Wait for the tasks of the framework ``STEADY`` to end, remove all frameworks, return problems.
 
         With ``awaits_expiry``, also check that the resource offers which ``HOARDER`` never answers expire.
         """

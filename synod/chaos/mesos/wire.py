@@ -18,7 +18,7 @@ RETRY_S = 0.2
 
 
 class Rejected(Exception):
-    """An error response that no injected fault explains."""
+    """An HTTP error from a Mesos master or agent that no injected fault explains."""
 
 
 class Peer:

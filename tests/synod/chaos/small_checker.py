@@ -371,8 +371,7 @@ class SmallChecker:
                 self.wrong.append(f"{o['client']}/{o['op']}: the scan at {answer['revision']} is wrong")
 
     def _is_fresh(self, o: Event, revision: int) -> bool:
-        """Check that a read is not stale; return whether its revision is recent enough to be in the
-        recording."""
+        """Check that a read is not stale; return whether the recording covers its revision."""
         self._count("reads")
         if o["client"] not in self.sessions:
             self.sessions[o["client"]] = Seen(p for p in self.operations if p["client"] == o["client"])

@@ -74,8 +74,7 @@ class ReferenceJournal:
         self._commit(effects, "", 0, f"lease {lease} expired")
 
     def move_on(self) -> None:
-        """Make the empty commit with which a leader raises the revision after it has evicted client
-        sessions."""
+        """Make the empty commit with which a leader raises the revision after evicting client sessions."""
         self._commit(Effects(), "", 0, "above the forgotten clients")
 
 
@@ -656,7 +655,9 @@ def since(events: list[Event], revision: int) -> list[Event]:
 
 @examples(15, 60)
 @given(seed=st.integers(0, 2**32))
-def test_correct_history_passes(seed: int, tmp_path_factory: pytest.TempPathFactory) -> None:
+def test_checker_accepts_random_histories_of_a_correct_journal(
+    seed: int, tmp_path_factory: pytest.TempPathFactory
+) -> None:
     report = judged(record(seed), tmp_path_factory.mktemp("history"))
     assert report.ok, str(report)
     assert report.counts["revisions"] > 10

@@ -124,8 +124,7 @@ def test_service_above_its_maximum_task_count_is_detected() -> None:
 
 
 def moving(seed: int = 0) -> tuple[ServiceWorld, dict[str, str]]:
-    """Return a simulated cluster whose service ``worker`` has begun to rebalance zones, and its task
-    moves."""
+    """Return a simulated cluster whose service ``worker`` has begun to rebalance zones, and the moves."""
     world = ServiceWorld(seed, cluster="default", copies=2)
     world.checks.remove(within_bounds)  # it forbids surplus tasks in the primary deployment
     world.add_instance("a", zone="a", cpu=2000, memory=2000)

@@ -54,7 +54,7 @@ def fold(written: list[Written]) -> Invariants:
     )
 
 
-def test_correct_history_passes() -> None:
+def test_workload_invariant_checker_accepts_a_correct_history() -> None:
     invariants = fold(correct())
     assert invariants.violations == []
     assert invariants.judged >= 9

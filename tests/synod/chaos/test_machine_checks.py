@@ -44,7 +44,7 @@ def rebooted():
     return world, Outage(Fault.REBOOT, task.instance, world.now - 1, world.now + 1)
 
 
-def test_task_stop_is_excused_only_by_an_outage_of_its_machine_at_that_time():
+def test_checker_allows_a_task_stop_only_during_an_outage_of_the_tasks_own_machine():
     world, outage = rebooted()
     check_history(world.history, [outage])
     for other in ({"instance": "another"}, {"began": world.now + 0.5}, {"ended": world.now - 0.5}):
@@ -174,7 +174,7 @@ def test_unexplained_failed_or_lost_attempt_is_detected(index, attempt, is_right
     assert any(unexplained_failures(history, {"casualty"}, ())) != is_right
 
 
-def test_only_the_disk_filling_job_may_fail():
+def test_job_checker_allows_only_the_disk_filling_job_to_fail():
     history = JobHistory(states={"greedy-0": "FAILED", "j": "FAILED"})
     assert list(job_problems(history, [], {"greedy-0"})) == ["job j is FAILED"]
 

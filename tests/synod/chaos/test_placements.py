@@ -55,7 +55,7 @@ def fold(written: list[Written]) -> Placements:
     )
 
 
-def test_correct_history_passes() -> None:
+def test_placement_checker_accepts_a_correct_history() -> None:
     placements = fold(correct())
     assert placements.violations == []
     assert placements.placed == {"a": 3, "b": 4, "c": 7, "d": 9}
