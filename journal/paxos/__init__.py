@@ -5,11 +5,11 @@ executes the ``Effects`` that it returns. Start at ``core.py``: it shows where p
 become durable, and how reads become linearizable. ``docs/concepts/protocol.md`` lists the messages.
 
 * ``core``: dispatches messages to ``acceptor``, ``election`` (pre-vote, phase 1), ``leader`` (phase 2),
-  ``learner``, ``reads`` (read index) and ``commit_watch`` (slow-leader detection).
+  ``learner`` (chosen prefix), ``reads`` (read index) and ``commit_watch`` (slow-leader detection).
 * ``effects``, ``outbox``: the core's output, and the order of writes and sends. ``messages``: peer messages.
 * ``membership``, ``membership_history``, ``quorum``: the voters of each slot. ``changes``, ``relocation``:
   membership and address changes.
-* ``config``: settings and recovered state. ``timeouts``: adaptive timeouts. ``released``: old attributes.
+* ``config``: settings and recovered state. ``timeouts``: adaptive timeouts. ``released``: compatibility.
 """
 
 from __future__ import annotations

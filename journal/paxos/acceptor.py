@@ -5,8 +5,7 @@ Safety rules (Paxos Made Simple, 2.2). An acceptor never:
 * accepts or promises a ballot below its promise (P1a);
 * forgets a promise or an accepted value that it has reported. ``promise`` and ``accept`` queue the disk
   write, and Promise and Accepted go through ``Outbox.send_durable``, so they are sent after the fsync;
-* lowers the ballot of an accepted value. A learned value therefore replaces an accepted one only at a
-  higher ballot (see the invariant in ``learner.py``).
+* lowers the ballot of an accepted value, even when it learns the chosen one (see ``learner.py``).
 
 Accepting at a ballot implies promising it: ``promised`` is at or above every record's ballot.
 
@@ -61,11 +60,9 @@ class Acceptor:
         self._outbox.persist_promise(ballot)
 
     def check(self, record: AcceptedValue) -> AcceptedValue | None:
-        """Validate ``record``, and return the value currently accepted for its slot, if any.
-
-        Raises ``ProtocolViolation`` for a second value at the same ballot, or for a value that
-        ``check_value`` rejects (if chosen, it would stop every node).
-        """
+        """Return the value now accepted for ``record``'s slot, if any. Raises ``ProtocolViolation`` for a
+        second value at one ballot, or one that fails ``check_value`` (if chosen, it would stop every
+        node)."""
         held = self.log.get(record.slot)
         if held is not None and held.ballot == record.ballot:
             if held.value != record.value:
@@ -91,12 +88,8 @@ class Acceptor:
         self.lost.pop(slot, None)
 
     def promises(self, first: Slot, chosen: Slot, bytes_max: int) -> list[Promise]:
-        """Return the response to a Prepare (phase 1b), in pages of about ``bytes_max``.
-
-        A page covers the slots from its ``first`` to the last one that it carries. An empty page covers
-        every slot from ``first`` on, and always ends the sequence. So a candidate can detect a lost page
-        and request it again. Slots up to ``chosen`` are not reported: the candidate must learn them.
-        """
+        """Return the response to a Prepare (phase 1b), split into messages of about ``bytes_max`` (see
+        ``Promise``). Slots up to ``chosen`` are not reported: the candidate must learn them."""
         first = max(first, Slot(chosen + 1))
         pages: list[Promise] = []
         page: list[AcceptedValue] = []

@@ -35,7 +35,7 @@ class AddLearner:
 
 @dataclass(frozen=True, slots=True)
 class Promote:
-    """Make a learner a voter."""
+    """A membership change that makes a non-voting member (a learner) a voter."""
 
     node: NodeId
 

@@ -1,4 +1,4 @@
-"""The core's settings, the state that it recovers at startup, and its status types. PURE."""
+"""The Paxos core's settings, the state that it recovers at startup, and its status types. PURE."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from journal.util.lazy import dataclass
 
 FAR_BYTES_MAX: Final = 32 * 1024 * 1024
 FAR_SLOTS_MAX: Final = 2048
-"""Limits on the inherited values (``leader.py``) that an acceptor holds beyond ``accept_ahead_slots_max``."""
+"""Limits on what a lagging acceptor holds beyond ``accept_ahead_slots_max``: see ``Accept.inherited``."""
 
 
 class Role(enum.Enum):
@@ -25,30 +25,28 @@ class Role(enum.Enum):
 
 
 class PeerProgress(NamedTuple):
-    """A leader's view of a peer: its chosen prefix, and the time of its last response (seconds)."""
+    """A leader's view of a peer. ``last_heard`` is the time of its last response. The other fields are copied
+    from its last ``HeartbeatReply``, which documents them."""
 
     chosen: Slot
     last_heard: float
     full: bool = False
-    """True if the peer reports that its disk is full except for the reserve."""
     compact_to: int = 0
     overfull: bool = False
     can_rest: bool = False
     rests: bool = False
     for_room: int = 0
     disk_hangs: bool = False
-    """This and the fields above are copied from the peer's last ``HeartbeatReply``."""
 
 
 class DiskState(NamedTuple):
-    """The space on this node's disk. The core passes it on to the leader in each ``HeartbeatReply``."""
+    """The state of this node's disk space. ``HeartbeatReply`` carries and documents these fields."""
 
     full: bool = False
-    """The disk is full except for the reserve."""
     overfull: bool = False
     rests: bool = False
-    """A follower has no space for entries. It ignores new values in Accept and Learned, which is as safe as
-    message loss, and starts no election. It still promises."""
+    """True while this follower stores no entries because its disk is full. It ignores new values in Accept
+    and Learned, which is as safe as message loss, and starts no election. It still promises."""
     compact_to: int = 0
     for_room: int = 0
 
@@ -66,13 +64,11 @@ class Recovered(NamedTuple):
     lost: tuple[LostValue, ...] = ()
     """Slots above ``applied`` whose record is corrupt. Disjoint from the slots of ``accepted``."""
     relocation: Relocation | None = None
-    """Member addresses set by an operator. They override the journal's until it records them."""
+    """Peer addresses set by an operator. They override the membership's until a new one records them."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PaxosConfig:
-    """The core's settings. ``validate`` checks every field."""
-
     node: NodeId
     window_slots_max: int = 32
     """Lamport's alpha: the limit on slots in flight, and the delay in slots before a chosen membership
@@ -85,17 +81,15 @@ class PaxosConfig:
     leader is detected quickly, and one that only lost the connection reconnects within this time."""
     heartbeat_interval_s: float = 0.1
     retry_interval_s: float = 0.2
-    """Retransmission interval for Prepare, Accept, Learn, ReadIndex and TakeOver. The first three back off
-    (see ``timeouts``)."""
+    """Retransmission interval for ReadIndex and TakeOver, and (with backoff) Prepare, Accept and Learn."""
     message_bytes_max: int = 1024 * 1024
-    """Limit on the value bytes in one Promise, and in one retransmission to a peer. A larger value is sent
-    on its own."""
+    """Limit on the value bytes in one Promise or one resend of Accepts. A larger value is sent alone."""
     learn_slots_max: int = 256
-    """Slots requested by one Learn. The shell limits the size of the response."""
+    """The number of slots that one catch-up request (Learn) asks for. The response may hold fewer."""
     accept_ahead_windows_max: int = 4
-    """An acceptor ignores slots more than this many windows above its chosen prefix, until it catches up.
-    This bounds a lagging node's memory and the size of its Promise. Slots that a new leader inherited are
-    exempt, up to ``FAR_BYTES_MAX``."""
+    """An acceptor ignores slots more than this many times ``window_slots_max`` above its chosen prefix. This
+    bounds a lagging node's memory and the size of its Promise. Slots that a new leader must complete before
+    it serves requests are exempt, up to ``FAR_BYTES_MAX``."""
 
     @property
     def accept_ahead_slots_max(self) -> int:

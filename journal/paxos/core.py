@@ -8,12 +8,8 @@ executes the ``Effects`` that ``drain`` returns, and gives it all its inputs thr
 * Measurements: ``note_applied``, ``note_disk_state``, ``note_positions``, ``note_disk``,
   ``note_round_trips``.
 
-It dispatches messages, by ballot and role, to:
-
-* ``Acceptor``: the promise and the accepted values.
-* ``PreVoteRound``, ``Phase1``: elections. ``Leadership``: phase 2.
-* ``Learner``: the chosen prefix, and catch-up from peers.
-* ``LeaderReads``, ``FollowerReads``: linearizable reads.
+It dispatches messages, by ballot and role, to ``Acceptor``, ``PreVoteRound``, ``Phase1``, ``Leadership``
+(phase 2), ``Learner`` (the chosen prefix, and catch-up from peers), ``LeaderReads`` and ``FollowerReads``.
 
 **Durability.** ``Acceptor.promise`` and ``Acceptor.accept`` queue disk writes. The Promise (``on_prepare``)
 and Accepted (``on_accept``) responses go through ``Outbox.send_durable``, and the shell sends those only
@@ -95,11 +91,11 @@ class Paxos(ReleasedAttributes):
         now: float,
         check_value: Callable[[bytes], object] = membership_of,
     ) -> None:
-        """Start as a follower. ``rng`` draws election timeouts and ReadIndex request ids.
+        """Start as a follower. Raises ``ValueError`` if ``config`` or ``recovered`` is invalid.
 
-        ``check_value`` raises ``ProtocolViolation`` for a value that must not be accepted, whichever message
-        carried it. It must at least validate membership entries. Raises ``ValueError`` if ``config`` or
-        ``recovered`` is invalid."""
+        ``rng`` draws election timeouts and ReadIndex ids. ``check_value`` raises ``ProtocolViolation`` for a
+        value that must not be accepted, in any message. It must at least validate membership entries.
+        """
         config.validate()
         self.config = config
         self._node = config.node
@@ -125,24 +121,22 @@ class Paxos(ReleasedAttributes):
         """The highest ballot that peers have reported. This node's next ballot will be higher."""
         self._pre_vote: PreVoteRound | None = None
         self._phase1: Phase1 | None = None
-        """Set while this node is a candidate."""
         self._lead: Leadership | None = None
-        """Set while this node is the leader."""
         self.step_down_reason = ""
-        """The reason why this node last stepped down as leader."""
         self._prepared = (Ballot.ZERO, Slot(0))
-        """(ballot, first slot) of the most advanced Prepare answered, to recognize retransmissions."""
+        """(ballot, first slot) of the highest Prepare answered so far. One at or below it is a resend."""
         self.disk_state = DiskState()
         self._abstains = self._is_backlogged = False
         self._durable: Slot | None = None
-        """See ``note_applied``. None means the same as ``chosen``."""
+        """The chosen prefix that this node would recover after a restart. None: the same as ``chosen``."""
         self._positions: Mapping[NodeId, Reached] = {}
         self.excused_at = now
-        """The last time a leader excused this node from storing entries. Assumed at startup."""
+        """When a heartbeat last allowed this node to stop storing entries if its disk is full. It starts as
+        ``now``, so that a restarted node does not fill its disk before it hears from a leader."""
         self.leader_snapshot_bytes = 0
-        """The snapshot size that the leader reported with that excuse."""
+        """The approximate size of a snapshot, as reported in the heartbeat of ``excused_at``."""
         self._checked = (recovered.promised, recovered.applied)
-        """The promise and the chosen prefix at the last check of the invariants."""
+        """(promised ballot, chosen prefix) at the last ``check_invariants``. Neither may decrease."""
         self._handlers: dict[type, Callable[[NodeId, Any], None]] = {
             PreVote: self.on_pre_vote,
             PreVoteReply: self.on_pre_vote_reply,
@@ -182,9 +176,9 @@ class Paxos(ReleasedAttributes):
 
     @property
     def chosen_for_good(self) -> Slot:
-        """The chosen prefix reported to the leader. It stays short of a membership change until this node has
-        durably applied all slots before the change. Until then removed voters may still be needed: if all
-        remaining nodes restarted, choosing those slots again would take the votes of the old membership."""
+        """The chosen prefix to report to the leader: ``chosen``, but held back before the first slot of a new
+        membership until this node has durably applied all earlier slots. Until then removed voters are still
+        needed: if all other nodes restarted, choosing those slots again would take the old membership."""
         first, _newest = self.newest_membership
         if self._durable is None or self._durable >= first - 1:
             return self.chosen
@@ -210,7 +204,7 @@ class Paxos(ReleasedAttributes):
 
     @property
     def waits_for(self) -> Slot | None:
-        """The slot, if any, at which this leader is blocked waiting for intact copies of a corrupt entry."""
+        """The slot, if any, that this leader cannot propose until it finds an uncorrupted copy of it."""
         return None if self._lead is None else self._lead.waits_for
 
     @property
@@ -236,7 +230,7 @@ class Paxos(ReleasedAttributes):
         return self._timeouts.transfer_s(size_bytes)
 
     def stored_since(self, slot: int) -> set[NodeId]:
-        """Return the members that are not lagging and have accepted ``slot`` or later from this leader."""
+        """Return the up-to-date members that have accepted ``slot``, or a later one, from this leader."""
         return set() if self._lead is None else self._lead.stored_since(slot)
 
     def held(self, slot: Slot) -> AcceptedValue | None:
@@ -255,12 +249,12 @@ class Paxos(ReleasedAttributes):
 
     @property
     def newest_membership(self) -> tuple[Slot, Membership]:
-        """(first slot it governs, membership) for the last one chosen. It may not be in effect yet."""
+        """The most recently chosen membership, as (first slot it governs, membership). It may be pending."""
         return self._memberships.newest
 
     @property
     def is_relocated(self) -> bool:
-        """True while an operator's address override (``relocation``) is not yet recorded in the journal."""
+        """True while peer addresses that an operator set on this node override those in the journal."""
         return self._memberships.relocation is not None
 
     @property
@@ -282,7 +276,7 @@ class Paxos(ReleasedAttributes):
 
     @property
     def peers_progress(self) -> Mapping[NodeId, PeerProgress]:
-        """The leader's view of the other members; empty on other nodes."""
+        """Each peer's chosen prefix, last response and disk state. Empty unless this node leads."""
         return {} if self._lead is None else self._lead.progress()
 
     @property
@@ -308,8 +302,8 @@ class Paxos(ReleasedAttributes):
         handler(sender, message)
 
     def propose(self, value: bytes, now: float) -> Slot | None:
-        """Propose ``value`` for the next slot and return that slot. Return None if this node is not the
-        leader, is still recovering inherited slots, is transferring leadership, or has a full window.
+        """Propose ``value`` and return its slot. Return None if this node is not the leader, is still
+        completing earlier leaders' slots, is transferring leadership, or has too much in flight.
 
         Raises ``ProtocolViolation`` if ``value`` is a malformed membership entry. A leader that steps down
         stops tracking its proposals; each may or may not be chosen later.
@@ -337,22 +331,20 @@ class Paxos(ReleasedAttributes):
         self._lead.start_transfer(to, now)
 
     def abstain(self, abstains: bool) -> None:
-        """Start no election, but still vote. For a node that cannot lead because it has no key space yet."""
+        """Set whether this node only votes and never campaigns, as while it awaits or installs a snapshot."""
         self._abstains = abstains
 
     def note_applied(self, durable: Slot, *, is_backlogged: bool) -> None:
-        """Record the progress of the state machine.
-
-        ``durable`` is the chosen prefix that this node would recover from its own disk after a restart.
-        ``is_backlogged`` pauses Learn requests while many chosen entries await the fold (backpressure).
-        """
+        """Record the state machine's progress. ``durable`` is the chosen prefix that this node would recover
+        after a restart. ``is_backlogged`` pauses Learn requests while many chosen entries await the fold."""
         self._durable, self._is_backlogged = durable, is_backlogged
 
     def note_disk_state(self, state: DiskState) -> None:
         self.disk_state = state
 
     def note_positions(self, positions: Mapping[NodeId, Reached]) -> None:
-        """Give the core a live view of all members' storage positions, which heartbeats carry."""
+        """Set the mapping, which the shell keeps updating, of how many batches each member has fsynced.
+        Heartbeats spread these counts, to detect a node that was restored from an old copy of its disk."""
         self._positions = positions
 
     def note_disk(self, disk: DiskTimes) -> None:
@@ -360,14 +352,14 @@ class Paxos(ReleasedAttributes):
         self._timeouts.disk = disk
 
     def note_round_trips(self, round_trips_s: Mapping[NodeId, float]) -> None:
-        """Record the round-trip times to the connected peers."""
         voters = self.membership.voter_ids
         times = sorted(time_s for node, time_s in round_trips_s.items() if node in voters)
         to_leader_s = round_trips_s.get(self.leader, 0.0) if self.leader else 0.0
         self._timeouts.round_trip_s = max([to_leader_s, *times[: len(voters) // 2]])
 
     def excuse(self, nodes: tuple[NodeId, ...], snapshot_bytes: int) -> None:
-        """If leading, announce in future heartbeats that ``nodes`` (with full disks) may skip entries."""
+        """If leading, tell ``nodes`` in each heartbeat that they may stop storing entries: their disks are
+        full, and a quorum does not need them. ``snapshot_bytes`` lets them judge whether a snapshot fits."""
         if self._lead is not None:
             self._lead.excused, self._lead.snapshot_bytes = nodes, snapshot_bytes if nodes else 0
 
@@ -483,7 +475,7 @@ class Paxos(ReleasedAttributes):
 
     @property
     def _is_healthy(self) -> bool:
-        """True if a new leader could rely on this node to store its fence (see ``leader.py``)."""
+        """True if this node is caught up and its disk works, so that it could help a new leader commit."""
         if self.known_chosen > self.chosen + self.config.accept_ahead_slots_max:
             return False
         disk = self.disk_state
@@ -510,7 +502,7 @@ class Paxos(ReleasedAttributes):
         self._election_timer.restart(self._now)
 
     def _follow(self, leader: NodeId) -> None:
-        """Follow ``leader``, which sent an Accept or Heartbeat at the promised ballot. Resets the timer."""
+        """Reset the election timer: ``leader`` has sent an Accept or Heartbeat at the promised ballot."""
         assert self._lead is None
         if self.leader != leader:
             self.leader = leader
@@ -535,11 +527,9 @@ class Paxos(ReleasedAttributes):
             lead.tick(now, tuple(self._positions.values()))
 
     def hung_up(self, node: NodeId, now: float) -> None:
-        """Note that the connection from ``node`` has closed, as it does when its process dies.
-
-        This affects only timing. If ``node`` is the leader or candidate, this node requests and grants
-        pre-votes sooner. Voters that are still in contact with the leader refuse them as usual.
-        """
+        """Note that the connection from ``node`` has closed, as it does when its process dies. If ``node`` is
+        the leader or candidate, this node requests and grants pre-votes sooner. That affects only timing:
+        voters that are still in contact with the leader refuse them as usual."""
         if node in (self.leader, self._election_timer.candidate) and self._lead is None:
             self._election_timer.hung_up(now, self.config.hang_up_grace_s)
 
@@ -555,7 +545,7 @@ class Paxos(ReleasedAttributes):
             self._start_pre_vote()
 
     def _challenge(self) -> None:
-        """Request pre-votes to replace a stalled leader, while continuing to follow it."""
+        """Request pre-votes to replace a leader that reports it cannot commit, but keep following it."""
         self._election_timer.plan_challenge(self._now)
         self._pre_vote = None
         if self._can_campaign and self._is_healthy:
@@ -588,9 +578,9 @@ class Paxos(ReleasedAttributes):
         """Return whether to grant a pre-vote to ``asker``, whose chosen prefix ends at ``chosen``.
 
         Refuse if this node has a live leader other than ``asker`` (which may request pre-votes after a Nack),
-        unless that leader is stalled or slow and this node is healthy. Also refuse during another election,
-        if the local disk hangs, or if ``asker`` lags by more than a window. A leader grants only to the
-        target of a transfer. The requested ballot is irrelevant: the reply names the ballot to exceed."""
+        unless that leader commits slowly or not at all and this node is healthy. Also refuse during another
+        election, if the local disk hangs, or if ``asker`` lags by over ``window_slots_max``. A leader grants
+        only to a transfer's target. The requested ballot is irrelevant: the reply names the one to exceed."""
         if self._lead is not None:
             return self._lead.transfer is not None and self._lead.transfer.to == asker
         timer = self._election_timer
@@ -662,7 +652,7 @@ class Paxos(ReleasedAttributes):
     def on_promise(self, sender: NodeId, message: Promise) -> None:
         if message.ballot != self._acceptor.promised:
             return
-        if message.accepted:  # the old leader may have stalled on an invalid value: do not inherit it
+        if message.accepted:  # never re-propose an invalid value, on which the old leader may have stalled
             self._acceptor.check_value(message.accepted[0].value)
         if self._lead is not None:
             self._learner.heard(sender, message.chosen)
@@ -735,8 +725,9 @@ class Paxos(ReleasedAttributes):
         self._on_announced(sender, message.chosen)
 
     def _is_within_accept_limit(self, message: Accept) -> bool:
-        """Limit the accepted values, which stay in memory until they are known to be chosen. A lagging node
-        still accepts inherited slots: reads and lease renewals may be waiting for the leader's fence."""
+        """Return whether there is room to accept ``message``. Accepted values stay in memory until known to
+        be chosen, so slots far above the chosen prefix are ignored. Slots that a new leader must complete
+        before it serves reads and lease renewals (``Accept.inherited``) get a higher limit."""
         if self.disk_state.rests:
             return False
         slot_limit = self._learner.chosen + self.config.accept_ahead_slots_max
@@ -824,7 +815,7 @@ class Paxos(ReleasedAttributes):
     # -- learning -----------------------------------------------------------------------
 
     def _request_missing(self) -> None:
-        """Request missing chosen values from a peer, if a request is due."""
+        """Send a Learn if this node lags or has no leader, unless it has no room for more entries."""
         if self._is_backlogged or self.disk_state.rests:
             return
         anybody = self.leader is None or (self._lead is not None and self._lead.must_learn)
@@ -879,7 +870,7 @@ class Paxos(ReleasedAttributes):
     # -- transfer -----------------------------------------------------------------------
 
     def on_take_over(self, sender: NodeId, message: TakeOver) -> None:
-        """Start phase 1 at the leader's request. Skip the pre-vote, which its followers would refuse."""
+        """Take over leadership on request: start phase 1 without a pre-vote, which followers would refuse."""
         self._check_ballot(sender, message.ballot)
         if message.ballot != self._acceptor.promised or self.leader != sender or not self._is_voter:
             return  # from an earlier leader, or delayed

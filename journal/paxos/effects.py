@@ -31,8 +31,8 @@ from journal.util.lazy import dataclass
 
 
 class SendEntries(NamedTuple):
-    """An instruction to answer a ``Learn``: read the chosen slots ``first`` to ``last`` from the log, up to
-    the shell's size limit, and send them to ``to`` as ``Learned``."""
+    """Tells the core's caller to answer a ``Learn``: read the chosen slots ``first`` to ``last`` from the
+    log, as many as fit in one message, and send them to ``to`` as ``Learned``."""
 
     to: NodeId
     first: Slot
@@ -49,13 +49,13 @@ class ReadReady(NamedTuple):
 @dataclass(slots=True)
 class Effects:
     promised: Ballot | None = None
-    """Write: the acceptor's new promise, if it changed."""
+    """To write to disk: the acceptor's new promised ballot, if it changed."""
     accepted: list[AcceptedValue] = field(default_factory=list)
-    """Write: accepted or learned values, in order. A later value for a slot replaces an earlier one."""
+    """To write to disk, in order: accepted or learned values. A later one for a slot replaces an earlier."""
 
     send_now: list[Envelope] = field(default_factory=list)
     send_durable: list[Envelope] = field(default_factory=list)
-    """Messages to send only after the writes above, and all earlier ones, are fsynced."""
+    """Messages to send only after ``promised`` and ``accepted``, and all earlier writes, are fsynced."""
     chosen: list[AcceptedValue] = field(default_factory=list)
     """Newly chosen values, in slot order without gaps. A core instance emits each slot exactly once."""
     reads: list[ReadReady] = field(default_factory=list)

@@ -20,7 +20,7 @@ from journal.paxos.timeouts import BULK_BYTES, Timeouts
 from journal.types import Ballot, NodeId, Slot
 
 BULK_PAUSE_TIMEOUTS = 10
-"""Bulk data arrives in bursts. A transfer counts as ongoing for this many election timeouts after one."""
+"""For this many election timeouts after a large Accept, a follower allows for TCP delaying heartbeats."""
 
 
 class ElectionTimer:
@@ -38,7 +38,7 @@ class ElectionTimer:
         self.bulk_at = -inf
         """The last time the leader was sending bulk data, which can delay its heartbeats in TCP."""
         self.challenge_at = inf
-        """The time at which to request pre-votes against a live leader that reports itself stalled."""
+        """When to request pre-votes to replace a live leader whose heartbeats say that it cannot commit."""
         self.draw()
 
     def draw(self) -> None:
@@ -46,11 +46,10 @@ class ElectionTimer:
         self.drawn_timeout_s = self._timeout_s * (1.0 + self._rng.random())
 
     def restart(self, now: float) -> None:
-        """Reset the timer, after leader contact or a change of role."""
         self.since, self.candidate = now, None
 
     def await_election(self, candidate: NodeId, page_bytes: int, now: float) -> None:
-        """Reset the timer on progress in ``candidate``'s phase 1. Allow for fsyncs and one Promise page."""
+        """Reset the timer when ``candidate``'s phase 1 advances, adding time to fsync and send a Promise."""
         self.since, self.candidate, self._page_bytes = now, candidate, page_bytes
 
     def must_wait(self, asker: NodeId, now: float) -> bool:
@@ -78,7 +77,7 @@ class ElectionTimer:
         self.challenge_at = now + self._timeout_s * (0.5 + self._rng.random())
 
     def hung_up(self, now: float, grace_s: float) -> None:
-        """Expire within 1 to 2 times ``grace_s`` unless contact resumes: the leader has disconnected."""
+        """Shorten the timer to 1 to 2 times ``grace_s``, because the leader's connection has closed."""
         self.candidate, self.bulk_at = None, -inf
         self.since = min(self.since, now - self._timeout_s)
         grace_ends = now + grace_s * (1.0 + self._rng.random())
@@ -93,7 +92,7 @@ class ElectionTimer:
 
 
 class PreVoteRound:
-    """The voters that would promise ``ballot``. Pre-votes are not binding."""
+    """One round of pre-votes: the voters that said they would promise ``ballot``. It binds none of them."""
 
     def __init__(self, ballot: Ballot, node: NodeId, retry_at: float) -> None:
         self.ballot = ballot
@@ -109,7 +108,7 @@ class Phase1:
     ``complete`` once it has reported every slot. It stays complete, because after promising it accepts
     nothing at lower ballots.
 
-    A leader keeps this object. A membership that takes effect during its term may include voters that have
+    A leader keeps this object. A membership that takes effect while it leads may include voters that have
     not promised, and its slots may be proposed only after a quorum of *that* membership has promised.
 
     **Corrupt records.** An acceptor that has lost a slot's value reports an upper bound on the ballot at
@@ -139,7 +138,7 @@ class Phase1:
         self.ballot = ballot
         self.first = first
         self.page_bytes = 0
-        """The size of the largest Promise page so far, as an estimate for the next."""
+        """The size of the largest Promise message so far, used to set the timeout for the next one."""
         self._timeouts = timeouts
         self._prepare_retries: dict[NodeId, tuple[float, int]] = {}
         """Per voter: the time to resend its Prepare, and the number of unanswered ones."""
@@ -173,7 +172,7 @@ class Phase1:
         )
 
     def take_page(self, sender: NodeId, promise: Promise, now: float) -> bool:
-        """Call ``on_promise`` and schedule the next Prepare. Return whether the page had new values."""
+        """Record a Promise message, schedule the next Prepare, and return whether it reported new slots."""
         missing = self.first_missing(sender)
         self.on_promise(sender, promise)
         if promise.last is None or self.first_missing(sender) == missing:
@@ -186,7 +185,7 @@ class Phase1:
         return True
 
     def on_promise(self, sender: NodeId, promise: Promise) -> None:
-        """Record one Promise page. Raises ``ProtocolViolation`` if it is malformed."""
+        """Merge a Promise message's values into ``best``. Raises ``ProtocolViolation`` if it is invalid."""
         assert promise.ballot == self.ballot
         self._check(promise)
         self.chosen_max = max(self.chosen_max, promise.chosen)
@@ -230,8 +229,8 @@ class Phase1:
             previous = slot
 
     def is_settled(self, slot: Slot, membership: Membership) -> bool:
-        """Return whether it is safe to propose ``best`` for ``slot`` (any value, if there is none), whatever
-        the corrupt records contained. ``membership`` is the one that governs ``slot``."""
+        """Return whether it is safe to propose the highest-ballot intact value for ``slot`` (any value, if
+        there is none), whatever the acceptors' corrupt records held. ``membership`` governs ``slot``."""
         lost = self.lost.get(slot)
         if not lost:
             return True
@@ -241,7 +240,7 @@ class Phase1:
         return is_blocking(certain, membership.voter_ids)
 
     def first_missing(self, node: NodeId) -> Slot:
-        """Return the first slot that ``node`` has not yet reported."""
+        """Return the first slot that the Promise messages from ``node`` have not yet covered."""
         return self.next_unreported.get(node, self.first)
 
     def is_quorum(self, membership: Membership) -> bool:

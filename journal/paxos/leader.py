@@ -1,7 +1,7 @@
 """The leader (proposer): phase 2, heartbeats and leadership transfer at one ballot. PURE.
 
 A ``Leadership`` is created when phase 1 succeeds and discarded when the node steps down, so no state leaks
-from one term into the next. Its proposals are discarded too: any that were accepted are in the acceptors'
+from one ballot into the next. Its proposals are discarded too: any that were accepted are in the acceptors'
 logs, where a later phase 1 can find them.
 
 Rules for proposing in a slot (Paxos Made Simple, 2.2, P2c):
@@ -9,7 +9,7 @@ Rules for proposing in a slot (Paxos Made Simple, 2.2, P2c):
 * Slots that any promise reported as chosen are learned first, and never proposed.
 * A quorum *of the membership that governs the slot* must have promised (``_may_propose``).
 * The value is the highest-ballot value that phase 1 found. If it found none, the value is a no-op up to the
-  end of the fence (below). New values go only into slots above all of these *inherited* slots.
+  end of the fence (below). These slots are *inherited* from earlier leaders. New values go only above them.
 * If corrupt records leave phase 1 unable to tell which value may have been chosen (``Phase1.is_settled``),
   the leader waits at that slot. It keeps asking for more promises, and for the slot's chosen value.
 * At most one value is proposed per slot and ballot: ``next_slot`` never decreases.
@@ -72,7 +72,7 @@ class _Proposal:
     membership: Membership
     sent_at: float
     late_at: float
-    """Deadline for being chosen. Missing it means that the leader's links are slower than supported."""
+    """If the slot is not chosen by this time, the leader counts as slow and asks to be replaced."""
     repeats: int = 0
     acks: set[NodeId] = field(default_factory=set)
     """Voters of ``membership`` that accepted it at this ballot."""
@@ -83,7 +83,7 @@ class _Peer:
     last_heard: float
     chosen: Slot = NOTHING
     probe: int = 0
-    """The highest probe number that the peer has acknowledged."""
+    """The highest heartbeat number (``Heartbeat.probe``) that the peer has acknowledged."""
     full: bool = False
     compact_to: int = 0
     overfull: bool = False
@@ -104,8 +104,6 @@ class _Transfer:
 
 
 class Leadership:
-    """The state and behaviour of a leader at one ballot."""
-
     def __init__(
         self,
         config: PaxosConfig,
@@ -123,7 +121,6 @@ class Leadership:
         self.transfer: _Transfer | None = None
         self.excused: tuple[NodeId, ...] = ()
         self.snapshot_bytes = 0
-        """This and ``excused`` are sent in every ``Heartbeat``."""
         self._config = config
         self._phase1 = phase1
         self._acceptor = acceptor
@@ -136,7 +133,7 @@ class Leadership:
         self._in_flight: dict[Slot, _Proposal] = {}
         self._in_flight_bytes = 0
         self._fence_end: Slot | None = None
-        """The last slot of the fence. None until recovery reaches the first slot without a value."""
+        """The last slot that a new leader fills with a no-op. None until it reaches the first empty slot."""
         self._lost_before = -inf
         """The time of the last Accept timeout. Earlier Accepts still unacknowledged are presumed lost too."""
         self._promised_membership: Membership | None = None
@@ -152,9 +149,8 @@ class Leadership:
         """Commit latency of the last slot. Unlike the local fsync time, it reflects the followers' disks."""
         self._slow_until = -inf
         self.invites_replacement = False
-        """The ``stalled`` flag of the last heartbeat: see ``should_be_replaced``."""
+        """True if the last heartbeat told the followers that they may replace this leader."""
         self.is_full = False
-        """True if this node's own disk is full."""
         self._last_chosen = learner.chosen
         self._heartbeat_at = now
         self.tick(now)
@@ -174,7 +170,7 @@ class Leadership:
 
     @property
     def is_recovered(self) -> bool:
-        """True once every inherited slot is chosen. The leader serves no request before that."""
+        """True once all slots that earlier leaders may have used are chosen. Requests wait until then."""
         slot = self._learner.chosen + 1
         return not self._is_inherited(slot) and self._has_promise_quorum(self._memberships.at(slot))
 
@@ -265,7 +261,7 @@ class Leadership:
             self.advance(now)
 
     def advance(self, now: float) -> None:
-        """Mark slots with a quorum of votes as chosen, in slot order. Then propose more inherited slots."""
+        """Mark slots with a quorum of votes as chosen, in order. Then resume recovery, if unfinished."""
         self._now = now
         learner, in_flight = self._learner, self._in_flight
         while True:
@@ -286,7 +282,7 @@ class Leadership:
         self._recover()
 
     def _recover(self) -> None:
-        """Propose the inherited slots: the values that phase 1 found, and no-ops in all others."""
+        """Complete the slots that earlier leaders may have used: propose phase 1's values, or else no-ops."""
         self.next_slot = max(self.next_slot, Slot(self._learner.chosen + 1))
         while (
             self._is_inherited(slot := self.next_slot) and self._may_propose(slot) and self._is_settled(slot)
@@ -385,10 +381,8 @@ class Leadership:
         return now - quorum_reached(last_contact, membership.voter_ids, -1e300) < self.quorum_timeout_s
 
     def is_stuck(self, now: float) -> bool:
-        """Return whether learning the slots that a promise reported as chosen has timed out.
-
-        That acceptor may be down. A new phase 1 without it treats those slots as open, and makes progress.
-        """
+        """Return whether fetching the slots that a Promise reported as chosen has timed out. Its sender may
+        be down. A new phase 1 without that acceptor finds the values as accepted, and proposes them again."""
         if not self.must_learn:
             return False
         size_bytes = max(
@@ -411,8 +405,7 @@ class Leadership:
 
         The leader flags its heartbeats rather than stepping down, since there may be no such majority (all
         disks slow or full). It can then still confirm reads and lease renewals, which a successor could not
-        do until its fence was chosen.
-        """
+        do until it had committed its initial no-ops."""
         if self.is_full or self._timeouts.disk_hangs or self.stalled_s(now) or now < self._slow_until:
             return True
         since = now - self.quorum_timeout_s
@@ -425,10 +418,10 @@ class Leadership:
         return not is_quorum(storing | {self._config.node}, voters)
 
     def _check_speed(self, now: float) -> None:
-        """Flag this leader as slow if its oldest slot has missed its deadline, so that it can be replaced."""
+        """Flag this leader as slow, so that it can be replaced, if its first unchosen slot is overdue."""
         oldest = self._in_flight.get(Slot(self._learner.chosen + 1))
         if oldest is not None and now >= max(oldest.late_at, self._timeouts.tolerates_slowness_until):
-            self._slow_until = now + STALL_TIMEOUTS * self._config.election_timeout_s  # time for a challenge
+            self._slow_until = now + STALL_TIMEOUTS * self._config.election_timeout_s  # time for pre-votes
 
     def explain(self, reason: str, now: float) -> str:
         """Return ``reason`` for stepping down, extended with the likely cause."""
@@ -453,7 +446,7 @@ class Leadership:
         return not self._in_flight and self._config.node not in self._memberships.at(chosen + 1).voter_ids
 
     def stored_since(self, slot: int) -> set[NodeId]:
-        oldest = self._learner.chosen - self._config.accept_ahead_slots_max  # a laggard takes only fences
+        oldest = self._learner.chosen - self._config.accept_ahead_slots_max  # laggards ignore new slots
         return {
             node
             for node, peer in self._peers.items()
@@ -481,7 +474,7 @@ class Leadership:
     # -- time --------------------------------------------------------------------------
 
     def tick(self, now: float, reached: tuple[Reached, ...] = ()) -> None:
-        """Send the heartbeat, carrying ``reached``, and any retransmissions that are due."""
+        """Send the heartbeat and any retransmissions that are due. See ``Heartbeat`` for ``reached``."""
         self._now = now
         if now >= self._heartbeat_at:
             self._heartbeat_at = now + self._config.heartbeat_interval_s
@@ -497,7 +490,7 @@ class Leadership:
         self._retry_accepts()
 
     def _heartbeat(self, probe: int, reached: tuple[Reached, ...] = ()) -> None:
-        """Broadcast a heartbeat with the chosen prefix. Probe 0 requests no reply."""
+        """Broadcast a heartbeat with the chosen prefix. Replies echo ``probe``; 0 requests no reply."""
         self._announced_chosen = chosen = self._learner.chosen
         heartbeat = Heartbeat(
             self.ballot,
@@ -533,15 +526,15 @@ class Leadership:
             self._outbox.send_all(lacking, self._accept_for(proposal.record))
 
     def _is_overdue(self, oldest: _Proposal) -> bool:
-        """Measure from the last commit: while slots are being chosen, later ones are merely queued."""
+        """Return whether to resend an Accept. Any commit restarts the wait, as this one may be queued."""
         wait_s = self._timeouts.repeat_s(
             oldest.repeats, len(oldest.record.value) * len(self._peer_nodes), syncs=2
         )
         return self._now >= max(oldest.sent_at, self._progress_at) + wait_s
 
     def flush(self) -> None:
-        """Before a drain, start one read-index round for all reads received since the last probe. If there
-        are none, announce newly chosen slots, unless proposals are still in flight."""
+        """Broadcast one heartbeat to confirm the read index of all newly arrived reads. If there are none,
+        announce newly chosen slots, unless proposals are in flight. Called before the effects are drained."""
         if self.reads.waiting and self.is_recovered:
             # The read index is the chosen prefix now. The new probe is sent after all these reads arrived.
             chosen = self._learner.chosen
@@ -566,7 +559,7 @@ class Leadership:
         return draining_s + self._timeouts.step_s(timeout_s, self._in_flight_bytes)
 
     def start_transfer(self, to: NodeId, now: float) -> None:
-        """Start a transfer. Raises ``ValueError`` with the reason if ``to`` cannot take over."""
+        """Start to transfer leadership. Raises ``ValueError`` with the reason if ``to`` cannot take over."""
         membership = self._memberships.at(self._learner.chosen + 1)
         peer = self._peers.get(to)
         if to == self._config.node:

@@ -62,7 +62,7 @@ class Learner:
         self._asked_after = chosen
         self._unanswered = 0
         self.response_bytes = 0
-        """The size of the last response while still catching up, as an estimate for the next."""
+        """The size of the last Learned during catch-up, used to set the timeout for the next one."""
         self._is_speculative = False
         """True if the last Learn was speculative: no peer was known to be ahead."""
 
@@ -81,7 +81,7 @@ class Learner:
             self._memberships.forget_below(slot)
 
     def match(self) -> None:
-        """Mark as chosen the announced slots that were accepted at the announcing leader's ballot."""
+        """Extend the chosen prefix up to the leader's, as far as the values were accepted at its ballot."""
         log, ballot, announced = self._acceptor.log, self._acceptor.promised, self.announced
         while self.chosen < announced:
             record = log.get(Slot(self.chosen + 1))
@@ -90,10 +90,8 @@ class Learner:
             self.choose(record)
 
     def learn(self, record: AcceptedValue) -> None:
-        """Store ``record`` as the chosen value of the next slot. Its ballot must already be promised.
-
-        Raises ``ProtocolViolation`` if this node accepted a different value at that ballot or a higher one.
-        """
+        """Store ``record`` as the chosen value of the next slot. Its ballot must already be promised. Raises
+        ``ProtocolViolation`` if this node accepted a different value at that ballot or a higher one."""
         held = self._acceptor.log.get(record.slot)
         if held is None or held.ballot < record.ballot:
             self._acceptor.accept(record)
@@ -106,10 +104,7 @@ class Learner:
             )
 
     def install(self, chosen: Slot, memberships: Iterable[tuple[Slot, Membership]]) -> None:
-        """Advance the chosen prefix to ``chosen``, the last slot of a snapshot.
-
-        See ``Paxos.install`` for the safety argument and the form of ``memberships``.
-        """
+        """Advance the chosen prefix to ``chosen``, the last slot of a snapshot. See ``Paxos.install``."""
         assert chosen > self.chosen, f"slot {chosen} is known chosen already"
         for slot in [slot for slot in (*self._acceptor.log, *self._acceptor.lost) if slot <= chosen]:
             self._acceptor.forget(slot)
@@ -122,12 +117,10 @@ class Learner:
         self._unanswered = 0
 
     def on_new_promise(self) -> None:
-        """Discard the old leader's announcement after a new promise: it is valid only for the old ballot."""
+        """Forget the chosen prefix that the old leader announced: it is valid only for the old ballot."""
         self.announced = Slot(0)
-        if (
-            self._unanswered and not self._is_speculative
-        ):  # the pending request may have gone to a dead leader
-            self.retry_at = float("-inf")
+        if self._unanswered and not self._is_speculative:
+            self.retry_at = float("-inf")  # the pending request may have gone to a dead leader
         self._unanswered = 0
 
     def prefer(self, leader: NodeId) -> None:

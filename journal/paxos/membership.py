@@ -7,7 +7,7 @@ n - ``window_slots_max`` is chosen. So every proposer of a slot knows its member
 after instance i).
 
 Rejected alternative: Raft's rule that the latest configuration in the log applies immediately. It would apply
-to slots that are still open, so a slot's quorum would depend on which node counts the votes, and when.
+to slots that are not yet chosen, so a slot's quorum would depend on which node counts the votes, and when.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class Membership:
         return {member.node: member.endpoint for member in self.voters + self.learners}
 
     def pack(self) -> bytes:
-        """Return the encoding that follows the kind byte in a membership entry."""
+        """Encode the membership for a log entry, without the entry's leading type byte."""
         packed: bytes = msgpack.packb([_FORMAT, self.voters, self.learners, self.retired])
         return packed
 
@@ -97,8 +97,5 @@ def _members(packed: Any) -> tuple[Member, ...]:
 
 
 def membership_of(entry: bytes) -> Membership | None:
-    """Return the membership in ``entry``, or None if it is another kind of entry.
-
-    Raises ``ProtocolViolation`` for a malformed membership entry.
-    """
+    """Decode a membership entry, or raise ``ProtocolViolation``. Return None for other kinds of entry."""
     return Membership.unpack(entry[1:]) if kind_of(entry) == KIND_MEMBERSHIP else None

@@ -1,4 +1,4 @@
-"""The mapping from slots to memberships, by the rule described in ``membership.py``. PURE."""
+"""Looks up the membership that governs each slot. ``membership.py`` says when one takes effect. PURE."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ class MembershipHistory:
 
     @property
     def newest(self) -> tuple[Slot, Membership]:
-        """(first slot it governs, membership) for the last membership chosen."""
+        """The most recently chosen membership, as (first slot it governs, membership)."""
         return Slot(self._firsts[-1]), self._memberships[-1]
 
     def at(self, slot: int) -> Membership:
@@ -69,14 +69,14 @@ class MembershipHistory:
         return self._memberships[max(index, 0) :]
 
     def nodes_since(self, slot: int) -> tuple[NodeId, ...]:
-        """Return all nodes, voters and learners, of ``since(slot)``, sorted."""
+        """Return the voters and learners of all memberships that govern ``slot`` or a later one, sorted."""
         memberships = self.since(slot)
         if len(memberships) == 1:
             return memberships[0].nodes
         return tuple(sorted({node for membership in memberships for node in membership.nodes}))
 
     def voters_since(self, slot: int) -> tuple[NodeId, ...]:
-        """Return all voters of ``since(slot)``, sorted."""
+        """Return the voters of all memberships that govern ``slot`` or a later one, sorted."""
         return tuple(sorted({node for membership in self.since(slot) for node in membership.voter_ids}))
 
     def forget_below(self, slot: int) -> None:

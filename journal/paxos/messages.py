@@ -25,19 +25,17 @@ class AcceptedValue(NamedTuple):
 
 
 class LostValue(NamedTuple):
-    """An acceptor's record for a slot whose accepted value is corrupt on disk.
-
-    The acceptor has accepted nothing **above** ``ballot`` in that slot. If the record's identifier is intact,
-    this is the exact ballot of the lost value. Otherwise it is the acceptor's promise, an upper bound.
-    """
+    """An acceptor's record for a slot whose accepted value is corrupt on disk. It has accepted nothing
+    **above** ``ballot`` there: the lost value's ballot if that is still readable, or else the promise."""
 
     slot: Slot
     ballot: Ballot
 
 
 class Reached(NamedTuple):
-    """A storage position: ``node`` has fsynced ``batches`` batches in its data directory, the last one in
-    the process run with the random id ``start``. Opaque to the core (see ``journal.repair.old_copies``)."""
+    """How far a node's disk has progressed: ``node`` has fsynced ``batches`` write batches, the last one in
+    the process run with the random id ``start``. Reveals rolled-back disks
+    (``journal.repair.old_copies``)."""
 
     node: NodeId
     start: int
@@ -46,7 +44,8 @@ class Reached(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class PreVote:
-    """Asks whether a voter would promise ``ballot``. Not binding; keeps isolated nodes from disrupting."""
+    """Asks whether a voter would promise ``ballot``, so that an isolated node never campaigns. Not
+    binding."""
 
     ballot: Ballot
     chosen: Slot
@@ -70,15 +69,15 @@ class Prepare:
     ballot: Ballot
     first: Slot
     paged: bool = False
-    """True if the candidate requests each page of the promise. Older versions expect all pages at once."""
+    """True if the candidate wants one Promise message per Prepare. Older versions expect all at once."""
 
 
 @dataclass(frozen=True, slots=True)
 class Promise:
     """Phase 1b: the values accepted above ``chosen``, the end of the acceptor's chosen prefix.
 
-    A promise is sent in pages. A page covers the slots from its ``first`` to the last one that it carries.
-    An empty page covers every slot from ``first`` on, and is the final page.
+    A promise is split into messages (*pages*). A page covers the slots from its ``first`` to the last one
+    that it carries, so a lost page is detected. The final page is empty, and covers all slots from ``first``.
     """
 
     ballot: Ballot
@@ -86,13 +85,13 @@ class Promise:
     chosen: Slot
     accepted: tuple[AcceptedValue, ...]
     lost: tuple[LostValue, ...] = ()
-    """Slots whose accepted value is corrupt on the acceptor's disk. Paged together with ``accepted``."""
+    """The slots in this message's range whose accepted value is corrupt on the acceptor's disk."""
     more: bool = False
-    """The next page is sent only on request. Older versions send all pages at once."""
+    """True if the rest of the promise follows only after another Prepare. Older versions send all at once."""
 
     @property
     def last(self) -> Slot | None:
-        """The last slot that this page carries, or None for an empty page."""
+        """The last slot that this message reports, or None for the empty message that ends a promise."""
         slots = [records[-1].slot for records in (self.accepted, self.lost) if records]
         return max(slots, default=None)
 
@@ -114,7 +113,8 @@ class Accept:
     value: bytes
     chosen: Slot
     inherited: bool = False
-    """The leader serves no request until this slot is chosen, so even a lagging node should accept it."""
+    """True if an earlier leader may have used this slot. The new leader serves no request until it is chosen,
+    so even a node that lags far behind should accept it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,17 +134,17 @@ class Heartbeat:
     chosen: Slot
     probe: int
     reached: tuple[Reached, ...] = ()
-    """The known storage position of each member. Included only periodically."""
+    """The number of batches that each member is known to have fsynced. Absent from some heartbeats."""
     excused: tuple[NodeId, ...] = ()
-    """Members with full disks that need not store entries (``journal.node.disk.full_disks``)."""
+    """Members with full disks that may stop storing entries, because a quorum does not need them."""
     snapshot_bytes: int = 0
-    """The approximate size of a snapshot, for the excused members."""
+    """The approximate size of a snapshot, so that a member with a full disk can tell whether it fits."""
     takes_forwards: bool = True
     """False if the leader's version does not support ``Forward``."""
     stalled: bool = False
     """The leader cannot commit, or its disk hangs: a majority of healthy voters may replace it."""
     overtook: bool = False
-    """Set by the send queue if this overtook queued entries. The follower should wait, not request them."""
+    """True if this heartbeat was sent ahead of queued entries, so the follower need not request them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,21 +154,20 @@ class HeartbeatReply:
     chosen: Slot
     """The end of the follower's chosen prefix. Shows its lag, and whether it can take over leadership."""
     full: bool = False
-    """The follower's disk is full except for the reserve."""
+    """True if the follower's disk is full, apart from the space reserved for recovery."""
     reached: tuple[Reached, ...] = ()
-    """The follower's and leader's storage positions as the follower knows them, if the heartbeat had any."""
+    """The fsync counts that the follower knows for itself and the leader, if the heartbeat carried any."""
     compact_to: int = 0
     """Requests a compaction to this revision, because history takes too much of the follower's disk."""
     overfull: bool = False
-    """The follower has no space even for the history that deletes would add."""
+    """True if the follower's disk is too full even for deletes, which add old versions to the history."""
     can_rest: bool = False
-    """With ``full``: if excused, the follower stops storing entries in time. Older versions do not."""
+    """True if the follower's disk is full and it can stop storing entries. Older versions cannot."""
     rests: bool = False
-    """The follower is currently not storing entries."""
+    """True if the follower has stopped storing entries because its disk is full."""
     for_room: int = 0
-    """The number of revisions, ending at ``compact_to``, that are included only because the disk is low."""
+    """How much lower ``compact_to`` would be if only the retention limit counted, and not low disk space."""
     disk_hangs: bool = False
-    """A write to the follower's disk is hanging."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -224,8 +223,8 @@ class Trimmed:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotAsk:
-    """Requests the records after the key ``after`` (empty: from the start) in the snapshot view whose id,
-    picked by the requester, is ``view``. Idempotent, and retried until answered."""
+    """Requests the next chunk of a snapshot: the records after the key ``after`` (empty: from the start).
+    ``view`` is the snapshot's id, picked by the requester. Idempotent, and retried until answered."""
 
     view: int
     after: bytes
@@ -233,7 +232,7 @@ class SnapshotAsk:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotChunk:
-    """The packed records that follow ``after``. ``checksum`` covers all other fields."""
+    """One chunk of a snapshot: the packed records after the key ``after``, with a checksum of the message."""
 
     view: int
     after: bytes
@@ -245,11 +244,11 @@ class SnapshotChunk:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotRefused:
-    """Refuses a ``SnapshotAsk``: the view does not exist, or cannot be served now."""
+    """Refuses a ``SnapshotAsk``: the snapshot with the id ``view`` is unknown, or cannot be served now."""
 
     view: int
     is_gone: bool
-    """True: the view does not exist, so start again with a new one. False: retry later."""
+    """True: the snapshot does not exist, so start again with a new ``view`` id. False: retry later."""
     reason: str
 
 
@@ -267,7 +266,7 @@ class Show:
 
 @dataclass(frozen=True, slots=True)
 class Shown:
-    """The response to a ``Show``. These values may never have been chosen, so the core must not see them."""
+    """A peer's records for repairing a corrupt log. They may not be chosen, so the core must not see them."""
 
     entries: tuple[AcceptedValue, ...]
 
@@ -277,11 +276,8 @@ class Shown:
 
 @dataclass(frozen=True, slots=True)
 class Forward:
-    """A client request, to be served if the receiver leads at ``ballot``
-    (``journal.node.requests.leader_calls``).
-
-    ``start`` is the random id of the sender's process run, and ``number`` increases within that run.
-    """
+    """A client request that a follower forwards, to be served only if the receiver leads at ``ballot``.
+    ``start`` is the random id of the sender's process run, and ``number`` increases within that run."""
 
     ballot: Ballot
     start: int

@@ -14,8 +14,6 @@ from journal.types import Ballot, NodeId, Slot
 
 
 class Outbox:
-    """Collects the effects of the steps since the last drain."""
-
     def __init__(self, node: NodeId) -> None:
         self._node = node
         self._effects = Effects()
@@ -39,7 +37,6 @@ class Outbox:
         self._effects.send_now.append(Envelope(self._node, to, message))
 
     def send_all(self, nodes: Iterable[NodeId], message: Message) -> None:
-        """``send`` to each of ``nodes`` except this one."""
         append, me = self._effects.send_now.append, self._node
         for node in nodes:
             if node != me:

@@ -29,10 +29,7 @@ def is_blocking(answers: Collection[NodeId], voters: frozenset[NodeId]) -> bool:
 
 
 def quorum_reached(reached: Mapping[NodeId, float], voters: frozenset[NodeId], nothing: float) -> float:
-    """Return the highest number that a quorum of ``voters`` has reached.
-
-    ``reached`` maps each node to its progress, such as a probe number or a time. ``nothing`` is the default
-    for a missing voter.
-    """
+    """Return the highest number that a quorum of ``voters`` has reached. ``reached`` maps each node to its
+    progress, such as a heartbeat number or a time. A voter that is missing from it counts as ``nothing``."""
     numbers = sorted((reached.get(voter, nothing) for voter in voters), reverse=True)
     return numbers[majority(len(voters)) - 1]

@@ -36,8 +36,8 @@ from journal.util.lazy import dataclass
 
 @dataclass(slots=True)
 class _Round:
-    """The reads confirmed by one probe. ``slot`` is their read index, the chosen prefix when the probe was
-    sent. ``voters`` are the voters of the following slot."""
+    """The reads that wait for a quorum to acknowledge heartbeat number ``probe``. ``slot`` is their read
+    index, the chosen prefix when that heartbeat was sent. ``voters`` are the voters of the following slot."""
 
     probe: int
     slot: Slot
@@ -50,9 +50,9 @@ class LeaderReads:
 
     def __init__(self, node: NodeId, outbox: Outbox) -> None:
         self.probe = 1
-        """The number of the last probe sent. Numbers are per ballot, and ballots are never reused."""
+        """The number of the latest heartbeat round. Numbers are per ballot, and ballots are never reused."""
         self.waiting: list[tuple[NodeId, int]] = []
-        """(requesting node, its read id) for each read received since the last probe was sent."""
+        """(requesting node, its read id) for each read that arrived since the last heartbeat round began."""
         self._node = node
         self._outbox = outbox
         self._rounds: deque[_Round] = deque()
@@ -61,7 +61,8 @@ class LeaderReads:
         self.waiting.append((origin, read))
 
     def start_round(self, chosen: Slot, voters: frozenset[NodeId]) -> int:
-        """Assign the waiting reads to a new probe and return its number. The caller must send it now."""
+        """Start a heartbeat round for the waiting reads. Return its number, which the caller must send
+        now."""
         assert self.waiting
         self.probe += 1
         self._rounds.append(_Round(self.probe, chosen, voters, self.waiting))
@@ -69,7 +70,8 @@ class LeaderReads:
         return self.probe
 
     def confirm(self, answered: Mapping[NodeId, int]) -> None:
-        """Release the read index of each round whose probe, or a later one, a quorum has acknowledged."""
+        """Release the read index of each heartbeat round that a quorum has acknowledged. ``answered`` maps
+        each node to the highest round that it has acknowledged."""
         while self._rounds:
             head = self._rounds[0]
             if quorum_reached(answered, head.voters, 0) < head.probe:
@@ -108,11 +110,8 @@ class _ReadIndexRequest:
 
 
 class FollowerReads:
-    """Reads on a node that is not the leader. All reads of one drain share a ReadIndex request.
-
-    Request ids start at a random number, so that a reply to a request from before a crash is not mistaken
-    for a reply to a current one.
-    """
+    """Linearizable reads on a follower, which asks the leader for one read index per batch. Request ids start
+    at a random number, so that a reply from before a crash is not mistaken for a current one."""
 
     def __init__(
         self, outbox: Outbox, rng: random.Random, now: float, *, timeout_s: float, retry_s: float
@@ -129,7 +128,7 @@ class FollowerReads:
         self._new.append(read)
 
     def flush(self, leader: NodeId | None, now: float) -> None:
-        """Batch the reads received since the last drain into one ReadIndex request."""
+        """Send the leader one ReadIndex request for all reads received since the last call."""
         if not self._new:
             return
         request = _ReadIndexRequest(self._new, now + self._timeout_s, now + self._retry_s)

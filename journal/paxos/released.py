@@ -1,4 +1,4 @@
-"""Attributes of ``Paxos`` that released programs assign. Synod itself uses its input methods. PURE."""
+"""Backward compatibility: assignable attributes that ``Paxos`` had before its ``note_*`` methods. PURE."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ T = TypeVar("T")
 
 
 class _Alias(Generic[T]):
-    """A property for a field of the core's ``disk_state``, or else for its private attribute."""
+    """A descriptor that forwards an old ``Paxos`` attribute to a ``disk_state`` field or a private one."""
 
     def __init__(self, name: str) -> None:
         self._name, self._is_of_disk = name, name in DiskState._fields

@@ -3,8 +3,7 @@
 Member addresses are stored in the journal, and changing the journal needs a connected majority. So the
 operator records the new addresses on each stopped node, where they override the journal's. The first leader
 then proposes the same members with the new addresses as an ordinary membership change
-(``journal.node.membership.manager``), which ends the override. Quorums are unchanged, so it needs no
-consensus.
+(``journal.node.membership.manager``), which ends it. The override changes no quorum, so needs no consensus.
 
 Rejected alternative: overwriting the addresses in the journal. Chosen entries are immutable: every node would
 have to rewrite the same entries identically, and a node that missed this would bring the old addresses back.
@@ -21,14 +20,14 @@ from journal.util.lazy import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Relocation:
-    """The address override recorded on one node."""
+    """New peer addresses that an operator has set on one stopped node, overriding those in the journal."""
 
     since: Slot
     """The first slot of the newest membership that the node knew when the override was recorded."""
     was: Mapping[NodeId, str]
-    """The addresses in that membership."""
+    """The members' addresses before the move."""
     now: Mapping[NodeId, str]
-    """The new addresses."""
+    """The members' addresses after the move."""
 
     def is_over(self, first: Slot, membership: Membership) -> bool:
         """Return whether ``membership``, in effect from slot ``first``, postdates the move and so ends the

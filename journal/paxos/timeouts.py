@@ -23,12 +23,10 @@ STALL_TIMEOUTS: Final = 3
 """Election timeouts after which a write counts as hung, and a slot as stalled."""
 TOLERANCE_TIMEOUTS: Final = 600
 SYNC_TIMEOUTS_MAX: Final = 10
-"""Cap on the fsync estimate, in election timeouts. A longer fsync was an outage, not the disk's speed."""
+"""Cap on the estimated fsync time, in election timeouts. A longer fsync is treated as an outage."""
 
 
 class DiskTimes(NamedTuple):
-    """Write latencies of the local disk."""
-
     under_way_s: float = 0.0
     """The age of the write in progress; 0 if there is none."""
     last_sync_s: float = 0.0
@@ -41,17 +39,15 @@ def backoff(failures: int) -> int:
 
 
 class Timeouts:
-    """One node's current timeouts."""
-
     def __init__(self, config: PaxosConfig) -> None:
         self.disk = DiskTimes()
         self.round_trip_s = 0.0
         """Round-trip time to the slowest peer of the nearest majority, or to the leader if that is longer."""
         self.ballots_without_progress = 0
-        """Ballots promised since a slot was last chosen. All voters count them, so they back off together."""
+        """The number of ballots promised since the last commit. Election timeouts back off with it."""
         self.tolerates_slowness_until = -inf
-        """Slow leaders are not replaced before this time. If the successor of a stalled leader is slow too,
-        probably every node is, and more elections would only do harm."""
+        """A slow leader is not replaced before this time, which is set when one has just been replaced. If
+        its successor is slow too, probably every node is, and more elections would only do harm."""
         self._election_s = config.election_timeout_s
         self._retry_s = config.retry_interval_s
 
@@ -87,11 +83,11 @@ class Timeouts:
         self.tolerates_slowness_until = now + TOLERANCE_TIMEOUTS * self._election_s
 
     def late_s(self, size_bytes: int) -> float:
-        """Return the longest that a commit takes on a slow link, with two fsyncs just short of hung."""
+        """Return the time allowed for a commit: ``size_bytes`` on the slowest link, and two slow fsyncs."""
         return 2 * STALL_TIMEOUTS * self._election_s + size_bytes / THIN_LINK_BYTES_PER_S
 
     def slow_commit_s(self, size_bytes: int) -> float:
-        """Return the commit latency that implies disks much slower than this node's."""
+        """Return the commit latency above which the quorum's disks must be much slower than this node's."""
         return self._election_s + 4 * self.sync_s + self.round_trip_s + self._sending_s(size_bytes)
 
     def _sending_s(self, size_bytes: int) -> float:
@@ -101,9 +97,8 @@ class Timeouts:
         return self._sending_s(size_bytes) * backoff(self.ballots_without_progress - 1)
 
     def step_s(self, base_s: float, size_bytes: int) -> float:
-        """Return the timeout for an election step or a commit, given ``base_s`` for fast hardware.
-
-        It allows three fsyncs: phase 1 takes two in sequence, and may first wait for a write in progress."""
+        """Return the timeout for an election step or a commit: ``base_s`` with backoff, plus time to send
+        ``size_bytes`` and for three fsyncs (phase 1 takes two, and may first wait for one in progress)."""
         return (
             base_s * backoff(self.ballots_without_progress - 1)
             + self.transfer_s(size_bytes)
