@@ -61,8 +61,7 @@ class Acceptor:
 
     def check(self, record: AcceptedValue) -> AcceptedValue | None:
         """Return the value now accepted for ``record``'s slot, if any. Raises ``ProtocolViolation`` for a
-        second value at one ballot, or one that fails ``check_value`` (if chosen, it would stop every
-        node)."""
+        second value at one ballot, or one that fails ``check_value`` (if chosen, it would stop all nodes)."""
         held = self.log.get(record.slot)
         if held is not None and held.ballot == record.ballot:
             if held.value != record.value:

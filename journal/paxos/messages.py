@@ -44,8 +44,7 @@ class Reached(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class PreVote:
-    """Asks whether a voter would promise ``ballot``, so that an isolated node never campaigns. Not
-    binding."""
+    """Asks, without binding it, whether a voter would promise ``ballot``. Isolated nodes then do no harm."""
 
     ballot: Ballot
     chosen: Slot

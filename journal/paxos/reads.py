@@ -61,8 +61,7 @@ class LeaderReads:
         self.waiting.append((origin, read))
 
     def start_round(self, chosen: Slot, voters: frozenset[NodeId]) -> int:
-        """Start a heartbeat round for the waiting reads. Return its number, which the caller must send
-        now."""
+        """Assign the waiting reads a new heartbeat number, and return it. The caller must send it now."""
         assert self.waiting
         self.probe += 1
         self._rounds.append(_Round(self.probe, chosen, voters, self.waiting))

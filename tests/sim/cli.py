@@ -1,4 +1,4 @@
-"""``python -m tests.sim``: many runs on all cores, or one again."""
+"""``python -m tests.sim``: simulate many seeds on all cores, or replay one seed."""
 
 from __future__ import annotations
 
@@ -21,20 +21,20 @@ RUNS = 200
 
 def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.sim", description=__doc__)
-    parser.add_argument("--seed", type=int, help="run this seed alone, and show it")
-    parser.add_argument("--runs", type=int, help=f"how many seeds (default {RUNS}, or as many as --minutes)")
+    parser.add_argument("--seed", type=int, help="run only this seed")
+    parser.add_argument("--runs", type=int, help=f"number of seeds (default {RUNS}, unless --minutes is set)")
     parser.add_argument("--minutes", type=float, help="run for this many minutes")
     parser.add_argument("--first", type=int, default=1, help="the first seed (default 1)")
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1)
     parser.add_argument("--set", action="append", default=[], metavar="NAME=VALUE", help="change an option")
     parser.add_argument("--trace", action="store_true", help="log every message, too")
-    parser.add_argument("--digest", action="store_true", help="print a hash of all events")
-    parser.add_argument("--history", type=Path, help="write the clients' history there (JSON lines)")
+    parser.add_argument("--digest", action="store_true", help="print a hash of all events of the run")
+    parser.add_argument("--history", type=Path, help="write the clients' history to this file (JSON lines)")
     parser.add_argument(
-        "--lines", type=int, default=report.LINES_SHOWN, help="log lines to show of a failure"
+        "--lines", type=int, default=report.LINES_SHOWN, help="log lines to show for a failure"
     )
     parser.add_argument("--keep-going", action="store_true", help="do not stop at the first failure")
-    parser.add_argument("--quiet", action="store_true", help="print no line for passing runs")
+    parser.add_argument("--quiet", action="store_true", help="print nothing for runs that pass")
     o = parser.parse_args(arguments)
     if o.seed is not None:
         return _one(o)

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 class SimClock:
-    """Implements ``journal.ports.Clock`` over the world's time."""
+    """Implements ``journal.ports.Clock`` on the simulator's virtual time, running ``rate`` times as fast."""
 
     def __init__(self, world: World, rate: float, wall_offset_ms: int) -> None:
         self.rate = rate
@@ -19,7 +19,7 @@ class SimClock:
         self._jumped = 0.0
         self._wall_offset_ms = wall_offset_ms
         self._resumed: trio.Event | None = None
-        """Present while the node is paused; no sleep returns until it fires."""
+        """Set while the node is paused. No sleep returns until this event fires."""
 
     def now(self) -> float:
         return trio.current_time() * self.rate + self._jumped

@@ -32,7 +32,7 @@ from tests.sim import determinism
 ROOT = Path(__file__).parents[2]
 COSTS = Path(__file__).with_name("costs.json")
 SLACK = 0.05
-"""The allowed relative increase in cost."""
+"""The fraction by which the instructions per offer may exceed the baseline."""
 
 CASES = {"lone": (1, 150), "hundred": (100, 10)}
 """By case: (offers per batch, number of sequential batches)."""
@@ -106,10 +106,10 @@ def show(console: Console, case: str, now: dict[str, float], before: dict[str, f
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(
         prog="make bench-check",
-        description="Count the instructions that an offer runs; compare them with what is kept.",
-        epilog="Exit code 0: no dearer than before; 1: dearer; 2: nothing is kept for this Python.",
+        description="Count the bytecode instructions per offer, and compare them with the baseline.",
+        epilog="Exit code 0: within the baseline; 1: regression; 2: no baseline for this Python version.",
     )
-    parser.add_argument("--keep", action="store_true", help="write what is counted now into costs.json")
+    parser.add_argument("--keep", action="store_true", help="save the counts in costs.json as the baseline")
     parser.add_argument("--json", action="store_true", help="print JSON in place of tables")
     options = parser.parse_args(arguments)
     console = Console(stderr=options.json)
@@ -121,10 +121,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
         print(json.dumps({"python": version, "now": now, "kept": saved.get(version)}))
     if options.keep:
         COSTS.write_text(json.dumps({**saved, version: now}, indent=1, sort_keys=True) + "\n")
-        console.print(f"kept for Python {version}")
+        console.print(f"saved the baseline for Python {version}")
         return 0
     if version not in saved:
-        console.print(f"bench-check: nothing is kept for Python {version}: ARGS=--keep keeps what is counted")
+        console.print(f"bench-check: no baseline for Python {version}; ARGS=--keep saves one")
         return 2
     regressed = []
     for case, costs in now.items():
@@ -134,7 +134,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if sum(costs.values()) > sum(before.values()) * (1 + SLACK):
             regressed.append(case)
     if regressed:
-        console.print(f"dearer by over {SLACK:.0%}: {', '.join(regressed)}. If that is worth it: ARGS=--keep")
+        console.print(f"cost rose by over {SLACK:.0%}: {', '.join(regressed)}. To accept that: ARGS=--keep")
     return 1 if regressed else 0
 
 

@@ -69,7 +69,7 @@ def may_damage(world: World, host: Host) -> bool:
 
 
 def victim(world: World, rng: random.Random) -> Host | None:
-    """Return a host whose disk may be damaged, or None if there is none left."""
+    """Return a host whose disk may be damaged without exceeding a minority, or None if there is none."""
     hosts = [host for host in world.hosts.values() if may_damage(world, host) and not host.is_lost]
     spoiled = [host for host in hosts if host.is_disk_damaged]
     return rng.choice(spoiled or hosts) if hosts else None

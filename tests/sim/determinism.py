@@ -65,7 +65,7 @@ def jumping_clock() -> trio.testing.MockClock:
 
 
 def hurry() -> None:
-    """Make the clock keep jumping until a task is runnable. The run must not wait for real I/O or threads."""
+    """Make virtual time jump over deadlines until a task is runnable. Not for real I/O or threads."""
     runner: Any = trio_run.GLOBAL_RUN_CONTEXT.runner
     clock, deadlines = runner.clock, runner.deadlines
 
@@ -89,7 +89,7 @@ class Alarm:
         self._registered_deadline = math.inf
 
     def set(self, deadline: float, ring: Callable[[], object]) -> None:
-        """Set the timer, replacing any earlier setting."""
+        """Call ``ring`` at ``deadline``, replacing any earlier setting."""
         self._ring = ring
         if deadline != self._registered_deadline:
             self.clear()
@@ -110,7 +110,7 @@ class Alarm:
 
 
 async def sleep(seconds: float) -> None:
-    """``trio.sleep`` by an ``Alarm``, for fixtures that sleep thousands of times."""
+    """A cheaper ``trio.sleep``, without a cancel scope, for fixtures that sleep thousands of times."""
     alarm, task = Alarm(), trio.lowlevel.current_task()
 
     def abort(_raise_cancel: object) -> trio.lowlevel.Abort:
@@ -137,7 +137,7 @@ class Timeline:
         self._is_alone = False
 
     def skip_ahead(self) -> bool:
-        """Move the clock to the next event, unless another task comes first."""
+        """Move the clock to the next simulated event and return True, unless a trio task is due first."""
         due = self._next_due()
         if not self._is_alone or self._runner.runq or due >= self._runner.deadlines.next_deadline():
             return False

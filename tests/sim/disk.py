@@ -131,7 +131,7 @@ class SimDisk:
         self.memory.close()
 
     def hang(self) -> None:
-        """Block all writes until ``heal``."""
+        """Block all writes until ``heal`` is called."""
         if self._unhung.is_set():
             self._unhung = trio.Event()
 

@@ -1,4 +1,4 @@
-"""A node driver on the simulator's event queue. Turns and timers need no trio task, so runs are cheaper."""
+"""Runs a node's event loop and timers from the simulator's event queue, which is cheaper than trio tasks."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class SimDriver(TrioDriver):
-    """Implements ``journal.ports.Driver``. Batches still go to the disk in a task."""
+    """Implements ``journal.ports.Driver`` on the simulator's event queue. Only writes use a trio task."""
 
     def __init__(self, life: Life) -> None:
         super().__init__(life.host.clock)

@@ -38,7 +38,7 @@ LOST = "the connection to the node was lost"
 
 
 class _Submit:
-    """A submit in flight. The caller gets the first response that arrives."""
+    """A batch of offers in flight to a node. The client gets the first response that arrives."""
 
     def __init__(self) -> None:
         self.result: list[Verdict] | JournalError | None = None
@@ -136,7 +136,7 @@ class SimConnection:
 
     @staticmethod
     def _refusal(life: Life, error: JournalError) -> JournalError:
-        """Handle an error as the node's server does (``journal.rpc.server.edge``, ``journal.rpc.errors``)."""
+        """Return the error that the real server would send, and report any corruption to the node."""
         if isinstance(error, RecordDamaged):
             if not life.host.is_disk_damaged:
                 life.host.world.violate(
@@ -274,7 +274,7 @@ class SimConnection:
 
     @contextmanager
     def _recorded_renewal(self, lease: int) -> Iterator[Callable[..., None]]:
-        """Record a renewal in the history. Doing it here also covers the client library's renewals."""
+        """Record a lease renewal in the history. Doing that here covers the client library's own too."""
         world, name, number = self._world, f"c{-self._place}-renewal", self._world.recorder.number()
         granted_at = world.watch.grants.get(lease)
         world.recorder.invoke(name, number, "keep_alive", lease=lease)
@@ -328,7 +328,8 @@ class SimConnection:
 class BalancedConnection:
     """A connection through a load balancer, which switches to another node every few seconds.
 
-    It avoids dead nodes. In full-disk runs it also has the health check that the manual requires."""
+    It avoids dead nodes. In full-disk runs it also avoids nodes that have stopped storing entries, as the
+    health check that the manual requires would."""
 
     endpoint = BALANCER
 
@@ -355,7 +356,7 @@ class BalancedConnection:
 
 
 class SimConnector:
-    """Implements ``journal.connection.Connector`` for the client at ``place``."""
+    """Implements ``journal.connection.Connector`` for the client whose simulated address is ``place``."""
 
     def __init__(self, world: World, place: int, kind: type[SimConnection] = SimConnection) -> None:
         self._kind = kind

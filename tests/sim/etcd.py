@@ -41,7 +41,7 @@ async def run_etcd_clients(world: World, place: int) -> None:
     api_of = cache(partial(EtcdOnTrio, nursery=world.nursery))
     rng = world.rng("etcd")
     clients = [_Client(world, place - number, api_of) for number in range(CLIENTS)]
-    # This few clients rarely conflict several times in a row, so lower the number of plain tries.
+    # This few clients rarely conflict several times in a row, so allow fewer optimistic tries.
     with patch.object(offers, "_RANDOM", rng), patch.object(kv_service, "PLAIN_TRIES", rng.choice((0, 1, 2))):
         async with trio.open_nursery() as nursery:
             while True:

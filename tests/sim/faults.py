@@ -54,7 +54,7 @@ def _victim(world: World, rng: random.Random) -> Host:
 
 
 async def partition(world: World, rng: random.Random) -> None:
-    """Cut links: two halves, a node alone, one pair, or one direction; with or without clients."""
+    """Partition the network for a while: in two, around one node, or on one link, perhaps one-way."""
     nodes = list(world.hosts)
     clients = [-1 - client for client in range(world.options.clients)]
     kind = rng.choice(("halves", "alone", "leader", "pair", "one way", "deaf", "mute"))
@@ -94,9 +94,9 @@ async def clog(world: World, rng: random.Random) -> None:
 
 
 DROPPED_TYPES: tuple[tuple[type, ...], ...] = (
-    (Accepted,),  # accepted everywhere, and the leader does not know
-    (Accept,),  # accepted by some
-    (Heartbeat,),  # the leader works, and seems dead
+    (Accepted,),  # values are accepted, but the leader never finds out
+    (Accept,),  # values reach only some nodes
+    (Heartbeat,),  # the leader commits, but seems dead when idle
     (Heartbeat, Accept),
     (Accepted, HeartbeatReply),
     (Promise,),
@@ -166,7 +166,7 @@ async def hung_disk(world: World, rng: random.Random) -> None:
 
 
 async def client_cut(world: World, rng: random.Random) -> None:
-    """Disconnect a client, so that its lease is about to expire when it reconnects."""
+    """Disconnect a client for so long that its lease is about to expire when it reconnects."""
     client, lasts = -rng.randint(1, max(1, world.options.clients)), rng.uniform(0.4, 2.0)
     world.log(0, f"client c{-client} is cut off for {lasts:.2f} s")
     world.after(lasts, world.network.cut([(client, node) for node in world.hosts]))
@@ -189,7 +189,7 @@ async def clock_jump(world: World, rng: random.Random) -> None:
 
 
 async def stall(world: World, rng: random.Random) -> None:
-    """Pause the leader, or jump its clock as after a suspend. Then leave it alone for a while."""
+    """Pause the leader for about a second, or jump its clock that far, as after a suspend."""
     leader = leader_of(world)
     if leader is None or leader.is_paused:
         return
@@ -244,7 +244,7 @@ async def coup(world: World, rng: random.Random) -> None:
 
 async def ambush(world: World, rng: random.Random) -> None:
     """Partition the leader just as it proposes an entry. Later it rejoins, and may lead again."""
-    if rng.random() < 0.4:  # entries that no client retries
+    if rng.random() < 0.4:  # propose entries that no client will retry
         await compact(world, rng)
         await compact(world, rng)
     leader = await world.network.next_proposer()
@@ -355,7 +355,7 @@ async def _inject_repeatedly(world: World, name: str, fault: Fault, mean_s: floa
 
 
 async def storm(world: World) -> None:
-    """Inject all the faults enabled for this run, for ``storm_s``."""
+    """Run the fault phase: inject all the faults enabled for this run, for ``storm_s`` seconds."""
     await trio.sleep(2 * world.options.election_timeout_s)  # usually enough to elect a leader first
     with trio.move_on_after(world.options.storm_s):
         async with trio.open_nursery() as nursery:

@@ -1,4 +1,4 @@
-"""The finality checker: a leader's confirmations and refusals are never contradicted later."""
+"""Checks that a deposed leader's values, and refused membership changes, never take effect later."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ if TYPE_CHECKING:
 
 
 class Finality:
-    """Records each leader's first confirmed read, and compares it with the final history."""
+    """Records when each leader first served a read. No older leader's value may be chosen in a later slot."""
 
     def __init__(self, world: World) -> None:
         self._world = world
         self._answered_at: dict[Ballot, int] = {}
-        """By leader: the slot at which it first confirmed a read or a renewal."""
+        """By ballot: the read index at which that leader first confirmed a read or a lease renewal."""
         self.refused: dict[object, int] = {}
         """Membership changes that were refused and not requested again, with the last slot folded by then."""
         self.in_doubt: set[object] = set()
-        """Changes with an earlier request whose outcome is unknown."""
+        """Membership changes that may still take effect, because a request's outcome is unknown."""
 
     def started(self, life: Life) -> None:
         parts = life.node.parts

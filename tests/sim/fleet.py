@@ -1,6 +1,7 @@
-"""An outage scenario: a few quiet clients with default settings, which estimate a fleet of a thousand.
+"""A scenario in which all nodes lose power, and no client may lose its lease when they are back.
 
-All nodes lose power, and handshakes time out. When they are back, no client may lose its lease.
+It has only a few clients, in low-traffic mode (``is_quiet``). They are told that there are a thousand, so
+they back off as a large fleet would. During the outage, their handshakes time out.
 """
 
 from __future__ import annotations

@@ -64,7 +64,7 @@ def _fill(world: World, hosts: list[Host], rng: random.Random) -> None:
 
 
 async def _expect_progress(world: World, client: RecordingClient) -> None:
-    """Check that puts succeed, writing as much data as the reserve holds."""
+    """Check that puts succeed while a minority of disks is full, even beyond those disks' reserved space."""
     value = bytes(world.options.disk_reserve_bytes // PUTS)
     alarms: set[str] = set()
     for number in range(PUTS):

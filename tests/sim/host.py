@@ -44,7 +44,7 @@ from tests.sim.world import SimLog, World
 
 REBUILDS_MAX = 3
 REPAIRABLE = (ACCEPTED, IDENTIFIER, PROMISED, PROMISED_COPY)
-"""Corruption of these records must not stop a node, unless it hits both copies of the promise."""
+"""The kinds of records whose corruption a node must survive, unless it hits both copies of the promise."""
 NO_BUG = "no task of a node dies of a bug"
 
 
@@ -57,7 +57,7 @@ class Life:
         self.disk = disk
         self.is_alive = True
         self.is_ready = False
-        """True once ``node`` exists. A corrupt key space is rebuilt from the log first."""
+        """True once the ``Node`` is constructed. That may first need a corrupt key space to be rebuilt."""
         self.node: Node
         self.scope = trio.CancelScope()
         self.deliver: Callable[[Envelope], None] | None = None
@@ -68,10 +68,10 @@ class Life:
 
 
 class Host:
-    """A machine with a node on it."""
+    """A simulated machine: a disk, a clock, and a node process that can be started, paused and killed."""
 
     def __init__(self, world: World, number: int, told: Membership, *, joins: bool = False) -> None:
-        """``told``: the initial members or, if the node ``joins``, the members to learn from."""
+        """``told`` is the initial membership or, if the node ``joins`` a cluster, the peers to contact."""
         self.world = world
         self.number = number
         self.endpoint = endpoint(number)
@@ -81,17 +81,17 @@ class Host:
         self.life: Life | None = None
         self.lives = 0
         self.is_disk_damaged = False
-        """Its disk was corrupted or lost. This may hold for at most a minority."""
+        """True if this host's disk was corrupted or lost. That happens to at most a minority of the hosts."""
         self.is_old_copy = False
-        """Its disk was rolled back to an earlier copy."""
+        """True if this host's disk was rolled back to an earlier copy."""
         self.is_lost = False
-        """It can no longer start, and must be replaced."""
+        """True if this node can no longer start, and must be replaced."""
         self.is_retired = False
-        """It was removed from the members, and its operator has switched it off."""
+        """True if this node was removed from the membership and shut down."""
         self.is_in_outage = False
-        """It is in a long outage, and will return."""
+        """True during a long outage, in which the node is not restarted automatically."""
         self.stays_faulty = False
-        """In liveness mode: its faults persist past their scheduled end."""
+        """True if this host is in the minority whose faults are not healed (``liveness.py``)."""
         self.bad_block: tuple[bytes, bytes] | None = None
         """The first and last key of an unreadable block."""
         self.earlier_accepted: list[dict[bytes, bytes]] = []
@@ -116,7 +116,7 @@ class Host:
 
     @property
     def node(self) -> Node | None:
-        """The node, while it runs."""
+        """The running node, or None while it is down or starting."""
         life = self.life
         return life.node if life is not None and life.is_ready else None
 
@@ -126,18 +126,20 @@ class Host:
 
     @property
     def is_disowned(self) -> bool:
-        """True if it restarted without its promises, and so no longer participates."""
+        """True if this node has lost promises with a wiped or rolled-back disk, so peers must reject it."""
         return self.incarnations > 1 or self.is_old_copy
 
     def has_met(self, peer: Host) -> bool:
-        """Return whether this disk records the incarnation of ``peer``, or this host is permanently lost."""
+        """Return whether this host would notice if ``peer`` came back with an empty disk: it has stored the
+        id of that peer's data directory. Also True if this host is permanently down."""
         if self.is_lost:
             return True
         memory = self.life.disk.memory if self.life is not None else self.memory
         return number_key(PEER, peer.number) in memory._durable
 
     def would_detect_rollback(self, peer: Host, copy: MemoryStorage) -> bool:
-        """Return whether this disk records progress of ``peer`` beyond ``copy``, or this host has no vote."""
+        """Return whether this host would notice if ``peer``'s disk were rolled back to ``copy``: it has
+        stored a higher fsync count for that peer. Also True if this host has lost its own data."""
         if self.is_lost or self.is_disowned:
             return True
         sealed = (self.life.disk.memory if self.life is not None else self.memory)._durable
@@ -161,7 +163,7 @@ class Host:
         self.world.nursery.start_soon(self._live, life)
 
     async def _live(self, life: Life) -> None:
-        """Run one process. It rebuilds a corrupt key space up to ``REBUILDS_MAX`` times, then gives up."""
+        """Run one node process. It rebuilds a corrupt key space up to ``REBUILDS_MAX`` times, then exits."""
         try:
             with life.scope:
                 for rebuilds in range(REBUILDS_MAX + 1):
@@ -192,7 +194,7 @@ class Host:
                 self._gone(life, power=False, back_in=True)
 
     async def _prepare(self, life: Life) -> None:
-        """Build the node. Raises ``StorageError``."""
+        """Construct the node from its disk, and attach the checkers. Raises ``StorageError``."""
         world, disk = self.world, life.disk
         identity = read_identity(disk, f"the folder of node {self.number}")
         if identity is None or identity.first is None:

@@ -35,13 +35,13 @@ class Mutant:
     name: str
     plant: Plant
     seeds: int
-    """It must be caught within this many seeds."""
+    """The simulator must catch this bug within this many seeds."""
     settings: tuple[str, ...] = ()
     """Option overrides, for conditions that random runs rarely have."""
     pressure: bool | None = None
     """True forces runs with many offers in flight and frequent leader changes; None leaves that random."""
     shape: Callable[[Options], Options] = lambda options: options
-    """A further transformation of the random options."""
+    """A function that adapts a run's random options to the conditions that this bug needs."""
 
     def options(self, seed: int) -> Options:
         drawn = draw(seed, pressure=self.pressure, busy=True)
@@ -69,7 +69,8 @@ def mutant(
 
 
 def only(settings: str) -> Callable[[Options], Options]:
-    """Return a shape with only these settings and no random ones, for a bug that other faults would mask."""
+    """Return a function that replaces a run's random options by ``settings``, so no other fault masks a
+    bug."""
     return lambda options: Options(seed=options.seed).with_settings(settings.split())
 
 
@@ -80,7 +81,7 @@ def core_mutant(name: str, seeds: int, *settings: str, pressure: bool | None = N
 
 @dataclass(frozen=True, slots=True)
 class Catch:
-    """The result of ``hunt``. ``seed`` is 0 if the mutant survived."""
+    """The result of a search for a planted bug. ``seed``: how many seeds it took, or 0 if none caught it."""
 
     name: str
     seed: int
@@ -113,13 +114,13 @@ def _without_bug(options: Options) -> str:
 
 
 def witnesses() -> dict[str, int]:
-    """Return, by mutant, the seed to try first."""
+    """Return, for each planted bug, the recorded seed that is known to catch it."""
     seeds: dict[str, int] = json.loads(WITNESSES.read_text())
     return seeds
 
 
 def cheap_witness(name: str) -> int:
-    """Return the seed with the least work that catches a mutant, or 0. Runs differ widely in cost."""
+    """Return the cheapest seed that catches a planted bug, or 0. Runs differ widely in cost."""
 
     def work(seed: int) -> float:
         options = MUTANTS[name].options(seed)
@@ -137,7 +138,7 @@ def keep_witness(name: str, seed: int) -> None:
 
 
 def confirm(name: str) -> Catch:
-    """Try a mutant's recorded seed first, then search as ``make mutants`` does."""
+    """Search for a run that catches a planted bug, trying its recorded seed first."""
     seed = witnesses().get(name, 1)
     if 1 < seed <= MUTANTS[name].seeds and (caught := hunt(name, seeds=1, first=seed)).seed:
         return caught

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from tests.sim.world import World
 
 IMPORTER, BYSTANDER = -2000, -2001
-"""Addresses in the simulated network."""
+"""The simulated network addresses of the importing client, and of one that makes small writes meanwhile."""
 VALUE_BYTES = (100_000, 1_300_000)
 OVERHEAD_MAX = 1.6
 """The bytes that a link may carry in a run without faults, as a multiple of the imported bytes."""
@@ -28,7 +28,7 @@ class _NoWindow(SendWindow):
 
 
 async def run_import(world: World) -> None:
-    """Offer ``import_bytes`` at once: with a client's default settings, or unpaced as by other clients."""
+    """Write ``import_bytes`` at once: either with the client's normal flow control, or without any."""
     options, rng = world.options, world.rng("import")
     await trio.sleep(2 + rng.random() * options.storm_s / 2)
     size, is_paced = rng.choice(VALUE_BYTES), rng.random() < 0.4

@@ -1,9 +1,10 @@
-"""Peer streams and their incarnation handshake, modelled on ``journal.rpc.peers``.
+"""Streams between peers and their opening handshake, modelled on ``journal.rpc.peers``.
 
-The first message opens a stream. Each end learns the other's incarnation and must store it durably before
-any message is delivered (``Node.admit_peer``); messages sent until then are queued or dropped. The
-initiator also learns what the other end has recorded about it (``Node.told_of_itself``).
-A membership change closes the streams of added and removed nodes, which are then reopened.
+The first message opens a stream. Each end learns the other's *incarnation* (the id of its data directory),
+and must store it durably before any message is delivered (``Node.admit_peer``); messages sent until then are
+queued or dropped. The initiator also learns what the other end has recorded about it
+(``Node.told_of_itself``). A membership change closes the streams of added and removed nodes, which are then
+reopened.
 """
 
 from __future__ import annotations
@@ -20,20 +21,20 @@ if TYPE_CHECKING:
     from tests.sim.network import Network
 
 REFUSED_RETRY_S = 1.0
-"""Shorter than the real one: a run is short."""
+"""The delay before a refused stream is opened again. Shorter than in production, because runs are short."""
 WAITING_MAX = 100
-"""Messages that wait for a stream to open; more are lost."""
+"""The number of messages that may wait for a stream to open. Further ones are dropped."""
 
 
 class Stream:
-    """A stream from one process lifetime (``Life``) of a node to one of another."""
+    """A one-way stream between two node processes. A restart of either needs a new stream."""
 
     def __init__(self) -> None:
         self.is_open = False
         self.retry_at = 0.0
         self.waiting: list[Envelope] = []
         self.missing = 2
-        """The number of ends that have not yet admitted the other."""
+        """The number of the stream's two ends that have not yet completed the handshake."""
 
 
 class Streams:
@@ -42,7 +43,7 @@ class Streams:
     def __init__(self, network: Network) -> None:
         self._network = network
         self._streams: dict[tuple[int, int], dict[tuple[int, int], Stream]] = {}
-        """By sender and receiver, then by both lifetimes: a dead process's messages can still arrive."""
+        """By (sender, receiver), then by their restart counts: a dead process's messages may arrive."""
 
     def close(self, sender: int, to: Life) -> None:
         self._streams.pop((sender, to.host.number), None)

@@ -1,7 +1,8 @@
 """Makes some slots take long to fold, as a delete of a million keys does.
 
-No virtual time passes within a turn. So a long slot gets empty steps between its real ones. Each uses up a
-turn, advances the clock that ``Folding`` uses, and delays the node's next turn by the same amount.
+No virtual time passes within one iteration (*turn*) of a node's event loop. So a long slot gets empty steps
+between its real ones. Each uses up a turn, advances the clock that ``Folding`` uses, and delays the node's
+next turn by the same amount.
 """
 
 from __future__ import annotations
@@ -22,9 +23,9 @@ RULE = "nothing of a slot shows until all of it is folded"
 BULK_KEYS = [b"bulk/%d" % number for number in range(4)]
 STEP_S = 0.02
 SHARE = 0.05
-"""The probability that a real step is followed by the slot's empty steps."""
+"""The probability that a step of a fold is followed by a simulated delay."""
 EMPTY_STEPS = (0, 10, 20, 50)
-"""Possible numbers of empty steps. Each node picks its own, so some finish long before others."""
+"""Possible delays of a fold, in units of ``STEP_S``. Each node draws its own, so they finish far apart."""
 
 
 class LongFolds:
@@ -54,7 +55,7 @@ class LongFolds:
             self._life.node.wake()
 
     def _read(self) -> object:
-        """Return the state that a read sees now. Clients rarely happen to read between the last steps."""
+        """Return what a read would see now. It must not change while a slot is only partly folded."""
         space = self._life.node.space
         try:
             return space.revision, list(space.leases), space.get(BULK_KEYS[0])

@@ -29,9 +29,9 @@ OPERATOR = -1000
 VOTERS_MIN = 3
 MEMBERS_MAX = 8
 MOVES = 0.15
-"""The fraction of steps that change an address."""
+"""The fraction of membership changes that change a node's address."""
 STEP_TIMEOUTS = 12
-"""The timeout of one step, in election timeouts."""
+"""The timeout of one membership change, in election timeouts."""
 
 
 def now(world: World) -> Membership:

@@ -1,6 +1,6 @@
-"""``python -m tests.sim.mutants``: plant bugs, and print the table of the runs that catch them.
+"""``python -m tests.sim.mutants``: plant each bug, and print how many seeds the simulator needs to catch it.
 
-A mutant that is not caught within its number of seeds fails it.
+The exit status is 1 if any bug is not caught within its allowed number of seeds.
 """
 
 from __future__ import annotations
@@ -41,12 +41,12 @@ def _hunt(job: tuple[str, int | None, int]) -> Catch:
 
 def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.sim.mutants", description=__doc__)
-    parser.add_argument("names", nargs="*", help="which (default: all)")
+    parser.add_argument("names", nargs="*", help="the bugs to plant (default: all)")
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1)
-    parser.add_argument("--seeds", type=int, help="look so far, instead of as far as is stated")
+    parser.add_argument("--seeds", type=int, help="seeds to try, overriding each bug's own limit")
     parser.add_argument("--first", type=int, default=1, help="the first seed")
-    parser.add_argument("--verbose", action="store_true", help="show what each was caught by")
-    parser.add_argument("--keep", action="store_true", help="write a cheap seed for each into witnesses.json")
+    parser.add_argument("--verbose", action="store_true", help="show the violation that caught each bug")
+    parser.add_argument("--keep", action="store_true", help="record a cheap seed per bug in witnesses.json")
     o = parser.parse_args(arguments)
     names = o.names or list(MUTANTS)
     unknown = [name for name in names if name not in MUTANTS]

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 class Network:
-    """All links, and their current faults."""
+    """The simulated network: all links between nodes and clients, and their current faults."""
 
     def __init__(self, world: World) -> None:
         self.world = self._world = world
@@ -81,7 +81,7 @@ class Network:
         return mend
 
     async def next_proposer(self) -> int:
-        """Return the next node that sends an entry, before that arrives anywhere."""
+        """Wait until a leader sends an Accept that is not a no-op, and return that node before delivery."""
         self._proposed = trio.Event()
         await self._proposed.wait()
         return self._proposer
@@ -132,7 +132,7 @@ class Network:
         return self.is_faulty and self._options.loss > 0 and self._rng.random() < self._options.loss
 
     def post(self, life: Life, envelopes: Sequence[Envelope]) -> None:
-        """Transmit the envelopes that the node of ``life`` has sent."""
+        """Send a node process's messages through the network, applying the links' current faults."""
         world, options = self._world, self._options
         for envelope in envelopes:
             world.watch.sent(life, envelope)

@@ -1,7 +1,7 @@
 """Clients that send one offer once, to any node, and another client that asks for their outcomes later.
 
 No library retries for them, so every refusal from a node must be accurate on its own. Some offers have no id:
-only the forwarder's own request numbers prevent those from being applied twice.
+only the request numbers of the follower that forwards them prevent those from being applied twice.
 """
 
 from __future__ import annotations

@@ -70,11 +70,11 @@ class Options:
     values_bytes: int = 16
     weights: tuple[int, ...] = (1,) * len(KINDS)
     tails: int = 1
-    """Live tails per client."""
+    """The number of tails that each client keeps open."""
     slow_tails_s: float = 0.0
     replicas: int = 0
     scenarios: str = ""
-    """Further clients, separated by commas (``scenarios.SCENARIOS``)."""
+    """Names of additional workloads to run (``scenarios.SCENARIOS``), separated by commas."""
 
     # -- the nodes ---------------------------------------------------------------------
     election_timeout_s: float = 0.5
@@ -94,11 +94,9 @@ class Options:
     flush_interval_s: float = 0.1
     write_queue_bytes: int = 1_000_000
     log_slots_retained: int = 4096
-    """Slots retained despite compaction. A node that lags further needs a snapshot."""
+    """The number of log slots kept even after compaction. A node that lags further needs a snapshot."""
     log_reach_bytes: int = 1 << 27
-    """See ``Limits.log_reach_bytes``."""
     late_bytes: int = 1 << 24
-    """See ``Limits.late_bytes``."""
     log_trim_step_slots: int = 50
     snapshot_chunk_bytes: int = 100_000
     snapshot_step_records: int = 500
@@ -117,9 +115,9 @@ class Options:
     link_mbit: float = 0.0
     """The bandwidth of each link between nodes. If set, the nodes use their default limits and timers."""
     shared_uplink: bool = False
-    """If true, all links of a node share that bandwidth."""
+    """If true, all links of a node share one uplink of ``link_mbit``."""
     import_bytes: int = 0
-    """Bytes that an additional client offers all at once."""
+    """The size of a bulk import: bytes that an additional client writes all at once."""
     loss: float = 0.0
     repeat: float = 0.0
     reorder: float = 0.0
@@ -130,50 +128,53 @@ class Options:
     edge_late: float = 0.0
     """The fraction of requests that arrive seconds late, after the client has switched nodes."""
     edge_repeat: float = 0.0
-    """The fraction of submits that arrive twice."""
+    """The fraction of clients' batches of offers that arrive twice."""
     one_address: bool = False
-    """Clients reach only a load balancer, so nodes forward their calls."""
+    """If true, clients reach only a load balancer, so followers must forward their calls to the leader."""
 
     # -- faults: mean seconds between two of a kind; 0: none ---------------------------
     partition_s: float = 0.0
     picky_s: float = 0.0
+    """Mean seconds between periods in which some links drop only certain message types."""
     coup_s: float = 0.0
+    """Mean seconds between leadership transfers after which the old leader receives no peer messages."""
     ambush_s: float = 0.0
+    """Mean seconds between partitions that isolate the leader just as it proposes an entry."""
     clog_s: float = 0.0
     crash_s: float = 0.0
     crash_leader: float = 0.5
     """The fraction of crashes that target the leader."""
     power_s: float = 0.0
-    """Power loss of one node, some or all."""
+    """Mean seconds between power losses, each of one node, several or all."""
     sync_error_s: float = 0.0
     slow_disk_s: float = 0.0
     hung_disk_s: float = 0.0
     client_cut_s: float = 0.0
-    """A client reaches no node for about the TTL of its lease."""
+    """Mean seconds between disconnections of a client, each for about the TTL of its lease."""
     pause_node_s: float = 0.0
     clock_jump_s: float = 0.0
     stall_s: float = 0.0
-    """The leader stalls for longer than a lease's TTL, but too briefly to be replaced."""
+    """Mean seconds between pauses of the leader, longer than a lease's TTL but too brief for an election."""
     transfer_s: float = 0.0
     compact_s: float = 0.0
     stop_s: float = 0.0
     outage_s: float = 0.0
-    """A node is offline for so long that the others trim the log that it needs."""
+    """Mean seconds between outages of one node, so long that its peers trim the log that it needs."""
     install_crash: float = 0.0
     """The fraction of snapshot installations that are interrupted by a crash."""
     members_s: float = 0.0
-    """An operator adds, removes or replaces a member, possibly the leader."""
+    """Mean seconds between membership changes: adding, removing or replacing a node, possibly the leader."""
     damage_s: float = 0.0
-    """Records are damaged at rest: flipped bits, lost or swapped records, unreadable blocks."""
+    """Mean seconds between disk corruptions: flipped bits, lost or swapped records, unreadable blocks."""
     wipe_s: float = 0.0
-    """A disk is lost as a whole."""
+    """Mean seconds between losses of a whole disk."""
     wiped_returns: bool = False
     """If true, a wiped node mistakenly restarts under its old id; otherwise it stays down until replaced."""
     put_back_s: float = 0.0
-    """A disk is rolled back to an earlier copy."""
+    """Mean seconds between rollbacks of a disk to an earlier copy."""
     full_disk_s: float = 0.0
     fill_disks_s: float = 0.0
-    """Disks fill up without any other fault (``only_full_disks``); offers must then still succeed."""
+    """Mean seconds between filling disks, in runs without other faults, where availability is checked too."""
     client_death_s: float = 0.0
     down_s: float = 0.5
     """The mean downtime of a crashed node."""
@@ -186,15 +187,15 @@ class Options:
     spoiled_max: int = 1
     """The total number of nodes whose disks may be lost or corrupted; never more than a minority."""
     keeps_leases: bool = False
-    """The only faults are slow disks or stalls, so no lease that is being renewed may expire."""
+    """If true, no renewed lease may expire. Set in runs whose only faults are slow disks or brief pauses."""
     voters_max: int = 5
     """The maximum number of voters that the operator grows the cluster to."""
     lull: float = 0.0
     """The fraction of each ``LULL_PERIOD_S`` without new faults, so that the cluster makes progress."""
     power_at_the_end: bool = False
-    """After the fault phase, all nodes lose power once more."""
+    """If true, all nodes lose power once more after the fault phase."""
     liveness: bool = False
-    """After the fault phase, only a majority is healed at first, and it must commit."""
+    """If true, only a majority is healed at first after the fault phase, and it must commit."""
 
     @property
     def is_faultless(self) -> bool:
@@ -230,8 +231,8 @@ class Options:
 
 
 def draw(seed: int, *, pressure: bool | None = None, busy: bool = False) -> Options:
-    """Draw the options for ``seed``. ``pressure``: many offers in flight and frequent leader changes (None:
-    decide at random). ``busy``: exclude ``idle`` and ``slow_hardware`` runs."""
+    """Draw the options for ``seed``. ``pressure`` forces or excludes many offers in flight with frequent
+    leader changes (None: random). ``busy`` excludes the runs with almost no load, such as ``idle``."""
     rng = random.Random(f"synod-sim/options/{seed}")
 
     def on(probability: float, *values: float) -> float:
@@ -402,7 +403,8 @@ def _with_disks_and_members(options: Options, rng: random.Random) -> Options:
 
 
 def idle(options: Options) -> Options:
-    """Make each worker do one call, then at most hold leases, so that no later write masks an open slot."""
+    """Return options for an almost idle cluster: each worker makes one call, then at most holds leases. No
+    later write then overwrites a value that a deposed leader left behind."""
     rng = random.Random(f"synod-sim/idle/{options.seed}")
     leases = rng.random() < 0.8
     if rng.random() < 0.6 or options.fill_disks_s:
@@ -455,7 +457,8 @@ def slow_hardware(options: Options) -> Options:
 
 
 def only_lasting_faults(options: Options) -> Options:
-    """Keep the fault phase brief, so that the permanent faults hit a cluster that has a leader."""
+    """Return options with almost no fault phase, so that the permanent faults of a minority of the nodes
+    (``liveness.py``) hit a cluster that has a leader."""
     calm = _with_leases_and_no_faults(options)
     return replace(calm, keeps_leases=False, liveness=True, storm_s=0.5, clients=1, workers=1, tails=0)
 
@@ -465,13 +468,15 @@ def only_slow_disks(options: Options) -> Options:
 
 
 def only_stalls(options: Options) -> Options:
-    """Use a long election timeout; otherwise a stalled leader is replaced before its lease clock matters."""
+    """Return options whose only fault is a briefly paused leader. The election timeout is long, so that the
+    leader stays in office and must not count the pause against leases."""
     calm = _with_leases_and_no_faults(options)
     return replace(calm, election_timeout_s=2.0, stall_s=1.0, slow_disk_s=0.0, storm_s=6.0)
 
 
 def only_full_disks(options: Options) -> Options:
-    """Keep the load small relative to the reserve, so that a node has time to notice, as on a real disk."""
+    """Return options whose only fault is full disks. The load is small relative to the reserved space, so
+    that a node has time to notice, as on a real disk."""
     return replace(
         _with_leases_and_no_faults(options),
         fill_disks_s=0.1,

@@ -1,4 +1,4 @@
-"""Planted bugs in client-visible behaviour: leases, locks, outcomes, long folds, etcd. See ``hunt``."""
+"""Planted bugs that clients can see: in leases, locks, offer outcomes, long folds and the etcd API."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.sim.scenario_options import only_a_fleet
 
 
 def alone(options: Options) -> Options:
-    """Keep only the scenarios. Races between clients need many commits, which faults would prevent."""
+    """Return options with only the scenarios' clients and no faults: races between them need many commits."""
     return Options(seed=options.seed, scenarios=options.scenarios, clients=0, disk_s=0.02, storm_s=10.0)
 
 
@@ -41,7 +41,7 @@ def expires_a_later_lease_of_the_same_id(patch: pytest.MonkeyPatch) -> None:
 def stays_away_for_minutes_after_an_outage(patch: pytest.MonkeyPatch) -> None:
     async def renew(self, interval):
         if not self.sure:
-            await self._router.connection(self._router.home)  # raises until it is this client's turn
+            await self._router.connection(self._router.home)  # raises until this client's backoff ends
         await original(self, interval)
 
     original = Lease._renew

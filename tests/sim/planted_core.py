@@ -1,4 +1,4 @@
-"""Planted bugs in the core, the node, the fold and the client. See ``hunt``."""
+"""Planted bugs in the Paxos core, the node, the fold and the client. ``hunt.py`` runs them."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ def sync_is_left_out(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(100)
 def applied_slot_is_ahead_of_its_folds(patch: pytest.MonkeyPatch) -> None:
-    """The batch of a fold is torn: its state record is synced, the rest comes after."""
+    """A fold's writes are not atomic: the applied slot is fsynced before the keys that the slot changed."""
 
     async def write(self: SimDisk, writes: Iterable[Write], *, sync: bool) -> None:
         batch = list(writes)
@@ -144,7 +144,7 @@ def answers_before_it_is_chosen(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(100)
 def rejects_for_what_is_only_in_flight(patch: pytest.MonkeyPatch) -> None:
-    """The early check treats an uncommitted proposal as committed."""
+    """The leader rejects an offer for a conflict with a proposal that is in flight and may never commit."""
 
     def check(self: Admission, part: Any, keys: list[bytes]) -> Sequence[int] | None:
         raw, writers = part.submission.raw, self._writers
@@ -167,7 +167,7 @@ def rejects_for_what_is_only_in_flight(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(200, pressure=True)
 def says_that_what_was_in_flight_will_never_be(patch: pytest.MonkeyPatch) -> None:
-    """An ex-leader answers "not the leader" for offers that it has proposed."""
+    """A deposed leader reports the offers that it has proposed as not applied, though they may be chosen."""
 
     def fail(self: Admission, queued: JournalError, inflight: JournalError) -> None:
         original(self, queued, queued)
@@ -223,7 +223,7 @@ def a_repeated_id_is_applied_again(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(300, "sessions=3", "clients=4")
 def a_client_that_comes_back_is_believed_its_past(patch: pytest.MonkeyPatch) -> None:
-    """A new session does not record the forgotten floor, so an evicted client's old offers apply again."""
+    """A client whose deduplication session was evicted gets a new one that accepts its old offers again."""
 
     def init(self: Session, floor: int, opened: int) -> None:
         original(self, floor, 0)
@@ -239,7 +239,8 @@ def a_client_that_comes_back_is_believed_its_past(patch: pytest.MonkeyPatch) -> 
     ),
 )
 def new_clients_wait_for_the_commits_of_others(patch: pytest.MonkeyPatch) -> None:
-    """The leader does not advance the revision to the forgotten floor. Found by seeds 767 and 875."""
+    """After a session is evicted, new clients need a higher revision, but the leader does not advance it.
+    They are rejected until another client commits. Found by seeds 767 and 875."""
     patch.setattr(FloorKeeper, "advance_if_needed", lambda self: None)
 
 
@@ -342,7 +343,7 @@ def a_client_forgets_what_it_has_seen(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(200)
 def a_deadline_means_that_nothing_happened(patch: pytest.MonkeyPatch) -> None:
-    """An abandoned offer is reported as refused, though it may still be in flight."""
+    """The client reports an offer that timed out as refused, though it may still be in flight."""
 
     def abandon(self: Submitter, pending: Any) -> bool:
         original(self, pending)

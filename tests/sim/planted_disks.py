@@ -1,4 +1,4 @@
-"""Planted bugs in membership changes, snapshots, log trimming and disk repair. See ``hunt``."""
+"""Planted bugs in membership changes, snapshots, log trimming and disk repair. ``hunt.py`` runs them."""
 
 from __future__ import annotations
 
@@ -81,8 +81,7 @@ def a_snapshot_without_the_dedupe_table(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(100, *BEHIND, "flush_interval_s=1", "power_s=0.5", "power_at_the_end=yes", "log_trim_step_slots=50")
 def compacts_what_is_not_applied_on_the_disk(patch: pytest.MonkeyPatch) -> None:
-    """The log is trimmed for slots whose folds are only in memory: the deletions go with the log's writes,
-    ahead of those of the key space."""
+    """The log is trimmed before the folds of the trimmed slots are on disk, so a crash loses both."""
 
     def trim_step(self: Maintenance) -> list[Write]:
         end = Slot(self._space.applied + 1)
@@ -162,7 +161,7 @@ core_mutant("does_not_look_at_identifiers", 200, *SPOILED)
 
 @mutant(60, *WIPED)
 def votes_after_its_disk_was_wiped(patch: pytest.MonkeyPatch) -> None:
-    """Peers admit any node with a known id, regardless of its incarnation."""
+    """Peers admit any node with a known id, even if its data directory is not the one that they recorded."""
 
     def admit(self: Identities, peer: NodeId, incarnation: bytes, *rest: Any) -> None:
         if peer in self._known:
@@ -188,14 +187,15 @@ def an_old_copy_goes_on(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(400, *PUT_BACK, "crash_s=0.8", "power_s=1.2", pressure=True)
 def an_old_copy_undoes_what_was_acknowledged(patch: pytest.MonkeyPatch) -> None:
-    """The same bug with the admission checker disabled, so that only the resulting data loss can catch it."""
+    """A node with a rolled-back disk rejoins. The check of the peer handshake is disabled too, so that only
+    the resulting data loss can reveal the bug."""
     an_old_copy_goes_on(patch)
     patch.setattr(Watch, "admitted_peer", lambda *_lives: None)
 
 
 @mutant(60, *SPOILED)
 def a_damaged_label_ends_the_node(patch: pytest.MonkeyPatch) -> None:
-    """Looking up a label in a corrupt log entry stops the node."""
+    """A node exits if a commit that it looks up, to name it in a conflict, is in a corrupt log entry."""
 
     def label_of(self: TailHub, revision: int) -> str:
         found = self.read(type(self._space.revision)(revision - 1), 1).commits if revision else []
@@ -218,7 +218,7 @@ def a_space_folded_anew_begins_half_way(patch: pytest.MonkeyPatch) -> None:
     ),
 )
 def a_failed_sync_is_tried_again(patch: pytest.MonkeyPatch) -> None:
-    """The retried fsync succeeds, but the writes from before the failed one are lost."""
+    """A failed fsync is retried and succeeds, but the kernel has dropped the earlier unsynced writes."""
 
     async def write(self: SimDisk, writes: Iterable[Write], *, sync: bool) -> None:
         batch = list(writes)
@@ -261,7 +261,7 @@ def keep_alives_wait_for_the_disk(patch: pytest.MonkeyPatch) -> None:
     ),
 )
 def keep_alives_wait_behind_offers(patch: pytest.MonkeyPatch) -> None:
-    """The client mistakes an offer that waits for a disk for a search for the leader, and delays renewals."""
+    """The client holds back lease renewals while one of its offers is waiting for a slow disk."""
 
     async def at_leader(self: Any, call: Any, timeout_s: float, *, is_urgent: bool = False) -> Any:
         return await original(self, call, timeout_s)
@@ -272,6 +272,6 @@ def keep_alives_wait_behind_offers(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(200, shape=only_slow_disks)
 def a_leader_waits_for_its_own_disk(patch: pytest.MonkeyPatch) -> None:
-    """The leader holds offers back until its own write completes; combined with the client bug above."""
+    """The leader proposes nothing until its own write completes, and clients queue renewals behind offers."""
     patch.setattr("journal.intake.pace.GATHER_S_MAX", 1e9)
     keep_alives_wait_behind_offers(patch)

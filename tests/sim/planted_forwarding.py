@@ -1,4 +1,4 @@
-"""Planted bugs in how nodes forward calls to the leader. See ``hunt``."""
+"""Planted bugs in how followers forward calls to the leader. ``hunt.py`` runs them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Planted bugs in the handling of full disks. See ``hunt``."""
+"""Planted bugs in the handling of full disks. ``hunt.py`` runs them."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def short(options: Options) -> Options:
 
 
 def change_plan(patch: pytest.MonkeyPatch, change: Callable[[Plan, list[NodeId]], Plan]) -> None:
-    """Tamper with the leader's plan. ``change`` gets the correct plan and the nodes that are full."""
+    """Alter the leader's policy for full disks. ``change`` gets the correct ``Plan`` and the full nodes."""
 
     def plan(leader: NodeId, alive: Any, *more: Any) -> Plan:
         return change(full_disks.plan(leader, alive, *more), [node for node in alive if alive[node].full])

@@ -1,4 +1,4 @@
-"""Planted bugs that show only in idle clusters, on slow hardware, or under lasting faults. See ``hunt``."""
+"""Planted bugs that show only in idle clusters, on slow hardware, or under faults that are never healed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Planted bugs in a node's per-turn work limits. See ``hunt``, and ``turns`` for the checker."""
+"""Planted bugs that let one iteration of a node's event loop do unbounded work. ``turns.py`` catches them."""
 
 from __future__ import annotations
 

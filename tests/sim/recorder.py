@@ -11,7 +11,7 @@ from synod.history.record import Recorder
 
 
 class MemoryRecorder(Recorder):
-    """A ``Recorder`` that builds the history as the events come in."""
+    """A ``Recorder`` that builds the clients' operation history in memory, without writing a file."""
 
     def __init__(self, clock_ns: Callable[[], int], *, keep_events: bool = False) -> None:
         self._clock_ns = clock_ns

@@ -1,4 +1,4 @@
-"""Leases whose ids are revoked and granted again, often just as they expire, and renewed at any node."""
+"""A workload that revokes leases and grants their ids again, often just as they expire or are renewed."""
 
 from __future__ import annotations
 
@@ -46,6 +46,6 @@ async def _grant_repeatedly(world: World, client: RecordingClient, lease: int, r
 
 
 async def _renew(connection: SimConnection, lease: int, is_gathered: bool) -> None:
-    """Renew once; the connection records the response."""
+    """Renew a lease once. With ``is_gathered``, the node batches the renewal with those of other clients."""
     with trio.move_on_after(3), suppress(JournalError):
         await (connection.lease_renew if is_gathered else connection.lease_keep_alive)(lease)

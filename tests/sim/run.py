@@ -38,13 +38,11 @@ from tests.sim.world import Line, Violation, World
 
 MEASURE_S = 0.1
 VIRTUAL_S_MAX = 2_000.0
-"""A run that has not ended by then is considered hung."""
+"""A run that has not ended after this many virtual seconds is considered hung."""
 
 
 @dataclass(slots=True)
 class Result:
-    """The result of a run."""
-
     options: Options
     violations: list[Violation]
     lines: list[Line] = field(default_factory=list)
@@ -172,7 +170,7 @@ async def _run_phases(world: World) -> None:
 
 
 def _compare(world: World) -> None:
-    """Check that state outside the chain hash is equal on all nodes: compaction, leases, session count."""
+    """Check that all nodes agree on state that the log's hash omits: compaction, leases, session count."""
     states: dict[int, object] = {}
     for host in needed(world):
         node = host.node
@@ -240,7 +238,7 @@ def needed(world: World) -> list[Host]:
 
 
 class _DirectConnector:
-    """Connects directly to the nodes, without faults."""
+    """A connector that reaches the nodes without the simulated network, and so without faults."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -275,7 +273,8 @@ def _connect_directly(world: World, name: str) -> connect:
 
 
 async def _commit_with_a_majority(world: World) -> None:
-    """Require more commits than a follower can accept without learning, each within the time limit."""
+    """Heal only a majority, and check that it commits: more offers than a follower can accept without
+    catching up, each within the time limit."""
     options, rng = world.options, world.rng("liveness")
     minority = liveness.choose_minority(world, rng)
     await heal(world, minority)
@@ -358,7 +357,7 @@ def _settled(world: World) -> bool:
 
 
 async def _record_end(world: World) -> None:
-    """Record every node's final state: its whole tail, and all keys."""
+    """Record every node's final state for the history checker: all commits that it retains, and all keys."""
     for host in needed(world):
         if not host.is_disk_damaged or await _await_repair(world, host):
             await _record_node(world, host)

@@ -1,4 +1,4 @@
-"""Random selection of the ``scenarios`` that run in addition to the workers."""
+"""Random selection of the additional workloads (``scenarios.py``) that a run has besides its main clients."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ if TYPE_CHECKING:
 
 DRAWN = ("lock", "quiet", "leases", "one_shots", "etcd", "long_folds")
 SHARE, FLEET_SHARE = 0.2, 0.02
-"""The fraction of runs that have each of ``DRAWN``, and the fraction that have only a fleet."""
+"""The probability of each scenario in ``DRAWN``, and that of a run with only the ``fleet`` scenario."""
 FLEET_BEFORE_S, FLEET_AFTER_S = 8.0, 25.0
-"""The time before and after the outage in a fleet run."""
+"""The seconds that the ``fleet`` scenario runs before and after its outage of all nodes."""
 
 
 def with_scenarios(options: Options, *, may_be_fleet: bool) -> Options:

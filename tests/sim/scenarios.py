@@ -23,7 +23,7 @@ FIRST_PLACE, PLACES = -5_000, 100
 
 
 async def _gather_short_leases(_world: World, _place: int) -> None:
-    """Scale renewal batching down to the simulator's short TTLs. ``connect_client`` makes clients quiet."""
+    """Make nodes batch lease renewals even at the simulator's short TTLs, until cancelled."""
     with patch.multiple(renewals, BATCH_INTERVAL_S=0.1, GATHERED_TTL_MS_MIN=900):
         await trio.sleep_forever()
 

@@ -17,7 +17,7 @@ IN_CI = (
     "sync_is_left_out",
     "takes_deferred_compares_for_true",
 )
-"""Cheap mutants that cover different parts of a node."""
+"""The planted bugs that CI checks: they are cheap to catch, and cover different parts of a node."""
 
 
 @pytest.mark.slow

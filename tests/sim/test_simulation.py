@@ -22,12 +22,12 @@ ROOT = Path(__file__).resolve().parents[2]
 SEEDS = range(1, 13)
 
 FOUND = {
-    281: "a removed node was needed still when the change was answered",
-    332: "views of snapshots that were read to their end kept a third node from its own",
-    557: "a node that knew none of the present members could not answer those that called it",
-    470: "what came in together was counted against the bound of what waits for the disk when all was in",
-    767: "no new client was served where the clients that were forgotten had been rejected last",
-    875: "the same",
+    281: "a removal was acknowledged while the removed node was still needed",
+    332: "finished snapshot transfers stayed open, and blocked a third node's transfer",
+    557: "a node that knew none of the current members could not respond to them",
+    470: "the write queue's limit was checked only after a whole burst of messages",
+    767: "new clients were refused if an evicted client's last offer had been rejected",
+    875: "the same bug as 767",
 }
 """Seeds that once found a journal bug, each with a description. A seed reproduces its run only while the
 random draws are unchanged, so each bug also has its own directed test."""

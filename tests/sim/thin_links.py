@@ -16,11 +16,11 @@ if TYPE_CHECKING:
 SOCKET_BYTES = UNSENT_BYTES + UNWRITTEN_BYTES + 64 * 1024
 """Bytes that socket and router buffers take from the queue before the link has carried them."""
 BURST_BYTES, RECOVERY_ROUND_TRIPS = 2_000_000, 8
-"""With this backlog TCP overshoots once, and delivers nothing until it has recovered from the losses."""
+"""Once this many bytes are queued, TCP suffers one burst of loss and stalls for this many round trips."""
 
 
 class ThinLink:
-    """One direction between two nodes, for one process lifetime of the sender."""
+    """A one-way, bandwidth-limited link from one node process to a peer."""
 
     def __init__(self, life: Life, to: int, transmit: Callable[[Envelope], None]) -> None:
         self._life, self._to, self._transmit = life, to, transmit

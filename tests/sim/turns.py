@@ -1,8 +1,8 @@
-"""Checks that the work in one turn of a node is bounded regardless of backlog. Work is counted, not timed.
+"""Checks that one iteration (*turn*) of a node's event loop does bounded work, regardless of backlog.
 
-A node exchanges peer messages only between turns, so an unbounded turn causes an election. Each kind of work
-has a per-turn budget in ``Limits``, and starting more work after the budget is spent is a violation. The
-last unit may exceed the budget, because an entry or a message is processed as a whole.
+A node exchanges peer messages only between turns, so an unbounded turn causes an election. Work is counted,
+not timed. Each kind has a per-turn budget in ``Limits``, and starting more work after the budget is spent is
+a violation. The last unit may exceed the budget, because an entry or a message is processed as a whole.
 """
 
 from __future__ import annotations
@@ -40,11 +40,11 @@ BUDGETS: Final[dict[str, int]] = {
     "lease_end_keys_max": 5,
     "lease_looks_max": 5,
 }
-"""Overrides for ``Limits``, small enough for a few clients to exceed them."""
+"""Limits on the work per event-loop iteration, small enough for a few clients to reach them."""
 
 
 def set_small_budgets(node: Node) -> None:
-    """Apply the small budgets of ``BUDGETS`` to a node that has not started yet."""
+    """Apply the small work limits of ``BUDGETS`` to a node that has not started yet."""
     limits = replace(node.config.limits, **BUDGETS)
     node.config = replace(node.config, limits=limits)
     node.parts.admission._limits = node.parts.leases._limits = node._arrivals._limits = limits
@@ -70,7 +70,7 @@ def congest(node: Node) -> None:
 
 
 class TurnBudgetChecker:
-    """Counts the work of one node process in each of its turns."""
+    """Counts the work in each event-loop iteration of one node process, and reports any over its limit."""
 
     def __init__(self, world: World, life: Life) -> None:
         self._world = world
@@ -118,7 +118,7 @@ class TurnBudgetChecker:
         units_max: int,
         units: Units,
     ) -> None:
-        """Wrap the method ``name`` of ``owner`` to count its calls."""
+        """Wrap the method ``name`` of ``owner`` to limit its work to ``units_max`` per loop iteration."""
         original = getattr(owner, name)
 
         def counted(*arguments: Any, **named: Any) -> Any:
@@ -130,7 +130,7 @@ class TurnBudgetChecker:
         setattr(owner, name, counted)
 
     def _count_checks(self, node: Node, work_max: int) -> None:
-        """Count the validation of entries, except those whose result the node has cached."""
+        """Count the work of validating log entries, except those whose result the node has cached."""
         checked, kind = node._inbox._checked, "offers checked"
         check = checked.check
 
@@ -186,7 +186,7 @@ class TurnBudgetChecker:
             self._world.violate(RULE, f"node {node}: {done} {kind} in a turn; its share is {units_max}")
 
     def _looked(self, leases: int) -> int:
-        """Check the lease scan's budget strictly: unlike an entry, a scan can be split across turns."""
+        """Check the limit on leases scanned for expiry per loop iteration. A scan may never overshoot it."""
         done, done_max = self._done["looks at leases"] + leases, self._life.node.config.limits.lease_looks_max
         if done > done_max:
             node = self._life.host.number
@@ -196,7 +196,7 @@ class TurnBudgetChecker:
         return leases
 
     def _folded(self, folded: Folded) -> int:
-        """Return a slot's work, and check that it is within the per-entry limits unless it has one offer."""
+        """Return the work of folding a slot. Also check the limits on an entry that has several offers."""
         limits, node = self._life.node.config.limits, self._life.node
         offers = [offer for batch in folded.batches for offer in batch[3]]
         ended = sum(offer[1].endswith(" expired") and offer[6][0][0] == LEASE_REVOKE for offer in offers)

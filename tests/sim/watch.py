@@ -52,7 +52,7 @@ class Watch:
         self.revisions: dict[int, int] = {0: 0}
         """The revision after each slot."""
         self.commits: list[Commit] = []
-        """All commits in revision order: the history as the folds made it."""
+        """All commits in revision order, each as first folded by any node."""
         self.times: list[float] = []
         """When each commit was first folded."""
         self.ids: dict[tuple[bytes, int], int] = {}
@@ -65,7 +65,7 @@ class Watch:
         self.grants: dict[int, int] = {}
         """The grant revision of each existing lease."""
         self._holders: dict[str, Held] = {}
-        """The clients that are inside the lock's block."""
+        """The clients that are currently in the lock's critical section."""
         self._fencing_token = 0
         self.told: dict[int, Ballot] = {}
         """By node: the highest ballot in any Promise or Accepted that it has sent."""
@@ -142,7 +142,7 @@ class Watch:
         space.fold_in_steps = watched_steps  # type: ignore[method-assign]
 
     def admitted_peer(self, sender: Life, to: Life) -> None:
-        """Check that ``to``, which has just admitted ``sender`` as a peer, was right to do so."""
+        """Check that a node whose disk was wiped or rolled back is never admitted as a peer."""
         if sender.host.is_disowned and to.host.number != sender.host.number:
             self._world.violate(
                 "a node that lost its disk is not taken for itself",
@@ -227,7 +227,8 @@ class Watch:
             )
 
     def _check_tail(self, life: Life) -> None:
-        """Read as a tail that just fell behind the node's in-memory buffer. Clients rarely hit this case."""
+        """Check that a tail returns the chosen entries when it reads just before the node's in-memory buffer,
+        and so from the log on disk. Clients rarely hit this case."""
         if life.host.node is not life.node or life.host.is_disk_damaged or not life.node.tails._recent:
             return
         tails = life.node.tails
@@ -286,8 +287,8 @@ class Watch:
                 self._expired(life, int(commit.label.split()[1]))
 
     def _record(self, commit: Commit) -> None:
-        """Record first folds as one tail. This covers history that is compacted later, and gives the history
-        checker the exact time from which a commit must not be denied, whether or not a client saw it."""
+        """Add a newly folded commit to the history, as if a tail had seen it at once. The history checker
+        then knows commits that are compacted later, and the exact time from which each must be visible."""
         recorder = self._world.recorder
         if not self.commits:
             recorder.invoke("folds", 0, "tail", after=0)
@@ -332,7 +333,7 @@ class Watch:
     # -- answers --------------------------------------------------------------------------------
 
     def answered(self, life: Life, data: bytes, result: list[Verdict] | JournalError) -> None:
-        """Check a submit's response: each offer reported as accepted must be committed at that revision."""
+        """Check a node's response: each offer reported as accepted must be committed at that revision."""
         if isinstance(result, JournalError) or not life.is_alive:
             return
         client, _acked, _base, offers = msgpack.unpackb(data)
@@ -352,7 +353,7 @@ class Watch:
     # -- memory ---------------------------------------------------------------------------------
 
     def measure(self) -> None:
-        """Check that every node's memory use is within its named limits."""
+        """Check that every node's queues and buffers are within their configured limits."""
         for host in self._world.hosts.values():
             node = host.node
             if node is None:

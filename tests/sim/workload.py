@@ -76,7 +76,7 @@ def connect_client(world: World, place: int) -> connect:
 
 @dataclass(slots=True)
 class Worker:
-    """One loop of operations."""
+    """One task of a client, which makes random operations one after another and records them."""
 
     world: World
     client: RecordingClient
@@ -123,7 +123,7 @@ class Worker:
     # -- the kinds ----------------------------------------------------------------------------
 
     async def _register(self) -> None:
-        """Write blindly, or compare and set."""
+        """Write one key, either unconditionally or by compare-and-set."""
         key = self.rng.choice(REGISTERS)
         if self.rng.random() < 0.3:
             await self._offer(Offer((Put(key, self._value()),)))
@@ -163,7 +163,7 @@ class Worker:
             await self._offer(Offer(puts, expect=mods))
 
     async def _counter(self) -> None:
-        """Claim part of a bounded counter, or give it back, which exercises both bounds."""
+        """Take an amount from a bounded counter, or return it, which exercises both of its bounds."""
         amount = self.claimed or self.rng.randint(1, 4)
         delta = amount if self.claimed else -amount
         adjust = Adjust(COUNTER, {"free": delta}, {"free": 0}, {"free": COUNTER_MAX})
@@ -186,7 +186,7 @@ class Worker:
             await self._offer(Offer((Put(self.rng.choice(ITEMS), self._value()),)))
         elif choice < 0.6:
             first = self.rng.randrange(len(ITEMS) - 4)
-            # Repeat the deletions, so that this single offer exceeds a node's budget for one turn.
+            # Repeat the deletions, so that folding this one offer takes several event-loop iterations.
             clear = [DeleteRange(ITEMS[first], end) for end in ITEMS[first + 1 : first + 4]]
             await self._offer(Offer((*clear * 4, Put(b"cleared", b"x"))))
         else:
@@ -280,7 +280,7 @@ async def run_client(world: World, recorder: Recorder, place: int, stop: trio.Ev
 
 
 async def run_range_deleter(world: World, place: int) -> None:
-    """Make offers that are folded in steps, and read their keys meanwhile, until cancelled."""
+    """Make range deletes, which are folded incrementally, and read their keys meanwhile, until cancelled."""
     rng = world.rng("range deleter")
     async with connect_client(world, place) as journal, trio.open_nursery() as nursery:
         client = RecordingClient(journal, world.recorder, f"c{-place}")
@@ -343,7 +343,7 @@ async def keep_replica(
 
 
 def record_unlabelled(journal: Journal, client: RecordingClient) -> None:
-    """Also record the offers that the client library makes itself, for its leases."""
+    """Patch ``journal`` to record the offers that the client library makes itself, for its leases."""
     plain = journal.offer
 
     async def offer(offer: Offer, *, timeout_s: Timeout = DEFAULT) -> Revision:

@@ -63,7 +63,7 @@ class World:
         self.lines: list[Line] = []
         self.violations: list[Violation] = []
         self.scope = trio.CancelScope()
-        """Everything runs in it; the first violation cancels it."""
+        """The cancel scope of the whole run. The first violation cancels it."""
         self.is_storm = True
         self.holders_are_cut_off = False
         """True if a permanent fault has hit a node that lease renewals pass through."""
@@ -80,7 +80,7 @@ class World:
     # -- randomness ---------------------------------------------------------------------
 
     def rng(self, name: str) -> random.Random:
-        """Return a separate generator for one purpose, so that its draws do not affect the others."""
+        """Return a random generator for one purpose, so that its draws do not affect any other generator."""
         return random.Random(f"synod-sim/{self.options.seed}/{name}")
 
     # -- time ---------------------------------------------------------------------------
@@ -113,7 +113,7 @@ class World:
         self._soon.append(act)
 
     async def sleep(self, delay_s: float) -> None:
-        """Sleep on the grid: much cheaper than ``trio.sleep``, which has a cancel scope each time."""
+        """Sleep on the simulator's event queue: much cheaper than ``trio.sleep`` with its cancel scope."""
         task: trio.lowlevel.Task | None = trio.lowlevel.current_task()
 
         def wake() -> None:
@@ -203,7 +203,7 @@ class World:
 
 
 class SimLog:
-    """A node's log, as columns. Stands in for structlog's logger."""
+    """A stand-in for structlog's logger, which writes a node's events to its column of the run's log."""
 
     def __init__(self, world: World, column: int) -> None:
         self._world = world

@@ -27,18 +27,18 @@ PARTNERS = {ACCEPTED: IDENTIFIER, IDENTIFIER: ACCEPTED, PROMISED: PROMISED_COPY,
 
 
 class RecordDisk(Disk):
-    """A disk with real records. The fields of ``Disk`` keep the uncorrupted data, for the checker."""
+    """A simulated disk in the production record format. The inherited fields keep an uncorrupted copy."""
 
     def __init__(self, first_membership: Membership) -> None:
         super().__init__(first_membership)
         self.storage = MemoryStorage()
         self.log = LogStore(self.storage, Limits())
         self.damaged: set[Slot] = set()
-        """Chosen slots that a read found damaged."""
+        """Chosen slots whose record was found to be corrupt when it was read."""
         self.repair: LogRepair | None = None
 
     def recovered(self, window: int) -> Recovered:
-        """Raises ``VoteLost``."""
+        """Recover the state as a restarting node does. Raises ``VoteLost`` if the promise is unreadable."""
         memberships = super().recovered(window).memberships  # written by the fold, so not under test here
         recovery = self.log.recover(self.applied, self.first_membership, window)
         if recovery.repair_writes:
@@ -81,8 +81,8 @@ class RecordDisk(Disk):
         self.storage.write_now([(key, bytes(sealed))], sync=True)
 
     def lose(self, key: bytes) -> bool:
-        """Delete a record, unless its partner is missing too. The format does not promise to detect the loss
-        of both: see ``journal.storage.log``."""
+        """Delete a record and return True, unless its redundant counterpart is already missing. The log
+        format does not promise to detect the loss of both: see ``journal.storage.log``."""
         if self.storage.get(PARTNERS[key[:1]] + key[1:]) is None:
             return False
         self.storage.write_now([(key, None)], sync=True)
@@ -103,7 +103,7 @@ class RecordDisk(Disk):
         self.flip(number_key(IDENTIFIER, slot), 77)
 
     def corrupt_one(self, rng: random.Random) -> None:
-        """Corrupt one random record: usually a value or an identifier, occasionally the promise."""
+        """Corrupt one random record: usually an accepted value or its header copy, sometimes the promise."""
         keys = self.keys((ACCEPTED, IDENTIFIER))[-24:]  # those that may be above the applied slot
         if rng.random() < 0.1:
             keys = self.keys((PROMISED, PROMISED_COPY))
@@ -120,7 +120,7 @@ class RecordDisk(Disk):
 
 
 class DamageStorm(Storm):
-    """A ``Storm`` that also corrupts records on a fixed set of ``victims`` nodes."""
+    """A run of random faults that also corrupts records, always on the same ``victims`` nodes."""
 
     def __init__(self, seed: int, *, victims: int, **settings: object) -> None:
         super().__init__(seed, disk_class=RecordDisk, **settings)  # type: ignore[arg-type]

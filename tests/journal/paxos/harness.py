@@ -108,7 +108,7 @@ class Checker:
 
 
 class Host:
-    """One node: a core, its disk, and the drained effects that are not yet durable."""
+    """One simulated node: its Paxos core, its disk, and the writes that are not yet fsynced."""
 
     def __init__(self, cluster: Cluster, node: NodeId, disk: Disk) -> None:
         self.cluster = cluster
@@ -117,7 +117,7 @@ class Host:
         self.core: Paxos | None = None
         self.folded = Slot(0)
         self.unsynced: list[tuple[Effects, Slot]] = []
-        """(drained effects, the slot folded by then), oldest first."""
+        """(effects that await the fsync, the last slot folded when they were produced), oldest first."""
 
     @property
     def up(self) -> bool:
@@ -136,8 +136,8 @@ class Host:
         self.core = cluster.core_class(config, recovered, rng=rng, now=cluster.now)
 
     def crash(self, keep: int = 0) -> None:
-        """Crash, losing all unsynced drains except the first ``keep``. Those model a crash after the fsync
-        but before the messages that waited for it are sent."""
+        """Crash, losing all unsynced batches of writes except the first ``keep``. Those model a crash after
+        the fsync but before the messages that waited for it are sent."""
         for effects, folded in self.unsynced[:keep]:
             self._write(effects, folded)
         self.unsynced.clear()
@@ -169,7 +169,7 @@ class Host:
         self.cluster.checker.persisted(self.node, self.disk)
 
     def sync(self) -> None:
-        """Make all drained writes durable, then send the messages that waited for them."""
+        """Fsync all pending writes, then send the messages that waited for them."""
         batches, self.unsynced = self.unsynced, []
         for effects, folded in batches:
             self._write(effects, folded)
@@ -217,7 +217,7 @@ class Host:
 
 
 class Cluster:
-    """Hosts, the network between them, and the clock."""
+    """A simulated cluster: Paxos cores with their disks, the network between them, and the clock."""
 
     def __init__(
         self,
@@ -237,7 +237,7 @@ class Cluster:
         self.disk_class = disk_class
         self.sync_at_once = sync_at_once
         self.apply_probability = apply_probability
-        """The probability that a batch also persists the applied slot."""
+        """The probability that an fsync also stores the applied slot. If not, slots must be relearned."""
         self.learn_entries_max = 1_000
         self.config = PaxosConfig(node=NodeId(1), **settings)  # type: ignore[arg-type]
         self.membership = Membership(
@@ -273,7 +273,7 @@ class Cluster:
         return core
 
     def drained(self, node: NodeId, effects: Effects) -> None:
-        """Hook for subclasses, called with each host's drained effects."""
+        """Hook for subclasses, called with every batch of effects that a node's core produces."""
 
     # -- the network -----------------------------------------------------------------
 
@@ -336,7 +336,7 @@ class Cluster:
     def lose(
         self, *, sender: int | None = None, to: int | None = None, kind: type | None = None
     ) -> list[Envelope]:
-        """Take envelopes out of the network (all that match) and return them."""
+        """Drop all messages in transit that match the given fields, and return them for late delivery."""
         lost = [
             envelope
             for envelope in self.network
@@ -407,7 +407,7 @@ class Cluster:
         return able[0] if len(able) == 1 else None
 
     def elect(self, node: int | None = None, seconds: float = 10.0) -> int:
-        """Run until there is a leader that can propose (``node``, if given, by a transfer)."""
+        """Run until a leader can propose, and return it. With ``node``, transfer leadership to that node."""
         assert self.run(seconds, until=lambda: self.leader() is not None), "no leader was elected"
         leader = self.leader()
         assert leader is not None

@@ -1,6 +1,6 @@
 """Injected bugs (mutation tests), one for each safety or liveness rule of the Paxos core.
 
-Each function takes pytest's ``monkeypatch`` and breaks one rule of the core or the shell.
+Each function takes pytest's ``monkeypatch`` and breaks one rule of the core or of the code that runs it.
 ``test_planted_bugs.py`` checks that the scenario of the same name detects it.
 """
 
@@ -122,7 +122,7 @@ def promise_leaves_out_what_it_accepted(patch: pytest.MonkeyPatch) -> None:
 
 @bug
 def learning_lowers_the_ballot_of_what_it_accepted(patch: pytest.MonkeyPatch) -> None:
-    """Store a learned value at an arbitrary low ballot, as if the sender had not kept the real one."""
+    """Store a learned value at an arbitrary low ballot, in place of the ballot at which it was chosen."""
 
     def learn(self: Learner, record: AcceptedValue) -> None:
         record = record._replace(ballot=Ballot(1, NodeId(1)))

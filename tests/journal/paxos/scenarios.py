@@ -197,7 +197,8 @@ def learning_lowers_the_ballot_of_what_it_accepted() -> None:
 
 @scenario
 def prepares_before_its_own_promise_is_durable() -> None:
-    """Duplicated pre-vote replies let the restarted node start phase 1 again with the same ballot."""
+    """A candidate that crashes before its own promise is durable must not have used that ballot. Duplicated
+    pre-vote replies make it start phase 1 with the same ballot after its restart."""
     cluster = Cluster(3, sync_at_once=False)
     cluster.stand(1, kinds=())
     cluster.deliver_all(lambda e: isinstance(e.message, PreVote))
@@ -340,7 +341,8 @@ def chooses_below_a_quorum() -> None:
 
 @scenario
 def a_new_membership_rules_at_once() -> None:
-    """Slot 1 makes 1, 4 and 5 the voters from slot 3 on. Slot 2 still needs a quorum of 1, 2 and 3."""
+    """A new membership must not apply early: slot 1 makes 1, 4 and 5 the voters from slot 3 on, so slot 2
+    still needs a quorum of 1, 2 and 3."""
     cluster = Cluster(3, learners=2, window_slots_max=2)
     second = pack_membership(Membership(members(1, 4, 5)).pack())
     chosen_by_1_and_2(cluster, second)
@@ -416,8 +418,8 @@ def follower_chooses_without_a_ballot_match() -> None:
 
 @scenario
 def shell_answers_learn_before_it_has_persisted() -> None:
-    """Node 2 has "old" (ballot 1.3) on disk and "new" (2.1) still unsynced, when it learns that slot 1 is
-    chosen and receives a Learn for it."""
+    """Node 2 must not answer a Learn with a stale value from its disk. It has "old" (ballot 1.3) on disk and
+    "new" (2.1) still unsynced, when it learns that slot 1 is chosen and receives a Learn for it."""
     cluster = Cluster(3, sync_at_once=False)
     cluster.stand(3, 2)
     cluster.hosts[3].propose(b"old")
@@ -585,7 +587,7 @@ def sends_prepares_only_once() -> None:
 @scenario
 def waits_forever_to_learn_from_a_dead_acceptor() -> None:
     """Node 1 gets slot 1 chosen, announces that to 2 and crashes. Node 3 is elected by 2 and must learn slot
-    1. Then 2 restarts and no longer knows that the slot is chosen, which is legal."""
+    1. Then 2 restarts and no longer knows that the slot is chosen, so 3 must repeat phase 1."""
     cluster = Cluster(3, apply_probability=0.0)
     cluster.stand(1, 2)
     cluster.hosts[1].propose(b"old")
@@ -652,7 +654,7 @@ def hands_over_to_a_node_that_lacks_entries() -> None:
 
 
 def with_records(nodes: int = 3) -> Cluster:
-    """Return a cluster whose disks hold real records, and never persist the applied slot."""
+    """Return a cluster whose disks can be corrupted, and whose nodes relearn all slots after a restart."""
     return Cluster(nodes, disk_class=RecordDisk, apply_probability=0.0)
 
 

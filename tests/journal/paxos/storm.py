@@ -1,4 +1,4 @@
-"""A storm: a seeded random sequence of faults and operations, followed by a recovery check.
+"""Randomized testing of the Paxos core: a seeded sequence of faults and operations (a *storm*).
 
 During the storm, envelopes are reordered, delayed, duplicated and dropped; nodes crash with unsynced writes
 and restart; links are cut in one or both directions; fsyncs are delayed; leaders are elected, deposed and

@@ -1,4 +1,4 @@
-"""The core's input handling: settings, recovered state, and invalid or stale messages."""
+"""The Paxos core's handling of its settings, its recovered state, and invalid or stale messages."""
 
 from __future__ import annotations
 
@@ -131,7 +131,7 @@ def test_malformed_membership_cannot_be_proposed() -> None:
 
 
 def led_by_1() -> Cluster:
-    """Node 1 leads at 1.1 and chose slot 1; slot 2 is in flight."""
+    """Return three nodes, led by node 1 at ballot 1.1, with slot 1 chosen and slot 2 in flight."""
     cluster = Cluster(3)
     cluster.stand(1, 2, 3)
     cluster.hosts[1].propose(b"one")

@@ -39,7 +39,7 @@ WHOLE, VALUE, IDENTIFIER, BOTH = range(4)
 
 @cache
 def recovered(damages: tuple[int, ...], accepted: tuple[AcceptedValue, ...] = ENTRIES) -> Recovered:
-    """Return the recovered state of a node that accepted ``accepted``, with ``damages`` applied to each."""
+    """Return the state that a node recovers after each record of ``accepted`` is corrupted by ``damages``."""
     disk = RecordDisk(MEMBERSHIP)
     disk.persist(Effects(promised=Ballot(1, NodeId(1)), accepted=list(accepted)))
     for record, damage in zip(accepted, damages, strict=True):
@@ -51,9 +51,10 @@ def recovered(damages: tuple[int, ...], accepted: tuple[AcceptedValue, ...] = EN
 
 
 def recover(found: dict[int, Recovered]) -> tuple[dict[int, list[bytes]], dict[int, Paxos]]:
-    """Start a core on each state in ``found``, elect the first, and deliver messages until none is left.
+    """Start a Paxos core on each node's recovered state, elect the lowest node, and deliver all messages.
 
-    Return each node's chosen values, and the cores. The shell is minimal because it runs 4,096 clusters.
+    Return each node's chosen values, and the cores. This bypasses the harness, which is too slow for 4,096
+    clusters.
     """
     cores = {
         node: Paxos(PaxosConfig(node=NodeId(node)), state, rng=random.Random(node), now=0.0)
@@ -93,7 +94,8 @@ def recover(found: dict[int, Recovered]) -> tuple[dict[int, list[bytes]], dict[i
 
 
 def check(damages: dict[int, tuple[int, ...]], *, is_lost: tuple[bool, ...]) -> None:
-    """``is_lost``: which entries cannot be recovered."""
+    """Assert that nodes with these ``damages`` choose every entry before the first one flagged in ``is_lost``
+    (no intact copy), and that the leader blocks there."""
     chosen, cores = recover({node: recovered(damage) for node, damage in damages.items()})
     whole = is_lost.index(True) if True in is_lost else len(ENTRIES)
     expected = [entry.value for entry in ENTRIES[:whole]]
@@ -106,7 +108,7 @@ def check(damages: dict[int, tuple[int, ...]], *, is_lost: tuple[bool, ...]) -> 
 
 @pytest.mark.long
 def test_every_combination_of_damaged_entries() -> None:
-    """The FAST 2018 paper's test: 4,096 cases, of which 2,401 keep an intact copy of every entry."""
+    """The test of Alagappan et al. (FAST 2018): of 4,096 cases, 2,401 keep an intact copy of every entry."""
     patterns = list(itertools.product((WHOLE, VALUE), repeat=4))
     cases = recoverable = 0
     for combination in itertools.product(patterns, repeat=3):
@@ -120,8 +122,8 @@ def test_every_combination_of_damaged_entries() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("stride", [23, long(1)], ids=["some", "all"])
 def test_every_combination_where_identifiers_are_damaged_too(stride: int) -> None:
-    """Two entries with four kinds of damage each: again 4,096 cases. No node has promised above the ballot
-    of the intact copies, so one intact copy is enough even without identifiers."""
+    """Each copy of two entries is intact, or has a corrupt value, identifier (the record of its ballot) or
+    both: 4,096 cases. No node has promised a higher ballot, so one intact value is always enough."""
     patterns = list(itertools.product((WHOLE, VALUE, IDENTIFIER, BOTH), repeat=2))
     for combination in list(itertools.product(patterns, repeat=3))[::stride]:
         padded = [(*damage, WHOLE, WHOLE) for damage in combination]
@@ -200,7 +202,7 @@ STORM_CONFIGS = {
     "seeds", [range(STORMS // 10), long(range(STORMS // 10, STORMS))], ids=["first", "rest"]
 )
 def test_storms_that_damage_a_minority(seeds: range, weather: str) -> None:
-    """Thousands of flipped bits, lost and swapped records: no divergence, and progress afterwards."""
+    """Despite thousands of flipped bits and lost or swapped records, the nodes agree and keep committing."""
     damages = 0
     for seed in seeds:
         storm = DamageStorm(seed, **STORM_CONFIGS[weather])
@@ -218,13 +220,15 @@ def test_storms_that_damage_a_minority(seeds: range, weather: str) -> None:
     "seeds", [range(STORMS // 10), long(range(STORMS // 10, STORMS))], ids=["first", "rest"]
 )
 def test_storms_that_damage_all_nodes_preserve_safety(seeds: range) -> None:
-    """Liveness is not guaranteed here, but agreement must still hold."""
+    """With corruption on every node the cluster may block, but must never choose two values for a slot."""
     for seed in seeds:
         storm = DamageStorm(seed, victims=3)
         try:
             storm.inject_faults(300)
         except AssertionError as error:
-            raise AssertionError(f"DamageStorm({seed}, victims=3).rage(300) fails: {error}") from error
+            raise AssertionError(
+                f"DamageStorm({seed}, victims=3).inject_faults(300) fails: {error}"
+            ) from error
 
 
 # -- scripted cases ------------------------------------------------------------------------

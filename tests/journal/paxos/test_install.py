@@ -1,4 +1,4 @@
-"""``Paxos.install``: advancing the chosen prefix by a snapshot, in scripted cases and random storms."""
+"""``Paxos.install``: advancing the chosen prefix by a snapshot, in scripted cases and under random faults."""
 
 from __future__ import annotations
 
@@ -171,7 +171,7 @@ class TrimmedDisk(Disk):
 
     base: Slot = NOTHING
     ruled: list[tuple[Slot, Membership]] = field(default_factory=list)
-    """The memberships chosen up to ``base``."""
+    """(slot, membership) for the membership entries in the trimmed part of the log."""
 
     def recovered(self, window: int) -> Recovered:
         recovered = super().recovered(window)
@@ -193,7 +193,7 @@ class TrimmedDisk(Disk):
 
 
 class SnapshotStorm(Storm):
-    """A storm that also trims logs, and installs snapshots on lagging nodes."""
+    """A run of random faults that also trims logs, and installs snapshots on lagging nodes."""
 
     installed = 0
 
@@ -228,10 +228,10 @@ class SnapshotStorm(Storm):
         core.install(end, promised, memberships, self.cluster.now)
         target.folded = max(target.folded, end)
         target.drain()
-        if self.rng.random() < 0.2:  # before the marker is durable
+        if self.rng.random() < 0.2:  # crash before the installation is recorded on disk
             target.crash(keep=self.rng.randrange(before + 1))
             return
-        # The marker is in one batch with what was drained.
+        # The installation is recorded in the same batch as the core's pending writes.
         target.disk.applied = max(target.disk.applied, end)
         target.disk.ruled = ruled
         target.disk.base = max(target.disk.base, end)

@@ -94,7 +94,7 @@ LOST_QUORUM = {
 @pytest.mark.parametrize("seconds", [5.0, long(10.0)])
 @pytest.mark.parametrize("story", sorted(LOST_QUORUM))
 def test_leader_without_a_quorum_is_replaced(story: str, seconds: float) -> None:
-    """The cases of "Omni-Paxos" (2023), section 2, in which other protocols get no leader at all."""
+    """Includes the partitions that leave other protocols leaderless ("Omni-Paxos", 2023, section 2)."""
     cluster = Cluster(5)
     cluster.elect(1)
     for one, other in LOST_QUORUM[story]:
@@ -130,7 +130,7 @@ def test_three_nodes_tolerate_one_failure_but_not_two() -> None:
 
 @pytest.mark.parametrize("seed", range(10))
 def test_closed_connection_to_a_dead_leader_triggers_a_fast_election(seed: int) -> None:
-    """The followers do not wait for the full election timeout."""
+    """Followers whose connection to the leader closes do not wait for the full election timeout."""
     cluster = Cluster(5, seed=seed)
     leader = cluster.elect()
     cluster.run(0.5)
@@ -144,7 +144,7 @@ def test_closed_connection_to_a_dead_leader_triggers_a_fast_election(seed: int) 
 
 
 def test_repeated_disconnects_do_not_depose_a_live_leader() -> None:
-    """Neither do disconnects from nodes other than the leader."""
+    """Followers keep reporting closed connections, to the leader and to each other, while heartbeats flow."""
     cluster = Cluster(3)
     cluster.elect(1)
     leader, ballot = cluster.leader(), leaderships(cluster)
@@ -189,7 +189,7 @@ def test_restarted_node_catches_up_in_bounded_steps() -> None:
 
 @pytest.mark.usefixtures("unfenced")
 def test_lagging_acceptor_ignores_slots_far_ahead() -> None:
-    """It would have to keep it in memory, and to report it in a promise."""
+    """A lagging acceptor would have to keep those values in memory, and report them all in a Promise."""
     cluster = Cluster(3, window_slots_max=4, accept_ahead_windows_max=2)
     cluster.elect(1)
     host = cluster.hosts[3]

@@ -1,4 +1,4 @@
-"""Every rule of the core has a scenario that passes with it and fails without it."""
+"""Mutation tests: each rule of the Paxos core has a scenario that fails if a planted bug breaks the rule."""
 
 from __future__ import annotations
 

@@ -2,7 +2,7 @@
 
 The network loses, duplicates, reorders and delays messages, and crashes lose unsynced writes.
 ``harness.Checker`` asserts throughout: one value per slot, chosen in order and never changed; promises that
-never decrease; one value per ballot; no stale reads. The storms below do the same from plain seeds, without
+never decrease; one value per ballot; no stale reads. ``Storm`` runs do the same from plain seeds, without
 shrinking but much faster.
 """
 
@@ -38,7 +38,8 @@ ANY = st.integers(0, 10_000)
 
 
 class ClusterMachine(RuleBasedStateMachine):
-    """Random numbers are reduced modulo the number of choices, so that every draw is valid."""
+    """A Hypothesis state machine whose rules are faults and requests on a cluster of Paxos cores. Each rule
+    takes its random numbers modulo the number of choices, so that every draw is valid."""
 
     def __init__(self) -> None:
         super().__init__()

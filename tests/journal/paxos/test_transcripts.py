@@ -121,7 +121,7 @@ class TracingCluster(Cluster):
 
 
 class Story:
-    """One transcript: each method is a command."""
+    """The interpreter of a transcript file. Each method implements the command of the same name."""
 
     def __init__(self) -> None:
         self.cluster = TracingCluster(1)
@@ -134,7 +134,8 @@ class Story:
         return self.lines
 
     def cluster_of(self, nodes: str, *options: str) -> None:
-        """NODES [slow-disks] [learners=N] [window=N]: a new cluster. Disks sync at once unless slow."""
+        """Command ``cluster_of NODES [slow-disks] [learners=N] [window=N]``: create a cluster. Writes are
+        durable at once, or with ``slow-disks`` only after a ``sync`` command."""
         settings = dict(option.split("=") for option in options if "=" in option)
         self.cluster = TracingCluster(
             int(nodes),
@@ -145,12 +146,12 @@ class Story:
         self.cluster.lines = self.lines
 
     def time_out(self, node: str) -> None:
-        """NODE: expire its election timer, long enough after the last heartbeat for others to vote."""
+        """Command ``time_out NODE``: expire the node's election timer, late enough for others to vote."""
         self.cluster.now += 5.0
         self.cluster.time_out(int(node))
 
     def elect(self, node: str, *voters: str) -> None:
-        """NODE VOTER...: elect NODE with these voters, and print only the outcome."""
+        """Command ``elect NODE VOTER...``: elect the node with these voters, and print only the outcome."""
         self.time_out(node)
         self.talk(node, *voters)
         self.lose()
@@ -160,12 +161,12 @@ class Story:
         ]
 
     def tick(self, node: str, seconds: str) -> None:
-        """NODE SECONDS: advance the clock and tick NODE."""
+        """Command ``tick NODE SECONDS``: advance the clock, and fire that node's timers."""
         self.cluster.now += float(seconds)
         self.cluster.hosts[int(node)].tick()
 
     def talk(self, *arguments: str) -> None:
-        """NODE... [Kind...]: deliver messages (of these kinds) among the nodes until none is left."""
+        """Command ``talk NODE... [Type...]``: deliver all messages (of these types) among these nodes."""
         nodes = {int(argument) for argument in arguments if argument.isdigit()}
         kinds = {argument for argument in arguments if not argument.isdigit()}
 
@@ -185,7 +186,7 @@ class Story:
         self.cluster.deliver(envelope)
 
     def lose(self, *arguments: str) -> None:
-        """[FROM TO] [Kind]: drop the matching messages from the network."""
+        """Command ``lose [FROM TO] [Type]``: drop the matching messages from the network."""
         nodes = [int(argument) for argument in arguments if argument.isdigit()]
         kinds = [argument for argument in arguments if not argument.isdigit()]
         for envelope in list(self.cluster.network):
@@ -196,11 +197,11 @@ class Story:
             self.cluster.network.remove(envelope)
 
     def cut(self, one: str, other: str) -> None:
-        """A B: cut the link between A and B in both directions."""
+        """Command ``cut A B``: cut the link between two nodes, in both directions."""
         self.cluster.cut_link(int(one), int(other))
 
     def sync(self, node: str) -> None:
-        """NODE: fsync its pending writes."""
+        """Command ``sync NODE``: fsync the node's pending writes."""
         self.cluster.hosts[int(node)].sync()
 
     def crash(self, node: str) -> None:
@@ -214,7 +215,7 @@ class Story:
             self.lines.append("  refused")
 
     def propose_voters(self, node: str, *voters: str) -> None:
-        """NODE VOTER...: propose a membership with these voters."""
+        """Command ``propose_voters NODE VOTER...``: the node proposes a membership with these voters."""
         membership = Membership(members(*(int(voter) for voter in voters)))
         self.cluster.hosts[int(node)].propose(pack_membership(membership.pack()))
 
@@ -256,7 +257,7 @@ def replay(text: str) -> str:
 
 @pytest.mark.parametrize("path", sorted(TESTDATA.glob("*.txt")), ids=lambda path: path.stem)
 def test_transcript(path: Path, request: pytest.FixtureRequest) -> None:
-    if path.stem != "fence":  # the others each show one other rule, without its no-ops
+    if path.stem != "fence":  # a new leader's no-ops would only clutter the other transcripts
         request.getfixturevalue("unfenced")
     expected = path.read_text(encoding="utf-8")
     actual = replay(expected)

@@ -1,4 +1,4 @@
-"""Peers with direct ports, and ports that fail."""
+"""Peer transports that listen on the built-in HTTP/2 server's port, and ports that refuse or ignore calls."""
 
 from __future__ import annotations
 

@@ -52,7 +52,7 @@ class Client:
         return call(request, timeout=DEADLINE_S, metadata=metadata)
 
     def outcome(self, request, metadata=()):
-        """Return the response, or the name of the status and its text."""
+        """Return the response or, if the call fails, (gRPC status name, error message)."""
         try:
             return self(request, metadata)
         except grpc.RpcError as error:

@@ -32,7 +32,7 @@ class _Future:
 
 
 class _Loop:
-    """The part of asyncio's loop that small requests use."""
+    """A stand-in, on trio, for the few methods of asyncio's event loop that small etcd requests use."""
 
     create_future = _Future
     time = staticmethod(trio.current_time)
@@ -54,6 +54,6 @@ class EtcdOnTrio:
         self._kv = Kv(self._backend)
 
     async def serve(self, request: Operation) -> Any:
-        """Return the response. Raises ``CallFailed``."""
+        """Serve one etcd KV request and return its response. Raises ``CallFailed``."""
         with self._backend.translating():
             return await self._kv.serve(request, NOBODY)

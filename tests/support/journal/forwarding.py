@@ -1,4 +1,4 @@
-"""Three nodes on virtual time, whose messages a test can see, change and lose."""
+"""A three-node cluster on virtual time for testing request forwarding. Tests can alter or drop messages."""
 
 from contextlib import asynccontextmanager
 
@@ -11,7 +11,8 @@ from tests.journal.node.cluster import running
 
 
 class World:
-    """``change`` turns each envelope into those that are delivered. All pass through their wire form."""
+    """A cluster whose peer messages are encoded, decoded, and passed to ``change``, which returns the
+    messages to deliver in their place."""
 
     def __init__(self, cluster, leader):
         self.cluster, self.leader, self.sent = cluster, leader, []

@@ -1,4 +1,4 @@
-"""Raw HTTP requests, and their responses."""
+"""Helpers that send raw HTTP/1.1 requests over TCP and return the response bytes."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ async def said(stream: trio.SocketStream, data: bytes) -> bytes:
 
 
 async def ask(port: int, request: str) -> str:
-    """Send, and return everything until the server closes."""
+    """Send ``request`` on a new connection, and return everything received until the server closes it."""
     async with await connected(port) as stream:
         await stream.send_all(request.replace("\n", "\r\n").encode())
         return b"".join([chunk async for chunk in stream]).decode()

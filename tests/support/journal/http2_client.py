@@ -1,4 +1,4 @@
-"""The client's side of HTTP/2, frame by frame."""
+"""A raw HTTP/2 client for testing the built-in server frame by frame."""
 
 from __future__ import annotations
 
@@ -55,11 +55,11 @@ def call(stream: int, body: bytes = GET_REQUEST, block: bytes = head()) -> bytes
 
 
 A_TAIL = call(1, message(pb.TailRequest().SerializeToString()), head(methods.TAIL.path))
-"""A long-running streaming call."""
+"""The frames that start a Tail call on stream 1, for tests that need a long-running call."""
 
 
 class Client:
-    """A connection on which the test writes every byte itself."""
+    """An HTTP/2 client connection on which the test writes every byte itself."""
 
     def __init__(self, stream: trio.SocketStream) -> None:
         self.stream = stream

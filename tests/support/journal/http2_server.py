@@ -1,4 +1,4 @@
-"""The server's side of HTTP/2, frame by frame."""
+"""Lets a test play the server, frame by frame, against the built-in HTTP/2 client."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Admits a peer's incarnation at a simulated node."""
+"""Runs a simulated node's side of the peer handshake, which checks the id of the peer's data directory."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from journal.types import NodeId
 
 
 async def admit(node: Node, peer: int, incarnation: bytes) -> None:
-    """Admit a peer as a transport does."""
+    """Ask ``node`` to admit ``peer``, whose data directory has the id ``incarnation``. Raises a refusal."""
     done = trio.Event()
     result: list[NodeId | JournalError] = []
 

@@ -1,4 +1,4 @@
-"""Calls a node's function from a test."""
+"""Turns a node's callback-style methods into awaitable calls, for tests."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from journal.errors import JournalError
 
 
 async def call(method: Any, *args: Any) -> Any:
-    """Call a method of the node that answers through a callback."""
+    """Call a node method that takes a reply callback. Return the reply, or raise it if it is an error."""
     result: list[Any] = []
     done = trio.Event()
 

@@ -1,4 +1,4 @@
-"""Peer transports without real nodes behind them."""
+"""Real peer transports and servers on fake nodes, for testing the connections between nodes."""
 
 from __future__ import annotations
 
@@ -40,12 +40,12 @@ def access_of(node: int) -> Access | None:
 
 
 class Peer:
-    """A transport behind a server, and the messages that it received."""
+    """A fake node with a real peer transport and server. It records the messages that it receives."""
 
     def __init__(
         self, node: int, listen: str = "127.0.0.1:0", direct: bool | None = None, **options: Any
     ) -> None:
-        """``direct``: give it a direct port. None: as the test is parametrized."""
+        """``direct``: whether to listen on the built-in HTTP/2 server's port too. None: as parametrized."""
         self.log = Log()
         access = options.pop("access", access_of(node))
         self.transport = make_transport(node, log=self.log, access=access, **options)

@@ -8,7 +8,8 @@ from journal.rpc.server import shares
 
 
 class HeldCatchUp:
-    """Applies to the next node that is served. A reader that is two slots behind has to catch up there."""
+    """Blocks the lagging readers of the next server that starts, until ``release``. A reader that is two
+    slots behind counts as lagging."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         def held(loop):

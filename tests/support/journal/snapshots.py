@@ -1,4 +1,4 @@
-"""Saves a snapshot of a running node."""
+"""Saves a node's in-memory storage as a snapshot file."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ LIMITS = Limits(snapshot_chunk_bytes_max=200)
 
 
 def save(source: MemoryStorage, path: Path) -> Header:
-    """Save all of ``source`` as a file."""
+    """Write a snapshot of all of ``source`` to ``path``, and return its header."""
     server = Server(source, LIMITS, FIRST, 32)
     path.unlink(missing_ok=True)
     with SnapshotWriter(path) as writer:

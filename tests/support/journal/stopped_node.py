@@ -1,4 +1,4 @@
-"""A stopped node's directory, and snapshots of it."""
+"""Creates the data directory of a stopped node, and saves offline snapshots of such directories."""
 
 from __future__ import annotations
 
