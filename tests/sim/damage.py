@@ -71,8 +71,8 @@ def may_damage(world: World, host: Host) -> bool:
 def victim(world: World, rng: random.Random) -> Host | None:
     """Return a host whose disk may be damaged without exceeding a minority, or None if there is none."""
     hosts = [host for host in world.hosts.values() if may_damage(world, host) and not host.is_lost]
-    spoiled = [host for host in hosts if host.is_disk_damaged]
-    return rng.choice(spoiled or hosts) if hosts else None
+    damaged = [host for host in hosts if host.is_disk_damaged]
+    return rng.choice(damaged or hosts) if hosts else None
 
 
 async def damage(world: World, rng: random.Random) -> None:
@@ -155,12 +155,12 @@ async def put_back(world: World, rng: random.Random) -> None:
     """Copy a disk, and later roll it back to that copy. The first peer that the node contacts must detect the
     rollback, so this happens only if every peer has durably recorded that the node had progressed further."""
     host = victim(world, rng)
-    if host is None or host.is_disowned:
+    if host is None or host.has_lost_promises:
         return
     copy = (host.life.disk.memory if host.life is not None else host.memory).crashed()
     await trio.sleep(rng.uniform(0.2, 8.0) * world.options.election_timeout_s)
     others = [other for other in world.hosts.values() if other is not host]
-    if host.is_lost or host.is_disowned or host.is_paused or not may_damage(world, host):
+    if host.is_lost or host.has_lost_promises or host.is_paused or not may_damage(world, host):
         return
     if not all(other.would_detect_rollback(host, copy) for other in others):
         return

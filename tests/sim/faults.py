@@ -220,9 +220,9 @@ async def coup(world: World, rng: random.Random) -> None:
     leader = leader_of(world)
     if leader is None or leader.is_paused or leader.node is None:
         return
-    heirs = [number for number in world.hosts if number != leader.number]
+    successors = [number for number in world.hosts if number != leader.number]
     try:
-        leader.node.transfer_leadership(rng.choice(heirs), lambda _result: None)  # type: ignore[arg-type]
+        leader.node.transfer_leadership(rng.choice(successors), lambda _result: None)  # type: ignore[arg-type]
     except JournalError:
         return
     ballot = leader.node.parts.core.ballot
@@ -235,7 +235,7 @@ async def coup(world: World, rng: random.Random) -> None:
         )
         if has_new_ballot:
             world.log(leader.number, f"deaf to its peers for {lasts:.2f} s, after its hand-over")
-            world.after(lasts, world.network.cut([(heir, leader.number) for heir in heirs]))
+            world.after(lasts, world.network.cut([(successor, leader.number) for successor in successors]))
         elif tries and world.is_storm:
             world.after(0.0005, lambda: cut_on_new_ballot(tries - 1))
 

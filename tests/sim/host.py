@@ -125,7 +125,7 @@ class Host:
         return self.life is not None and self.life.is_ready
 
     @property
-    def is_disowned(self) -> bool:
+    def has_lost_promises(self) -> bool:
         """True if this node has lost promises with a wiped or rolled-back disk, so peers must reject it."""
         return self.incarnations > 1 or self.is_old_copy
 
@@ -140,7 +140,7 @@ class Host:
     def would_detect_rollback(self, peer: Host, copy: MemoryStorage) -> bool:
         """Return whether this host would notice if ``peer``'s disk were rolled back to ``copy``: it has
         stored a higher fsync count for that peer. Also True if this host has lost its own data."""
-        if self.is_lost or self.is_disowned:
+        if self.is_lost or self.has_lost_promises:
             return True
         sealed = (self.life.disk.memory if self.life is not None else self.memory)._durable
         key = number_key(KNOWN, peer.number)

@@ -38,7 +38,7 @@ def expires_a_later_lease_of_the_same_id(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant(10, shape=only_a_fleet)
-def stays_away_for_minutes_after_an_outage(patch: pytest.MonkeyPatch) -> None:
+def backs_off_for_minutes_after_an_outage(patch: pytest.MonkeyPatch) -> None:
     async def renew(self, interval):
         if not self.sure:
             await self._router.connection(self._router.home)  # raises until this client's backoff ends
@@ -58,18 +58,18 @@ def denies_an_offer_that_it_has_forgotten(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant(30, "scenarios=quiet,leases")
-def mixes_up_the_results_of_gathered_renewals(patch: pytest.MonkeyPatch) -> None:
+def mixes_up_the_results_of_batched_renewals(patch: pytest.MonkeyPatch) -> None:
     original = Renewals._answer
     patch.setattr(Renewals, "_answer", lambda self, batch, result: original(self, batch[::-1], result))
 
 
 @mutant(30, "scenarios=quiet,leases")
-def confirms_a_gathered_renewal_before_the_leader_does(patch: pytest.MonkeyPatch) -> None:
+def confirms_a_batched_renewal_before_the_leader_does(patch: pytest.MonkeyPatch) -> None:
     def add(self, lease, reply):
-        term = self._space.leases.get(lease)
-        original(self, lease, (lambda _result: None) if term else reply)
-        if term:
-            reply(term.ttl_ms)
+        grant = self._space.leases.get(lease)
+        original(self, lease, (lambda _result: None) if grant else reply)
+        if grant:
+            reply(grant.ttl_ms)
 
     original = Renewals.add
     patch.setattr(Renewals, "add", add)
@@ -99,5 +99,5 @@ def commits_an_etcd_transaction_without_its_range_compares(patch: pytest.MonkeyP
 
 
 @mutant(20, "scenarios=etcd", shape=alone)
-def takes_deferred_compares_for_true(patch: pytest.MonkeyPatch) -> None:
+def leader_treats_all_etcd_compares_as_true(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(compares, "_holds", lambda *_arguments: True)

@@ -41,15 +41,15 @@ for _name, _seeds, _settings in (
     ("promises_below_its_promise", 100, ()),
     ("forgets_its_promise_in_a_crash", 20, ()),
     ("forgets_what_it_accepted_in_a_crash", 20, ()),
-    ("tells_before_it_is_durable", 20, ()),
+    ("sends_votes_before_the_fsync", 20, ()),
     ("counts_its_own_acceptance_before_it_is_durable", 20, ()),
     ("promise_leaves_out_what_it_accepted", 100, ()),
     ("leads_without_a_quorum_of_promises", 100, ()),
-    ("proposes_new_values_in_open_slots", 100, ()),
+    ("ignores_the_values_found_in_phase_1", 100, ()),
     ("chooses_below_a_quorum", 20, ()),
     ("follower_chooses_without_a_ballot_match", 200, ()),
     ("answers_reads_without_a_probe", 200, ("nodes=3", "coup_s=0.3", "election_timeout_s=0.6", "picky_s=0")),
-    ("answers_reads_while_slots_of_phase_1_are_open", 200, ()),
+    ("serves_reads_before_leader_recovery_ends", 200, ()),
     ("sends_accepts_only_once", 100, ()),
 ):
     core_mutant(_name, _seeds, *_settings, pressure=_seeds > 20 or None)
@@ -143,7 +143,7 @@ def answers_before_it_is_chosen(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant(100)
-def rejects_for_what_is_only_in_flight(patch: pytest.MonkeyPatch) -> None:
+def rejects_an_offer_for_an_uncommitted_conflict(patch: pytest.MonkeyPatch) -> None:
     """The leader rejects an offer for a conflict with a proposal that is in flight and may never commit."""
 
     def check(self: Admission, part: Any, keys: list[bytes]) -> Sequence[int] | None:
@@ -166,7 +166,7 @@ def rejects_for_what_is_only_in_flight(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant(200, pressure=True)
-def says_that_what_was_in_flight_will_never_be(patch: pytest.MonkeyPatch) -> None:
+def deposed_leader_reports_proposed_offers_as_refused(patch: pytest.MonkeyPatch) -> None:
     """A deposed leader reports the offers that it has proposed as not applied, though they may be chosen."""
 
     def fail(self: Admission, queued: JournalError, inflight: JournalError) -> None:
@@ -181,7 +181,7 @@ def a_new_leader_expires_leases_at_once(patch: pytest.MonkeyPatch) -> None:
     def tick(self: LeaseClock, leases: Mapping[int, LeaseRecord], now: float) -> None:
         if self._ticked is not None and not self._deadlines:
             soon = now - self._paused_s + 0.05
-            self._deadlines = {lease: (term, soon) for lease, term in leases.items()}
+            self._deadlines = {lease: (grant, soon) for lease, grant in leases.items()}
         original(self, leases, now)
 
     original = LeaseClock.tick
@@ -190,11 +190,11 @@ def a_new_leader_expires_leases_at_once(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(40)
 def a_keep_alive_is_confirmed_and_not_counted(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(LeaseClock, "renew", lambda self, lease, term, since: None)
+    patch.setattr(LeaseClock, "renew", lambda self, lease, grant, since: None)
 
 
 @mutant(10, shape=only_stalls)
-def time_that_stood_still_expires_leases(patch: pytest.MonkeyPatch) -> None:
+def a_leader_pause_expires_leases(patch: pytest.MonkeyPatch) -> None:
     def tick(self: LeaseClock, leases: Mapping[int, LeaseRecord], now: float) -> None:
         self._ticked = now if self._ticked is not None else None
         original(self, leases, now)
@@ -222,7 +222,7 @@ def a_repeated_id_is_applied_again(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant(300, "sessions=3", "clients=4")
-def a_client_that_comes_back_is_believed_its_past(patch: pytest.MonkeyPatch) -> None:
+def an_evicted_clients_offers_are_applied_again(patch: pytest.MonkeyPatch) -> None:
     """A client whose deduplication session was evicted gets a new one that accepts its old offers again."""
 
     def init(self: Session, floor: int, opened: int) -> None:
@@ -245,7 +245,7 @@ def new_clients_wait_for_the_commits_of_others(patch: pytest.MonkeyPatch) -> Non
 
 
 @mutant(40)
-def folds_in_an_order_of_its_own(patch: pytest.MonkeyPatch) -> None:
+def deletes_keys_in_a_nondeterministic_order(patch: pytest.MonkeyPatch) -> None:
     """The order in which keys are deleted depends on the node's cache."""
 
     def delete(self: Attempt, index: int, keys: list[bytes]) -> Steps[None]:
@@ -342,7 +342,7 @@ def a_client_forgets_what_it_has_seen(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant(200)
-def a_deadline_means_that_nothing_happened(patch: pytest.MonkeyPatch) -> None:
+def reports_a_timed_out_offer_as_refused(patch: pytest.MonkeyPatch) -> None:
     """The client reports an offer that timed out as refused, though it may still be in flight."""
 
     def abandon(self: Submitter, pending: Any) -> bool:

@@ -36,13 +36,13 @@ BEHIND = (
     *("log_slots_retained=1", "retain_revisions=1", "compact_s=0.2"),
     *("outage_s=0.8", "snapshot_idle_s=0.5"),
 )
-SPOILED = ("damage_s=0.4", "crash_s=0.8", "spoiled_max=1")
+DAMAGED = ("damage_s=0.4", "crash_s=0.8", "spoiled_max=1")
 PUT_BACK = ("put_back_s=0.5", "members_s=0", "wipe_s=0", "damage_s=0", "spoiled_max=1")
 WIPED = ("wipe_s=1", "wiped_returns=yes", "members_s=0", "spoiled_max=1")
 
 # -- members -----------------------------------------------------------------------------------------
 
-core_mutant("a_new_membership_rules_at_once", 200, *MEMBERS)
+core_mutant("applies_a_new_membership_immediately", 200, *MEMBERS)
 
 
 @mutant(100, *MEMBERS, "window_slots=32")
@@ -80,7 +80,7 @@ def a_snapshot_without_the_dedupe_table(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant(100, *BEHIND, "flush_interval_s=1", "power_s=0.5", "power_at_the_end=yes", "log_trim_step_slots=50")
-def compacts_what_is_not_applied_on_the_disk(patch: pytest.MonkeyPatch) -> None:
+def trims_the_log_before_its_folds_are_durable(patch: pytest.MonkeyPatch) -> None:
     """The log is trimmed before the folds of the trimmed slots are on disk, so a crash loses both."""
 
     def trim_step(self: Maintenance) -> list[Write]:
@@ -102,7 +102,7 @@ def compacts_what_is_not_applied_on_the_disk(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant(200, "log_slots_retained=1", "retain_revisions=10", "log_reach_bytes=3000")
-def the_log_goes_while_older_versions_are_read_from_it(patch: pytest.MonkeyPatch) -> None:
+def trims_log_entries_that_hold_old_versions(patch: pytest.MonkeyPatch) -> None:
     def log_needed_after(self: Versions, compacted: int) -> int:
         return compacted
 
@@ -110,12 +110,12 @@ def the_log_goes_while_older_versions_are_read_from_it(patch: pytest.MonkeyPatch
 
 
 @mutant(100, *BEHIND, "flush_interval_s=0.01", "crash_s=0.3")
-def versions_that_are_late_are_forgotten_on_restart(patch: pytest.MonkeyPatch) -> None:
+def deferred_writes_are_lost_on_restart(patch: pytest.MonkeyPatch) -> None:
     patch.setattr("journal.space.unstored.read_unstored", lambda reader, state: ([], {}))
 
 
 @mutant(200, "log_slots_retained=1", "retain_revisions=1", "late_bytes=16777216")
-def the_log_goes_while_present_versions_are_read_from_it(patch: pytest.MonkeyPatch) -> None:
+def trims_log_entries_that_hold_current_versions(patch: pytest.MonkeyPatch) -> None:
     def trim_step(self: Slots, keep_from: Slot, slots_max: int) -> list[Write]:
         late = self._space.versions.unstored
         settled, late.settled = late.settled, self._space.applied
@@ -130,7 +130,7 @@ def the_log_goes_while_present_versions_are_read_from_it(patch: pytest.MonkeyPat
 
 
 @mutant(100, *BEHIND, "late_bytes=16777216")
-def a_snapshot_has_what_is_stored_in_place_of_what_is_late(patch: pytest.MonkeyPatch) -> None:
+def a_snapshot_omits_deferred_writes(patch: pytest.MonkeyPatch) -> None:
     def present(view: Reader, start: bytes = CURRENT) -> Any:
         return view.iterate(start, family_end(CURRENT))
 
@@ -138,7 +138,7 @@ def a_snapshot_has_what_is_stored_in_place_of_what_is_late(patch: pytest.MonkeyP
 
 
 @mutant(100, *BEHIND, "log_reach_bytes=134217728")
-def values_are_looked_for_in_a_log_from_before_the_snapshot(patch: pytest.MonkeyPatch) -> None:
+def reads_values_from_a_log_that_a_snapshot_replaced(patch: pytest.MonkeyPatch) -> None:
     def restore(self: Slots) -> None:
         original(self)
         self.base = Revision(0)
@@ -154,9 +154,9 @@ def a_half_installed_snapshot_is_taken_for_a_whole(patch: pytest.MonkeyPatch) ->
 
 # -- damaged and lost disks --------------------------------------------------------------------------------
 
-core_mutant("takes_a_damaged_acceptance_for_none", 200, *SPOILED)
-core_mutant("believes_a_record_with_a_bad_checksum", 100, *SPOILED)
-core_mutant("does_not_look_at_identifiers", 200, *SPOILED)
+core_mutant("treats_a_corrupt_record_as_an_empty_slot", 200, *DAMAGED)
+core_mutant("believes_a_record_with_a_bad_checksum", 100, *DAMAGED)
+core_mutant("overlooks_a_missing_log_record", 200, *DAMAGED)
 
 
 @mutant(60, *WIPED)
@@ -170,31 +170,31 @@ def votes_after_its_disk_was_wiped(patch: pytest.MonkeyPatch) -> None:
 
     original = Identities.admit
     patch.setattr(Identities, "admit", admit)
-    an_old_copy_goes_on(patch)  # the rollback check would also detect an empty directory
+    a_rolled_back_node_rejoins(patch)  # the rollback check would also detect an empty directory
 
 
 @mutant(200, *WIPED, "crash_s=0.5")
-def forgets_on_restart_whom_it_has_met(patch: pytest.MonkeyPatch) -> None:
+def forgets_peer_incarnations_on_restart(patch: pytest.MonkeyPatch) -> None:
     patch.setattr("journal.node.membership.incarnations.load_peers", lambda storage: {})
-    an_old_copy_goes_on(patch)
+    a_rolled_back_node_rejoins(patch)
 
 
 @mutant(60, *PUT_BACK)
-def an_old_copy_goes_on(patch: pytest.MonkeyPatch) -> None:
+def a_rolled_back_node_rejoins(patch: pytest.MonkeyPatch) -> None:
     """A node whose disk was rolled back ignores its peers' evidence of that."""
     patch.setattr("journal.repair.old_copies.holds", lambda *_told: True)
 
 
 @mutant(400, *PUT_BACK, "crash_s=0.8", "power_s=1.2", pressure=True)
-def an_old_copy_undoes_what_was_acknowledged(patch: pytest.MonkeyPatch) -> None:
+def a_rolled_back_node_loses_acknowledged_writes(patch: pytest.MonkeyPatch) -> None:
     """A node with a rolled-back disk rejoins. The check of the peer handshake is disabled too, so that only
     the resulting data loss can reveal the bug."""
-    an_old_copy_goes_on(patch)
+    a_rolled_back_node_rejoins(patch)
     patch.setattr(Watch, "admitted_peer", lambda *_lives: None)
 
 
-@mutant(60, *SPOILED)
-def a_damaged_label_ends_the_node(patch: pytest.MonkeyPatch) -> None:
+@mutant(60, *DAMAGED)
+def a_corrupt_commit_label_stops_the_node(patch: pytest.MonkeyPatch) -> None:
     """A node exits if a commit that it looks up, to name it in a conflict, is in a corrupt log entry."""
 
     def label_of(self: TailHub, revision: int) -> str:
@@ -204,8 +204,8 @@ def a_damaged_label_ends_the_node(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(TailHub, "label_of", label_of)
 
 
-@mutant(300, *SPOILED)
-def a_space_folded_anew_begins_half_way(patch: pytest.MonkeyPatch) -> None:
+@mutant(300, *DAMAGED)
+def rebuilds_a_key_space_without_clearing_it(patch: pytest.MonkeyPatch) -> None:
     """The old key space is not fully deleted before it is rebuilt from the log."""
     patch.setattr("journal.repair.rebuild.SPACE_FAMILIES", SPACE_FAMILIES[:1])
 

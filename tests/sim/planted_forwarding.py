@@ -11,7 +11,7 @@ from tests.sim.hunt import mutant
 
 
 @mutant(40, "one_address=yes", "repeat=0.1", "reorder=0.1")
-def takes_any_answer_for_that_of_its_oldest_call(patch: pytest.MonkeyPatch) -> None:
+def matches_any_response_to_the_oldest_forwarded_call(patch: pytest.MonkeyPatch) -> None:
     def step(self, message, now):
         original(self, replace(message, number=next(iter(self._sent), 0)), now)
 

@@ -56,12 +56,12 @@ def a_full_leader_stays(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant(20, shape=short)
-def a_full_node_never_rests(patch: pytest.MonkeyPatch) -> None:
+def a_full_node_never_stops_storing_entries(patch: pytest.MonkeyPatch) -> None:
     patch.setattr("journal.node.disk.resting.is_spent", lambda *_sizes, was_spent: False)
 
 
 @mutant(20, shape=short)
-def a_node_rests_for_ever(patch: pytest.MonkeyPatch) -> None:
+def a_full_node_never_resumes_storing_entries(patch: pytest.MonkeyPatch) -> None:
     def note_disk_state(self: Paxos, state: DiskState) -> None:
         self.disk_state = state._replace(rests=state.rests or self.disk_state.rests)
 
@@ -69,7 +69,7 @@ def a_node_rests_for_ever(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant(40, shape=short)
-def a_node_that_is_needed_is_excused(patch: pytest.MonkeyPatch) -> None:
+def a_full_node_that_the_quorum_needs_stops_storing(patch: pytest.MonkeyPatch) -> None:
     change_plan(patch, lambda plan, full: plan._replace(excused=tuple(full)))
 
 

@@ -54,7 +54,7 @@ def elections_allow_no_time_for_syncs(patch):
 
 
 @mutant(10, shape=_shaped(slow_hardware, crash_s=0.0))
-def repeats_what_is_still_on_its_way(patch):
+def resends_messages_that_are_still_in_transit(patch):
     patch.setattr(Timeouts, "repeat_s", lambda self, *_, **__: self._retry_s)
     patch.setattr(send_queue, "_repeat_key", lambda message: None)
 

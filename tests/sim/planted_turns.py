@@ -21,7 +21,7 @@ BUSY = ("clients=4", "workers=4", "pause_s=0.002")
 
 
 @mutant(20, *LEASES)
-def leases_that_are_over_end_all_at_once(patch: pytest.MonkeyPatch) -> None:
+def expires_all_overdue_leases_at_once(patch: pytest.MonkeyPatch) -> None:
     def take(self: LeaseClock, leases: Any, **_limits: int) -> list[int]:
         return original(self, leases, leases_max=EVERYTHING, keys_max=EVERYTHING)
 
@@ -30,7 +30,7 @@ def leases_that_are_over_end_all_at_once(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant(20, *LEASES)
-def a_tick_looks_at_all_leases(patch: pytest.MonkeyPatch) -> None:
+def a_tick_scans_all_leases(patch: pytest.MonkeyPatch) -> None:
     def look(self: LeaseClock, leases: Any, lived: float, _looks_max: int) -> int:
         return original(self, leases, lived, EVERYTHING)
 
@@ -39,7 +39,7 @@ def a_tick_looks_at_all_leases(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant(20)
-def all_that_came_is_stepped_at_once(patch: pytest.MonkeyPatch) -> None:
+def processes_its_whole_inbox_at_once(patch: pytest.MonkeyPatch) -> None:
     def step(self: Inbox, now: float) -> None:
         while self.messages:
             original(self, now)

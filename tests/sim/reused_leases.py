@@ -45,7 +45,7 @@ async def _grant_repeatedly(world: World, client: RecordingClient, lease: int, r
             await world.sleep(rng.random())
 
 
-async def _renew(connection: SimConnection, lease: int, is_gathered: bool) -> None:
-    """Renew a lease once. With ``is_gathered``, the node batches the renewal with those of other clients."""
+async def _renew(connection: SimConnection, lease: int, is_batched: bool) -> None:
+    """Renew a lease once. With ``is_batched``, the node batches the renewal with those of other clients."""
     with trio.move_on_after(3), suppress(JournalError):
-        await (connection.lease_renew if is_gathered else connection.lease_keep_alive)(lease)
+        await (connection.lease_renew if is_batched else connection.lease_keep_alive)(lease)

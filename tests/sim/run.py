@@ -230,7 +230,7 @@ def needed(world: World) -> list[Host]:
     return [
         host
         for number, host in world.hosts.items()
-        if number in numbers and not host.is_lost and not host.is_disowned
+        if number in numbers and not host.is_lost and not host.has_lost_promises
     ]
 
 

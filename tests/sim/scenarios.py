@@ -22,7 +22,7 @@ FIRST_PLACE, PLACES = -5_000, 100
 """Client addresses in the simulated network; each scenario gets ``PLACES`` of them, counting down."""
 
 
-async def _gather_short_leases(_world: World, _place: int) -> None:
+async def _batch_short_leases(_world: World, _place: int) -> None:
     """Make nodes batch lease renewals even at the simulator's short TTLs, until cancelled."""
     with patch.multiple(renewals, BATCH_INTERVAL_S=0.1, GATHERED_TTL_MS_MIN=900):
         await trio.sleep_forever()
@@ -31,7 +31,7 @@ async def _gather_short_leases(_world: World, _place: int) -> None:
 SCENARIOS: dict[str, Callable[[World, int], Awaitable[None]]] = {
     "lock": run_contenders,
     "idle_lock": partial(run_contenders, hold_s=30.0),
-    "quiet": _gather_short_leases,
+    "quiet": _batch_short_leases,
     "leases": run_reused_leases,
     "one_shots": run_one_shots,
     "etcd": run_etcd_clients,

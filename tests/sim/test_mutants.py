@@ -11,18 +11,18 @@ from tests.sim.mutants import main
 IN_CI = (
     "a_half_installed_snapshot_is_taken_for_a_whole",
     "a_leader_whose_disk_hangs_stays",
-    "all_that_came_is_stepped_at_once",
+    "processes_its_whole_inbox_at_once",
     "chooses_below_a_quorum",
     "offer_ids_are_forgotten_on_restart",
     "sync_is_left_out",
-    "takes_deferred_compares_for_true",
+    "leader_treats_all_etcd_compares_as_true",
 )
 """The planted bugs that CI checks: they are cheap to catch, and cover different parts of a node."""
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", [*IN_CI, *map(long, sorted(MUTANTS.keys() - IN_CI))])
-def test_planted_bug_is_caught(name: str) -> None:
+def test_simulator_catches_the_planted_bug(name: str) -> None:
     caught = confirm(name)
     assert caught.seed, f"{name} got away within {MUTANTS[name].seeds} seeds: {caught.rule} {caught.text}"
 

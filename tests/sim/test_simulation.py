@@ -42,7 +42,7 @@ def test_invariants_hold_under_random_faults(seed: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", in_ci(1, FOUND))
-def test_regression_seed_passes(seed: int) -> None:
+def test_seed_that_once_found_a_bug_now_passes(seed: int) -> None:
     result = simulate(draw(seed))
     assert result.ok, failure(result, replay=replay_command(result.options, []))
 
@@ -63,7 +63,7 @@ EVERYTHING = (
 
 @pytest.mark.slow
 @pytest.mark.parametrize("hash_seeds", [("1", "2")])
-def test_run_is_independent_of_hash_seed(hash_seeds: tuple[str, ...]) -> None:
+def test_simulated_run_does_not_depend_on_pythonhashseed(hash_seeds: tuple[str, ...]) -> None:
     """Many kinds of faults are on, to cover iteration order in membership, snapshot and repair state."""
     digests = []
     for hash_seed in hash_seeds:
@@ -139,7 +139,7 @@ def test_failure_report_has_options_violation_and_replay_command() -> None:
     assert "later" not in text, "what came after the violation is left out"
 
 
-def test_the_log_has_a_column_for_each_node_and_for_those_that_join() -> None:
+def test_report_has_a_log_column_for_each_node_including_nodes_that_join_later() -> None:
     lines = [Line(0.5, 2, "elected"), Line(0.75, 0, "partition"), Line(1.0, 4, "joined")]
     head, *rows = columns(lines, 3).splitlines()
     names = [name.strip() for name in head.split("|")]
@@ -149,7 +149,7 @@ def test_the_log_has_a_column_for_each_node_and_for_those_that_join() -> None:
     assert rows[2].split("|")[5].strip() == "joined"
 
 
-def test_options_are_drawn_from_the_seed_alone_and_can_be_set() -> None:
+def test_run_options_depend_only_on_the_seed_and_can_be_overridden() -> None:
     assert draw(5) == draw(5)
     assert len({draw(seed).nodes for seed in range(50)}) == 3
     assert all(len(draw(seed).weights) == len(KINDS) for seed in range(20))
@@ -159,13 +159,13 @@ def test_options_are_drawn_from_the_seed_alone_and_can_be_set() -> None:
         draw(5).with_settings(["los=1"])
 
 
-def test_disk_faults_affect_at_most_a_minority() -> None:
+def test_random_options_allow_disk_damage_on_at_most_a_minority_of_nodes() -> None:
     for seed in range(200):
         options = draw(seed)
         voters = 3 if options.members_s else options.nodes
         assert 2 * options.spoiled_max < voters
 
 
-def test_the_command_runs_seeds_and_counts_them(capsys: pytest.CaptureFixture[str]) -> None:
+def test_simulator_command_prints_the_number_of_runs_and_failures(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--runs", "2", "--jobs", "1", "--set", "storm_s=0.1", "--set", "nodes=1"]) == 0
     assert "2 runs, 0 failed" in capsys.readouterr().out

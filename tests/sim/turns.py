@@ -106,7 +106,7 @@ class TurnBudgetChecker:
         self._count(
             admission, "next_entry", "offers proposed", proposed_max, lambda entry: entry.work if entry else 0
         )
-        self._count(node.parts.leases._leases, "_scan", "looks at leases", EVERYTHING, self._looked)
+        self._count(node.parts.leases._leases, "_scan", "looks at leases", EVERYTHING, self._scanned)
         self._count_replies(reads, "add", "reads answered", 2 * answers)  # plus as many that timed out
         self._count_replies(admission, "submit", "batches answered", 2 * work + 2 * answers)
 
@@ -185,7 +185,7 @@ class TurnBudgetChecker:
             node = self._life.host.number
             self._world.violate(RULE, f"node {node}: {done} {kind} in a turn; its share is {units_max}")
 
-    def _looked(self, leases: int) -> int:
+    def _scanned(self, leases: int) -> int:
         """Check the limit on leases scanned for expiry per loop iteration. A scan may never overshoot it."""
         done, done_max = self._done["looks at leases"] + leases, self._life.node.config.limits.lease_looks_max
         if done > done_max:

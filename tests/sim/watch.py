@@ -67,7 +67,7 @@ class Watch:
         self._holders: dict[str, Held] = {}
         """The clients that are currently in the lock's critical section."""
         self._fencing_token = 0
-        self.told: dict[int, Ballot] = {}
+        self.reported_ballots: dict[int, Ballot] = {}
         """By node: the highest ballot in any Promise or Accepted that it has sent."""
         self.acked_slots: dict[int, dict[int, Ballot]] = {}
         """By node: the slots for which it sent Accepted, and at which ballot."""
@@ -92,10 +92,10 @@ class Watch:
                 f" {space.chain.hex()[:12]}, where the others have {there}",
             )
         self._recovered[number] = len(node.parts.core._acceptor.log)
-        if life.host.is_disowned:
+        if life.host.has_lost_promises:
             return  # it has lost its promises; ``admitted_peer`` checks that no peer admits it
         promised = node.parts.core.ballot
-        told = self.told.get(number, Ballot.ZERO)
+        told = self.reported_ballots.get(number, Ballot.ZERO)
         if promised < told:
             self._world.violate(
                 "a promise that was told survives a crash",
@@ -143,7 +143,7 @@ class Watch:
 
     def admitted_peer(self, sender: Life, to: Life) -> None:
         """Check that a node whose disk was wiped or rolled back is never admitted as a peer."""
-        if sender.host.is_disowned and to.host.number != sender.host.number:
+        if sender.host.has_lost_promises and to.host.number != sender.host.number:
             self._world.violate(
                 "a node that lost its disk is not taken for itself",
                 f"node {to.host.number} lets in node {sender.host.number}, which has forgotten its promises",
@@ -191,8 +191,8 @@ class Watch:
 
     def _check_promise(self, life: Life, ballot: Ballot) -> None:
         number = life.host.number
-        if ballot > self.told.get(number, Ballot.ZERO):
-            self.told[number] = ballot
+        if ballot > self.reported_ballots.get(number, Ballot.ZERO):
+            self.reported_ballots[number] = ballot
             # An accept implies a promise, so the durable promise must cover the ballots of both.
             sealed = life.disk.memory._durable.get(PROMISED)
             if (sealed is None or _ballot(sealed) < ballot) and not life.host.is_disk_damaged:
@@ -255,7 +255,7 @@ class Watch:
                 f" {sorted(voters)}",
             )
         self.applied = slot
-        self.grants = {lease: term.granted_revision for lease, term in life.node.space.leases.items()}
+        self.grants = {lease: grant.granted_revision for lease, grant in life.node.space.leases.items()}
         self.values[slot] = entry
         self.chains[slot] = folded.chain
         self.revisions[slot] = folded.revision
@@ -300,13 +300,13 @@ class Watch:
     def _expired(self, life: Life, lease: int) -> None:
         """Check that a lease did not expire within one TTL of a keep-alive that its holder saw confirmed."""
         held = self.leases.get(lease)
-        if held is not None and self._is_within_term(held):
+        if held is not None and self._is_within_ttl(held):
             self._world.violate(
                 "a lease that is kept alive does not expire",
                 f"lease {lease} of {held.ttl_s:g} s was confirmed until {held.sure_until:.3f}",
             )
 
-    def _is_within_term(self, lease: Lease) -> bool:
+    def _is_within_ttl(self, lease: Lease) -> bool:
         # Clocks are assumed to run at the same rate, up to this drift.
         spread = self._world.options.clock_rates
         asked = lease.sure_until - sure_s(lease.ttl_s)
@@ -317,9 +317,9 @@ class Watch:
         """Check mutual exclusion while ``name`` holds the lock: no other holder may have a valid lease."""
         world = self._world
         world.log(0, f"lock taken by {name}, with lease {held.lease.id}")
-        is_sure = self._is_within_term(held.lease)
+        is_sure = self._is_within_ttl(held.lease)
         for other, earlier in self._holders.items():
-            if is_sure and earlier.lease.sure and self._is_within_term(earlier.lease):
+            if is_sure and earlier.lease.sure and self._is_within_ttl(earlier.lease):
                 world.violate("a lock has at most one sure holder", f"{name} and {other} hold it")
         if is_sure and held.revision <= self._fencing_token:
             world.violate("fencing tokens rise", f"{name} has {held.revision}, after {self._fencing_token}")
@@ -358,7 +358,7 @@ class Watch:
             node = host.node
             if node is None:
                 continue
-            if node.disowned and not host.is_disowned:
+            if node.disowned and not host.has_lost_promises:
                 self._world.violate(
                     "no correct node is taken for a wrong one", f"node {host.number}: {node.disowned}"
                 )
@@ -433,7 +433,7 @@ def _holds(host: Any, slot: int, entry: bytes) -> bool:
     memory = host.life.disk.memory if host.life is not None else host.memory
     key = number_key(ACCEPTED, slot)
     # Content from before an injected disk fault counts too: the quorum was valid when it was relied on.
-    copies = [memory._durable.get(key), *(ghost.get(key) for ghost in host.earlier_accepted)]
+    copies = [memory._durable.get(key), *(earlier.get(key) for earlier in host.earlier_accepted)]
     return any(sealed is not None and sealed[4 + _BALLOT_BYTES :] == entry for sealed in copies)
 
 

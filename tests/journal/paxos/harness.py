@@ -70,7 +70,7 @@ class Checker:
     def __init__(self) -> None:
         self.values: dict[Slot, bytes] = {}
         """The chosen value of each slot, as first reported by any host."""
-        self.told: Slot = Slot(0)
+        self.folded_max: Slot = Slot(0)
         """The highest slot that any host has folded, and so may have acknowledged to a client."""
         self.ballots: dict[Ballot, NodeId] = {}
         self.proposed: dict[tuple[Slot, Ballot], bytes] = {}
@@ -83,7 +83,7 @@ class Checker:
         assert slot == previous + 1, f"node {node} was given slot {slot} after {previous}"
         first = self.values.setdefault(slot, value)
         assert first == value, f"slot {slot} is {value!r} on node {node} (at {ballot}) but was {first!r}"
-        self.told = max(self.told, slot)
+        self.folded_max = max(self.folded_max, slot)
 
     def accepted(self, record: AcceptedValue) -> None:
         slot, ballot, value = record
@@ -96,14 +96,14 @@ class Checker:
         self.promised[node] = disk.promised
 
     def read_asked(self, node: NodeId, read: int) -> None:
-        self.reads[node, read] = self.told
+        self.reads[node, read] = self.folded_max
 
     def read_answered(self, node: NodeId, read: int, slot: Slot | None) -> None:
         assert (node, read) not in self.answers, f"read {read} of node {node} was answered twice"
         self.answers[node, read] = slot
-        told = self.reads[node, read]
-        assert slot is None or slot >= told, (
-            f"read {read} of node {node} got slot {slot}, {told} was told before"
+        folded = self.reads[node, read]
+        assert slot is None or slot >= folded, (
+            f"read {read} of node {node} got slot {slot}, but {folded} was folded before"
         )
 
 
@@ -347,7 +347,7 @@ class Cluster:
         self.network = [envelope for envelope in self.network if envelope not in lost]
         return lost
 
-    def stand(self, node: int, *voters: int, kinds: tuple[type, ...] | None = None) -> None:
+    def campaign(self, node: int, *voters: int, kinds: tuple[type, ...] | None = None) -> None:
         """Let all leaders time out, and run an election for ``node`` in which only ``voters`` take part."""
         self.now += 5.0
         self.time_out(node)
@@ -443,4 +443,4 @@ class Cluster:
 
     def settled(self) -> bool:
         """Return whether every running host has folded the highest slot folded anywhere."""
-        return all(host.folded == self.checker.told for host in self.hosts.values() if host.up)
+        return all(host.folded == self.checker.folded_max for host in self.hosts.values() if host.up)

@@ -90,7 +90,7 @@ def forgets_what_it_accepted_in_a_crash(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def tells_before_it_is_durable(patch: pytest.MonkeyPatch) -> None:
+def sends_votes_before_the_fsync(patch: pytest.MonkeyPatch) -> None:
     def send_durable(self: Outbox, to: NodeId, message: Any) -> None:
         if to != self._node:
             self.send(to, message)
@@ -188,7 +188,7 @@ def ignores_that_a_promiser_knows_more_slots_chosen(patch: pytest.MonkeyPatch) -
 
 
 @bug
-def proposes_new_values_in_open_slots(patch: pytest.MonkeyPatch) -> None:
+def ignores_the_values_found_in_phase_1(patch: pytest.MonkeyPatch) -> None:
     def on_promise(self: Phase1, sender: NodeId, promise: Promise) -> None:
         original(self, sender, promise)
         self.best.clear()
@@ -230,7 +230,7 @@ def chooses_below_a_quorum(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def a_new_membership_rules_at_once(patch: pytest.MonkeyPatch) -> None:
+def applies_a_new_membership_immediately(patch: pytest.MonkeyPatch) -> None:
     """Apply the newest membership to every slot, so that slots in flight change their quorum."""
 
     def at(self: MembershipHistory, slot: int) -> Membership:
@@ -320,7 +320,7 @@ def acknowledges_probes_below_its_promise(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def answers_reads_while_slots_of_phase_1_are_open(patch: pytest.MonkeyPatch) -> None:
+def serves_reads_before_leader_recovery_ends(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Leadership, "is_recovered", property(lambda self: True))
 
 
@@ -410,7 +410,7 @@ def hands_over_to_a_node_that_lacks_entries(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def takes_a_damaged_acceptance_for_none(patch: pytest.MonkeyPatch) -> None:
+def treats_a_corrupt_record_as_an_empty_slot(patch: pytest.MonkeyPatch) -> None:
     def recover(self: LogStore, *args: Any) -> Recovery:
         return original(self, *args)._replace(lost=())
 
@@ -435,7 +435,7 @@ def drops_what_follows_a_damaged_record(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def does_not_look_at_identifiers(patch: pytest.MonkeyPatch) -> None:
+def overlooks_a_missing_log_record(patch: pytest.MonkeyPatch) -> None:
     def joined(left: Any, right: Any) -> Any:
         return ((number_of(key), sealed, None) for key, sealed in left)
 

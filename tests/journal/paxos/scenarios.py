@@ -4,7 +4,7 @@ A scenario must pass on the unmodified core and fail with its bug planted. Most 
 harness's ``Checker``, which compares the state of all nodes.
 
 "old" is the value of an earlier leader, and "new" that of its successor. The first leader is node 1 unless
-noted; ``stand(2, 3)`` elects node 2 with the vote of node 3.
+noted; ``campaign(2, 3)`` elects node 2 with the vote of node 3.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ def nodes(cluster: Cluster) -> range:
 
 def chosen_by_1_and_2(cluster: Cluster, value: bytes = b"old") -> None:
     """Choose ``value`` under leader 1. Node 2 accepts it without learning that it is chosen; 3 misses it."""
-    cluster.stand(1, 2)
+    cluster.campaign(1, 2)
     cluster.lose()
     assert cluster.hosts[1].propose(value) is not None
     cluster.talk(1, 2, kinds=PHASE_2)
@@ -62,11 +62,11 @@ def chosen_by_1_and_2(cluster: Cluster, value: bytes = b"old") -> None:
 @scenario
 def accepts_below_its_promise() -> None:
     cluster = Cluster(3)
-    cluster.stand(1, 2)
+    cluster.campaign(1, 2)
     cluster.hosts[1].propose(b"old")
     late = cluster.lose(sender=1, to=3, kind=Accept)
     cluster.lose()
-    cluster.stand(2, 3)
+    cluster.campaign(2, 3)
     cluster.hosts[2].propose(b"new")
     cluster.talk(2, 3, kinds=PHASE_2)
     for envelope in late:
@@ -79,10 +79,10 @@ def accepts_below_its_promise() -> None:
 @scenario
 def promises_below_its_promise() -> None:
     cluster = Cluster(3)
-    cluster.stand(1, 3, kinds=(PreVote, PreVoteReply))
+    cluster.campaign(1, 3, kinds=(PreVote, PreVoteReply))
     late = cluster.lose(sender=1, to=3, kind=Prepare)
     assert late
-    cluster.stand(2, 3)
+    cluster.campaign(2, 3)
     cluster.hosts[2].propose(b"new")
     cluster.talk(2, 3, kinds=PHASE_2)
     for envelope in late:
@@ -94,10 +94,10 @@ def promises_below_its_promise() -> None:
 @scenario
 def forgets_its_promise_in_a_crash() -> None:
     cluster = Cluster(3)
-    cluster.stand(1, 2)
+    cluster.campaign(1, 2)
     cluster.hosts[1].propose(b"old")
     late = cluster.lose(sender=1, to=3, kind=Accept)
-    cluster.stand(2, 3, kinds=ELECTION)
+    cluster.campaign(2, 3, kinds=ELECTION)
     cluster.hosts[3].crash()
     cluster.hosts[3].start()
     for envelope in late:
@@ -114,23 +114,23 @@ def forgets_what_it_accepted_in_a_crash() -> None:
     chosen_by_1_and_2(cluster)
     cluster.hosts[2].crash()
     cluster.hosts[2].start()
-    cluster.stand(2, 3)
+    cluster.campaign(2, 3)
     cluster.hosts[2].propose(b"new")
     cluster.talk(2, 3)
     assert cluster.checker.values == {1: b"old", 2: b"new"}
 
 
 @scenario
-def tells_before_it_is_durable() -> None:
+def sends_votes_before_the_fsync() -> None:
     cluster = Cluster(3, sync_at_once=False)
-    cluster.stand(1, 2)
+    cluster.campaign(1, 2)
     cluster.hosts[1].propose(b"old")
     cluster.hosts[1].sync()
     cluster.talk(1, 2, sync=False)
     cluster.hosts[2].crash()
     cluster.hosts[2].start()
     cluster.lose()
-    cluster.stand(2, 3)
+    cluster.campaign(2, 3)
     cluster.hosts[2].propose(b"new")
     cluster.talk(2, 3)
     assert cluster.checker.values == {1: b"new"}
@@ -139,7 +139,7 @@ def tells_before_it_is_durable() -> None:
 @scenario
 def counts_its_own_acceptance_before_it_is_durable() -> None:
     cluster = Cluster(3, sync_at_once=False)
-    cluster.stand(1, 2)
+    cluster.campaign(1, 2)
     cluster.hosts[1].propose(b"old")
     cluster.deliver_all(lambda e: e.to == 2)
     cluster.hosts[2].sync()
@@ -147,7 +147,7 @@ def counts_its_own_acceptance_before_it_is_durable() -> None:
     cluster.hosts[1].crash()
     cluster.hosts[1].start()
     cluster.lose()
-    cluster.stand(3, 1)
+    cluster.campaign(3, 1)
     cluster.hosts[3].propose(b"new")
     cluster.talk(1, 3)
     assert cluster.checker.values == {1: b"new"}
@@ -157,7 +157,7 @@ def counts_its_own_acceptance_before_it_is_durable() -> None:
 def promise_leaves_out_what_it_accepted() -> None:
     cluster = Cluster(3)
     chosen_by_1_and_2(cluster)
-    cluster.stand(3, 2)
+    cluster.campaign(3, 2)
     cluster.hosts[3].propose(b"new")
     cluster.talk(2, 3)
     assert cluster.checker.values == {1: b"old", 2: b"new"}
@@ -166,10 +166,10 @@ def promise_leaves_out_what_it_accepted() -> None:
 def stray_value_at_3(cluster: Cluster) -> None:
     """Node 3 alone accepts "stray" at ballot 1.3. Then node 1 gets "good" chosen at 2.1 with node 2, which
     does not learn that it is chosen."""
-    cluster.stand(3, 2)
+    cluster.campaign(3, 2)
     cluster.hosts[3].propose(b"stray")
     cluster.lose()
-    cluster.stand(1, 2)
+    cluster.campaign(1, 2)
     cluster.lose()
     cluster.hosts[1].propose(b"good")
     cluster.talk(1, 2, kinds=PHASE_2)
@@ -187,7 +187,7 @@ def learning_lowers_the_ballot_of_what_it_accepted() -> None:
     cluster.hosts[2].crash()
     cluster.hosts[2].start()
     assert cluster[2].chosen == 0  # only its accepted value survived the crash
-    cluster.stand(3, 2)
+    cluster.campaign(3, 2)
     assert cluster.checker.values == {1: b"good"}
     assert cluster[3].chosen == 1
 
@@ -200,7 +200,7 @@ def prepares_before_its_own_promise_is_durable() -> None:
     """A candidate that crashes before its own promise is durable must not have used that ballot. Duplicated
     pre-vote replies make it start phase 1 with the same ballot after its restart."""
     cluster = Cluster(3, sync_at_once=False)
-    cluster.stand(1, kinds=())
+    cluster.campaign(1, kinds=())
     cluster.deliver_all(lambda e: isinstance(e.message, PreVote))
     duplicates = cluster.lose(to=1, kind=PreVoteReply)
     for envelope in duplicates:
@@ -239,7 +239,7 @@ def takes_a_promise_with_a_page_missing() -> None:
     cluster.hosts[2].crash()
     cluster.hosts[2].disk.applied = Slot(0)
     cluster.hosts[2].start()
-    cluster.stand(3, 2, kinds=(PreVote, PreVoteReply, Prepare))
+    cluster.campaign(3, 2, kinds=(PreVote, PreVoteReply, Prepare))
     cluster.lose(sender=2, to=3, kind=Promise)
     # All pages at once, as older versions send them.
     pages = [
@@ -262,7 +262,7 @@ def takes_a_promise_with_a_page_missing() -> None:
 def takes_any_reported_value_instead_of_the_highest_ballot() -> None:
     cluster = Cluster(3)
     stray_value_at_3(cluster)
-    cluster.stand(3, 2)
+    cluster.campaign(3, 2)
     assert cluster[3].chosen == 1
     assert cluster.checker.values == {1: b"good"}
 
@@ -270,12 +270,12 @@ def takes_any_reported_value_instead_of_the_highest_ballot() -> None:
 @scenario
 def ignores_that_a_promiser_knows_more_slots_chosen() -> None:
     cluster = Cluster(3)
-    cluster.stand(1, 2)
+    cluster.campaign(1, 2)
     cluster.hosts[1].propose(b"old")
     cluster.talk(1, 2)
     assert cluster[2].chosen == 1
     cluster.lose()
-    cluster.stand(3, 2, kinds=ELECTION)
+    cluster.campaign(3, 2, kinds=ELECTION)
     assert cluster[3].role is Role.LEADER
     cluster.hosts[3].propose(b"too early")
     cluster.talk(2, 3)
@@ -288,14 +288,14 @@ def ignores_that_a_promiser_knows_more_slots_chosen() -> None:
 
 
 @scenario
-def proposes_new_values_in_open_slots() -> None:
+def ignores_the_values_found_in_phase_1() -> None:
     promise_leaves_out_what_it_accepted()
 
 
 @scenario
 def counts_accepted_of_any_ballot() -> None:
     cluster = Cluster(3, sync_at_once=False)
-    cluster.stand(1, 2)
+    cluster.campaign(1, 2)
     cluster.hosts[1].propose(b"old")
     cluster.deliver_all(lambda e: e.to == 2)
     cluster.hosts[2].sync()
@@ -304,24 +304,24 @@ def counts_accepted_of_any_ballot() -> None:
     cluster.hosts[1].crash()  # and forgets "old"
     cluster.hosts[1].start()
     cluster.lose()
-    cluster.stand(1, 3)
+    cluster.campaign(1, 3)
     cluster.hosts[1].propose(b"new")
     cluster.hosts[1].sync()
     for envelope in late:
         cluster.deliver(envelope)
     cluster.lose()
-    cluster.stand(2, 3)
+    cluster.campaign(2, 3)
     assert cluster.checker.values == {1: b"old"}  # the only value that any quorum accepted
 
 
 @scenario
 def counts_accepted_of_nodes_without_a_vote() -> None:
     cluster = Cluster(3, learners=1)
-    cluster.stand(1, 2)
+    cluster.campaign(1, 2)
     cluster.hosts[1].propose(b"old")
     cluster.talk(1, 4)
     cluster.lose()
-    cluster.stand(2, 3)
+    cluster.campaign(2, 3)
     cluster.hosts[2].propose(b"new")
     cluster.talk(2, 3)
     assert cluster.checker.values == {1: b"new"}
@@ -330,17 +330,17 @@ def counts_accepted_of_nodes_without_a_vote() -> None:
 @scenario
 def chooses_below_a_quorum() -> None:
     cluster = Cluster(3)
-    cluster.stand(1, 2)
+    cluster.campaign(1, 2)
     cluster.hosts[1].propose(b"old")
     cluster.lose()
-    cluster.stand(2, 3)
+    cluster.campaign(2, 3)
     cluster.hosts[2].propose(b"new")
     cluster.talk(2, 3)
     assert cluster.checker.values == {1: b"new"}
 
 
 @scenario
-def a_new_membership_rules_at_once() -> None:
+def applies_a_new_membership_immediately() -> None:
     """A new membership must not apply early: slot 1 makes 1, 4 and 5 the voters from slot 3 on, so slot 2
     still needs a quorum of 1, 2 and 3."""
     cluster = Cluster(3, learners=2, window_slots_max=2)
@@ -352,7 +352,7 @@ def a_new_membership_rules_at_once() -> None:
     cluster.hosts[1].propose(b"old")
     cluster.talk(1, 4)
     cluster.lose()
-    cluster.stand(2, 3, kinds=ELECTION)
+    cluster.campaign(2, 3, kinds=ELECTION)
     cluster.talk(2, 3)
     cluster.hosts[2].propose(b"new")
     cluster.talk(2, 3)
@@ -365,7 +365,7 @@ def proposes_under_a_membership_that_has_not_promised() -> None:
     misses this, is elected by the old voters, and needs a promise from 4 or 5 before proposing slot 3."""
     cluster = Cluster(3, learners=2, window_slots_max=2)
     second = pack_membership(Membership(members(2, 4, 5)).pack())
-    cluster.stand(1, 3)
+    cluster.campaign(1, 3)
     cluster.lose()
     for value in (second, b"two"):
         cluster.hosts[1].propose(value)
@@ -376,14 +376,14 @@ def proposes_under_a_membership_that_has_not_promised() -> None:
     cluster.deliver(Envelope(NodeId(4), NodeId(1), Learn(Slot(1), Slot(9))))
     cluster.talk(1, 4)
     assert cluster[4].chosen == 2
-    cluster.stand(4, 5)
+    cluster.campaign(4, 5)
     cluster.hosts[4].propose(b"old")
     cluster.talk(4, 5, kinds=PHASE_2)
     assert cluster.checker.values[Slot(3)] == b"old"
     cluster.lose()
 
     for _ in range(2):  # twice, for a ballot above that of 4
-        cluster.stand(2, 3, kinds=ELECTION)
+        cluster.campaign(2, 3, kinds=ELECTION)
         cluster.lose()
     assert cluster[2].ballot > cluster[4].ballot
     for _ in range(3):
@@ -421,14 +421,14 @@ def shell_answers_learn_before_it_has_persisted() -> None:
     """Node 2 must not answer a Learn with a stale value from its disk. It has "old" (ballot 1.3) on disk and
     "new" (2.1) still unsynced, when it learns that slot 1 is chosen and receives a Learn for it."""
     cluster = Cluster(3, sync_at_once=False)
-    cluster.stand(3, 2)
+    cluster.campaign(3, 2)
     cluster.hosts[3].propose(b"old")
     cluster.deliver_all(lambda e: e.to == 2)
     cluster.hosts[2].sync()
     cluster.hosts[3].crash()  # and forgets "old"
     cluster.hosts[3].start()
     cluster.lose()
-    cluster.stand(1, 3)
+    cluster.campaign(1, 3)
     cluster.lose()
     cluster.hosts[1].propose(b"new")
     to_2 = cluster.lose(to=2, kind=Accept)
@@ -451,16 +451,16 @@ def shell_answers_learn_before_it_has_persisted() -> None:
 
 def deposed_without_knowing(cluster: Cluster) -> None:
     """Node 1 still considers itself leader, although 2 has since been elected by 3 and committed a value."""
-    cluster.stand(1, 2)
+    cluster.campaign(1, 2)
     cluster.lose()
     for _ in range(3):
         cluster.hosts[1].read(len(cluster.checker.reads) + 1)
         cluster.talk(1, 2)
     cluster.lose()
-    cluster.stand(2, 3)
+    cluster.campaign(2, 3)
     cluster.hosts[2].propose(b"new")
     cluster.talk(2, 3)
-    assert cluster.checker.told == 1
+    assert cluster.checker.folded_max == 1
     assert cluster[1].role is Role.LEADER
 
 
@@ -490,10 +490,10 @@ def acknowledges_probes_below_its_promise() -> None:
 
 
 @scenario
-def answers_reads_while_slots_of_phase_1_are_open() -> None:
+def serves_reads_before_leader_recovery_ends() -> None:
     cluster = Cluster(3)
     chosen_by_1_and_2(cluster)
-    cluster.stand(2, 3, kinds=ELECTION)
+    cluster.campaign(2, 3, kinds=ELECTION)
     assert cluster[2].role is Role.LEADER
     cluster.hosts[2].read(1)
     cluster.deliver_all(lambda e: not isinstance(e.message, PHASE_2))
@@ -505,7 +505,7 @@ def answers_reads_while_slots_of_phase_1_are_open() -> None:
 @scenario
 def numbers_reads_from_one_after_every_restart() -> None:
     cluster = Cluster(3)
-    cluster.stand(1, 2)
+    cluster.campaign(1, 2)
     cluster.talk(1, 2, 3)
     cluster.hosts[2].read(1)
     cluster.deliver_all(lambda e: not isinstance(e.message, ReadIndexReply))
@@ -574,7 +574,7 @@ def sends_accepts_only_once() -> None:
 @scenario
 def sends_prepares_only_once() -> None:
     cluster = Cluster(3)
-    cluster.stand(1, 2, kinds=(PreVote, PreVoteReply))
+    cluster.campaign(1, 2, kinds=(PreVote, PreVoteReply))
     assert cluster.lose(kind=Prepare)
     ballot = cluster[1].ballot
     cluster.now += 0.3
@@ -589,13 +589,13 @@ def waits_forever_to_learn_from_a_dead_acceptor() -> None:
     """Node 1 gets slot 1 chosen, announces that to 2 and crashes. Node 3 is elected by 2 and must learn slot
     1. Then 2 restarts and no longer knows that the slot is chosen, so 3 must repeat phase 1."""
     cluster = Cluster(3, apply_probability=0.0)
-    cluster.stand(1, 2)
+    cluster.campaign(1, 2)
     cluster.hosts[1].propose(b"old")
     cluster.talk(1, 2)
     assert cluster[2].chosen == 1
     cluster.lose()
     cluster.hosts[1].crash()
-    cluster.stand(3, 2, kinds=ELECTION)
+    cluster.campaign(3, 2, kinds=ELECTION)
     assert cluster[3].role is Role.LEADER
     cluster.hosts[2].crash()
     cluster.hosts[2].start()
@@ -672,7 +672,7 @@ def restart(cluster: Cluster, node: int) -> None:
 def damaged_on_2(*slots: int, identifiers: bool = False) -> Cluster:
     """Return a cluster in which 1 and 2 chose slots 1 to 3, and ``slots`` were then corrupted on node 2."""
     cluster = with_records()
-    cluster.stand(1, 2)
+    cluster.campaign(1, 2)
     for value in (b"one", b"two", b"three"):
         cluster.hosts[1].propose(value)
     cluster.talk(1, 2, kinds=PHASE_2)
@@ -687,7 +687,7 @@ def damaged_on_2(*slots: int, identifiers: bool = False) -> Cluster:
 
 def assert_chosen_values_survive(cluster: Cluster) -> None:
     """Elect node 3, which has no values, with the promise of 2; then reconnect 1. No value may change."""
-    cluster.stand(3, 2)
+    cluster.campaign(3, 2)
     cluster.hosts[3].propose(b"new")
     cluster.talk(2, 3)
     assert cluster.run(20.0, until=lambda: cluster.leader() is not None and cluster.settled())
@@ -695,7 +695,7 @@ def assert_chosen_values_survive(cluster: Cluster) -> None:
 
 
 @scenario
-def takes_a_damaged_acceptance_for_none() -> None:
+def treats_a_corrupt_record_as_an_empty_slot() -> None:
     assert_chosen_values_survive(damaged_on_2(2))
 
 
@@ -716,7 +716,7 @@ def drops_what_follows_a_damaged_record() -> None:
 
 
 @scenario
-def does_not_look_at_identifiers() -> None:
+def overlooks_a_missing_log_record() -> None:
     cluster = damaged_on_2()
     disk = disk_of(cluster, 2)
     assert disk.lose(number_key(ACCEPTED, 2))
@@ -732,10 +732,10 @@ def ignores_lost_slots_in_a_promise() -> None:
 def two_values() -> Cluster:
     """Node 3 alone accepts "old" at its own ballot. Later, 1 and 2 choose "new" in the same slot."""
     cluster = with_records()
-    cluster.stand(3, 2)
+    cluster.campaign(3, 2)
     cluster.hosts[3].propose(b"old")
     cluster.lose()
-    cluster.stand(1, 2)
+    cluster.campaign(1, 2)
     cluster.hosts[1].propose(b"new")
     cluster.talk(1, 2, kinds=PHASE_2)
     cluster.lose()
@@ -743,8 +743,8 @@ def two_values() -> Cluster:
     return cluster
 
 
-def new_stays(cluster: Cluster) -> None:
-    cluster.stand(3, 2)
+def assert_new_value_survives(cluster: Cluster) -> None:
+    cluster.campaign(3, 2)
     cluster.talk(2, 3)
     assert cluster.run(20.0, until=lambda: cluster.leader() is not None and cluster.settled())
     assert cluster.checker.values[Slot(1)] == b"new"
@@ -755,7 +755,7 @@ def proposes_the_next_best_value_of_a_damaged_slot() -> None:
     cluster = two_values()
     disk_of(cluster, 2).damage_value(1)
     restart(cluster, 2)
-    new_stays(cluster)
+    assert_new_value_survives(cluster)
 
 
 @scenario
@@ -769,17 +769,17 @@ def bounds_an_unknown_ballot_by_zero() -> None:
     disk_of(cluster, 2).damage_value(1)
     disk_of(cluster, 2).damage_identifier(1)
     restart(cluster, 2)
-    new_stays(cluster)
+    assert_new_value_survives(cluster)
 
 
 @scenario
 def reads_the_lower_copy_of_its_promise() -> None:
     cluster = with_records()
-    cluster.stand(1, 3)
+    cluster.campaign(1, 3)
     cluster.hosts[1].propose(b"old")
     late = cluster.lose(sender=1, to=3, kind=Accept)
     older = disk_of(cluster, 3).storage.get(PROMISED)
-    cluster.stand(2, 3, kinds=ELECTION)
+    cluster.campaign(2, 3, kinds=ELECTION)
     disk_of(cluster, 3).storage.write_now([(PROMISED, older)], sync=True)  # simulates a lost write
     restart(cluster, 3)
     for envelope in late:
@@ -791,10 +791,10 @@ def reads_the_lower_copy_of_its_promise() -> None:
 @scenario
 def votes_after_losing_its_promise() -> None:
     cluster = with_records()
-    cluster.stand(1, 3)
+    cluster.campaign(1, 3)
     cluster.hosts[1].propose(b"old")
     late = cluster.lose(sender=1, to=3, kind=Accept)
-    cluster.stand(2, 3, kinds=ELECTION)
+    cluster.campaign(2, 3, kinds=ELECTION)
     for key in (PROMISED, PROMISED_COPY):
         disk_of(cluster, 3).flip(key, 60)
     restart(cluster, 3)
@@ -808,7 +808,7 @@ def votes_after_losing_its_promise() -> None:
 @scenario
 def stops_requesting_promises_for_a_corrupt_slot() -> None:
     cluster = damaged_on_2(2)
-    cluster.stand(3, 2)
+    cluster.campaign(3, 2)
     assert not cluster[3].can_propose
     cluster.lose()
     ballot = cluster[3].ballot

@@ -87,7 +87,7 @@ class Storm:
             if self.rng.random() < 0.3:
                 self.cluster.lose(to=self.host().node)
 
-    def stand_in_group(self) -> None:
+    def campaign_in_group(self) -> None:
         """Time out one node, and let a random group try to elect it."""
         self.time_out()
         self.deliver_in_group()
@@ -184,7 +184,7 @@ class Storm:
         (deliver, 10),
         (deliver_in_order, 4),
         (deliver_in_group, 25),
-        (stand_in_group, 8),
+        (campaign_in_group, 8),
         (agree, 8),
         (sync, 6),
         (sync_all, 3),
@@ -217,14 +217,14 @@ class Storm:
                 leads = self.cluster.checker.ballots.setdefault(host.core.ballot, NodeId(node))
                 assert leads == node, f"ballot {host.core.ballot} is led by nodes {leads} and {node}"
 
-    def calm(self) -> None:
+    def heal_and_check(self) -> None:
         """Heal all faults, and check that the cluster commits, converges and answers reads."""
         cluster = self.cluster
         cluster.heal()
         for host in cluster.hosts.values():
             if not host.up:
                 host.start()
-        before = cluster.checker.told
+        before = cluster.checker.folded_max
         slot = cluster.propose(b"fair weather", seconds=60.0)
         assert slot > before
         assert cluster.run(60.0, until=cluster.settled), "not all hosts learned everything"
@@ -237,4 +237,4 @@ class Storm:
 
     def run(self, steps: int = 400) -> None:
         self.inject_faults(steps)
-        self.calm()
+        self.heal_and_check()

@@ -26,7 +26,9 @@ def relocation(membership: Membership, *moved: int, since: int = 1) -> Relocatio
 
 
 @given(NODES, st.integers(0, 8), st.data())
-def test_move_changes_only_the_members_address(nodes: list[int], learners: int, data: st.DataObject) -> None:
+def test_moving_a_member_changes_its_address_and_nothing_else(
+    nodes: list[int], learners: int, data: st.DataObject
+) -> None:
     split = min(learners, len(nodes) - 1)
     before = Membership(members(*nodes[split:]), members(*nodes[:split]), (NodeId(99),))
     node = NodeId(data.draw(st.sampled_from(nodes)))
@@ -47,12 +49,14 @@ def test_move_changes_only_the_members_address(nodes: list[int], learners: int, 
         (1, "new:0", "must be host:port"),
     ],
 )
-def test_invalid_move_is_rejected(node: int, endpoint: str, why: str) -> None:
+def test_address_change_is_rejected_for_a_non_member_or_a_bad_address(
+    node: int, endpoint: str, why: str
+) -> None:
     with pytest.raises(ValueError, match=why):
         changed(Membership(members(1, 2), members(3), (NodeId(9),)), Move(NodeId(node), endpoint))
 
 
-def test_address_override_applies_until_the_journal_records_it() -> None:
+def test_address_override_applies_until_a_membership_records_the_new_addresses() -> None:
     first = Membership(members(1, 2, 3))
     history = MembershipHistory([(Slot(1), first)], relocation(first, 1, 2, 3))
     assert history.latest.endpoints() == {1: at(1), 2: at(2), 3: at(3)}
@@ -71,13 +75,13 @@ def test_address_override_applies_until_the_journal_records_it() -> None:
     assert history.latest == moved_back, "what moves back later is believed"
 
 
-def test_planted_override_that_never_ends_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_planted_bug_that_never_ends_an_address_override_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Relocation, "is_over", lambda self, first, membership: False)
     with pytest.raises(AssertionError):
-        test_address_override_applies_until_the_journal_records_it()
+        test_address_override_applies_until_a_membership_records_the_new_addresses()
 
 
-def test_restart_detects_from_the_journal_that_the_override_has_ended() -> None:
+def test_restarted_node_drops_an_address_override_that_the_journal_has_recorded() -> None:
     first = Membership(members(1, 2, 3))
     override = relocation(first, 1, 2, 3)
     recorded = override.applied(first)
@@ -92,7 +96,7 @@ def test_restart_detects_from_the_journal_that_the_override_has_ended() -> None:
     history.add(Slot(40), recorded)  # learned again
 
 
-def test_second_relocation_overrides_the_first() -> None:
+def test_new_address_override_applies_after_an_earlier_one_was_recorded() -> None:
     first = Membership(members(1, 2, 3))
     recorded = relocation(first, 1, 2, 3).applied(first)
     second = Relocation(Slot(40), recorded.endpoints(), first.endpoints())

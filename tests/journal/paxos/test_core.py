@@ -98,7 +98,7 @@ UNPROMISED = AcceptedValue(Slot(1), HIGH, b"")
         ("implies", lambda paxos: paxos._acceptor.log.update({paxos.chosen + 1: UNPROMISED})),
     ],
 )
-def test_violated_invariant_is_asserted(rule, violate) -> None:
+def test_check_invariants_fails_on_each_kind_of_inconsistent_state(rule, violate) -> None:
     cluster = Cluster(1)
     assert cluster.run(1, until=lambda: cluster.leader() == 1)
     violate(cluster[1])
@@ -113,7 +113,7 @@ def test_tick_checks_the_invariants() -> None:
         paxos.tick(0.0)
 
 
-def test_released_attributes_are_the_inputs_of_the_methods() -> None:
+def test_legacy_attributes_read_and_write_the_same_state_as_the_input_methods() -> None:
     paxos = Cluster(3)[1]
     paxos.full, paxos.compact_to, paxos.sated = True, 7, True
     assert paxos.disk_state == DiskState(full=True, compact_to=7) and paxos.is_backlogged
@@ -133,7 +133,7 @@ def test_malformed_membership_cannot_be_proposed() -> None:
 def led_by_1() -> Cluster:
     """Return three nodes, led by node 1 at ballot 1.1, with slot 1 chosen and slot 2 in flight."""
     cluster = Cluster(3)
-    cluster.stand(1, 2, 3)
+    cluster.campaign(1, 2, 3)
     cluster.hosts[1].propose(b"one")
     cluster.talk(1, 2, 3)
     cluster.hosts[1].propose(b"two")
@@ -189,7 +189,7 @@ def test_a_message_for_another_node_is_refused() -> None:
 )
 def test_candidate_rejects_malformed_promise(accepted: tuple[AcceptedValue, ...]) -> None:
     cluster = led_by_1()
-    cluster.stand(3, 2, kinds=())
+    cluster.campaign(3, 2, kinds=())
     cluster[3]._start_phase1()
     ballot = cluster[3].ballot
     promise = Promise(ballot, Slot(2), Slot(1), accepted)
@@ -227,9 +227,9 @@ def test_follower_refuses_read_index_request() -> None:
     assert [envelope.message for envelope in cluster.network] == [ReadIndexReply(5, None)]
 
 
-def test_one_accepted_covers_all_slots_of_a_drain() -> None:
+def test_acceptor_acknowledges_a_batch_of_accepts_with_one_accepted_message() -> None:
     cluster = Cluster(3)
-    cluster.stand(1, 2, 3)
+    cluster.campaign(1, 2, 3)
     for number in range(5):
         cluster[1].propose(b"%d" % number, cluster.now)
     effects = cluster[1].drain()
@@ -243,9 +243,9 @@ def test_one_accepted_covers_all_slots_of_a_drain() -> None:
     assert [envelope.message for envelope in answers] == own
 
 
-def test_window_limits_slots_in_flight() -> None:
+def test_leader_stops_proposing_when_its_window_of_unchosen_slots_is_full() -> None:
     cluster = Cluster(3, window_slots_max=4)
-    cluster.stand(1, 2, 3)
+    cluster.campaign(1, 2, 3)
     slots = [cluster.hosts[1].propose(b"%d" % number) for number in range(6)]
     assert slots == [1, 2, 3, 4, None, None]
     assert not cluster[1].can_propose
@@ -263,9 +263,9 @@ def test_chosen_values_are_dropped_from_memory() -> None:
         assert not cluster[node]._acceptor.log
 
 
-def test_promise_pages_are_bounded_and_end_with_an_empty_one() -> None:
+def test_large_promise_is_split_into_bounded_messages_ending_with_an_empty_one() -> None:
     cluster = Cluster(3, window_slots_max=8, message_bytes_max=100)
-    cluster.stand(1, 2)
+    cluster.campaign(1, 2)
     sizes = (40, 40, 40, 500, 10, 10)
     for size in sizes:
         cluster.hosts[1].propose(b"x" * size)

@@ -107,7 +107,7 @@ def check(damages: dict[int, tuple[int, ...]], *, is_lost: tuple[bool, ...]) -> 
 
 
 @pytest.mark.long
-def test_every_combination_of_damaged_entries() -> None:
+def test_leader_recovers_entries_with_an_intact_copy_and_blocks_at_one_without() -> None:
     """The test of Alagappan et al. (FAST 2018): of 4,096 cases, 2,401 keep an intact copy of every entry."""
     patterns = list(itertools.product((WHOLE, VALUE), repeat=4))
     cases = recoverable = 0
@@ -121,7 +121,7 @@ def test_every_combination_of_damaged_entries() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("stride", [23, long(1)], ids=["some", "all"])
-def test_every_combination_where_identifiers_are_damaged_too(stride: int) -> None:
+def test_one_intact_copy_recovers_an_entry_even_if_ballot_records_are_corrupt(stride: int) -> None:
     """Each copy of two entries is intact, or has a corrupt value, identifier (the record of its ballot) or
     both: 4,096 cases. No node has promised a higher ballot, so one intact value is always enough."""
     patterns = list(itertools.product((WHOLE, VALUE, IDENTIFIER, BOTH), repeat=2))
@@ -146,7 +146,9 @@ HISTORIES = [
 
 @pytest.mark.slow
 @pytest.mark.parametrize("promisers", [(1, 2, 3), (1, 2), long((1, 3)), long((2, 3))], ids=str)
-def test_every_history_of_a_slot_and_every_damage_to_it(promisers: tuple[int, ...]) -> None:
+def test_possibly_chosen_value_is_never_replaced_under_any_corruption_of_its_slot(
+    promisers: tuple[int, ...],
+) -> None:
     """A value that may have been chosen is either chosen again or blocks the slot. It is never replaced."""
     waits = 0
     for history in HISTORIES:
@@ -197,20 +199,20 @@ STORM_CONFIGS = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("weather", sorted(STORM_CONFIGS))
+@pytest.mark.parametrize("config", sorted(STORM_CONFIGS))
 @pytest.mark.parametrize(
     "seeds", [range(STORMS // 10), long(range(STORMS // 10, STORMS))], ids=["first", "rest"]
 )
-def test_storms_that_damage_a_minority(seeds: range, weather: str) -> None:
+def test_cluster_stays_safe_and_live_under_random_corruption_of_a_minority(seeds: range, config: str) -> None:
     """Despite thousands of flipped bits and lost or swapped records, the nodes agree and keep committing."""
     damages = 0
     for seed in seeds:
-        storm = DamageStorm(seed, **STORM_CONFIGS[weather])
+        storm = DamageStorm(seed, **STORM_CONFIGS[config])
         try:
             storm.run()
         except AssertionError as error:
             raise AssertionError(
-                f"DamageStorm({seed}, **{STORM_CONFIGS[weather]}).run() fails: {error}"
+                f"DamageStorm({seed}, **{STORM_CONFIGS[config]}).run() fails: {error}"
             ) from error
         damages += storm.damages
     assert damages > 20 * len(seeds), "these storms are too mild"
@@ -219,7 +221,7 @@ def test_storms_that_damage_a_minority(seeds: range, weather: str) -> None:
 @pytest.mark.parametrize(
     "seeds", [range(STORMS // 10), long(range(STORMS // 10, STORMS))], ids=["first", "rest"]
 )
-def test_storms_that_damage_all_nodes_preserve_safety(seeds: range) -> None:
+def test_cluster_stays_safe_under_random_corruption_of_all_nodes(seeds: range) -> None:
     """With corruption on every node the cluster may block, but must never choose two values for a slot."""
     for seed in seeds:
         storm = DamageStorm(seed, victims=3)
@@ -237,7 +239,7 @@ def test_storms_that_damage_all_nodes_preserve_safety(seeds: range) -> None:
 def chosen_by_1_and_2() -> Cluster:
     """Return a cluster in which leader 1 got a value chosen with node 2, and node 3 received nothing."""
     cluster = Cluster(3, disk_class=RecordDisk, apply_probability=0.0)
-    cluster.stand(1, 2)
+    cluster.campaign(1, 2)
     cluster.hosts[1].propose(b"precious")
     cluster.talk(1, 2)
     cluster.lose()
@@ -260,7 +262,7 @@ def test_corrupt_accepted_value_is_not_treated_as_an_empty_slot() -> None:
     disk(cluster, 2).damage_value(1)
     restart(cluster, 2)
     assert list(cluster[2].lost) == [1]
-    cluster.stand(3, 2)
+    cluster.campaign(3, 2)
     assert cluster[3].role is Role.LEADER
     assert cluster[3].waits_for == 1 and not cluster[3].can_propose
     # Node 1 reconnects, and its intact copy unblocks the slot.
@@ -274,12 +276,12 @@ def test_corrupt_accepted_value_is_not_treated_as_an_empty_slot() -> None:
 def test_corrupt_slot_is_reused_once_a_quorum_reports_it_empty() -> None:
     """Only node 1 accepted its own proposal. A quorum of empty slots proves that it was not chosen."""
     cluster = Cluster(3, disk_class=RecordDisk)
-    cluster.stand(1, 2)
+    cluster.campaign(1, 2)
     cluster.hosts[1].propose(b"never chosen")
     cluster.lose()
     disk(cluster, 1).damage_value(1)
     restart(cluster, 1)
-    cluster.stand(2, 1)
+    cluster.campaign(2, 1)
     assert cluster[2].waits_for == 1, "with node 3 unheard it may have been chosen"
     assert cluster.run(10.0, until=lambda: cluster.leader() is not None)
     cluster.propose(b"next")
@@ -288,7 +290,7 @@ def test_corrupt_slot_is_reused_once_a_quorum_reports_it_empty() -> None:
 
 def test_retransmitted_accept_repairs_a_corrupt_record() -> None:
     cluster = Cluster(3, disk_class=RecordDisk)
-    cluster.stand(1, 2, 3)
+    cluster.campaign(1, 2, 3)
     cluster.hosts[1].propose(b"value")
     accepts = [envelope for envelope in cluster.network if envelope.to == 2]
     cluster.talk(1, 2)
@@ -306,7 +308,7 @@ def test_retransmitted_accept_repairs_a_corrupt_record() -> None:
 def test_learner_with_the_chosen_value_unblocks_a_corrupt_slot() -> None:
     """Neither remaining voter has an intact copy, but a learner has folded the entry."""
     cluster = Cluster(3, learners=1, disk_class=RecordDisk, apply_probability=0.0)
-    cluster.stand(1, 2, 4)
+    cluster.campaign(1, 2, 4)
     cluster.hosts[1].propose(b"precious")
     cluster.talk(1, 2, 4)
     cluster.now += 0.1
@@ -333,7 +335,7 @@ def test_a_node_that_lost_both_copies_of_its_promise_stays_down() -> None:
     assert cluster.checker.values[Slot(1)] == b"precious"
 
 
-def test_promise_pages_include_lost_slots() -> None:
+def test_promise_split_over_several_messages_reports_every_corrupt_slot() -> None:
     values = [AcceptedValue(Slot(slot), Ballot(1, NodeId(1)), b"x" * 10) for slot in range(1, 9)]
     disk = RecordDisk(MEMBERSHIP)
     disk.persist(Effects(promised=Ballot(1, NodeId(1)), accepted=values))
@@ -361,6 +363,6 @@ def test_promise_pages_include_lost_slots() -> None:
     assert pages[-1].last is None and pages[-1].first == 9
 
 
-def test_empty_disk_recovers_no_accepted_or_lost_values() -> None:
+def test_recovery_from_an_empty_disk_finds_no_accepted_or_corrupt_values() -> None:
     found = LogStore(MemoryStorage(), Limits()).recover(Slot(0), MEMBERSHIP, 32)
     assert found.lost == () and found.accepted == ()

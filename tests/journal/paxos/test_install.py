@@ -30,7 +30,7 @@ pytestmark = pytest.mark.usefixtures("unfenced")
 TWO = NodeId(2)
 
 
-def behind() -> Cluster:
+def with_node_3_behind() -> Cluster:
     """Return a three-node cluster in which node 3 was partitioned while the others chose ten slots."""
     cluster = Cluster(3)
     cluster.elect(1)
@@ -53,8 +53,8 @@ def install(cluster: Cluster, node: int, source: int, **changes: object) -> Slot
     return slot
 
 
-def test_install_advances_the_chosen_prefix_and_later_slots_are_learned() -> None:
-    cluster = behind()
+def test_snapshot_install_advances_the_chosen_prefix_and_later_slots_are_learned() -> None:
+    cluster = with_node_3_behind()
     assert cluster[3].chosen == 1
     slot = install(cluster, 3, 2)
     assert slot >= 10 and cluster[3].chosen == slot
@@ -65,7 +65,7 @@ def test_install_advances_the_chosen_prefix_and_later_slots_are_learned() -> Non
 
 
 def test_install_of_an_old_snapshot_changes_nothing() -> None:
-    cluster = behind()
+    cluster = with_node_3_behind()
     leader = cluster.leader()
     assert leader is not None
     before = (cluster[leader].chosen, cluster[leader].ballot, cluster[leader].role)
@@ -73,8 +73,8 @@ def test_install_of_an_old_snapshot_changes_nothing() -> None:
     assert (cluster[leader].chosen, cluster[leader].ballot, cluster[leader].role) == before
 
 
-def test_install_raises_the_promise_to_the_senders_but_never_lowers_it() -> None:
-    cluster = behind()
+def test_snapshot_install_raises_the_promise_to_the_senders_ballot_but_never_lowers_it() -> None:
+    cluster = with_node_3_behind()
     core = cluster[3]
     core.install(Slot(5), Ballot(50, TWO), (), cluster.now)
     assert core.ballot == Ballot(50, TWO)
@@ -85,7 +85,7 @@ def test_install_raises_the_promise_to_the_senders_but_never_lowers_it() -> None
 
 
 def test_install_keeps_and_reports_values_accepted_above_the_snapshot() -> None:
-    cluster = behind()
+    cluster = with_node_3_behind()
     core = cluster[3]
     ballot = Ballot(60, TWO)
     for slot in (4, 5, 6, 7):
@@ -100,8 +100,8 @@ def test_install_keeps_and_reports_values_accepted_above_the_snapshot() -> None:
     assert all(promise.chosen == 5 for promise in promises), "and that the rest is chosen"
 
 
-def test_install_chooses_announced_slots_above_the_snapshot() -> None:
-    cluster = behind()
+def test_snapshot_install_delivers_later_accepted_slots_that_the_leader_reported_chosen() -> None:
+    cluster = with_node_3_behind()
     core = cluster[3]
     ballot = Ballot(60, TWO)
     for slot in (6, 7):
@@ -112,8 +112,8 @@ def test_install_chooses_announced_slots_above_the_snapshot() -> None:
     assert [record.slot for record in core.drain().chosen] == [6, 7]
 
 
-def test_install_makes_a_leader_or_candidate_step_down() -> None:
-    cluster = behind()
+def test_snapshot_install_makes_a_leader_or_candidate_step_down() -> None:
+    cluster = with_node_3_behind()
     leader = cluster.leader()
     assert leader is not None
     core = cluster[leader]
@@ -127,7 +127,7 @@ def test_install_makes_a_leader_or_candidate_step_down() -> None:
 
 
 def test_install_adopts_the_snapshots_memberships() -> None:
-    cluster = behind()
+    cluster = with_node_3_behind()
     core = cluster[3]
     later = Membership(members(1, 2, 3, 4), retired=(NodeId(9),))
     core.install(Slot(10), Ballot.ZERO, ((Slot(1), cluster.membership), (Slot(9), later)), cluster.now)
@@ -135,7 +135,7 @@ def test_install_adopts_the_snapshots_memberships() -> None:
     assert core.newest_membership == (9, later)
 
 
-def test_abstaining_node_votes_but_starts_no_election() -> None:
+def test_node_set_to_abstain_still_votes_but_never_campaigns() -> None:
     cluster = Cluster(3)
     cluster[3].abstains = True
     for _ in range(3):
@@ -153,7 +153,7 @@ def test_abstaining_node_votes_but_starts_no_election() -> None:
 
 def test_stale_accept_below_the_snapshot_is_not_acknowledged() -> None:
     """An old leader's Accept for a slot that the snapshot covers is refused: its ballot is too low."""
-    cluster = behind()
+    cluster = with_node_3_behind()
     install(cluster, 3, 2)
     core = cluster[3]
     old = Ballot(0, NodeId(1))
@@ -170,12 +170,12 @@ class TrimmedDisk(Disk):
     """A disk whose log begins after ``base``, because it was trimmed there or a snapshot was installed."""
 
     base: Slot = NOTHING
-    ruled: list[tuple[Slot, Membership]] = field(default_factory=list)
+    membership_entries: list[tuple[Slot, Membership]] = field(default_factory=list)
     """(slot, membership) for the membership entries in the trimmed part of the log."""
 
     def recovered(self, window: int) -> Recovered:
         recovered = super().recovered(window)
-        chosen = [(Slot(slot + window), membership) for slot, membership in self.ruled]
+        chosen = [(Slot(slot + window), membership) for slot, membership in self.membership_entries]
         memberships = (recovered.memberships[0], *chosen, *recovered.memberships[1:])
         return recovered._replace(applied=max(self.applied, self.base), memberships=memberships)
 
@@ -187,8 +187,8 @@ class TrimmedDisk(Disk):
         for old in [old for old in self.records if old <= slot]:
             membership = membership_of(self.records.pop(old).value)
             if membership is not None:
-                self.ruled.append((old, membership))
-        self.ruled.sort()
+                self.membership_entries.append((old, membership))
+        self.membership_entries.sort()
         self.base = max(self.base, slot)
 
 
@@ -208,23 +208,26 @@ class SnapshotStorm(Storm):
     def install(self) -> None:
         source, target = self.host(), self.host()
         if source is not None and source is not target:
-            self.give(source, target)
+            self.send_snapshot(source, target)
 
-    def give(self, source: Host, target: Host) -> None:
+    def send_snapshot(self, source: Host, target: Host) -> None:
         disk, core = source.disk, target.core
         assert isinstance(disk, TrimmedDisk) and isinstance(target.disk, TrimmedDisk) and core is not None
         if disk.applied <= core.chosen:
             return
         window = self.cluster.config.window_slots_max
         end, promised = disk.applied, disk.promised
-        ruled = disk.ruled + [
+        membership_entries = disk.membership_entries + [
             (slot, membership)
             for slot in sorted(disk.records)
             if slot <= end and (membership := membership_of(disk.records[slot].value)) is not None
         ]
         target.drain()
         before = len(target.unsynced)
-        memberships = [(Slot(1), disk.first_membership), *((Slot(slot + window), m) for slot, m in ruled)]
+        memberships = [
+            (Slot(1), disk.first_membership),
+            *((Slot(slot + window), m) for slot, m in membership_entries),
+        ]
         core.install(end, promised, memberships, self.cluster.now)
         target.folded = max(target.folded, end)
         target.drain()
@@ -233,7 +236,7 @@ class SnapshotStorm(Storm):
             return
         # The installation is recorded in the same batch as the core's pending writes.
         target.disk.applied = max(target.disk.applied, end)
-        target.disk.ruled = ruled
+        target.disk.membership_entries = membership_entries
         target.disk.base = max(target.disk.base, end)
         target.sync()
         target.disk.applied = max(target.disk.applied, end)
@@ -241,7 +244,7 @@ class SnapshotStorm(Storm):
             del target.disk.records[old]
         self.installed += 1
 
-    def calm(self) -> None:
+    def heal_and_check(self) -> None:
         """Heal all faults, and keep sending snapshots to nodes that lack trimmed slots."""
         cluster = self.cluster
         cluster.heal()
@@ -254,12 +257,12 @@ class SnapshotStorm(Storm):
                 for other in cluster.hosts.values():
                     assert isinstance(other.disk, TrimmedDisk)
                     if host.core is not None and host.core.chosen < other.disk.base:
-                        self.give(other, host)
+                        self.send_snapshot(other, host)
                     if not host.up:
                         host.start()
             if cluster.settled() and cluster.leader() is not None:
                 break
-        super().calm()
+        super().heal_and_check()
 
     ODDS = (*Storm.ODDS, (trim, 8), (install, 25))
 
@@ -267,12 +270,14 @@ class SnapshotStorm(Storm):
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", in_ci(3, range(60)))
 @pytest.mark.parametrize("memberships", [False, True], ids=["fixed", "changing"])
-def test_storms_with_snapshots(seed: int, memberships: bool) -> None:
+def test_cluster_stays_safe_and_live_under_random_faults_with_log_trims_and_snapshots(
+    seed: int, memberships: bool
+) -> None:
     storm = SnapshotStorm(seed, nodes=3 + seed % 3, memberships=memberships, disk_class=TrimmedDisk)
     storm.run(500)
 
 
-def test_the_storms_install_snapshots() -> None:
+def test_random_fault_runs_actually_exercise_snapshot_installation() -> None:
     installed = 0
     for seed in range(8):
         storm = SnapshotStorm(seed, disk_class=TrimmedDisk)
@@ -317,7 +322,9 @@ class ForgetsTrimmed(TrimmedDisk):
     [(ForgetsAbove, TrimmedDisk), (InstallsTooFar, TrimmedDisk), (Paxos, ForgetsTrimmed)],
     ids=["forgets above", "installs too far", "forgets what it trimmed"],
 )
-def test_a_planted_bug_is_caught(core_class: type[Paxos], disk_class: type[TrimmedDisk]) -> None:
+def test_random_fault_runs_catch_planted_bugs_in_snapshot_installation(
+    core_class: type[Paxos], disk_class: type[TrimmedDisk]
+) -> None:
     def search() -> None:
         for seed in range(660, 5_000):  # a rare bug needs many seeds; the search ends at the first failure
             SnapshotStorm(seed, core_class=core_class, disk_class=disk_class).inject_faults(500)

@@ -21,7 +21,7 @@ def leaderships(cluster: Cluster) -> int:
     return max(host.disk.promised.round for host in cluster.hosts.values())
 
 
-def steady(cluster: Cluster, seconds: float) -> None:
+def assert_stable_leader(cluster: Cluster, seconds: float) -> None:
     """Assert that values keep being chosen for ``seconds``, under the same leader and ballot."""
     leader, ballot = cluster.leader(), leaderships(cluster)
     assert leader is not None
@@ -39,40 +39,40 @@ def test_healthy_cluster_keeps_its_first_leader(seed: int) -> None:
     start = cluster.now
     cluster.elect()
     assert cluster.now - start < 3.0
-    steady(cluster, 5.0)
+    assert_stable_leader(cluster, 5.0)
 
 
 ONE_WAY = {
-    "the leader is not heard by one": [(1, 2)],
-    "the leader does not hear one": [(2, 1)],
-    "the leader and one have lost each other": [(1, 2), (2, 1)],
-    "two followers have lost each other": [(2, 3), (3, 2)],
-    "one hears nobody": [(1, 2), (3, 2)],
-    "one is heard by nobody": [(2, 1), (2, 3)],
-    "one is alone": [(1, 2), (3, 2), (2, 1), (2, 3)],
+    "leader cannot send to one follower": [(1, 2)],
+    "one follower cannot send to the leader": [(2, 1)],
+    "leader and one follower are partitioned": [(1, 2), (2, 1)],
+    "two followers are partitioned": [(2, 3), (3, 2)],
+    "one follower receives nothing": [(1, 2), (3, 2)],
+    "one follower cannot send": [(2, 1), (2, 3)],
+    "one follower is isolated": [(1, 2), (3, 2), (2, 1), (2, 3)],
 }
 
 
 @pytest.mark.parametrize("seconds", [5.0, long(10.0)])
-@pytest.mark.parametrize("story", sorted(ONE_WAY))
-def test_partial_partitions_cause_no_leader_churn(story: str, seconds: float) -> None:
+@pytest.mark.parametrize("partition", sorted(ONE_WAY))
+def test_partial_partitions_cause_no_leader_churn(partition: str, seconds: float) -> None:
     cluster = Cluster(3)
     cluster.elect(1)
-    for one, other in ONE_WAY[story]:
+    for one, other in ONE_WAY[partition]:
         cluster.cut_link(one, other, both=False)
-    steady(cluster, seconds)
+    assert_stable_leader(cluster, seconds)
     cluster.heal()
-    steady(cluster, 3.0)  # the reconnected node does not disrupt the leader either
+    assert_stable_leader(cluster, 3.0)  # the reconnected node does not disrupt the leader either
     assert cluster.run(2.0, until=cluster.settled)
 
 
 @pytest.mark.parametrize(
-    "story", ["the leader and one have lost each other", "the leader is not heard by one"]
+    "partition", ["leader and one follower are partitioned", "leader cannot send to one follower"]
 )
-def test_node_partitioned_from_the_leader_learns_from_other_followers(story: str) -> None:
+def test_node_partitioned_from_the_leader_learns_from_other_followers(partition: str) -> None:
     cluster = Cluster(3)
     cluster.elect(1)
-    for one, other in ONE_WAY[story]:
+    for one, other in ONE_WAY[partition]:
         cluster.cut_link(one, other, both=False)
     cluster.run(3.0)
     for number in range(50):
@@ -81,9 +81,9 @@ def test_node_partitioned_from_the_leader_learns_from_other_followers(story: str
 
 
 LOST_QUORUM = {
-    "the leader is heard by nobody": [(1, 2), (1, 3), (1, 4), (1, 5)],
-    "the leader hears nobody": [(2, 1), (3, 1), (4, 1), (5, 1)],
-    "the leader hears one": [(2, 1), (3, 1), (4, 1)],
+    "leader cannot send": [(1, 2), (1, 3), (1, 4), (1, 5)],
+    "leader receives nothing": [(2, 1), (3, 1), (4, 1), (5, 1)],
+    "leader receives from one follower only": [(2, 1), (3, 1), (4, 1)],
     # Only node 5 has a quorum: the other nodes can reach only node 5.
     "all links but those of node 5 are down": [(a, b) for a in (1, 2, 3, 4) for b in (1, 2, 3, 4) if a != b],
     # A chain: 1 - 2 - 3 - 4 - 5. Only 2, 3 and 4 have a quorum.
@@ -92,16 +92,16 @@ LOST_QUORUM = {
 
 
 @pytest.mark.parametrize("seconds", [5.0, long(10.0)])
-@pytest.mark.parametrize("story", sorted(LOST_QUORUM))
-def test_leader_without_a_quorum_is_replaced(story: str, seconds: float) -> None:
+@pytest.mark.parametrize("partition", sorted(LOST_QUORUM))
+def test_leader_without_a_quorum_is_replaced(partition: str, seconds: float) -> None:
     """Includes the partitions that leave other protocols leaderless ("Omni-Paxos", 2023, section 2)."""
     cluster = Cluster(5)
     cluster.elect(1)
-    for one, other in LOST_QUORUM[story]:
+    for one, other in LOST_QUORUM[partition]:
         cluster.cut_link(one, other, both=False)
     assert cluster.run(10.0, until=lambda: cluster.leader() not in (None, 1)), "nobody took over"
     cluster.run(3.0)
-    steady(cluster, seconds)
+    assert_stable_leader(cluster, seconds)
 
 
 @pytest.mark.parametrize("seed", range(4))
@@ -119,10 +119,10 @@ def test_three_nodes_tolerate_one_failure_but_not_two() -> None:
     leader = cluster.elect()
     down = [node for node in (1, 2, 3) if node != leader]
     cluster.hosts[down[0]].crash()
-    steady(cluster, 5.0)
+    assert_stable_leader(cluster, 5.0)
     cluster.hosts[down[1]].crash()
-    committed = cluster.checker.told
-    assert not cluster.run(5.0, until=lambda: cluster.checker.told > committed)
+    committed = cluster.checker.folded_max
+    assert not cluster.run(5.0, until=lambda: cluster.checker.folded_max > committed)
     assert cluster.leaders() == []  # check-quorum made the leader step down
     cluster.hosts[down[1]].start()
     cluster.propose(b"again", seconds=5.0)
@@ -174,7 +174,7 @@ def test_chosen_values_survive_a_full_crash_that_loses_the_applied_slot() -> Non
     assert {slot: cluster.checker.values[slot] for slot in before} == before
 
 
-def test_restarted_node_catches_up_in_bounded_steps() -> None:
+def test_restarted_node_catches_up_with_learn_requests_of_bounded_size() -> None:
     cluster = Cluster(3, window_slots_max=8, learn_slots_max=20)
     cluster.elect(1)
     cluster.hosts[3].crash()
@@ -224,7 +224,7 @@ def test_accept_retransmissions_are_limited_by_a_byte_budget() -> None:
     assert cluster.run(3.0, until=lambda: cluster[1].chosen == 32)
 
 
-def test_ticking_at_the_deadlines_is_enough() -> None:
+def test_leader_is_elected_when_nodes_tick_only_at_their_next_deadline() -> None:
     """``next_deadline`` covers every timer of the core."""
     cluster = Cluster(3)
     for _ in range(200):
@@ -238,7 +238,7 @@ def test_ticking_at_the_deadlines_is_enough() -> None:
     assert cluster.leader() is not None
 
 
-def test_a_voter_is_added_and_the_leader_removed() -> None:
+def test_cluster_keeps_committing_after_adding_a_voter_and_removing_the_leader() -> None:
     cluster = Cluster(3, learners=1, window_slots_max=4)
     cluster.elect(1)
     cluster.propose(b"before")
@@ -251,7 +251,7 @@ def test_a_voter_is_added_and_the_leader_removed() -> None:
     assert cluster.run(5.0, until=lambda: cluster.leader() in (2, 3, 4))
     assert cluster[1].role is Role.FOLLOWER
     cluster.hosts[1].crash()
-    steady(cluster, 5.0)
+    assert_stable_leader(cluster, 5.0)
     cluster.hosts[4].crash()  # two of the three new voters remain
     cluster.elect()
     cluster.propose(b"after")
@@ -271,7 +271,7 @@ def test_removed_node_starts_no_election() -> None:
     assert cluster.run(5.0, until=cluster.settled)  # it can still learn chosen values
 
 
-def test_stale_take_over_is_ignored() -> None:
+def test_replayed_leadership_transfer_message_starts_no_election() -> None:
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.run(0.5)
@@ -347,12 +347,12 @@ def test_a_read_without_a_leader_fails_within_an_election_timeout() -> None:
 
 
 def test_same_seed_gives_the_same_run() -> None:
-    def story(seed: int) -> tuple[list[object], dict[Slot, bytes]]:
+    def run(seed: int) -> tuple[list[object], dict[Slot, bytes]]:
         cluster = Cluster(5, seed=seed)
         cluster.loss = 0.1
         for number in range(10):
             cluster.propose(b"%d" % number, seconds=20.0)
         return list(cluster.sent), cluster.checker.values
 
-    assert story(3) == story(3)
-    assert story(3) != story(4)
+    assert run(3) == run(3)
+    assert run(3) != run(4)

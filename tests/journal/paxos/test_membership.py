@@ -36,7 +36,7 @@ def test_arbitrary_bytes_decode_or_raise_protocol_violation(data: bytes) -> None
         pass
 
 
-def test_other_entry_kinds_have_no_membership() -> None:
+def test_membership_of_returns_none_for_no_op_and_offer_entries() -> None:
     assert membership_of(NOOP) is None
     assert membership_of(pack_offers(1, [])) is None
 
@@ -74,6 +74,6 @@ def test_membership_history_matches_naive_lookup(firsts: list[int], slot: int, f
     assert all(history.at(later) == naive(later) for later in range(forgotten, 71))
 
 
-def test_a_node_needs_a_membership_to_start_from() -> None:
+def test_membership_history_rejects_an_empty_list_of_memberships() -> None:
     with pytest.raises(ValueError, match="at least one membership"):
         MembershipHistory(())

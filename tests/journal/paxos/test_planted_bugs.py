@@ -11,12 +11,12 @@ from tests.journal.paxos.scenarios import SCENARIOS
 pytestmark = pytest.mark.usefixtures("unfenced")
 
 
-def test_every_bug_has_its_scenario() -> None:
+def test_every_planted_bug_has_a_scenario_of_the_same_name() -> None:
     assert sorted(BUGS) == sorted(SCENARIOS)
 
 
 @pytest.mark.parametrize("name", sorted(SCENARIOS))
-def test_scenario_passes_on_the_unmodified_core(name: str) -> None:
+def test_failure_scenario_passes_when_no_bug_is_planted(name: str) -> None:
     SCENARIOS[name]()
 
 

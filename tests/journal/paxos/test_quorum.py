@@ -32,13 +32,15 @@ def naive_quorum_reached(reached: dict[NodeId, int], voters: frozenset[NodeId]) 
 
 
 @given(st.sets(NODES), VOTERS)
-def test_is_quorum_against_naive(answers: set[NodeId], voters: frozenset[NodeId]) -> None:
+def test_is_quorum_matches_a_naive_implementation(answers: set[NodeId], voters: frozenset[NodeId]) -> None:
     assert is_quorum(answers, voters) == naive_is_quorum(answers, voters)
 
 
 @examples(25, 100)
 @given(st.dictionaries(NODES, st.integers(0, 5)), VOTERS)
-def test_quorum_reached_against_naive(reached: dict[NodeId, int], voters: frozenset[NodeId]) -> None:
+def test_highest_number_reached_by_a_quorum_matches_a_naive_implementation(
+    reached: dict[NodeId, int], voters: frozenset[NodeId]
+) -> None:
     assert quorum_reached(reached, voters, 0) == naive_quorum_reached(reached, voters)
 
 
@@ -56,5 +58,5 @@ def test_any_two_quorums_share_a_voter() -> None:
         assert min(len(quorum) for quorum in quorums) == majority(count)
 
 
-def test_majorities() -> None:
+def test_majority_is_more_than_half_of_the_voters() -> None:
     assert [majority(voters) for voters in range(1, 8)] == [1, 2, 2, 3, 3, 4, 4]

@@ -100,7 +100,7 @@ class ClusterMachine(RuleBasedStateMachine):
 
     @precondition(lambda self: self.cluster.sent)
     @rule(choice=ANY)
-    def deliver_what_is_long_past(self, choice: int) -> None:
+    def redeliver_old(self, choice: int) -> None:
         sent = self.cluster.sent
         self.cluster.deliver(sent[choice % len(sent)])
 
@@ -118,7 +118,7 @@ class ClusterMachine(RuleBasedStateMachine):
         host = self.pick(choice)
         if host is not None:
             nodes = sorted(self.cluster.hosts)
-            self.cluster.stand(host.node, nodes[heard_by % len(nodes)])
+            self.cluster.campaign(host.node, nodes[heard_by % len(nodes)])
 
     @rule(seconds=st.sampled_from((0.01, 0.1, 0.25, 1.1)))
     def pass_time(self, seconds: float) -> None:
@@ -203,7 +203,7 @@ class ClusterMachine(RuleBasedStateMachine):
     # -- invariants ------------------------------------------------------------------------
 
     @invariant()
-    def one_leader_a_ballot(self) -> None:
+    def one_leader_per_ballot(self) -> None:
         for node, host in self.cluster.hosts.items():
             if host.core is not None and host.core.role is Role.LEADER:
                 assert host.core.ballot.node == node
@@ -243,13 +243,13 @@ STORM_CONFIGS = {
 }
 
 
-@pytest.mark.parametrize("weather", sorted(STORM_CONFIGS))
+@pytest.mark.parametrize("config", sorted(STORM_CONFIGS))
 @pytest.mark.parametrize(
     "seeds", [range(STORMS // 10), long(range(STORMS // 10, STORMS))], ids=["first", "rest"]
 )
-def test_storms(seeds: range, weather: str) -> None:
+def test_cluster_stays_safe_under_seeded_random_faults_and_recovers(seeds: range, config: str) -> None:
     for seed in seeds:
         try:
-            Storm(seed, **STORM_CONFIGS[weather]).run()  # type: ignore[arg-type]
+            Storm(seed, **STORM_CONFIGS[config]).run()  # type: ignore[arg-type]
         except AssertionError as error:
-            raise AssertionError(f"Storm({seed}, **{STORM_CONFIGS[weather]}).run() fails: {error}") from error
+            raise AssertionError(f"Storm({seed}, **{STORM_CONFIGS[config]}).run() fails: {error}") from error

@@ -7,7 +7,7 @@ Modelled on etcd-io/raft's data-driven tests. A file in ``testdata`` consists of
     the expected output, line by line
 
 Run with ``SYNOD_REWRITE=1`` to regenerate the files, and review the diff before you commit it. The commands
-are the methods of ``Story`` below.
+are the methods of ``Interpreter`` below.
 """
 
 from __future__ import annotations
@@ -120,7 +120,7 @@ class TracingCluster(Cluster):
             self.lines.append(f"  {node} answers {to} from its log: slots {first} to {last}")
 
 
-class Story:
+class Interpreter:
     """The interpreter of a transcript file. Each method implements the command of the same name."""
 
     def __init__(self) -> None:
@@ -244,19 +244,21 @@ class Story:
 
 def replay(text: str) -> str:
     """Return ``text`` with each command's output regenerated."""
-    story = Story()
+    interpreter = Interpreter()
     out: list[str] = []
     for line in text.splitlines():
         if line.startswith("> "):
             out.append(line)
-            out.extend(story.run(line[2:]))
+            out.extend(interpreter.run(line[2:]))
         elif not line or line.startswith("#"):
             out.append(line)
     return "\n".join(out).rstrip("\n") + "\n"
 
 
 @pytest.mark.parametrize("path", sorted(TESTDATA.glob("*.txt")), ids=lambda path: path.stem)
-def test_transcript(path: Path, request: pytest.FixtureRequest) -> None:
+def test_scripted_commands_produce_the_messages_in_the_golden_file(
+    path: Path, request: pytest.FixtureRequest
+) -> None:
     if path.stem != "fence":  # a new leader's no-ops would only clutter the other transcripts
         request.getfixturevalue("unfenced")
     expected = path.read_text(encoding="utf-8")
@@ -267,5 +269,5 @@ def test_transcript(path: Path, request: pytest.FixtureRequest) -> None:
     assert actual.splitlines() == expected.splitlines(), "SYNOD_REWRITE=1 writes the transcript anew"
 
 
-def test_there_are_transcripts() -> None:
+def test_golden_transcript_files_are_found() -> None:
     assert len(list(TESTDATA.glob("*.txt"))) >= 9

@@ -52,9 +52,14 @@ def storm(seed: int) -> None:
             ):
                 continue
             checked += 1
-            assert end >= cluster.checker.told, f"{end} slots, and {cluster.checker.told} were told"
+            assert end >= cluster.checker.folded_max, (
+                f"{end} slots, and {cluster.checker.folded_max} were told"
+            )
             for entry in more:
-                assert entry.slot > cluster.checker.told or entry.value == cluster.checker.values[entry.slot]
+                assert (
+                    entry.slot > cluster.checker.folded_max
+                    or entry.value == cluster.checker.values[entry.slot]
+                )
     assert checked
 
 

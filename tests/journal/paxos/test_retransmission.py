@@ -37,7 +37,7 @@ def test_large_accept_is_retransmitted_with_backoff():
     assert count(cluster, Accept) == 4  # at 0, 1.2, 3.6 and 8.4 s
 
 
-def test_an_unanswered_learn_backs_off():
+def test_unanswered_catch_up_request_is_retried_with_backoff():
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.isolate(3)
@@ -49,7 +49,7 @@ def test_an_unanswered_learn_backs_off():
     assert 10 <= count(cluster, Learn) <= 15
 
 
-def test_bytes_in_flight_are_bounded():
+def test_leader_stops_proposing_at_the_limit_on_unchosen_bytes():
     cluster = Cluster(3)
     cluster.elect(1)
     while cluster.hosts[1].propose(b"x" * (IN_FLIGHT_BYTES_MAX // 4)):
@@ -59,7 +59,7 @@ def test_bytes_in_flight_are_bounded():
 
 
 @pytest.mark.parametrize(("overtook", "learns"), [(False, 1), (True, 0)])
-def test_follower_does_not_request_entries_that_a_heartbeat_overtook(overtook, learns):
+def test_follower_does_not_request_entries_still_queued_behind_the_heartbeat(overtook, learns):
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.run(1)
@@ -69,9 +69,9 @@ def test_follower_does_not_request_entries_that_a_heartbeat_overtook(overtook, l
     assert (count(cluster, Learn), cluster[2].known_chosen) == (learns, ahead)
 
 
-def test_slow_paged_promise_does_not_time_out_the_election():
+def test_election_does_not_time_out_while_a_long_promise_arrives_in_parts():
     cluster = Cluster(3, message_bytes_max=1)
-    cluster.stand(1, 2, 3)
+    cluster.campaign(1, 2, 3)
     for number in range(20):
         cluster.hosts[1].propose(b"%d" % number)
     cluster.talk(1, 2, kinds=(Accept,))
@@ -87,14 +87,14 @@ def test_slow_paged_promise_does_not_time_out_the_election():
 def test_a_candidate_that_receives_no_promise_lets_another_win(seed):
     cluster = Cluster(3, seed=seed)
     lose_always(cluster, Promise, to=1)
-    cluster.stand(1, 2, 3)
+    cluster.campaign(1, 2, 3)
     assert cluster.elect(seconds=2.5) != 1
 
 
 @pytest.mark.parametrize(("paged", "pages"), [(True, 1), (False, 4)])
-def test_an_older_candidate_gets_all_pages_at_once(paged, pages):
+def test_candidate_of_an_older_version_gets_all_parts_of_a_promise_at_once(paged, pages):
     cluster = Cluster(3, message_bytes_max=1)
-    cluster.stand(1, 2, 3)
+    cluster.campaign(1, 2, 3)
     for value in (b"a", b"b", b"c"):
         cluster.hosts[1].propose(value)
     cluster.talk(1, 2, kinds=(Accept,))
@@ -119,7 +119,7 @@ def test_lagging_voters_do_not_depose_a_stalled_leader():
     assert cluster[1].stalled_s and cluster[1].ballot == ballot
 
 
-def test_entries_that_were_lost_together_cost_one_timeout():
+def test_accepts_lost_together_are_all_resent_after_a_single_timeout():
     cluster = Cluster(2)
     cluster.elect(1)
     slots = [cluster.hosts[1].propose(b"x" * 1_000_000) for _ in range(6)]
@@ -127,7 +127,7 @@ def test_entries_that_were_lost_together_cost_one_timeout():
     assert cluster.run(2.5, until=lambda: cluster[1].chosen == slots[-1])
 
 
-def test_pending_learn_is_resent_to_a_new_leader_immediately():
+def test_pending_catch_up_request_is_resent_to_a_new_leader_immediately():
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.run(1)
@@ -139,7 +139,7 @@ def test_pending_learn_is_resent_to_a_new_leader_immediately():
 
 
 @pytest.mark.parametrize(("size", "leaders"), [(1, []), (1_000_000, [1])])
-def test_check_quorum_allows_for_entries_in_network_buffers(size, leaders):
+def test_check_quorum_timeout_grows_with_the_bytes_in_flight(size, leaders):
     cluster = Cluster(3)
     cluster.elect(1)
     cluster[2].abstains = cluster[3].abstains = True
@@ -152,7 +152,7 @@ def test_check_quorum_allows_for_entries_in_network_buffers(size, leaders):
 @pytest.mark.parametrize(
     ("size", "inherited", "held"), [(5, False, 0), (5, True, FAR_SLOTS_MAX), (FAR_BYTES_MAX // 32, True, 32)]
 )
-def test_lagging_follower_accepts_only_inherited_values_up_to_a_limit(size, inherited, held):
+def test_lagging_follower_accepts_far_slots_only_for_leader_recovery_and_up_to_a_limit(size, inherited, held):
     cluster = Cluster(3, window_slots_max=2)
     cluster.elect(1)
     slots, value = range(100, 103 + held), b"v" * size
@@ -161,7 +161,7 @@ def test_lagging_follower_accepts_only_inherited_values_up_to_a_limit(size, inhe
     assert sum(cluster[2].held(slot) is not None for slot in slots) == held
 
 
-def test_a_new_leader_allows_for_a_large_response_to_its_first_learn():
+def test_lagging_new_leader_waits_long_enough_for_a_large_catch_up_response():
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.run(0.5)
@@ -179,7 +179,7 @@ def test_a_new_leader_allows_for_a_large_response_to_its_first_learn():
 
 
 @pytest.mark.parametrize(("size", "leader"), [(1, None), (100_000, 1)])
-def test_after_bulk_data_a_follower_waits_longer_for_a_distant_leader(size, leader):
+def test_follower_extends_its_election_timeout_after_a_large_entry_on_a_high_latency_link(size, leader):
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.propose(b"x" * size)
