@@ -268,7 +268,7 @@ class Paxos(ReleasedAttributes):
     @property
     def awaits_answers(self) -> bool:
         """True if a read, a transfer or a corrupt slot is waiting for heartbeat replies. Otherwise replies
-        only show liveness, and the shell may defer them until the next tick."""
+        only show liveness, and the caller may defer them until the next tick."""
         lead = self._lead
         return lead is not None and (
             lead.reads.is_confirming or lead.transfer is not None or lead.waits_for is not None
@@ -315,7 +315,7 @@ class Paxos(ReleasedAttributes):
         return self._lead.propose(value, now)
 
     def read(self, read: int, now: float) -> None:
-        """Request a read index for the linearizable read with id ``read``. See ``Effects.reads``."""
+        """Start a linearizable read with the id ``read``. Its read index is returned in ``Effects.reads``."""
         self._now = now
         if self._lead is not None:
             self._lead.reads.add(self._node, read)
@@ -343,7 +343,7 @@ class Paxos(ReleasedAttributes):
         self.disk_state = state
 
     def note_positions(self, positions: Mapping[NodeId, Reached]) -> None:
-        """Set the mapping, which the shell keeps updating, of how many batches each member has fsynced.
+        """Set the mapping, which the node keeps updating, of how many batches each member has fsynced.
         Heartbeats spread these counts, to detect a node that was restored from an old copy of its disk."""
         self._positions = positions
 
@@ -366,7 +366,7 @@ class Paxos(ReleasedAttributes):
     def install(
         self, chosen: Slot, ballot: Ballot, memberships: Iterable[tuple[Slot, Membership]], now: float
     ) -> None:
-        """Advance the chosen prefix to ``chosen``, because the shell has received a snapshot up to that slot.
+        """Advance the chosen prefix to ``chosen``, because this node has received a snapshot up to that slot.
 
         ``ballot`` is the sender's promise, so it is at or above every ballot at which those slots were
         chosen. ``memberships`` lists (first slot, membership) for the slots from ``chosen`` + 1 on, oldest
@@ -384,7 +384,7 @@ class Paxos(ReleasedAttributes):
         * The promise is never lowered, and values accepted above ``chosen`` are kept.
         * A leader or candidate steps down, which is always safe. Its phase 1 started at the old prefix.
 
-        The shell's marker for finishing the installation after a crash need not be durable before this call:
+        The on-disk marker for finishing the installation after a crash need not be durable before this call:
         reporting these slots as chosen states a fact about them, and is not a promise by this node.
         """
         self._now = now

@@ -1,6 +1,6 @@
 """The core's output: disk writes, messages and chosen values, and the order to execute them in. PURE.
 
-**The ordering contract.** ``promised`` and ``accepted`` are the *writes*. The shell must:
+**The ordering contract.** ``promised`` and ``accepted`` are the *writes*. The core's caller must:
 
 1. Send ``send_now`` at any time. These messages do not depend on the writes. They include a leader's
    Accepts, so its own write runs in parallel with replication.

@@ -33,7 +33,7 @@ from journal.types import NodeId, Slot
 
 
 class Learner:
-    """The chosen prefix. Delivers each chosen value to the shell once, in slot order."""
+    """The chosen prefix. Delivers each chosen value for folding once, in slot order."""
 
     def __init__(
         self,

@@ -208,7 +208,7 @@ class TakeOver:
     chosen: Slot
 
 
-# -- snapshots: handled by the shell (``journal.snapshots``), never by the core ------------------
+# -- snapshots: handled by the node (``journal.snapshots``), never by the core ------------------
 
 
 @dataclass(frozen=True, slots=True)
@@ -251,7 +251,7 @@ class SnapshotRefused:
     reason: str
 
 
-# -- repair: handled by the shell (``journal.repair``) --------------------------------------------
+# -- repair: handled by the node (``journal.repair``) --------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
@@ -270,7 +270,7 @@ class Shown:
     entries: tuple[AcceptedValue, ...]
 
 
-# -- forwarding: handled by the shell (``journal.node.requests.forwarding``) -------------------------------
+# -- forwarding: handled by the node (``journal.node.requests.forwarding``) -------------------------------
 
 
 @dataclass(frozen=True, slots=True)
@@ -290,7 +290,7 @@ class Forward:
 
 @dataclass(frozen=True, slots=True)
 class Forwarded:
-    """The result of a ``Forward``, or its ``error``. The responder has folded up to ``applied``."""
+    """The leader's result, or ``error``, for a forwarded client request. It has folded up to ``applied``."""
 
     ballot: Ballot
     start: int

@@ -1,4 +1,4 @@
-"""The buffer in which the core's components collect ``Effects`` until the shell drains them. PURE.
+"""The buffer in which the core's components collect ``Effects`` until its caller takes them. PURE.
 
 Only the outbox writes to ``Effects``, so it decides which messages wait for the fsync. Acknowledgements are
 batched: one ``Accepted`` covers all slots accepted at a ballot since the last drain.

@@ -3,7 +3,7 @@
 1. After a read arrives, the leader of ballot b notes the end r of its chosen prefix: the *read index*.
 2. It then broadcasts a *probe*, a heartbeat with a new number (``Leadership.flush``).
 3. Once a quorum has acknowledged that probe, it releases r (``LeaderReads.confirm``).
-4. The shell serves the read once it has folded slot r. A follower obtains r with a ReadIndex request.
+4. The node serves the read once it has folded slot r. A follower obtains r with a ReadIndex request.
 
 The probe must be **sent after the read arrived**. Proof that this suffices: suppose a client saw the effect
 of a slot above r before the read arrived. Slots are folded in order, so slot t = r + 1 was chosen by then.

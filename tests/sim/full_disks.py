@@ -1,6 +1,6 @@
 """Full disks without any other fault, so that the cluster's availability can be checked precisely.
 
-Among other faults (``faults.full_disk``), only safety and progress after healing are checked.
+When disks fill among other faults (``faults.full_disk``), only safety and progress after healing are checked.
 """
 
 from __future__ import annotations

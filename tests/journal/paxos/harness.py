@@ -1,6 +1,6 @@
 """A single-threaded cluster of Paxos cores, with simulated disks, network and clock.
 
-Each ``Host`` is a minimal correct shell around a core. It executes ``Effects`` in the order required by
+Each ``Host`` is a minimal correct driver of one core. It executes ``Effects`` in the order required by
 ``journal/paxos/effects.py``, on a disk that loses unsynced writes in a crash. The ``Cluster`` holds each sent
 envelope until the test (or ``run``, with seeded random delays) delivers, duplicates or drops it. The
 ``Checker`` observes everything, and raises ``AssertionError`` as soon as a safety property is violated.

@@ -287,7 +287,7 @@ def test_random_fault_runs_actually_exercise_snapshot_installation() -> None:
 
 
 class ForgetsAbove(Paxos):
-    """Planted bug: installing also drops the values accepted above the snapshot."""
+    """Planted bug: installing a snapshot also drops the values accepted in later slots."""
 
     def install(
         self, chosen: Slot, ballot: Ballot, memberships: Iterable[tuple[Slot, Membership]], now: float
@@ -298,7 +298,7 @@ class ForgetsAbove(Paxos):
 
 
 class InstallsTooFar(Paxos):
-    """Planted bug: installing marks one slot too many as chosen."""
+    """Planted bug: installing a snapshot marks one slot too many as chosen."""
 
     def install(
         self, chosen: Slot, ballot: Ballot, memberships: Iterable[tuple[Slot, Membership]], now: float
