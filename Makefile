@@ -16,6 +16,7 @@ ARGS ?=
 MINUTES ?= 5
 SEED ?=
 CASE ?=
+TRANSPORT ?=
 RUNS ?= 200
 WORKERS ?= 4
 
@@ -25,8 +26,8 @@ help: ## Show this list
 
 ##@ Run a cluster
 
-up: $(RUNTIME) ## Start a local cluster in the foreground: NODES=3 AGENTS=2 DIR=.synod
-	@$(BIN)/synod up --nodes $(NODES) --agents $(AGENTS) --dir $(DIR) $(ARGS)
+up: $(RUNTIME) ## Start a local cluster in the foreground: NODES=3 AGENTS=2 DIR=.synod TRANSPORT=builtin|grpcio
+	@$(BIN)/synod up --nodes $(NODES) --agents $(AGENTS) --dir $(DIR) $(TRANSPORT:%=--transport %) $(ARGS)
 
 down: $(RUNTIME) ## Stop the cluster of DIR
 	@$(BIN)/synod down --dir $(DIR)
@@ -165,8 +166,8 @@ mutants: $(STAMP) ## Plant protocol bugs in the simulated clusters, and show the
 model: ## Check the Promela model of elections, the fence, a lease and a removal (needs spin and gcc)
 	@sh tests/model/check $(ARGS)
 
-chaos: $(RUNTIME) ## Inject faults into real nodes, check the clients' history, write a report: MINUTES=5 SEED= NODES=3
-	@$(BIN)/python -m synod.chaos --minutes $(MINUTES) --nodes $(NODES) --seed '$(SEED)' $(ARGS)
+chaos: $(RUNTIME) ## Inject faults into real nodes, check the clients' history, write a report: MINUTES=5 SEED= NODES=3 TRANSPORT=
+	@$(BIN)/python -m synod.chaos --minutes $(MINUTES) --nodes $(NODES) --seed '$(SEED)' $(TRANSPORT:%=--transport %) $(ARGS)
 
 chaos-control: $(STAMP) ## Kill the control plane under load; as root, also harm machines and Docker: MINUTES=5 SEED=
 	@$(BIN)/python -m synod.chaos.control --minutes $(MINUTES) $(if $(SEED),--seed $(SEED)) $(ARGS)
@@ -196,7 +197,7 @@ scaling-real: $(STAMP) ## Scale a real service behind HAProxy from 1 task to 6 a
 ##@ Benchmark
 
 bench: $(STAMP) ## Measure beside etcd in the same run; CASE=lone measures one row
-	@$(BIN)/python -m scripts.bench $(CASE) $(ARGS)
+	@$(BIN)/python -m scripts.bench $(CASE) $(TRANSPORT:%=--transport %) $(ARGS)
 
 bench-swarm: $(STAMP) ## Measure a service's scaling, update and repair beside Docker Swarm (as root)
 	@$(BIN)/python -m scripts.bench.swarm $(ARGS)

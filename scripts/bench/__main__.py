@@ -20,6 +20,7 @@ from rich.console import Console
 from journal.client import run
 from journal.collector import calm_the_collector
 from journal.space import plain
+from journal.util.transports import BUILTIN, TRANSPORTS
 from scripts.bench import etcd, h2load, report
 from scripts.bench.bench import Bench
 from scripts.bench.etcd import Etcd
@@ -50,6 +51,9 @@ def parser() -> argparse.ArgumentParser:
     found.add_argument("--moto", type=Path, help="where moto_server is (row api), if not on the PATH")
     found.add_argument(
         "--tls", choices=["off", "require"], default="off", help="require: with identities and roles"
+    )
+    found.add_argument(
+        "--transport", choices=TRANSPORTS, default=BUILTIN, help="of the nodes and the clients"
     )
     found.add_argument("--no-etcd", action="store_true", help="measure ours alone")
     found.add_argument(
@@ -122,6 +126,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         console.print(f"etcd is not measured: {etcd.missing() or '--no-etcd'}. Ours alone has no ratios.")
     folder = Path(tempfile.mkdtemp(prefix="synod-bench-", dir=options.dir))
     cluster = LocalCluster.create(folder / "synod", nodes=3, tls=options.tls)
+    cluster.set_transport(options.transport)
     peer = None if without else Etcd(folder / "etcd")
     try:
         with console.status("three nodes of each start"):

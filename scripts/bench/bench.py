@@ -43,9 +43,12 @@ class Bench:
     keys: bytes = KEYS
 
     @asynccontextmanager
-    async def another(self, name: str, tls: str, node_args: Sequence[str] = ()) -> AsyncIterator[Bench]:
+    async def another(
+        self, name: str, tls: str, node_args: Sequence[str] = (), transport: str = ""
+    ) -> AsyncIterator[Bench]:
         """Start a further cluster, and give a ``Bench`` of it."""
         cluster = LocalCluster.create(self.folder / name, nodes=3, node_args=node_args, tls=tls)
+        cluster.set_transport(transport or self.cluster.transport)
         try:
             await trio.to_thread.run_sync(cluster.start)
             await trio.to_thread.run_sync(cluster.wait_ready)

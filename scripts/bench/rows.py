@@ -22,6 +22,7 @@ from scripts.bench.restart import restart
 from scripts.bench.results import Result, percentiles
 from scripts.bench.secure import secure
 from scripts.bench.tails import tail
+from scripts.bench.transports import transports
 from scripts.bench.tunnel import tunnel
 
 ETCD_CONCURRENCIES = (64, 256, 512, 1_024)
@@ -223,6 +224,7 @@ ROWS: dict[str, Row] = {
     "concurrent": concurrent,
     "lone": lone,
     "secure": secure,
+    "transports": transports,
     "unary": unary,
     "etcd-api": etcd_api,
     "read": read,

@@ -86,6 +86,8 @@ class ChaosCluster(LocalCluster):
     disks: Mapping[int, Path] = {}
     small_buffers: Collection[int] = ()
     """Nodes that run with a small LevelDB write buffer, to flush tables often (``small_buffer``)."""
+    transports: Mapping[int, str] = {}
+    """The transport of each node that does not use the cluster's."""
 
     def node_folder(self, node: int) -> Path:
         disk = self.disks.get(node)
@@ -105,7 +107,8 @@ class ChaosCluster(LocalCluster):
             return super()._command(name, command)
         module = "synod.chaos.small_buffer" if int(number) in self.small_buffers else "synod.chaos.clock"
         clock = ["-m", module, str(self.clock_file(int(number)))]
-        return [*inside(int(number)), sys.executable, "-P", *clock, *command]
+        transport = self.transports.get(int(number), self.transport)
+        return [*inside(int(number)), sys.executable, "-P", *clock, *command, "--transport", transport]
 
 
 class Harness:

@@ -24,6 +24,7 @@ from typing import Any
 import trio
 
 from journal.util.lazy import dataclass
+from journal.util.transports import BUILTIN, GRPCIO, TRANSPORT_VARIABLE, TRANSPORTS
 from synod.chaos import faults
 from synod.chaos.disk import SmallDisk
 from synod.chaos.fuse.disk import FuseDisk, FuseMissing, python
@@ -37,6 +38,7 @@ EXIT_FAILED = 1
 EXIT_IMPOSSIBLE = 3
 EXIT_INCONCLUSIVE = 4
 EXIT_MISUSE = 64
+MIXED = "mixed"
 PROCESSES = (
     ("one", ("mixed", "register", "readers")),
     ("two", ("bank", "lists", "recipes", "recipes")),
@@ -57,10 +59,17 @@ class Options:
     kinds: tuple[str, ...]
     fuse: str = "auto"
     tls: str = "require"
+    transport: str = BUILTIN
+
+    def transport_of(self, number: int) -> str:
+        """Return the transport of a node or a client process. In a mixed run, odd numbers use grpcio."""
+        return self.transport if self.transport != MIXED else GRPCIO if number % 2 else BUILTIN
 
     def command(self) -> str:
         """Return the shell command that repeats this run."""
         words = f"make chaos MINUTES={self.seconds / 60:g} SEED={self.seed} NODES={self.nodes}"
+        if self.transport != BUILTIN:
+            words += f" TRANSPORT={self.transport}"
         more = [] if self.tls == "require" else [f"--tls {self.tls}"]
         if set(self.kinds) != set(faults.INJECTORS):
             more.append(f"--kinds {','.join(self.kinds)}")
@@ -127,6 +136,12 @@ def _parse(arguments: list[str]) -> Options:
     parser.add_argument(
         "--tls", choices=["off", "require"], default="require", help="off: plaintext, without identities"
     )
+    parser.add_argument(
+        "--transport",
+        choices=[*TRANSPORTS, MIXED],
+        default=BUILTIN,
+        help="of the nodes and the clients; mixed: some of each use either",
+    )
     o = parser.parse_args(arguments)
     try:
         seed = int(o.seed) if o.seed else random.SystemRandom().randrange(10**6)
@@ -141,7 +156,7 @@ def _parse(arguments: list[str]) -> Options:
         parser.error("--minutes: between 0.1 and 600")
     name = time.strftime(f"synod-chaos-%Y%m%d-%H%M%S-seed-{seed}")
     folder = Path(o.dir) if o.dir else Path("/tmp") / name
-    return Options(o.minutes * 60, seed, o.nodes, folder.absolute(), kinds, o.fuse, o.tls)
+    return Options(o.minutes * 60, seed, o.nodes, folder.absolute(), kinds, o.fuse, o.tls, o.transport)
 
 
 def _run_inside(options: Options) -> int:
@@ -158,6 +173,7 @@ def _run_inside(options: Options) -> int:
         rejoin="voter",
         tls=options.tls,
     )
+    cluster.transports = {node: options.transport_of(node) for node in nodes}
     for node in nodes:
         cluster.set_clock(node, 0.0)
     disks: dict[int, SmallDisk] = {}
@@ -198,6 +214,7 @@ async def _run(harness: Harness, options: Options) -> dict[str, Any]:
                 await trio.to_thread.run_sync(harness.cluster.wait_ready, 60.0)
                 nursery.start_soon(harness.watch)
                 for number, (name, kinds) in enumerate(PROCESSES):
+                    os.environ[TRANSPORT_VARIABLE] = options.transport_of(number)
                     harness.start_client(name, kinds, options.seed * 100 + number)
                 await harness.progress(30)
                 end = trio.current_time() + options.seconds
@@ -222,6 +239,7 @@ def _write_results(harness: Harness, options: Options, result: RunResult, facts:
         "seed": options.seed,
         "nodes": options.nodes,
         "seconds": options.seconds,
+        "transport": options.transport,
         "kinds": list(options.kinds),
         "again": options.command(),
         "ok": result.ok,

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 import click
 
+from journal.util.transports import GRPCIO
 from synod.admin.words import enumerated
 from synod.cli.common import load_local, shown_path
 from synod.cli.failures import CommandFailed, misuse
@@ -26,6 +27,7 @@ from synod.cli.options import (
     option,
     runtime_option,
     timeout_option,
+    transport_option,
 )
 from synod.cli.output import emit, progress, warn
 from synod.cli.status import show_views
@@ -123,7 +125,10 @@ class Layout(NamedTuple):
     "--tls",
     type=click.Choice(["off", "local", "require"]),
     help="local: processes use TLS, and clients on this machine may use plaintext. require: TLS only. "
-    "off: no certificates. Kept across restarts.  [default: local]",
+    "off: no certificates. Kept across restarts.  [default: local; off with grpcio]",
+)
+@transport_option(
+    "gRPC implementation of its processes (env SYNOD_TRANSPORT). Kept across restarts.  [default: builtin]"
 )
 @option(
     "--balancer/--no-balancer",
@@ -150,6 +155,7 @@ def up(
     dns: int | None,
     healthy_after: float | None,
     tls: str | None,
+    transport: str | None,
     balancer: bool | None,
     detect: bool,
     detach: bool,
@@ -173,7 +179,9 @@ def up(
     dialects = take_dialects(given)
     layout = Layout(**given)
     cluster = _plan(folder, layout)
-    cluster.set_tls(tls)
+    cluster.set_tls(_tls_for(transport or cluster.transport, tls, cluster))
+    if transport:
+        cluster.set_transport(transport)
     cluster.set_provides()
     agents = _agents(cluster, layout)
     with_docker = partial(use_docker, cluster, runtime=runtime, given=docker_socket, looks=detect)
@@ -268,6 +276,20 @@ def _plan(folder: Path, layout: Layout) -> LocalCluster:
         tls="local",
         node_args=["--bound-history"],
     )
+
+
+def _tls_for(transport: str, tls: str | None, cluster: LocalCluster) -> str | None:
+    """Return the TLS mode to set. grpcio rules out ``local``, which needs plaintext and TLS on one port."""
+    if transport != GRPCIO:
+        return tls
+    why = "grpcio cannot serve plaintext and TLS on one port"
+    if tls == "local":
+        raise misuse(f"--tls local needs --transport builtin: {why}", "Use --tls off, or --tls require.")
+    if tls or cluster.running() or cluster.tls == "require":
+        return tls
+    if cluster.tls == "local":
+        click.echo(f"Using --tls off, since {why}. For mutual TLS, use --tls require.", err=True)
+    return "off"
 
 
 def _api_port(base_port: int, agents: int | None) -> int:
@@ -373,7 +395,10 @@ def _say_where(cluster: LocalCluster, quiet: bool) -> None:
     if cluster.extra(BALANCER) and any(cluster.runtime_of(number)[1] for number in cluster.agents):
         tries.insert(0, f"synod service create web{where} --image nginx --port 80 --expose 8080 --count 3")
     click.echo("Try in another terminal:  " + f"\n{'':26}".join(tries))
-    click.echo(f"Faster ports for unary gRPC calls: {', '.join(cluster.direct_endpoints)}")
+    if cluster.transport == GRPCIO:
+        click.echo(
+            f"Nodes serve with grpcio. For etcd's JSON and join tokens: {', '.join(cluster.direct_endpoints)}"
+        )
     if cluster.tls == "require":
         click.echo(
             f"Programs need an identity:  export SYNOD_IDENTITY={shlex.quote(str(cluster.identity()))}"

@@ -15,11 +15,13 @@ from typing import Any
 import httpx
 import trio
 
+from journal.connection import Connection
 from journal.errors import JournalError, Unavailable
 from journal.offers import DeleteRange, Mutation, Offer, Put, Reason, Rejected
 from journal.security.access import Access, find_access
 from journal.security.credentials import host_name_of
 from journal.security.identity import Role
+from journal.util.endpoints import endpoint_of, host_of
 from synod.history.client import ETCD_LABEL_KEY, offer_json, text, verdict_json
 from synod.history.workloads import DIRECT_TIMEOUT_S, Workload
 
@@ -125,7 +127,7 @@ class Etcd(Workload):
     async def _calling(self, path: str, request: Fields) -> AsyncIterator[httpx.Response]:
         """Send a request. Raise ``NoResponse`` if it may have been served, else plain ``Unavailable``."""
         access, node = _access(), self.rng.choice(self.client.nodes)
-        url = f"{'https' if access else 'http'}://{node.endpoint}/v3/{path}"
+        url = f"{'https' if access else 'http'}://{await _gateway_of(node)}/v3/{path}"
         verify = access.credentials.client_context() if access else False
         extensions = {"sni_hostname": host_name_of(Role.NODE)}
         try:
@@ -141,6 +143,20 @@ class Etcd(Workload):
             raise Unavailable(f"{node.endpoint}: {error!r}") from None
         except httpx.TransportError as error:
             raise NoResponse(f"{node.endpoint}: {error!r}") from None
+
+
+_gateways: dict[str, str] = {}
+
+
+async def _gateway_of(node: Connection) -> str:
+    """Return a node's address for JSON, which grpcio does not serve: its direct port, if it has one."""
+    if node.endpoint not in _gateways:
+        with trio.move_on_after(DIRECT_TIMEOUT_S), suppress(JournalError):
+            port = (await node.status()).direct_port
+            _gateways[node.endpoint] = endpoint_of(host_of(node.endpoint), port) if port else node.endpoint
+    if node.endpoint not in _gateways:
+        raise Unavailable(f"{node.endpoint} did not report its ports")
+    return _gateways[node.endpoint]
 
 
 @cache

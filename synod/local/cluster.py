@@ -25,6 +25,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
+from journal.util.transports import TRANSPORT_VARIABLE
 from synod.local.kinds import KINDS, kind_of
 from synod.local.plan import API, SCHEDULER, ClusterPlan
 from synod.local.processes import (
@@ -154,6 +155,16 @@ class LocalCluster(ClusterPlan):
                 raise LocalClusterError(
                     f"the cluster in {self.folder} runs with --tls {self.tls}: run `synod down` first"
                 )
+
+    def set_transport(self, transport: str) -> None:
+        """Choose the transport of its processes. Raises ``LocalClusterError`` for a change while it runs."""
+        with self._file.changing() as state:
+            if self.running() and transport != self.transport:
+                raise LocalClusterError(
+                    f"the cluster in {self.folder} runs with --transport {self.transport}:"
+                    " run `synod down` first"
+                )
+            state.transport = transport
 
     def start_node(self, node: int) -> int:
         """Start one node and return its pid (that of the running one, if it runs)."""
@@ -513,6 +524,8 @@ class LocalCluster(ClusterPlan):
         environment["PYTHONPATH"] = f"{source}{os.pathsep}{inherited}" if inherited else source
         environment[logfile.PATH_VARIABLE] = str(self.log(name))
         environment[logfile.SIZE_VARIABLE] = os.environ.get(logfile.SIZE_VARIABLE, "")
+        if state.transport:
+            environment[TRANSPORT_VARIABLE] = state.transport
         command = overridden(command, self._identity_words(state, name))
         with interrupts_deferred():
             ref = self._children.spawn(self._command(name, command), self.log(name), environment)

@@ -17,6 +17,7 @@ from journal.security.access import (
     terms,
 )
 from journal.util.endpoints import host_of
+from journal.util.transports import BUILTIN, TRANSPORT_VARIABLE
 from synod.local.kinds import KINDS
 from synod.local.running import identity_folder
 from synod.local.state import (
@@ -206,6 +207,11 @@ class ClusterPlan:
         return self._file.read().tls or "off"
 
     @property
+    def transport(self) -> str:
+        """The transport of its processes: grpcio or builtin."""
+        return self._file.read().transport or BUILTIN
+
+    @property
     def scheme(self) -> str:
         """Of the URLs of its API and metrics, for programs on this machine."""
         return "https" if self.tls == "require" else "http"
@@ -239,6 +245,8 @@ class ClusterPlan:
             IDENTITY_VARIABLE: "" if self.tls == "off" else str(self.identity(name)),
             TLS_VARIABLE: self.tls,
         }
+        if transport := self._file.read().transport:
+            wanted[TRANSPORT_VARIABLE] = transport
         before = {name: os.environ[name] for name in wanted if name in os.environ}
         os.environ.update(wanted)
         try:

@@ -94,7 +94,9 @@ class LocalProvider(LocalCluster):
         from journal.rpc.client.identity import join
         from journal.security.tokens import parse_token
 
-        join(self.identity(plan.name), parse_token(token), self.endpoints, timeout_s=JOIN_S)
+        # These take callers without a certificate on either transport.
+        endpoints = self.direct_endpoints
+        join(self.identity(plan.name), parse_token(token), endpoints, timeout_s=JOIN_S)
 
     def _allow_schedulers(self) -> None:
         """Grant them what an operator would. Not before there is a pool: most clusters never have one."""

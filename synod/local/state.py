@@ -165,6 +165,8 @@ class State:
     """As what a node comes back by itself whose data is lost (``rejoin_plan.WAYS``); "": not at all."""
     tls: str = ""
     """Whom its processes hear: off, local or require. "": off, in a plan from before there was a choice."""
+    transport: str = ""
+    """The transport of its processes. Empty: builtin."""
     extras: dict[str, list[str]] = field(default_factory=dict)
     """Further processes (``kinds``) by name, each with its own options."""
     runtimes: dict[str, str] = field(default_factory=dict)

@@ -42,7 +42,6 @@ JOINING = "joining.pem"
 """File with a joining client's key. Retries reuse the key, since a response may be lost."""
 JOINED = "joined"
 """File with the hash of the token that was used, so that a restart with the same token does nothing."""
-_JOIN_HINT = "It has no TLS, or it runs with --transport grpcio: then join at its --direct-listen address"
 
 
 class NotJoined(JournalError):
@@ -196,7 +195,13 @@ def _fetch_ca(endpoint: str, fingerprint: str) -> bytes:
     Raises ``NotJoined`` if the node lacks it: the node belongs to another cluster, or is an impostor.
     """
     unverified = _context(None)
-    reply: pb.TrustedReply = _call(endpoint, unverified, methods.TRUSTED, pb.TrustedRequest())
+    try:
+        reply: pb.TrustedReply = _call(endpoint, unverified, methods.TRUSTED, pb.TrustedRequest())
+    except Unavailable as error:
+        if not any(symptom in str(error) for symptom in ("closed", "reset", "Broken pipe", "EOF")):
+            raise
+        # grpcio's server hangs up on a caller without a certificate, and does not say why.
+        raise NotSent(f"{error}; if it runs with --transport grpcio, join at its --direct-listen") from None
     for pem in reply.trusted:
         if fingerprint_of(pem) == fingerprint:
             return pem
@@ -231,7 +236,7 @@ def _call(endpoint: str, context: ssl.SSLContext, method: Method, request: Messa
         raise NotJoined(f"{endpoint} is not a node of this cluster: {error.verify_message}") from None
     except (ssl.SSLError, ConnectionResetError) as error:
         why = getattr(error, "reason", None) or error.strerror
-        raise NotSent(f"{endpoint} refused TLS without a certificate: {why}. {_JOIN_HINT}") from None
+        raise NotSent(f"{endpoint} has no TLS, or does not accept this certificate: {why}") from None
     except OSError as error:
         raise NotSent(f"{endpoint}: {error.strerror or error}") from None
 
