@@ -1,21 +1,16 @@
 """The journal's client library. ``connect`` opens a client and returns its ``Journal``.
 
-Modules:
-
-* ``journal``: ``connect`` and ``Journal``, the public API.
-* ``submitter``: batches offers and retries them by id, for exactly-once commits. ``pending``: its records of
-  offers without a verdict.
+* ``journal``: the public API. ``config``: settings. ``errors``: exceptions that only a client raises.
+* ``submitter``, ``pending``, ``send_window``: batch offers and retry them by id, for exactly-once commits.
 * ``router``: leader discovery, failover, retry pacing, and the highest revision seen.
-* ``get_batching``: batches concurrent gets into one request.
-* ``reads``, ``tails``, ``leases``, ``transactions``: the implementation of each.
+* ``reads``, ``get_batching``, ``tails``, ``leases``, ``transactions``: the implementation of each.
+* ``quiet``: the low-traffic mode of agents. ``spare``: a second connection for late keep-alives.
 * ``replica``: a live local copy of part of the key space. ``snapshots``: downloads all of it, for a backup.
 * ``members``: member discovery and membership changes. ``leader``: other leader-only requests.
 * ``background``: tasks that last as long as a tail, a replica or a lease.
-* ``reachability``: reachability monitor, for the logs and probes of long-running processes.
-* ``cert_renewal``: certificate renewal for such processes.
+* ``reachability``, ``cert_renewal``: outage logging and certificate renewal, for long-running processes.
 * ``portal``, ``facade``: the client in a thread, and its methods, for ``journal.aio`` and ``journal.sync``.
 * ``run``: ``trio.run`` with gRPC in the same thread.
-* ``config``, ``errors``: settings, and the exceptions that are not in ``journal.errors``.
 
 Nothing here imports grpc: nodes are reached through ``journal.connection``.
 """

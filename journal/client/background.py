@@ -10,11 +10,8 @@ from journal.errors import Unavailable
 
 
 class Background:
-    """Tasks in the client's nursery that are cancelled when a block ends.
-
-    A separate nursery for the block would wrap every exception from its body in an exception group,
-    which the library's users would then have to unwrap.
-    """
+    """A context manager that starts tasks in the client's nursery, and cancels them on exit. A nursery of its
+    own would wrap every exception from the ``with`` body in an exception group, for users to unwrap."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery

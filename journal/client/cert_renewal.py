@@ -1,8 +1,4 @@
-"""Background renewal of a process's certificate and its list of trusted CAs.
-
-The process keeps running. New connections use the new certificate; established connections are not
-affected.
-"""
+"""Renewal of a running process's certificate and trusted CAs. Only new connections use the new ones."""
 
 from __future__ import annotations
 
@@ -23,9 +19,10 @@ from journal.security.lifetime import RENEWED_AT
 
 POLL_S_MAX = 60.0
 POLLS_PER_LIFETIME = 40
-"""Polls for changes per certificate lifetime. The interval is capped at ``POLL_S_MAX``."""
+"""How often per certificate lifetime to poll a node for CA changes; at least every ``POLL_S_MAX``."""
 QUIET_POLL_S, POLLS_PER_S = 300.0, 1
-"""An agent's poll interval and the fleet's poll rate while the CAs are unchanged: a poll is a handshake."""
+"""While the CAs are unchanged: the seconds between one agent's polls, and the limit on polls per second of
+all agents together. Polls are kept rare because each costs a TLS handshake."""
 INITIAL_DELAY_S = 2.0
 """Delay before the first poll, which registers an identity that was issued offline with the journal. Also
 the initial retry delay, which doubles after each failure."""
@@ -46,8 +43,7 @@ class CertificateRenewer:
         """``endpoints`` returns the nodes' current endpoints. ``news`` returns a value that changes when the
         CAs change, for processes that can detect this without polling."""
         self._credentials = credentials
-        self._thread_credentials = Credentials(credentials.folder)
-        """A separate instance, used only by the polling thread."""
+        self._thread_credentials = Credentials(credentials.folder)  # used only by the polling thread
         self._endpoints = endpoints
         self._log = log or structlog.wrap_logger(logging.getLogger("journal.client"), [KeyValueRenderer()])
         self._rng = rng or random.Random()
@@ -58,7 +54,7 @@ class CertificateRenewer:
         self._life = credentials.life
 
     async def run(self) -> None:
-        """Poll and renew until cancelled."""
+        """Poll the nodes for CA changes, and renew the certificate when it is due, until cancelled."""
         share, pause_s, failures = self._rng.uniform(*RENEWED_AT), INITIAL_DELAY_S, 0
         looked_for, skips_until = 0, 0.0
         while True:
@@ -75,7 +71,7 @@ class CertificateRenewer:
                     self._fleet.interval_s(QUIET_POLL_S, POLLS_PER_S),
                     self._life.lasts_s / POLLS_PER_LIFETIME - POLL_S_MAX,
                 )
-                # Renew at the last poll before the target time: the next one could be past the alarm.
+                # Renew at the last poll before the target time: the next one could come after the warning.
                 is_due = self._life.passed(time.time()) > max(share - 2 / POLLS_PER_LIFETIME, RENEWED_AT[0])
                 if await trio.to_thread.run_sync(
                     self._poll, list(self._endpoints()), is_due, abandon_on_cancel=True
@@ -113,12 +109,12 @@ class CertificateRenewer:
         return refresh(self._thread_credentials, endpoints, is_due=is_due)
 
     def _log_failure(self, error: Exception) -> None:
-        """Log each new renewal error once, but only near expiry: transient node failures are normal."""
+        """Log each new renewal error once, and only if the renewal is overdue: brief outages are normal."""
         alarm = self.alarm()
         if alarm and str(error) != self._last_error:
             self._last_error = str(error)
             self._log.error("identity.not_renewed", alarm=alarm, reason=self._last_error)
 
     def alarm(self) -> str:
-        """Return a warning about the certificate's expiry, or an empty string."""
+        """Return a warning if the certificate has expired or its renewal is overdue, else ""."""
         return self._life.alarm(self._credentials.identity.short, time.time())

@@ -22,7 +22,7 @@ class ClientConfig:
     a low-bandwidth link, but may delay a failover. Without TLS, it needs the node's direct port."""
 
     messages_inflight_max: int = 8
-    """Submit messages in flight. Offers that arrive meanwhile are batched into the next one."""
+    """Limit on batches of offers in flight. Offers made meanwhile wait, and form the next batch."""
     message_offers_max: int = 4_096
     """Offers per message; must not exceed the nodes' ``batch_offers_max``."""
     message_bytes_max: int = 2 * 1024 * 1024 - 1024
@@ -32,8 +32,8 @@ class ClientConfig:
 
     backoff_min_s: float = 0.01
     backoff_max_s: float = 0.25
-    """Exponential backoff between attempts while no node is available: doubles from min to max, with jitter
-    of 50 to 100 %. Max bounds the delay that backoff adds after an election."""
+    """Bounds of the exponential backoff while no node is available; each delay is jittered to 50 to 100 %.
+    The maximum also bounds how long a client takes to notice that an election has ended."""
     overload_delay_max_s: float = 2.0
     """Maximum backoff after ``Overloaded``; the minimum is the delay that the node requests."""
 
@@ -53,8 +53,8 @@ class ClientConfig:
     tail_silence_max_s: float = 4.0
     """A tail that receives nothing for this long moves to another node."""
     tail_idle_check_s: float = 5.0
-    """A tail that is idle for this long reads the current revision, to detect and leave a node that is
-    partitioned from the cluster without knowing it."""
+    """A tail without commits for this long reads the journal's current revision. If its node does not reach
+    that revision, the node is partitioned without knowing it, and the tail moves to another."""
     renews_identity: bool = False
     """Renew the identity's certificate in the background, and follow a rotation of the CA. For long-running
     programs; they need write access to the identity's directory."""

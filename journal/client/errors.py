@@ -22,10 +22,8 @@ class OfferId(NamedTuple):
 
 
 class OfferRejected(JournalError):
-    """The offer was not committed and never will be; ``receipt`` says why.
-
-    After a read conflict, reading again and sending a new offer may succeed; ``transact`` does that.
-    """
+    """The offer was not committed and never will be; ``receipt`` says why. After a read conflict, reading
+    again and sending a new offer may succeed; ``transact`` does that."""
 
     def __init__(self, receipt: Rejected) -> None:
         super().__init__(f"the offer was rejected: {receipt}")
@@ -33,11 +31,9 @@ class OfferRejected(JournalError):
 
 
 class OfferUnknown(JournalError):
-    """The offer was submitted, but no verdict arrived: it may have been committed, or may still be.
-
-    The client resolves the outcome in the background, but no longer tries to commit the offer.
-    ``Journal.outcome(error.id)`` waits for the result.
-    """
+    """The offer was submitted, but no verdict arrived: it may have been committed, or may still be. The
+    client stops trying to commit it, and resolves its outcome, which ``Journal.outcome(error.id)`` waits
+    for."""
 
     def __init__(self, offer_id: OfferId, why: str) -> None:
         super().__init__(f"the outcome of offer {offer_id} is unknown, and it may still be committed: {why}")

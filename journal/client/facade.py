@@ -35,7 +35,7 @@ R = TypeVar("R", covariant=True)
 
 
 def finish(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine to completion in one step. It must block the thread instead of suspending."""
+    """Run a coroutine that never suspends (it may block the thread), and return its result."""
     try:
         coroutine.send(None)
     except StopIteration as stop:
@@ -44,13 +44,13 @@ def finish(coroutine: Coroutine[Any, Any, T]) -> T:
 
 
 class Blocking:
-    """A facade whose methods return their results."""
+    """Mixin for the classes of ``journal.sync``: their methods block, and return the result."""
 
     _finish = staticmethod(finish)
 
 
 class Awaiting:
-    """A facade whose methods are awaited."""
+    """Mixin for the classes of ``journal.aio``: their methods return a coroutine to await."""
 
     @staticmethod
     def _finish(coroutine: T) -> T:
@@ -58,7 +58,7 @@ class Awaiting:
 
 
 class Method(Protocol[P, R]):
-    """The type of a facade's method."""
+    """The type of a method that blocks under ``journal.sync``, and is awaited under ``journal.aio``."""
 
     @overload
     def __get__(self, facade: None, owner: Any = None, /) -> Callable[..., Any]: ...
@@ -69,7 +69,7 @@ class Method(Protocol[P, R]):
 
 
 def blocking_or_async(function: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Method[P, T]:
-    """Wrap a coroutine method so that it blocks or is awaited, depending on the facade."""
+    """Wrap a coroutine method so that it blocks under ``journal.sync``; ``journal.aio`` awaits it."""
 
     @wraps(function)
     def method(self: Any, /, *args: Any, **kwargs: Any) -> Any:

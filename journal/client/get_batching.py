@@ -30,7 +30,8 @@ GetMany = Callable[[Sequence[bytes], int | None, Consistency, float | None], Awa
 
 @dataclass(slots=True, eq=False)
 class _QueuedGet:
-    """One queued get. It is woken with its result, to send a batch, or (neither flag set) to retry alone."""
+    """A get that waits for a request. Its task is woken with the result (``is_answered``), to send the next
+    batch (``sends_batch``), or, with neither flag, to retry alone because its batch failed."""
 
     key: bytes
     deadline: float
@@ -42,13 +43,13 @@ class _QueuedGet:
 
 @dataclass(slots=True)
 class _Lane:
-    """The queue of gets for one consistency level."""
+    """The gets of one consistency level that wait to be sent, and the number of requests in flight."""
 
     calls: int = 0
     waiting: deque[_QueuedGet] = field(default_factory=deque)
 
     def wake_next_sender(self) -> None:
-        """Hand a finished request's place to the first waiter, which sends the next batch."""
+        """After a request has finished, wake the first waiting get, if any, to send the next batch."""
         if self.waiting:
             first = self.waiting.popleft()
             first.sends_batch = True
@@ -58,14 +59,14 @@ class _Lane:
 
 
 class GetBatcher:
-    """Batches single-key gets into ``get_many`` calls."""
+    """Combines concurrent single-key gets into ``get_many`` calls."""
 
     def __init__(self, get_many: GetMany) -> None:
         self._get_many = get_many
         self._lanes = {LINEARIZABLE: _Lane(), LOCAL: _Lane()}
 
     async def get(self, key: bytes, consistency: Consistency, timeout_s: float | None) -> Record | None:
-        """Return the record of ``key``. Errors as ``Reads.get_many``."""
+        """Return the record of ``key``, or None. Raises the same errors as ``Reads.get_many``."""
         lane = self._lanes.get(consistency)
         if lane is None:
             return await self._get_unbatched(key, consistency, timeout_s)
@@ -81,7 +82,7 @@ class GetBatcher:
         return request.record
 
     async def _wait(self, lane: _Lane, request: _QueuedGet) -> bool:
-        """Wait until woken; return whether to send a batch. Raises ``Unavailable`` at the deadline."""
+        """Queue a get until it is woken or times out; return whether it must send the next batch."""
         lane.waiting.append(request)
         try:
             with trio.move_on_at(request.deadline):

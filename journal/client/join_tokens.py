@@ -19,7 +19,7 @@ from journal.security.tokens import LIFE_S, SECRET_BYTES, JoinToken
 def new_token(
     role: Role, name: str, hosts: Iterable[str], fingerprint: str, life_s: float = LIFE_S
 ) -> tuple[JoinToken, Token]:
-    """Return a new token and the record that the cluster stores for it. ``fingerprint`` is the CA's."""
+    """Return a new join token and the record that the cluster stores for it. ``fingerprint`` is the CA's."""
     token = JoinToken(role, fingerprint, os.urandom(SECRET_BYTES))
     return token, Token(role, name, tuple(hosts), int(time.time() + life_s))
 

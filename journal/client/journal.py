@@ -68,7 +68,7 @@ CLOSE_TIMEOUT_S = 2.0
 
 
 class _Default:
-    """Sentinel for "use the configured timeout", since None means "no limit"."""
+    """The type of ``DEFAULT``, which means "use the configured timeout"; None already means "no limit"."""
 
 
 DEFAULT = _Default()
@@ -183,7 +183,7 @@ class Journal:
 
         Returns the function's result. An exception in it aborts the transaction without any effect.
         Raises ``OfferRejected`` if it still conflicts after ``conflict_attempts_max`` runs, or if its
-        writes are rejected (bounds, a missing key); other errors are those of ``offer``.
+        writes are rejected (a value out of bounds, a missing key); other errors are those of ``offer``.
         ``timeout_s`` applies to each read and to the commit separately.
         """
         return await transact(
@@ -200,10 +200,8 @@ class Journal:
         consistency: Consistency = LINEARIZABLE,
         timeout_s: Timeout = DEFAULT,
     ) -> Record | None:
-        """Return the record of ``key`` (``.value``, ``.mod``, …), or None if it is absent.
-
-        ``at`` reads at that revision, and may raise ``RevisionCompacted`` or ``RevisionInFuture``.
-        """
+        """Return the record of ``key`` (``.value``, ``.mod``, …), or None if it is absent. ``at`` reads at
+        that revision, and may raise ``RevisionCompacted`` or ``RevisionInFuture``."""
         return await self._reads.get(key, at, consistency, self._timeout(timeout_s))
 
     async def get_many(
@@ -269,7 +267,7 @@ class Journal:
 
     @property
     def seen(self) -> Revision:
-        """The highest revision that this client has seen; it never reads an older state."""
+        """The highest revision that this client has seen. Later reads never return an older state."""
         return self._router.seen
 
     @property
@@ -281,8 +279,9 @@ class Journal:
     def history(self) -> str:
         """The id of the history that this client's revisions belong to; empty until it reaches a node.
 
-        Another cluster may later appear at the same address, even with the same id. Store this with any
-        revision that outlives the program, and reconnect with ``connect(endpoints, cluster=history)``.
+        A cluster that is later created at the same address, even with the same id, has another. Store this
+        with any revision that outlives the program, and reconnect with ``connect(endpoints,
+        cluster=history)``.
         """
         return self._pin.history
 
@@ -354,10 +353,7 @@ class Journal:
         self, *prefixes: bytes, keys: Sequence[bytes] = (), timeout_s: Timeout = None
     ) -> AsyncIterator[Replica]:
         """Maintain a local copy of the keys under ``prefixes`` and the individual ``keys`` (by default, of
-        all keys). The copy is fully loaded when the block is entered.
-
-        ``timeout_s`` limits the initial load.
-        """
+        all keys). The copy is fully loaded when the block is entered; ``timeout_s`` limits that."""
         from journal.client.replica import Replica
 
         async with self.tail(None, prefixes, keys=keys, snapshot=True) as tail:
@@ -405,10 +401,8 @@ class Journal:
             raise lease.loss()
 
     async def keep_alive(self, lease: int, *, timeout_s: Timeout = DEFAULT) -> int:
-        """Renew any lease by id, including another client's; return its TTL in ms.
-
-        Raises ``LeaseNotFound``. A lease held by ``Journal.lease`` needs no such call.
-        """
+        """Renew any lease by id, including another client's; return its TTL in ms. Raises ``LeaseNotFound``.
+        A lease held by ``Journal.lease`` needs no such call."""
 
         async def call(connection: Connection) -> int:
             return await connection.lease_keep_alive(lease)
@@ -416,7 +410,7 @@ class Journal:
         return await call_leader(self._router, call, self._timeout(timeout_s), repeat=True)
 
     async def _revoke(self, lease: Lease) -> None:
-        """Revoke a lease, best effort: if that fails, it expires after its TTL."""
+        """Try to revoke a lease. If that fails, it expires after its TTL."""
         with trio.CancelScope(shield=True):
             try:
                 await self.offer(Offer((LeaseRevoke(lease.id),)), timeout_s=CLOSE_TIMEOUT_S)
@@ -426,10 +420,8 @@ class Journal:
     # -- secrets ----------------------------------------------------------------------------
 
     async def seal(self, name: bytes, data: bytes, *, timeout_s: Timeout = DEFAULT) -> bytes:
-        """Return ``data`` encrypted by a node for storage at the key ``name``; it decrypts only for that key.
-
-        Raises ``VaultClosed`` if no node has a sealing key.
-        """
+        """Return ``data`` encrypted by a node, to be stored at the key ``name``; it decrypts only for that
+        key. Raises ``VaultClosed`` if no node has an encryption key."""
         return await call_node_with_keys(
             self._router, lambda node: node.seal(name, data), self._timeout(timeout_s)
         )
@@ -462,7 +454,7 @@ class Journal:
     async def heartbeat(
         self, endpoint: str, heartbeat: Heartbeat, *, timeout_s: Timeout = DEFAULT
     ) -> NodeStatus:
-        """Report this process to the node at ``endpoint``; return the node's status, including its clock."""
+        """Tell the node at ``endpoint`` that this process is alive; return the node's status and clock."""
         return await self._at_node(endpoint, lambda node: node.heartbeat(heartbeat), self._timeout(timeout_s))
 
     async def _at_node(
@@ -477,7 +469,7 @@ class Journal:
         return await self._at_node(endpoint, lambda node: node.activity(), self._timeout(timeout_s))
 
     async def statuses(self, *, timeout_s: Timeout = DEFAULT) -> dict[str, NodeStatus | JournalError]:
-        """Return the status of each of ``endpoints``, or the error that its request raised."""
+        """Return the status of every known node by endpoint, or the error that its request raised."""
         results: dict[str, NodeStatus | JournalError] = {}
 
         async def ask(endpoint: str) -> None:
@@ -522,7 +514,7 @@ class Journal:
     async def compact(self, revision: int, *, force: bool = False, timeout_s: Timeout = DEFAULT) -> Revision:
         """Delete history below ``revision`` on all nodes; return the oldest revision that can be read now.
 
-        Events that rules have not processed yet are kept, except with ``force`` or while a disk is full.
+        Revisions that event rules have yet to process are kept, unless ``force`` is set or a disk is full.
         Raises ``RevisionInFuture``.
         """
 

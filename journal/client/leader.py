@@ -21,10 +21,8 @@ async def call_leader(
     *,
     repeat: bool = False,
 ) -> T:
-    """Find the leader and make one call to it.
-
-    ``NotLeader``, ``NotSent`` and ``Overloaded`` are always retried; ``Unavailable`` only with ``repeat``.
-    """
+    """Make ``call`` at the leader, retrying after errors that show that it had no effect. With ``repeat``,
+    for idempotent calls, it is also retried after any other ``Unavailable``."""
     limit = float("inf") if timeout_s is None else timeout_s
     attempt_s = min(limit, router.config.attempt_timeout_s) if repeat else limit
     with trio.move_on_after(limit):

@@ -37,14 +37,16 @@ log = logging.getLogger("journal.client")
 
 KEEP_ALIVES_PER_TTL = 3
 FOLLOWER_TIMEOUT_SHARE = 0.8
-"""Follower timeout as a fraction of the keep-alive interval: two nodes may hang, and a third is in time."""
+"""Timeout of a renewal at a follower, as a fraction of the keep-alive interval. Below 1, so that a renewal at
+a third node is still within the TTL after two nodes have hung."""
 GRANT_ATTEMPTS_MAX = 3
 SURE_SHARE = 0.9
-"""Fraction of the TTL to rely on. The rest allows for a faster leader clock, as while NTP slews it."""
+"""The fraction of a lease's TTL that its holder relies on. The rest allows for a faster clock on the leader,
+as while NTP slews it."""
 
 CANCELLING_LEASES: ContextVar[list[Lease]] = ContextVar("journal.client.leases")
-"""Set by a task that holds a context manager open for another thread (``portal``). It collects the leases
-whose loss cancels that task."""
+"""The leases whose loss cancels the current task. ``portal.Block`` collects them here, to pass the
+cancellation on to the application's ``with`` block in another thread."""
 
 
 def sure_s(ttl_s: float) -> float:
@@ -74,11 +76,9 @@ class Lease:
 
     @property
     def sure(self) -> bool:
-        """True if the lease is certain to be alive now.
+        """True if the lease is certain to be alive now, given a leader's clock at most 10 % faster than ours.
 
-        That holds while the leader's clock runs at most 10 % faster than this host's.
-        It may be wrong for up to one TTL after this host was suspended: its clock stopped meanwhile, and
-        the leader's did not.
+        It may be wrong for one TTL after this host was suspended: its clock stopped, unlike the leader's.
         """
         return not self.lost.is_set() and self._now() < self.sure_until
 
@@ -102,7 +102,7 @@ class Lease:
         self.scope.deadline = self.sure_until
 
     def loss(self) -> LeaseLost:
-        """Return the ``LeaseLost`` error to raise after this lease has cancelled a body."""
+        """Return the ``LeaseLost`` to raise after this lease has cancelled the block that holds it."""
         return LeaseLost(self.id, is_known=self.is_lost, why=self._forfeit_reason)
 
     @property
@@ -136,8 +136,8 @@ class Lease:
             self.scope.cancel()
 
     async def keep_while_asked_for(self) -> None:
-        """Send keep-alives while the grant is pending, until cancelled. Its verdict may take longer than the
-        TTL, because other offers in the same message may wait for a slow disk."""
+        """Send keep-alives while the offer that grants the lease has no verdict, until cancelled. The verdict
+        may take longer than the TTL, because other offers in the same batch may wait for a slow disk."""
         interval = self.ttl_s / KEEP_ALIVES_PER_TTL
         while True:
             await trio.sleep(interval)
@@ -168,17 +168,15 @@ class Lease:
             self._lose(cancel=cancel_on_loss)
 
     def _until_retry(self, interval: float, backoff_s: float, error: JournalError) -> float:
-        """Return the delay after a failed renewal: until the staggered reconnect, but well within the TTL.
-
-        While the lease is sure, its TTL is known to be running out, so even a busy node is retried early.
-        """
+        """Return the delay after a failed renewal: until the client may reconnect, but well within the TTL. A
+        busy node's request for a longer delay is ignored while the TTL is known to be running out."""
         turn_s = self._router.until_move_s() or self._router.stagger_s()
         may_wait_longer = isinstance(error, Deferred) and not self.sure
         return min(self.ttl_s - interval if may_wait_longer else interval, max(turn_s, backoff_s))
 
     def _until_due(self, interval: float) -> float:
-        """Return the time left of ``interval``, counted from when the last renewal was sent, not from now:
-        the response may have been late, or this process paused."""
+        """Return the delay before the next renewal. ``interval`` counts from when the last successful one was
+        sent, not from now: its response may have been late, or this process paused."""
         sent_at = self.sure_until - sure_s(self.ttl_s)
         return min(interval, max(0.0, sent_at + interval - trio.current_time()))
 
@@ -200,7 +198,7 @@ class Lease:
             self.scope.deadline = self.sure_until
 
     def release(self) -> None:
-        """Stop sending keep-alives."""
+        """Stop sending keep-alives, so that the lease expires unless it is revoked first."""
         self._keeper.cancel()
 
 

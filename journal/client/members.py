@@ -3,9 +3,9 @@
 A change whose response was lost is retried. If the first attempt succeeded, the leader rejects the retry as
 invalid, and the client confirms the change by reading the member list.
 
-If the retry is refused instead, the first attempt may still take effect: it may be in flight, or accepted in
-a deposed leader's slot. So a refusal is final only if each earlier attempt is known to have been proposed in
-a slot that is chosen by now, or in none. Nodes of 1.0.0 report no slots, so the outcome stays unknown.
+If the retry is refused as unsafe, the first attempt may still take effect: it may be in flight, or accepted
+under a deposed leader. So a refusal is final only if each earlier attempt was never proposed, or proposed in
+a slot that is chosen by now. Nodes of 1.0.0 report no slots, so with them the outcome stays unknown.
 """
 
 from __future__ import annotations
@@ -36,9 +36,9 @@ if TYPE_CHECKING:
 
 
 FIRST_POLL_S = 1.0
-"""Delay before the first member poll. Short-lived clients, such as CLI commands, never poll."""
+"""Delay before a client first polls the member list, so that short-lived ones (the CLI) never do."""
 POLLS_PER_S = 10
-"""Combined poll rate of all quiet clients."""
+"""Limit on member list polls per second, for all quiet (low-traffic) clients together."""
 
 
 def is_change_applied(change: MemberChange, members: Iterable[NodeMember]) -> bool:
@@ -88,7 +88,8 @@ async def follow_members(router: Router) -> None:
 
 
 async def _until_next_poll(router: Router, generation: int) -> None:
-    """Wait for the next poll. A large fleet skips polls while lease renewals show that nothing changed."""
+    """Sleep until the member list should be polled again. With many quiet (low-traffic) clients, polls are
+    skipped for as long as the responses to lease renewals show that the members have not changed."""
     fleet, home, interval_s = router.fleet, router.home, router.config.members_interval_s
     due = trio.current_time() + fleet.interval_s(0, POLLS_PER_S)
     while True:
@@ -117,10 +118,8 @@ def _leader_endpoint(status: NodeStatus) -> str | None:
 
 
 async def leader_status(router: Router, timeout_s: float | None) -> NodeStatus:
-    """Return the status of the leader, or of a forwarding node that has just caught up with it.
-
-    Raises ``Unavailable``.
-    """
+    """Return the status of the leader, or of a follower that forwards to it and has just caught up with it.
+    Raises ``Unavailable``."""
 
     async def call(connection: Connection) -> NodeStatus:
         if forwards := isinstance(connection, CanForward) and connection.forwards:

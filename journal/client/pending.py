@@ -11,7 +11,7 @@ from journal.types import Revision
 
 
 class Waiter:
-    """A task that sleeps until at most ``wake_at`` of its offers are without a result."""
+    """A caller's task that waits for verdicts. It wakes when only ``wake_at`` of its offers lack a result."""
 
     __slots__ = ("left", "offers", "task", "wake_at")
 
@@ -23,7 +23,7 @@ class Waiter:
 
 
 class Pending:
-    """One offer from ``offer()`` until its verdict is known."""
+    """The client's record of one offer, from its submission until its verdict is known."""
 
     __slots__ = ("deadline", "done", "message", "packed", "result", "sequence", "waiter")
 
@@ -37,8 +37,7 @@ class Pending:
         self.result: Any = None  # a Verdict, or an exception
 
     def finish(self) -> None:
-        """Mark the offer as final, and break its reference cycles so that its memory is freed immediately
-        rather than by the garbage collector."""
+        """Mark the outcome as final, and break reference cycles so that memory is freed without the GC."""
         self.done = True
         self.packed = b""
         self.waiter = self.message = None
@@ -69,7 +68,7 @@ class Message:
         self.expired_base: Revision | None = None  # the base for which the verdict was ``Expired``
         self.in_flight = False  # an attempt is in progress
         self.may_be_applied = False  # an attempt got no response, and may have been applied
-        self.taken_bytes = 0  # from the queue: they count against the send window
+        self.taken_bytes = 0  # the size of its offers, which counts against the send window
         self.tries = 0
         self.timeouts = 0
         self.overloads = 0
@@ -77,7 +76,7 @@ class Message:
         self.error: JournalError | None = None
 
     def part(self, offers: list[Pending]) -> Message:
-        """Return a message with a subset of the offers, which inherits the base and the retry state."""
+        """Return a message with only ``offers``, which inherits this one's base revision and retry state."""
         other = Message(offers)
         other.base, other.may_be_applied, other.renewals = self.base, self.may_be_applied, self.renewals
         other.expired_base = self.expired_base

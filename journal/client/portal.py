@@ -110,8 +110,8 @@ class ClientThread:
             raise NotSent("this was opened before a fork, and belongs to the parent process: open it again")
 
     def soon(self, function: Callable[[], object]) -> bool:
-        """Schedule a call in the thread; return whether it will run. Must not block, because finalizers
-        call this, too."""
+        """Schedule ``function`` in the client's thread; return whether it will run. It must not block,
+        because finalizers call it, too."""
         if not self.is_inherited:
             with suppress(trio.RunFinishedError):
                 self._token.run_sync_soon(function)
@@ -155,7 +155,8 @@ class ClientThread:
 
 
 _running: dict[ClientThread, None] = {}
-"""Includes the parent process's clients: garbage-collecting them would run their ``finally`` clauses."""
+"""The running client threads. After a fork it keeps the parent's too: garbage-collecting those would run
+their ``finally`` clauses in the child."""
 _forks = 0
 _forking = threading.local()
 
@@ -217,7 +218,7 @@ class Portal(ABC):
 
     @abstractmethod
     def signal(self) -> tuple[Callable[[], object], Callable[[], Awaitable[object]]]:
-        """Return a function to call once, from any thread, and one that waits for that call."""
+        """Return ``(wake, wait)``: ``wait()`` returns once ``wake()`` has been called, from any thread."""
 
     def caller(self) -> object:
         """Return a token that distinguishes the calling task from tasks that inherited its context."""
@@ -225,7 +226,7 @@ class Portal(ABC):
 
     @property
     def thread(self) -> ClientThread:
-        """This process's client; after a fork, a new one."""
+        """The client thread of this process. The first use after a fork starts a new one."""
         if self._latest.is_inherited and not self._latest.is_stopped:
             started = self._after_fork(self._latest.journal)
             self._latest = self._threads.setdefault(started.process, started)
@@ -253,10 +254,8 @@ class Portal(ABC):
     async def run(
         self, thread: ClientThread, function: Callable[..., Awaitable[T]], /, *args: Any, **kwargs: Any
     ) -> T:
-        """Run a function in ``thread``, and cancel it if the caller's wait is cancelled or interrupted.
-
-        Inside a block whose lease is lost, raises ``LeaseLost`` where trio would raise ``Cancelled``.
-        """
+        """Run a function in the client's thread, and cancel it if the caller is cancelled or interrupted. In
+        a block whose lease is lost, it raises ``LeaseLost`` where trio would raise ``Cancelled``."""
         thread.check_usable()
         around = [block for block in _entered.get() if block.thread is thread and block.encloses_caller(self)]
         return await self.unguarded(thread, partial(function, *args, **kwargs), around)
@@ -281,7 +280,7 @@ class Portal(ABC):
 
 
 class _Call(Generic[T]):
-    """One call, as run in the client's thread."""
+    """A call from another thread, which runs as a task in the client's thread and then wakes its caller."""
 
     def __init__(
         self, function: Callable[[], Awaitable[T]], wake: Callable[[], object], around: Sequence[Block[Any]]
@@ -294,7 +293,7 @@ class _Call(Generic[T]):
         self._context = copy_context()
 
     def start(self) -> None:
-        # A system task outlives the client: so an offer in flight at ``close`` ends with ``OfferUnknown``.
+        # A system task outlives the client, so an offer in flight at ``close`` can raise ``OfferUnknown``.
         try:
             trio.lowlevel.spawn_system_task(self._run, context=self._context)
         except RuntimeError:  # trio is ending
@@ -327,13 +326,13 @@ class _Call(Generic[T]):
 
 
 _entered: ContextVar[tuple[Block[Any], ...]] = ContextVar("journal.client.portal", default=())
-"""The blocks that enclose the caller and are cancelled if a lease is lost."""
+"""The ``with`` blocks around the caller that hold a lease, and are cancelled if it is lost."""
 
 
 class Block(Generic[T]):
-    """A client context manager whose ``with`` block runs outside the client's thread.
+    """One of the trio client's context managers, such as a lock, used by a ``with`` block in another thread.
 
-    A single task in that thread enters and exits the manager, as its cancel scopes require. If a lease
+    One task in the client's thread enters and exits the manager, as cancel scopes require. If a lost lease
     cancels that task, it waits for the block to end first: as under trio, nothing is released while it runs.
     """
 
@@ -363,7 +362,7 @@ class Block(Generic[T]):
         return not self._is_over and self._caller is portal.caller()
 
     async def enter(self, on_loss: Callable[[], object] = lambda: None) -> T:
-        """Enter the manager. ``on_loss`` is called in the client's thread to cancel the block."""
+        """Enter the context manager. If a lease is lost, the client's thread calls ``on_loss``."""
         self._on_loss = on_loss
         try:
             await self._portal.run(self.thread, self._start)
@@ -383,7 +382,7 @@ class Block(Generic[T]):
         return self._value
 
     async def leave(self, error: BaseException | None) -> bool:
-        """Exit the manager with the block's exception, if any. Return whether the manager suppressed it."""
+        """Exit the context manager with the block's exception, if any; return whether it was suppressed."""
         self._is_over = True
         _entered.set(tuple([block for block in _entered.get() if not block._is_over]))
         if self.thread.is_inherited:
@@ -401,7 +400,7 @@ class Block(Generic[T]):
         return self._is_suppressed
 
     def abandon(self) -> None:
-        """Exit the manager as if the block were cancelled, without waiting."""
+        """Exit the context manager as if the ``with`` block were cancelled, and do not wait for that."""
         self._is_over = True
         self.thread.soon(self._scope.cancel)
         self.thread.soon(self.body_wait_scope.cancel)

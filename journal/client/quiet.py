@@ -24,16 +24,15 @@ if TYPE_CHECKING:
     from journal.status import NodeStatus
 
 PROGRESS_S = 120.0
-"""Interval between progress messages on an idle tail, so that its position is not compacted."""
+"""Interval between progress messages on an idle tail. They advance its position ahead of compaction."""
 FOLLOWERS_MIN = 2
-"""With fewer healthy followers than this, clients of the leader stay there to share the load."""
+"""With fewer healthy followers than this, clients keep reading from the leader, to spread the load."""
 LAG_SLOTS_MAX = 100
 
 
 async def renew_at_home(router: Router, lease: int, timeout_s: float) -> int | None:
-    """Renew a lease via the home node; return the TTL in ms, or None to fall back to the leader.
-
-    Raises ``JournalError``."""
+    """Renew a lease through the node that serves this client's reads. Return the TTL in ms, or None if the
+    caller should renew at the leader instead. Raises ``JournalError``."""
     endpoint = router.home
     try:
         with trio.move_on_after(timeout_s):
@@ -60,7 +59,7 @@ async def renew_at_home(router: Router, lease: int, timeout_s: float) -> int | N
 
 
 async def leave_the_leader(router: Router, home: NodeStatus) -> None:
-    """If the client's home node is the leader, move to the follower with the fewest tails."""
+    """If this client's reads and tails go to the leader, move them to the follower with the fewest tails."""
     if router.is_fleet_reconnecting:  # the choice costs a handshake with each follower
         return
     healthy = {peer.node for peer in home.peers if peer.connected and peer.lag <= LAG_SLOTS_MAX}

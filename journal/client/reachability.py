@@ -24,11 +24,10 @@ PROBE_TIMEOUT_S = 4.0
 
 
 class ReachabilityMonitor:
-    """The journal's reachability from one process."""
+    """Tracks whether this process can reach the journal, and logs the start and end of each outage."""
 
     def __init__(self, log: FilteringBoundLogger) -> None:
-        self.losses = 0
-        """The number of outages."""
+        self.losses = 0  # the number of outages
         self.is_known = False
         """True after the first response."""
         self.why = ""
@@ -60,7 +59,7 @@ class ReachabilityMonitor:
             await trio.sleep(POLL_S)
 
     async def _probe(self, journal: Journal) -> None:
-        """Probe until the journal responds."""
+        """Read the revision until that succeeds. Log an outage at the first failure, and its end."""
         began = trio.current_time()
         while True:
             try:

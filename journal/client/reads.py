@@ -47,7 +47,8 @@ class PageSize:
         self._fastest_s = math.inf
 
     def adapt(self, received_bytes: int, took_s: float, timeout_s: float) -> None:
-        """Aim at ``PAGE_S`` more than the fastest page took: smaller pages do not help against latency."""
+        """Size the next page so that it takes ``PAGE_S`` longer than the fastest page so far. That page's
+        time is the link's latency, which smaller pages would not reduce."""
         self._fastest_s = min(self._fastest_s, took_s)
         target_s = min(self._fastest_s + PAGE_S, (self._fastest_s + timeout_s) / 2)
         growth = target_s / max(took_s, target_s / PAGE_GROWTH_MAX)
@@ -55,7 +56,7 @@ class PageSize:
 
 
 class Reads:
-    """Gets and scans, sent through a router."""
+    """A client's gets and scans, with failover between nodes and a check for stale responses."""
 
     def __init__(self, router: Router) -> None:
         self._router = router
@@ -148,7 +149,6 @@ class Reads:
         limit: int | None,
         timeout_s: float | None,
     ) -> Pages:
-        """Iterate over the pages of a range. ``timeout_s`` is for each page."""
         return Pages(self, start, end, at, consistency, limit, timeout_s)
 
     async def scan(
@@ -171,7 +171,6 @@ class Reads:
         return merged
 
     async def revision(self, consistency: Consistency, timeout_s: float | None) -> Revision:
-        """Return the current revision."""
         return (await self.get_many([], None, consistency, timeout_s)).revision
 
     # -- monotonic reads ------------------------------------------------------------
@@ -190,14 +189,14 @@ class Reads:
         return at_least(at) if at <= self._router.seen else LINEARIZABLE
 
     def _floor(self, consistency: Consistency) -> Revision:
-        """Return the oldest revision that a response may have."""
+        """Return the lowest revision that a read may return: the highest one seen, or the one required."""
         return max(self._router.seen, consistency.revision)
 
     def _refuse_stale(
         self, connection: Connection, revision: Revision, floor: Revision, level: Consistency
     ) -> None:
-        """Raise ``StaleResponse``, except for a local read: that may be stale, and is retried on this
-        node."""
+        """Raise ``StaleResponse`` for a response that is too old, so that another node is tried. A ``LOCAL``
+        read may be stale, so it is only counted, and the caller retries it at the same node."""
         if level != LOCAL:
             raise StaleResponse(
                 f"{connection.endpoint} answered at revision {revision}, but {floor} was seen before"
@@ -221,10 +220,8 @@ class Reads:
 
 
 class Pages:
-    """An iterator over the pages of a range, all at one revision, even if they come from different nodes.
-
-    It holds no resources between pages, so it may be abandoned at any point.
-    """
+    """An iterator over the pages of a range, all at one revision, even if they come from different nodes. It
+    holds no resources between pages, so it may be abandoned at any point."""
 
     def __init__(
         self,
@@ -265,7 +262,8 @@ class Pages:
 
 
 class _FailOverIfLagging:
-    """Converts ``RevisionInFuture`` to ``StaleResponse`` (try another node) for a revision already seen."""
+    """Turns ``RevisionInFuture`` for a revision that the client has seen into ``StaleResponse``: the node
+    merely lags, so another is tried."""
 
     def __init__(self, router: Router, at: Revision | None) -> None:
         self._router = router

@@ -36,7 +36,7 @@ Listener = Callable[[bytes, Record | None], None]
 
 
 class Replica:
-    """Keys and records at one revision. Created by ``Journal.replica``, which also runs it."""
+    """A local copy of keys at one revision, kept up to date by a tail. ``Journal.replica`` creates it."""
 
     def __init__(self, tail: Tail[TailMessage | SnapshotPage]) -> None:
         self.revision = Revision(0)
@@ -54,7 +54,7 @@ class Replica:
     # -- reads ----------------------------------------------------------------------
 
     def get(self, key: bytes) -> Record | None:
-        """Return the record of ``key``, or None. Raises ``WrongCluster``."""
+        """Return the record of ``key``, or None. Raises ``WrongCluster`` if the cluster was replaced."""
         if self._replaced is not None:
             raise self._replaced
         record: Record | None = self._records.get(key)
@@ -63,10 +63,8 @@ class Replica:
         return record
 
     def scan(self, start: bytes = b"", end: bytes = b"") -> Iterator[tuple[bytes, Record]]:
-        """Yield (key, record) for start <= key < end, in order. Do not await while iterating.
-
-        Raises ``WrongCluster``.
-        """
+        """Yield (key, record) for start <= key < end, in order. Do not await while iterating. Raises
+        ``WrongCluster`` if another cluster has replaced the client's."""
         if self._replaced is not None:
             raise self._replaced
         for key in self._records.irange(start, end or None, inclusive=(True, False)):
@@ -109,7 +107,7 @@ class Replica:
         self._listeners[token] = listener
         return lambda: self._listeners.pop(token, None) and None
 
-    # -- the feed -------------------------------------------------------------------
+    # -- updates from the tail ------------------------------------------------------
 
     async def run(self) -> None:
         """Apply the tail's messages until it fails or this task is cancelled."""

@@ -13,15 +13,13 @@ down) helps the others, and so that a struggling cluster receives few requests:
 * Behind a load balancer, only a new connection can reach another node. So after an error there the client
   reconnects, and keeps the old connection open for a while for its calls in flight.
 * Reads and tails stay with one node, the *home*, until it fails, and then all move together.
-* A node that defers a quiet client's handshake is alive, so the client retries there after the given delay,
-  unless that is too late for its lease. Nor does it fail over because a handshake used up a call's timeout.
+* A busy node may *defer* the handshake of a quiet (low-traffic) client, which then retries there after the
+  given delay, unless that is too late for its lease. Nor does a slow handshake cause a failover.
 * The member list is polled periodically (``learn_members``). Members are tried before configured endpoints
   that are not in that list. Those are kept as a last resort, because they may be other names of the same
   nodes.
 
-The router also tracks ``seen``, the highest revision in any response. A read's response is
-discarded if it is older than ``seen`` was when the read started, so reads are monotonic
-across nodes.
+The router also tracks ``seen``, the highest revision in any response, so that ``reads`` can be monotonic.
 """
 
 from __future__ import annotations
@@ -124,7 +122,7 @@ class Counters:
     transfer_s: float = 0.0
     """With ``waits_for_transfers``: the total time that reads have waited for incoming messages."""
     answer_interval_s: float = math.inf
-    """The interval at which an idle tail updates ``answered_at``; infinite for a quiet client."""
+    """The interval at which an idle tail's reads update ``answered_at``; infinite with ``is_quiet``."""
 
     def answered(self) -> None:
         self.answered_at = trio.current_time()
@@ -159,7 +157,6 @@ class Router:
         self.config = config
         self.rng = rng
         self.credentials: Credentials | None = getattr(connector, "credentials", None)
-        """The client's TLS credentials, if any."""
         self.counters = Counters()
         if not config.is_quiet:
             self.counters.answer_interval_s = config.tail_idle_check_s + config.tail_progress_interval_s
@@ -189,14 +186,15 @@ class Router:
         rng.shuffle(self._ring)
         self._configured = tuple(self._ring)
         self._proxies = frozenset(self._configured if len(self._configured) == 1 else ())
-        """Configured endpoints that are not members. Until those are known, a sole one may be a proxy."""
+        """Configured endpoints that may be load balancers: those that the member list does not name. Until
+        that list is known, a sole configured endpoint is assumed to be one."""
         self._learned = Slot(0)
         self.reached = trio.Event()
         """Set by the first response from any node."""
         self._home = 0
         self._at_home: dict[trio.CancelScope, str] = {}
         self.home_healthy_until = -math.inf
-        """The home counts as healthy until this time. Each lease renewal extends it well in advance."""
+        """The node that serves reads needs no health probe until this time. Each renewal there extends it."""
         self._moves_at = self._failed_at = -math.inf
         self._is_deferred = False
         self._failover_reason = ""
@@ -221,14 +219,14 @@ class Router:
 
     @property
     def leader(self) -> str | None:
-        """The leader's endpoint; None unless its last response confirmed it."""
+        """The leader's endpoint; None unless that node answered the last call as the leader."""
         return self._leader if self._confirmed else None
 
     def backoff(self) -> Backoff:
         return Backoff(self.config.backoff_min_s, self.config.backoff_max_s, self.rng)
 
     def saw(self, revision: int) -> None:
-        """Remember that the journal has reached ``revision``."""
+        """Record that the journal has reached ``revision``: later reads must not return an older state."""
         if revision > self.seen:
             self.seen = Revision(revision)
 
@@ -311,10 +309,11 @@ class Router:
             self.note_renewal()
 
     def _end_slowdown(self, *, is_at_home: bool = False) -> None:
-        """Cancel the staggered reconnect delay if the handshake is done or the overload is over."""
+        """After a response, reset the overload backoff. Wake the calls that wait to reconnect if the response
+        came from the node that serves reads, or ends an overload."""
         may_go = is_at_home or (self.fleet.is_overloaded and not self._is_deferred)
         was_slowed, self.fleet.slowdown = self.fleet.slowdown > 0 or self._is_deferred, 0
-        if was_slowed and may_go:  # else it would count as connected while its tails sleep
+        if was_slowed and may_go:  # else the client would seem connected while its tails still sleep
             self._is_deferred = False
             self._home_changed(0.0)
             self._awaiting_move.unpark_all()
@@ -329,7 +328,7 @@ class Router:
         return endpoint not in self._responded and endpoint not in self._configured
 
     def note_failed_probe(self, endpoint: str) -> None:
-        """Record a failed probe. A member that has never responded is then skipped until it does."""
+        """Record a failed probe of a member. If it has never responded, it is skipped until it does."""
         if self._has_never_responded(endpoint):
             self._unreachable.add(endpoint)
 
@@ -369,7 +368,7 @@ class Router:
             ) from error
 
     def learn_members(self, applied: Slot, endpoints: Sequence[str]) -> None:
-        """Update the member list from a node's report as of its slot ``applied``."""
+        """Adopt the member list that a node reported with ``applied`` slots applied, unless it is older."""
         if applied < self._learned or not endpoints:
             return  # older than the current list
         self._learned = applied
@@ -436,14 +435,15 @@ class Router:
             raise Unavailable(str(error)) from error
         except JournalError:
             self.note_response(endpoint)
-            self._confirm(epoch)  # it rejected the call, but as the leader
+            self._confirm(epoch)  # an error, but one that only the leader returns
             raise
         finally:
             if not is_urgent and self._probing and epoch == self._epoch and not self._confirmed:
                 self._end_probe(wake_all=False)  # cancelled: the next waiter probes
 
     def learn_leader(self, endpoint: str | None) -> None:
-        """Adopt the leader that a node reports. Else a quiet client would try a dead one even hours later."""
+        """Adopt the leader that a node reports. Otherwise a client that rarely writes would try a dead leader
+        first, even hours after the failover."""
         is_reached = endpoint is not None and not (self._has_never_responded(endpoint) or self.is_forwarding)
         if endpoint and endpoint != self._leader and self._confirmed and is_reached:
             self._leader, self._epoch = endpoint, self._epoch + 1
@@ -453,7 +453,8 @@ class Router:
         return self._forwarder is not None
 
     def _begin_forwarding(self, epoch: int, endpoint: str, error: NotLeader) -> bool:
-        """Switch a redirecting node to forwarding if its leader may be unreachable; return whether it was."""
+        """Ask the follower at ``endpoint`` to forward calls instead of redirecting them, if this client may
+        be unable to reach the leader. Return whether forwarding began."""
         hint, connection = error.endpoint, self._connections.get(endpoint)
         if epoch != self._epoch or self.is_forwarding or not isinstance(connection, CanForward):
             return False
@@ -506,7 +507,8 @@ class Router:
         self._end_probe(wake_all=True)
 
     def _try_next_leader(self, epoch: int, error: JournalError, hint: str | None) -> None:
-        """Choose the next node to try, after the presumed leader of ``epoch`` redirected or failed."""
+        """Choose the next node to try as the leader, after the presumed one redirected or failed. Errors of
+        calls from an older ``epoch`` are ignored: the choice has changed since they were sent."""
         if epoch != self._epoch:
             return
         if not isinstance(error, NotLeader) or self.last_failure is None:
@@ -538,7 +540,7 @@ class Router:
         self._end_probe(wake_all=False)
 
     def _defer_probe(self, epoch: int, error: Deferred) -> None:
-        """Delay all leader calls, because the presumed leader of ``epoch`` has deferred the handshake."""
+        """Delay all calls to the leader, because it is busy with handshakes and asked this client to wait."""
         if epoch != self._epoch:
             return
         endpoint = self._leader
@@ -548,7 +550,7 @@ class Router:
         self._probe_not_before = trio.current_time() + self._deferral_s(error)
 
     def _can_wait_for(self, error: JournalError | None) -> bool:
-        """Return whether ``error`` is a deferral whose retry delay is short enough to wait for."""
+        """Return whether ``error`` is a busy node's request to retry later, but within the lease TTL."""
         return isinstance(error, Deferred) and error.delay_s <= self.fleet.longest_deferral_s()
 
     def _deferral_s(self, error: Deferred) -> float:
@@ -572,12 +574,14 @@ class Router:
         return self._ring[self._home]
 
     def leave(self, endpoint: str, error: JournalError | None = None) -> None:
-        """Record a failure of ``endpoint``; if it is the home, move reads and tails to another node."""
+        """Record a failure of ``endpoint``; if it serves the reads and tails, move them to another node."""
         if self._is_throttled or self._was_connecting(endpoint, error):
             return
         self.counters.troubles += 1
         self._redial_if_proxy(endpoint, error)
-        if isinstance(error, NotLeader):  # its disk is full, and it may be the only node that is known
+        if isinstance(
+            error, NotLeader
+        ):  # a node with a full disk redirects reads; it may be the only known one
             self.note_response(endpoint)
             if error.endpoint and error.endpoint not in self._ring:
                 self._ring.append(error.endpoint)
@@ -594,7 +598,7 @@ class Router:
         self._home_changed(self._deferral_s(error) if isinstance(error, Deferred) else None)
 
     def _was_connecting(self, endpoint: str, error: JournalError | None) -> bool:
-        """Return whether a quiet client's call timed out because a handshake took most of its time.
+        """Return whether a low-traffic client's call timed out because a TLS handshake took most of its time.
 
         That is no sign of a bad node, and a failover would cost another handshake. But a node that has been
         silent for half of the call may be hung, and the lease TTL leaves no time for a second attempt there.
@@ -632,15 +636,15 @@ class Router:
             self._home_changed()
 
     def stagger_s(self) -> float:
-        """Return a random delay that keeps a fleet of clients from reconnecting all at once."""
+        """Return a random delay that keeps thousands of clients from reconnecting all at once."""
         return self.rng.uniform(0.0, window_s) if (window_s := self.fleet.window_s()) else 0.0
 
     def until_move_s(self) -> float:
-        """Return the time until this client's staggered reconnect. Its calls then share one handshake."""
+        """Return the time until this client may reconnect. Its calls then share one handshake."""
         return max(0.0, self._moves_at - trio.current_time())
 
     async def pause(self, least_s: float) -> None:
-        """Sleep for ``least_s``, and then until this client's staggered reconnect is due."""
+        """Sleep for ``least_s``, and then until this client may reconnect (``until_move_s``)."""
         await trio.sleep(least_s)
         if left_s := self.until_move_s():
             with trio.move_on_after(left_s):
@@ -648,25 +652,26 @@ class Router:
         await self._let_renewal_go_first()
 
     async def _let_renewal_go_first(self) -> None:
-        """Wait while a renewal searches for a node. Other calls would only fail with it, or delay it."""
+        """Wait while a lease renewal looks for a working node: other calls would fail too, or delay it."""
         if self._is_renewal_searching:
             with trio.move_on_after(self.fleet.scaled_ttl_s(TTL_S_DEFAULT)):  # a long lease searches slowly
                 await self._behind_renewal.park()
 
     def note_renewal(self, error: JournalError | None = None) -> None:
-        """Record a lease renewal's result: the ``error`` to be retried, or None on success or exit."""
+        """Record a lease renewal's ``error``, or None if it succeeded or stopped. While a low-traffic
+        client's renewals reach no node, its other retries wait."""
         self._is_renewal_searching = self.config.is_quiet and isinstance(error, NotSent | AttemptTimeout)
         if not self._is_renewal_searching:
             self._behind_renewal.unpark_all()
 
     @property
     def _is_throttled(self) -> bool:
-        """True while the nodes seem overloaded: only renewals are sent before the staggered reconnect."""
+        """True while this client backs off from overloaded nodes, and sends only lease renewals."""
         return (self.fleet.is_overloaded or self._is_deferred) and self.until_move_s() > 0
 
     @contextmanager
     def while_home(self, endpoint: str) -> Iterator[trio.CancelScope]:
-        """Cancel the block soon after a quiet client has left ``endpoint``."""
+        """In low-traffic mode, cancel the block (a tail's stream) soon after reads move off ``endpoint``."""
         with trio.CancelScope() as scope:
             if self.config.is_quiet:
                 self._at_home[scope] = endpoint
@@ -689,9 +694,8 @@ class Router:
     ) -> T:
         """Try ``call`` at one node after another until it succeeds or ``timeout_s`` has passed.
 
-        Fails over on ``FAILOVER_ERRORS`` errors (which include ``StaleResponse`` and ``NotLeader``),
-        ``Overloaded`` and ``WrongCluster``; any other error propagates. On timeout, raises
-        ``Overloaded`` if that was the last error, else ``Unavailable``.
+        Fails over on ``FAILOVER_ERRORS``, ``Overloaded`` and ``WrongCluster``; any other error propagates. On
+        timeout, raises ``Overloaded`` if that was the last error, else ``Unavailable``.
         """
         error: JournalError | None = None
         backoff = self.backoff()
@@ -746,7 +750,8 @@ class Router:
         connection: Connection,
         scopes: Sequence[trio.CancelScope],
     ) -> T:
-        """Run ``call``, extending the deadlines while any response is arriving: its own may be behind it."""
+        """Run ``call``, and extend the deadlines of ``scopes`` while any response is arriving on the
+        connection: the call's own response may be queued behind it."""
         if not isinstance(connection, ReportsTransfers):
             return await call(connection)
 

@@ -13,17 +13,17 @@ from typing import Final
 WINDOW_BYTES_MIN: Final = 256 * 1024
 WINDOW_BYTES_INITIAL: Final = 1024 * 1024
 LIGHT_BYTES: Final = 64 * 1024
-"""A load this small causes little queueing on any link."""
+"""With at most this many bytes in flight, latency includes little queueing on any link."""
 GROWTH_MAX: Final = 4
 PROBE_LATENCY_S_MAX: Final = 5.0
-"""The latency to risk when probing: only more load distinguishes a slow disk from a slow link."""
+"""The highest latency to risk by growing the window. Only more load tells a slow disk from a slow link."""
 QUEUEING_S: Final = 1.0
 BASE_S_MAX: Final = 1.5
-"""Cap on the base latency. Anything above it is probably queueing caused by other clients."""
+"""Cap on the estimate of the unloaded latency. Anything above it is probably queueing by other clients."""
 
 
 class SendWindow:
-    """The congestion window of one client."""
+    """The limit on a client's bytes of offers in flight, which adapts to the latency of responses."""
 
     def __init__(self) -> None:
         self.unanswered_bytes = 0
@@ -37,12 +37,12 @@ class SendWindow:
         return max(0, self._window_bytes - self.unanswered_bytes)
 
     def timeout_s(self, usual_s: float) -> float:
-        """Return the time for one attempt: up to twice the usual while responses are slow."""
+        """Return the timeout of a submit attempt: ``usual_s``, or up to twice that after slow responses."""
         return min(max(usual_s, (GROWTH_MAX + 1) * self._latency_s), 2 * usual_s)
 
     def note_response(self, latency_s: float, load_bytes: int, offer_bytes: int) -> None:
-        """Adapt the window. ``load_bytes``: in flight when the message was sent. ``offer_bytes``: the size
-        of its first offer."""
+        """Adapt the window to a response's latency. ``load_bytes`` were in flight when its message was sent;
+        ``offer_bytes`` is the size of that message's first offer."""
         self._latency_s = latency_s
         # A slow response at the minimum window's load shows that the base latency has risen.
         has_risen = load_bytes <= WINDOW_BYTES_MIN + offer_bytes and latency_s > QUEUEING_S + 2 * self._base_s

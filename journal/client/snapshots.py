@@ -1,7 +1,7 @@
 """Download of a whole snapshot from one node, part by part, for a backup file.
 
-All parts come from one view on one node, so a download cannot be resumed on another node. Transient errors
-are retried (reading a part is idempotent); after that, the caller must start again.
+All parts come from one read view on one node, so a download cannot resume on another. Reading a part is
+idempotent, and is retried a few times; after that, the caller must start again.
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ RETRIES = 5
 
 
 class SnapshotReader:
-    """Reads a snapshot that includes every offer acknowledged before. The last part has ``end`` set."""
+    """Downloads a snapshot with all offers acknowledged before it began. The last part has ``end`` set."""
 
     def __init__(self, router: Router, timeout_s: float | None) -> None:
-        """``timeout_s`` limits finding a node."""
+        """``timeout_s`` limits the search for a node that serves the snapshot's first part."""
         self._router = router
         self._timeout_s = timeout_s
         self._view = router.rng.getrandbits(62) + 1
@@ -36,10 +36,8 @@ class SnapshotReader:
             yield part
 
     async def after(self, part: SnapshotPart | None) -> SnapshotPart | None:
-        """Return the part after this one (None: the first), or None at the end.
-
-        Raises ``Unavailable`` if the download must be restarted.
-        """
+        """Return the snapshot's part after ``part`` (None: the first part), or None after the last one.
+        Raises ``Unavailable`` if the download must be restarted."""
         if part is None:
             return await self._router.anywhere(self._begin, self._timeout_s)
         if part.end is not None:

@@ -17,7 +17,7 @@ LATE_S_MIN: Final = 0.25
 
 
 class SpareConnections:
-    """The spare connections of one client, by endpoint."""
+    """A client's second connection to each node, used only for keep-alives that are late on the first."""
 
     def __init__(self, connector: Connector) -> None:
         self._connector = connector
@@ -25,7 +25,7 @@ class SpareConnections:
         self._connecting = trio.Lock()
 
     async def keep_alive(self, usual: Connection, lease: int, timeout_s: float) -> int:
-        """Call ``usual.lease_keep_alive``; if it is late, race it against the same call on the spare."""
+        """Renew ``lease`` on the ``usual`` connection; if that is slow, race it against a second one."""
         results: list[int | JournalError] = []
 
         async def try_spare() -> None:
@@ -55,7 +55,7 @@ class SpareConnections:
         return spare
 
     def release(self, endpoint: str) -> Connection | None:
-        """Return the spare for ``endpoint``, which the caller must close."""
+        """Remove and return the second connection to ``endpoint``, if any. The caller must close it."""
         return self._connections.pop(endpoint, None)
 
     async def aclose(self) -> None:

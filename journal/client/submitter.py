@@ -79,11 +79,11 @@ RENEWALS_MAX = 3
 TRIES_UNPACED_MAX = 4
 PROBE_OFFERS_MAX = 64
 PROBE_BYTES_MAX = 64 * 1024
-"""Size limits of a message while the leader is unconfirmed."""
+"""Size limits of a message while the leader is unknown, since it may be redirected several times."""
 OUTCOMES_KEPT_MAX = 1_024
 """The number of outcomes of abandoned offers that a client keeps."""
 SWEEP_INTERVAL_S = 0.005
-"""Deadline granularity, so that one sweep handles many deadlines."""
+"""Minimum interval between two checks for timed-out offers, so that one check handles many."""
 MANY_OUTSTANDING_MAX = 8_192
 """Offers that one ``offer_many`` may have queued or in flight. A long list is enqueued in
 pieces, so that single offers do not wait behind all of it."""
@@ -93,14 +93,15 @@ WITHDRAWN = Offer(
     mutations=(Delete(_WITHDRAWN_KEY), Adjust(_WITHDRAWN_KEY, {"": 0})),
     label="withdrawn by its client",
 )
-"""An offer that adjusts a key it has just deleted. The fold always rejects it, and the leader never
-rejects it early (it violates no lasting fact), so the rejection is recorded under its id."""
+"""The offer that is sent under the id of an abandoned one, to use up that id. It adjusts a key that it has
+just deleted, so the fold always rejects it. It violates no lasting fact of the state, so the leader does not
+reject it before proposing, and the rejection is recorded under the id."""
 
 _OFFER_PATH = re.compile(r"offers\[(\d+)\]\.?(.*)", re.DOTALL)
 
 
 class _NothingToSend(Exception):
-    """All of a worker's offers were taken or dropped while it waited to send."""
+    """A worker's message is empty: other workers took the queued offers, or their callers gave up."""
 
 
 class Submitter:
@@ -132,16 +133,11 @@ class Submitter:
 
     @property
     def acked(self) -> int:
-        """Every sequence below this one has its verdict, or was never sent and never will be."""
+        """The sequence number below which every offer has its verdict, or was dropped without being sent."""
         return self._window[0].sequence if self._window else self._next
 
     async def offer(self, offer: Offer, timeout_s: float | None) -> Verdict:
-        """Return the verdict of one offer.
-
-        Raises ``OfferUnknown`` if no verdict arrived in time, so that it may be committed;
-        ``Unavailable`` or ``Overloaded`` if it could not be submitted and never will be;
-        ``OfferInvalid``. If the caller is cancelled, the offer may still be committed.
-        """
+        """Submit one offer and return its verdict. Raises as ``Journal.offer``, except for a rejection."""
         waiter = Waiter()
         pending = self._enqueue(offer, waiter, self._deadline(timeout_s))
         await self._wait(waiter, 0)
@@ -151,10 +147,7 @@ class Submitter:
         return result  # type: ignore[no-any-return]
 
     async def offer_many(self, offers: Sequence[Offer], timeout_s: float | None) -> list[Verdict]:
-        """Return the verdicts of many offers, each decided independently.
-
-        Raises ``OffersUnresolved``, with each offer's result, if some have no verdict.
-        """
+        """Submit independent offers and return their verdicts. Raises ``OffersUnresolved``."""
         await trio.lowlevel.checkpoint_if_cancelled()
         waiter = Waiter()
         deadline = self._deadline(timeout_s)
@@ -177,11 +170,8 @@ class Submitter:
         return results
 
     async def settled(self, sequence: int) -> Verdict | None:
-        """Wait for the outcome of an abandoned offer, and return it.
-
-        None: it was not committed and never will be. Raises KeyError if the sequence was not
-        abandoned, or its outcome is too old to be kept.
-        """
+        """Wait for the outcome of an offer whose caller timed out or was cancelled; None: it never commits.
+        Raises KeyError for any other offer, or if the outcome is too old to be kept."""
         while (event := self._unsettled.get(sequence)) is not None:
             await event.wait()
             if self._closed is not None:
@@ -229,7 +219,7 @@ class Submitter:
     # -- results ----------------------------------------------------------------------
 
     def _deliver(self, pending: Pending, result: Verdict | JournalError) -> None:
-        """Finish ``pending`` and deliver its final result."""
+        """Give an offer's final result to its caller, or record it for ``settled`` if the caller has gone."""
         waiter = pending.waiter
         pending.finish()
         if waiter is not None:
@@ -245,7 +235,7 @@ class Submitter:
             waiter.task = None
 
     def _advance(self) -> None:
-        """Advance ``acked`` past finished offers, which may let queued offers into the window."""
+        """Advance ``acked`` past finished offers. That may let queued offers fit the session's id window."""
         window = self._window
         while window and window[0].done:
             window.popleft()
@@ -253,7 +243,7 @@ class Submitter:
             self._wake_worker()
 
     def _abandon(self, pending: Pending) -> bool:
-        """Detach ``pending`` from its caller. Return whether it may still be committed."""
+        """Detach an offer from its caller, which has given up. Return whether it may still be committed."""
         pending.waiter = None
         message = pending.message
         if message is not None and (message.may_be_applied or message.in_flight):
@@ -268,7 +258,7 @@ class Submitter:
         return False
 
     def _settle(self, pending: Pending, result: Verdict | JournalError) -> None:
-        """Record the outcome of an abandoned offer."""
+        """Record the outcome of an offer whose caller has given up, and wake the tasks in ``settled``."""
         verdict: Verdict | None = None
         if isinstance(result, JournalError):
             verdict = EXPIRED  # a retry was refused, but an earlier attempt may have been applied
@@ -288,7 +278,7 @@ class Submitter:
     # -- deadlines ----------------------------------------------------------------------
 
     async def _sweeper(self) -> None:
-        """Give up on offers whose deadline has passed."""
+        """Fail each offer whose deadline has passed, until cancelled. One timer serves all offers."""
         while True:
             with trio.CancelScope(deadline=self._sweep_at) as self._sweep:
                 await trio.sleep_forever()
@@ -366,7 +356,7 @@ class Submitter:
             await self._submit_message()
 
     def _has_next(self) -> bool:
-        """Return whether a queued, unabandoned offer fits both the sequence window and the send window."""
+        """Return whether a queued offer may be sent now, within the limits on bytes and ids in flight."""
         queue = self._queue
         while queue and queue[0].done:
             queue.popleft()
@@ -376,14 +366,14 @@ class Submitter:
         return queue[0].sequence < self.acked + FOLD_SESSION_WINDOW_OFFERS_MAX
 
     def _take(self, message: Message) -> None:
-        """Fill ``message`` from the queue, in order, up to the limits."""
+        """Move offers from the queue into ``message``, in order, up to the limits on a message's size."""
         queue, config = self._queue, self._config
         offers = message.offers
         size = 0
         sequence_end = self.acked + FOLD_SESSION_WINDOW_OFFERS_MAX
         offers_max = config.message_offers_max
         bytes_max = min(config.message_bytes_max, self._send_window.available_bytes)
-        if self._router.leader is None:  # it may be redirected several times: keep it small
+        if self._router.leader is None:
             offers_max, bytes_max = min(offers_max, PROBE_OFFERS_MAX), min(bytes_max, PROBE_BYTES_MAX)
         while queue and bytes_max and len(offers) < offers_max:
             pending = queue[0]
@@ -402,11 +392,8 @@ class Submitter:
             self._wake_worker()
 
     async def _submit_message(self) -> None:
-        """Submit one message, retrying until each of its offers has a result or was dropped.
-
-        The message is filled in the same step in which it is first sent. So messages leave in queue
-        order, and offers accumulate in the queue while the leader is unknown.
-        """
+        """Submit one message, retrying until each of its offers has a result or was dropped. It is filled
+        when first sent, so messages leave in queue order, and offers pile up while the leader is unknown."""
         whole = Message([])
         todo = [whole]
         while todo:
@@ -465,7 +452,7 @@ class Submitter:
         self._send_window.unanswered_bytes -= whole.taken_bytes
 
     def _sending(self, message: Message) -> Callable[[Connection], Any]:
-        """Return a call that makes one attempt to send ``message``, encoding it at that moment."""
+        """Return a call that makes one attempt to send ``message``. It is encoded anew for each attempt."""
 
         async def send(connection: Connection) -> list[Verdict]:
             await self._learn_base(connection, message)
@@ -507,7 +494,8 @@ class Submitter:
         return pack_offer(pending.sequence, WITHDRAWN)
 
     async def _learn_base(self, connection: Connection, message: Message) -> None:
-        """Fix the base of a message that is sent for the first time."""
+        """Set a new message's ``base``: a revision from before its first attempt. If the client's session is
+        evicted, the journal needs it to tell whether the offers can have been applied already."""
         if message.base is not None:
             return
         if message.renewals or (self._router.seen == 0 and not self._has_base):
@@ -528,7 +516,7 @@ class Submitter:
     # -- responses ----------------------------------------------------------------------
 
     def _handle_verdicts(self, message: Message, verdicts: list[Verdict]) -> list[Message]:
-        """Deliver the verdicts; return a message with the offers to resend under a newer base, if any."""
+        """Deliver verdicts to their callers; return the offers to resend after a session eviction."""
         forgotten: list[Pending] = []
         highest = self._router.seen
         for pending, verdict in zip(message.sent, verdicts, strict=True):
@@ -547,10 +535,8 @@ class Submitter:
         return again
 
     def _handle_expired(self, message: Message, forgotten: list[Pending]) -> list[Message]:
-        """Handle ``Expired`` verdicts: this client's session was evicted, and the message's base is too old.
-
-        Offers that cannot have been applied by an earlier attempt are resent under a newer base.
-        """
+        """Handle ``Expired`` verdicts: this client's session was evicted after the message's base revision.
+        Return the offers that no earlier attempt can have applied, to be resent with a newer base."""
         renew: list[Pending] = []
         for pending in forgotten:
             if pending.waiter is None:
@@ -610,8 +596,7 @@ class Submitter:
         return self._bisect(message) if message.overloads >= 3 else [message]
 
     def _bisect(self, message: Message) -> list[Message]:
-        """Split the message in two. The first half comes last, since ``_submit_message`` pops from the
-        end."""
+        """Split a message in two. The first half is returned last, because the caller pops from the end."""
         offers = [pending for pending in message.offers if not pending.done]
         if len(offers) < 2:
             return [message]
@@ -632,4 +617,4 @@ _REASONS_WITH_REACHED_REVISION = frozenset(
         Reason.FUTURE,
     }
 )
-"""Reasons whose receipt names a revision that the journal has certainly reached."""
+"""Rejection reasons whose receipt names a revision that the journal has certainly reached."""

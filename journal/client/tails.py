@@ -53,7 +53,7 @@ log = logging.getLogger("journal.client")
 
 IDLE_CHECK_TIMEOUT_S = 2.0
 GRACE_S = 2.0
-"""Time allowed for a node to deliver a revision that is known to be committed."""
+"""How long a tail waits for a revision that is known to be committed, before it changes nodes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,11 +73,8 @@ E = TypeVar("E", bound="TailMessage | SnapshotPage")
 
 
 class Tail(Generic[E]):
-    """An asynchronous iterator over the history: ``TailMessage``s, and ``SnapshotPage``s if requested.
-
-    Messages without commits are delivered if they cover any revision, so that a reader of few keys sees the
-    journal's progress.
-    """
+    """An asynchronous iterator over the history: ``TailMessage``s, and ``SnapshotPage``s if requested. A
+    message may cover revisions but hold no commits, so that a reader of few keys still sees progress."""
 
     def __init__(
         self,
@@ -132,7 +129,8 @@ class Tail(Generic[E]):
                 raise self._error or Unavailable("the tail is closed") from self._error
 
     def take_in(self) -> None:
-        """Poll for a message without waiting. Do not call during ``arrival``: it could reorder messages."""
+        """Make a received message available to ``take``, without waiting. Do not call this during
+        ``arrival``: it could reorder messages."""
         if not self._arrived:
             with suppress(trio.WouldBlock):
                 try:
@@ -141,7 +139,7 @@ class Tail(Generic[E]):
                     raise self._error or Unavailable("the tail is closed") from self._error
 
     def take(self) -> E | None:
-        """Return the available message, without the commits that were already taken singly, or None."""
+        """Return the next message if it has arrived, without any commits that ``take_commit`` returned."""
         if not self._arrived:
             return None
         message = self._arrived.popleft()
@@ -156,7 +154,7 @@ class Tail(Generic[E]):
         return cast("E", message)
 
     def take_commit(self) -> Commit | None:
-        """Return the next available commit, or None."""
+        """Return the next commit if it has arrived, else None."""
         while self._arrived:
             message = self._arrived[0]
             assert isinstance(message, TailMessage), "a tail with a snapshot is read message by message"
@@ -200,7 +198,7 @@ class Tail(Generic[E]):
                 self._error = error
 
     async def _stream_from_home(self) -> None:
-        """Stream from the home node until it fails or the home changes, then prepare to resume."""
+        """Stream from the node that serves reads until it fails or reads move, then prepare to resume."""
         endpoint = self._router.home
         before = self._position
         delay = 0.0
@@ -244,7 +242,7 @@ class Tail(Generic[E]):
 
     @property
     def _stream_timeout_s(self) -> float:
-        """The stream timeout. It grows if several nodes time out, since the link may just be slow."""
+        """How long a stream may be silent. It grows if several nodes time out: the link may just be slow."""
         return self._config.tail_silence_max_s * timeouts.backoff(self._stream_timeouts - 1)
 
     async def _stream(self, endpoint: str) -> None:
@@ -280,10 +278,10 @@ class Tail(Generic[E]):
                     if message.last >= message.first:
                         self._router.saw(message.last)
                         self._advanced_at = trio.current_time()
-                        # After a pause of this process, ``silence`` may be over already, and cancel the send.
+                        # Send first: after a process pause, ``silence`` may have expired and cancel the send.
                         await self._send.send(message)
                         self._position = message.last
-                    elif not is_quiet and message.current <= message.last:  # else it is queued at the node
+                    elif not is_quiet and message.current <= message.last:  # else the node has more to send
                         await self._check_idle(endpoint)
                     if message.current <= message.last:
                         self._stream_timeouts = 0
@@ -312,7 +310,7 @@ class Tail(Generic[E]):
             )
 
     async def _check_idle(self, endpoint: str) -> None:
-        """Raise ``Unavailable`` if the node is idle because it is cut off."""
+        """Raise ``Unavailable`` if the tail is idle only because its node lags behind the journal."""
         now = trio.current_time()
         if self._target > self._position:
             if now - self._target_at >= GRACE_S:
@@ -353,7 +351,7 @@ class Tail(Generic[E]):
 
 
 class Commits:
-    """The commits of a tail, one by one."""
+    """An asynchronous iterator over a tail's commits, one at a time instead of in messages."""
 
     def __init__(self, tail: Tail[Any]) -> None:
         self._tail = tail

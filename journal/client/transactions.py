@@ -4,8 +4,7 @@ All reads of one run are made at one revision, and their keys and ranges are rec
 buffered until the function returns, then sent as one offer that is conditional on those reads. The
 function may therefore run several times, and must have no side effects outside its transaction.
 
-A read-only transaction needs no offer: its reads form a consistent snapshot at a linearizable
-revision.
+A read-only transaction needs no offer: its reads form a consistent snapshot at a linearizable revision.
 """
 
 from __future__ import annotations
@@ -44,8 +43,8 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 RETRIED = frozenset({Reason.READ, Reason.RANGE, Reason.COMPACTED, Reason.FUTURE})
-"""Rejections that a rerun may resolve. The others (bounds, a missing key) concern the function's
-writes, not stale reads, and would recur."""
+"""Rejection reasons that mean stale reads, so that a rerun may commit. Other reasons, such as a value out of
+bounds or a missing key, concern the writes, and would recur."""
 
 
 @dataclass(slots=True)
@@ -67,7 +66,7 @@ class Transaction:
     label: str = ""
     """A description that appears in the receipts of offers that conflict with this transaction."""
     revision: Revision | None = None
-    """The revision of its reads; None until the first. After the commit: the commit's own."""
+    """The revision that the transaction reads at; None before its first read. Afterwards, its commit's."""
     _keys: dict[bytes, Record | None] = field(default_factory=dict)
     _ranges: dict[tuple[bytes, bytes], None] = field(default_factory=dict)
     _mutations: list[Mutation] = field(default_factory=list)
@@ -96,10 +95,8 @@ class Transaction:
         return self._keys[key]
 
     async def scan(self, start: bytes, end: bytes, limit: int | None = None) -> list[tuple[bytes, bytes]]:
-        """Return (key, value) for start <= key < end, in order (``end=b""``: no upper bound).
-
-        The whole range counts as read; with a ``limit``, only the part that was scanned.
-        """
+        """Return (key, value) for start <= key < end, in order (``end=b""``: no upper bound). Any later write
+        to the range is a conflict; with a ``limit``, only one to the part that was scanned."""
         # Buffered deletes may hide stored keys, so read that many keys beyond the limit.
         hidden = len(self._written) if limit is not None else 0
         base_limit = None if limit is None or self._deleted_ranges else limit + hidden
@@ -174,17 +171,14 @@ class Transaction:
         self._written[key] = _Written(None, computed=True)
 
     def expect(self, key: bytes, revision: int) -> None:
-        """Commit only if ``key`` still has this modification revision (0: absent).
-
-        Otherwise ``OfferRejected`` is raised, and the function is not run again. Use this for a
-        lock's ``held.fence``.
-        """
+        """Commit only if ``key`` still has this modification revision (0: absent), as for a lock's
+        ``held.fence``. Otherwise ``OfferRejected`` is raised, and the function is not run again."""
         self._expected[key] = revision
 
     # -- the offer --------------------------------------------------------------------
 
     def offer(self) -> Offer | None:
-        """Return the offer that commits this run, or None if it wrote nothing."""
+        """Return the offer that commits the writes if the reads are unchanged; None without writes."""
         if not self._mutations:
             return None
         return Offer(
@@ -198,7 +192,7 @@ class Transaction:
 
 
 def new_transaction(reads: Reads, timeout_s: float | None, label: str) -> Transaction:
-    """Return a transaction whose first read decides its revision, linearizably."""
+    """Return a new transaction. Its first read is linearizable, and fixes the revision of all later ones."""
     return Transaction(reads, LINEARIZABLE, timeout_s, label)
 
 
@@ -211,10 +205,8 @@ async def transact(
     timeout_s: float | None,
     sleep: Callable[[float], Awaitable[None]] = trio.sleep,
 ) -> T:
-    """Run ``function`` until its writes are committed through ``submit``; see ``Journal.transact``.
-
-    It waits only in ``reads``, ``submit`` and ``sleep``, so that it can run outside trio, too.
-    """
+    """Run ``function`` until its writes are committed through ``submit``; see ``Journal.transact``. It waits
+    only in ``reads``, ``submit`` and ``sleep``, so that it can run outside trio, too."""
     config, rng = router.config, router.rng
     for attempt in itertools.count(1):
         transaction = new_transaction(reads, timeout_s, label)

@@ -1,4 +1,4 @@
-"""Routing of encrypt and decrypt requests to a node that has the sealing keys."""
+"""Routing of encrypt and decrypt requests to a node that has the encryption keys."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from journal.errors import VaultClosed
 async def call_node_with_keys(
     router: Router, ask: Callable[[Connection], Awaitable[bytes]], timeout_s: float | None
 ) -> bytes:
-    """Try each node until one has the keys: while a key is being added, or nodes are getting their
-    identities, only some do. Raises ``VaultClosed`` if none has them."""
+    """Call each node until one has the encryption keys: only some do while a key is being added, or while
+    nodes are getting their certificates. Raises ``VaultClosed`` if none has them."""
     closed = VaultClosed("no node is available")
     for _ in router.endpoints:
         try:

@@ -66,10 +66,8 @@ async def wait_for(
 
 @call
 async def barrier(journal: Journal, key: bytes, *, timeout_s: float | None = None) -> None:
-    """Return as soon as ``key`` does not exist: putting it blocks all callers, deleting it releases them.
-
-    A barrier that is bound to a lease also opens when its owner dies. Raises ``NotInTime``.
-    """
+    """Return as soon as ``key`` does not exist: putting it blocks all callers, deleting it releases them. A
+    barrier that is bound to a lease also opens when its owner dies. Raises ``NotInTime``."""
     await wait_for(journal, key, is_absent, timeout_s=timeout_s)
 
 
@@ -95,7 +93,8 @@ async def double_barrier(
 
 
 async def _begin(journal: Journal, name: bytes, own: Held, parties: int) -> bytes:
-    """Wait for a full group and return its id. A party that sees enough waiters groups them atomically."""
+    """Wait until this party is in a group of ``parties`` clients, and return the group's id. A party that
+    sees enough waiters forms the group, by writing its own key as the value of theirs in one offer."""
     while True:
         revision, places = await line(journal, name, Line.BARRIER)
         group = dict(places).get(own.key)
@@ -113,8 +112,8 @@ async def _begin(journal: Journal, name: bytes, own: Held, parties: int) -> byte
 
 
 async def _end(journal: Journal, name: bytes, own: Held, group: bytes) -> None:
-    """Wait until the whole group has finished. Its first party stays to the end and watches the others one
-    by one; they watch only the first, so each is woken once."""
+    """Wait until all parties of a double barrier's group have left the block. The first party keeps its key
+    to the end and watches the others one by one; they watch only that key, so each is woken once."""
     while True:
         revision, places = await line(journal, name, Line.BARRIER)
         keys = [key for key, record in places if record.value == group]

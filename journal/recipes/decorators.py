@@ -1,7 +1,6 @@
 """Decorators that make one recipe work with ``journal.client``, ``journal.aio`` and ``journal.sync``.
 
-A recipe is written once, for the trio client, with which it runs directly. With either of the other clients,
-it runs in that client's thread, and the caller waits for it.
+A recipe is written once, for the trio client. With the other two, it runs in the client's thread.
 """
 
 from __future__ import annotations
@@ -46,7 +45,7 @@ class Block(Protocol[P, T]):
 
 
 def call(recipe: Callable[Concatenate[Journal, P], Coroutine[Any, Any, T]]) -> Call[P, T]:
-    """Turn an asynchronous function into a recipe."""
+    """Make a coroutine function for the trio client callable with the asyncio and blocking clients too."""
 
     @wraps(recipe)
     def either(journal: Journal | AsyncJournal | SyncJournal, *args: Any, **kwargs: Any) -> Any:
@@ -58,7 +57,7 @@ def call(recipe: Callable[Concatenate[Journal, P], Coroutine[Any, Any, T]]) -> C
 
 
 def block(recipe: Callable[Concatenate[Journal, P], AsyncIterator[T]]) -> Block[P, T]:
-    """Turn an asynchronous generator that yields once into a context manager recipe."""
+    """Turn an asynchronous generator that yields once into a context manager for all three clients."""
     manager = asynccontextmanager(recipe)
 
     @wraps(recipe)

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 TTL_S = 10.0
 """Default lease TTL: how long a dead or partitioned holder blocks the others."""
 PERMITS_MAX = 900
-"""Limit per semaphore, because its first waiter watches the keys of all permits."""
+"""Limit on a semaphore's permits: its first waiter watches the keys of all of them in one tail."""
 
 
 @block
@@ -118,10 +118,8 @@ async def semaphore(
 
 
 async def _line_up_agreeing(journal: Journal, name: bytes, permits: int, lease: Lease) -> Held:
-    """Join the line, and record ``permits`` under ``NAME/size/``, bound to the lease.
-
-    The offer is conditional only on the keys of other sizes, so clients with the same size do not conflict.
-    """
+    """Join a semaphore's waiters, and record ``permits`` under ``NAME/size/`` to detect a mismatch. The offer
+    is conditional only on the keys of other sizes, so clients with the same size do not conflict."""
     prefix, place = name + b"/size/", place_key(name, Line.SEMAPHORE, lease)
     size_prefix = b"%s%04d-" % (prefix, permits)
     (start, end), (below, above) = prefix_range(prefix), prefix_range(size_prefix)

@@ -44,7 +44,7 @@ _TRY: ContextVar[trio.CancelScope | None] = ContextVar("try", default=None)
 
 
 class Line(Enum):
-    """The kinds of line that a name can have; each value is the suffix of its places' keys."""
+    """The recipes that can have waiters under one name; each value is the suffix of its waiters' keys."""
 
     LOCK = b".lock"
     SEMAPHORE = b".semaphore"
@@ -63,13 +63,13 @@ class Held:
     key: bytes
     """The key that represents the claim; it exists as long as the claim is held."""
     revision: Revision
-    """The fencing token: every later holder has a higher one. For systems outside the journal."""
+    """The fencing token, to pass to systems outside the journal: every later holder has a higher one."""
     lease: Lease
     """The lease that the claim is bound to; ``lease.sure`` is true while it is certain to be alive."""
 
     @property
     def fence(self) -> tuple[bytes, int]:
-        """A condition for ``Offer.expect``: the claim is still held."""
+        """The (key, revision) pair for ``Offer.expect``: the offer commits only while this is still held."""
         return self.key, self.revision
 
     def fenced(self, *mutations: Mutation, label: str = "") -> Offer:
@@ -82,7 +82,7 @@ def place_key(name: bytes, kind: Line, lease: Lease) -> bytes:
 
 
 async def join_line(journal: Journal, name: bytes, kind: Line, lease: Lease, value: bytes = b"") -> Held:
-    """Join the end of a line of ``name``."""
+    """Create this client's key among the waiters for ``name``, bound to ``lease``. It is last in line."""
     key = place_key(name, kind, lease)
     return await bind(journal, key, lease, Offer((Put(key, value, lease.id),)))
 
@@ -102,7 +102,7 @@ async def entries(
 ) -> tuple[Revision, list[tuple[bytes, Record]]]:
     """Return a revision, and the records under ``folder`` whose id matches the regex ``form``, in key order.
 
-    Reads only the first ``limit`` records, and at most one page of the keys of each nested name.
+    Returns at most ``limit``. Of another recipe's keys nested under ``folder``, it reads one page at most.
     """
     pattern = re.compile(re.escape(folder) + form)
     while True:
@@ -124,7 +124,7 @@ async def entries(
 async def line(
     journal: Journal, name: bytes, kind: Line = Line.LOCK
 ) -> tuple[Revision, list[tuple[bytes, Record]]]:
-    """Return a revision, and the places of a line at that revision, in order of arrival."""
+    """Return a revision, and the keys and records of the waiters for ``name`` then, in order of arrival."""
     revision, places = await entries(journal, name + b"/line/", rb"[0-9a-f]{13,16}(\%s)?" % kind.value)
     return revision, sorted(places, key=lambda place: place[1].create)
 
@@ -136,10 +136,8 @@ async def wait_until_first(
     own: Held,
     is_any_free: Callable[[], Awaitable[bool]] | None = None,
 ) -> None:
-    """Wait until ``own`` is first in its line. Raises ``LeaseLost`` if its key is deleted.
-
-    While ``is_any_free`` returns true, the predecessors are not blocked, so even ``timeout_s=0`` waits.
-    """
+    """Wait until ``own`` is the oldest waiter for ``name``. Raises ``LeaseLost`` if its key is deleted. While
+    ``is_any_free`` returns true, earlier waiters are about to move on, so even ``timeout_s=0`` waits."""
     while True:
         revision, places = await line(journal, name, kind)
         keys = [key for key, _record in places]
@@ -156,7 +154,8 @@ async def wait_until_first(
 async def claim(
     journal: Journal, place: Held, key: bytes, value: bytes, condition: tuple[bytes, int]
 ) -> Held:
-    """Atomically replace the first place of a line with ``key``. Raises ``LeaseLost`` if it is gone."""
+    """Claim a permit or an item: put its ``key`` and delete the waiter's key ``place`` in one offer. Raises
+    ``LeaseLost`` if the waiter's key is gone."""
     offer = Offer((Put(key, value, place.lease.id), Delete(place.key)), expect=(place.fence, condition))
     try:
         held = await bind(journal, key, place.lease, offer)
@@ -179,10 +178,8 @@ def _why_lost(held: Held) -> str:
 
 @asynccontextmanager
 async def holding(journal: Journal, held: Held, *, confirm: bool = True) -> AsyncIterator[None]:
-    """Cancel the block, as a lost lease would, if the key of ``held`` is deleted.
-
-    ``confirm``: read the key again at the end, to catch a deletion that the tail has not delivered yet.
-    """
+    """Cancel the block, as a lost lease would, if the key of ``held`` is deleted. With ``confirm``, read the
+    key again at the end, to catch a deletion that the tail has not delivered yet."""
     lease = held.lease
     with lease.tied_to(partial(_until_gone, journal, held)):
         yield

@@ -32,10 +32,9 @@ from journal.util.lazy import dataclass
 if TYPE_CHECKING:
     from journal.versions import Record
 
-EMPTY = b"\x80"
-"""An empty msgpack map."""
+EMPTY = b"\x80"  # an empty msgpack map
 ITEM_ID = rb"[0-9a-f]{36}"
-"""A revision, a random number, and a position among the values of one ``enqueue``."""
+"""The pattern of a queue item's id: a revision, a random number, and its index within one ``enqueue``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +43,7 @@ class Taken:
 
     value: bytes
     held: Held
-    """Proof of the exclusive claim; later claims have a higher ``revision``."""
+    """This consumer's claim on the item. Later claims have a higher ``revision`` (fencing token)."""
     results: list[Mutation] = field(default_factory=list)
     """Mutations to commit atomically with the item's removal. Append to it in the block."""
 

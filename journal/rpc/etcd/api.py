@@ -36,7 +36,7 @@ METHODS: Final[Mapping[str, Method]] = {
 }
 
 STREAMS_MAX: Final = 8_192
-"""Limit on watch and keep-alive streams, well below a node's call limit: the cluster needs streams too."""
+"""Limit on etcd's watch and keep-alive streams, well below a node's call limit: agents need streams too."""
 
 _PACKAGES: Final = ("/etcdserverpb.", "/v3lockpb.", "/v3electionpb.")
 _INSTEAD: Final = {
@@ -85,7 +85,7 @@ class Api:
         assert {*self._unary, *self._streams} == METHODS.keys()
 
     def serving(self, path: str, metadata: Mapping[str, str]) -> MethodHandler | None:
-        """See ``Dialect``."""
+        """Return the handler of the gRPC method at ``path``; None if it is not in one of etcd's packages."""
         if not path.startswith(_PACKAGES):
             return None
         name = path.partition(".")[2]
@@ -95,7 +95,7 @@ class Api:
         return MethodHandler(METHODS[name], partial(handler, name, metadata.get("hasleader") == "true"))
 
     async def call(self, name: str, needs_leader: bool, request: Any, caller: Caller) -> Any:
-        """``needs_leader``: the client would rather try another node than wait for an election."""
+        """Serve a unary method. With ``needs_leader``, fail at once instead of waiting for an election."""
         with self.backend.translating():
             self._check_leader(needs_leader)
             return await self._unary[name](decoded(request), caller)

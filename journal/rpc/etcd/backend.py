@@ -30,23 +30,23 @@ from journal.space.work import Steps
 T = TypeVar("T")
 
 RETRY_S: Final = 7.0
-"""Time limit for replanning a request that keeps conflicting with other writes."""
+"""Time limit for retrying a request whose offers keep conflicting with other writes."""
 LONG_READS_MAX: Final = 4
-"""Concurrent multi-step reads. Each may hold a whole response in memory."""
+"""Limit on concurrent reads that are too long for one step. Each may hold a whole response in memory."""
 LONG_READS_BEGUN_MAX: Final = 256
-"""Multi-step reads, running or queued. A queued one holds one step's keys in memory."""
+"""Limit on long reads, running and queued together. A queued one holds its first page in memory."""
 LONG_READ_S: Final = 15.0
-"""Timeout of a multi-step read, including queueing. A JSON gateway client may have disconnected unnoticed."""
+"""Timeout of a long read, queueing included: a JSON gateway client may have disconnected unnoticed."""
 LARGE_BYTES: Final = 128 * 1024
 BUFFER_WAIT_S: Final = 5.0
-"""How long a large response waits for earlier ones to be read. Bytes still unread then count as stalled."""
+"""How long a large response waits for clients to read earlier ones. After that they count as stalled."""
 _POLL_S: Final = 0.01
 LEASES_MAX: Final = FOLD_LEASES_MAX * 9 // 10
 BINDINGS_MAX: Final = FOLD_BINDINGS_MAX * 9 // 10
-"""This API stays below the journal's limits, so that the cluster's own processes can still get leases."""
+"""etcd's clients may use 90 % of the journal's leases and leased keys: the rest is for Synod's processes."""
 
 RANGE_LIMITS: Final = ("FOLD_DELETE_RANGE_KEYS_MAX", "FOLD_SCAN_RECORDS_MAX")
-"""Limits that an offer may satisfy if it is replanned at a newer revision, with its ranges split."""
+"""The fold's limits on one range. An offer rejected for these is retried with its ranges split."""
 
 _ALL_KEYS: Final = journal_pb2.ScanRequest(range=journal_pb2.Range(start=keys.ALL[0], end=keys.ALL[1]))
 
@@ -63,7 +63,7 @@ class Backend:
         self._buffer_space_lock = asyncio.Lock()
         self._deferred_lock = asyncio.Lock()
         self._stalled_bytes = 0
-        """Bytes buffered for clients that have stopped reading. They are cut off only at the node's limit."""
+        """Bytes buffered for clients that have stopped reading. New responses do not wait for these."""
         digest = hashlib.sha256(edge.node.config.cluster.encode()).digest()
         self._cluster_id = int.from_bytes(digest[:8], "big") >> 1 | 1
 
@@ -96,7 +96,7 @@ class Backend:
         return View(self.node.space, self.node.space.revision)
 
     async def current(self, *, linearizable: bool = True) -> View:
-        """Return a view that is fresh enough to respond from."""
+        """Return a view of the keys after a read barrier: linearizable by default, otherwise local."""
         consistency = journal_pb2.CONSISTENCY_LINEARIZABLE if linearizable else journal_pb2.CONSISTENCY_LOCAL
         await self.edge.barrier(consistency, 0)
         if not self.node.space.revision:
@@ -110,7 +110,8 @@ class Backend:
         self.node.submit(pack_nameless([offer], 0), reply, None, forward=True)
 
     async def run(self, steps: Steps[T], response: Message | None = None, *, is_scan: bool = False) -> T:
-        """Run all steps, yielding to the node in between. ``response`` is the message that they fill in."""
+        """Run a generator to its end, letting the node work between steps, and return its value. If it takes
+        several steps, also wait for buffer space for ``response``, the message that it fills in."""
         results: list[T] = []
         if is_scan:  # later steps are limited by ``LONG_READS_MAX``
             await self.edge.read_in_share(0, partial(_take_some, steps, results))
@@ -143,7 +144,7 @@ class Backend:
             has_waited = False
             while edge.loop.time() < deadline:
                 stalled = self._stalled_bytes = min(self._stalled_bytes, unsent := edge.unsent_bytes())
-                # Half, because a partly written message counts twice until its last part is written.
+                # Half the free space, because a partly written message counts twice.
                 if unsent - stalled <= max((limit - stalled) // 2 - size, 0):
                     return
                 has_waited = True
@@ -175,8 +176,8 @@ class Backend:
     async def commit_deferred(
         self, deferred: Offer, plain: Offer, caller: Caller, began: float
     ) -> int | Rejected:
-        """Commit ``deferred``, or ``plain`` if that is too large. One at a time: each may hold up all other
-        writes for one commit."""
+        """Commit ``deferred``, whose compares the leader evaluates, or ``plain`` if that is too large.
+        Deferred offers go one at a time: each may hold up all other writes for one commit."""
         async with self._deferred_lock:
             self._check_deadline(began)
             with suppress(OfferInvalid):
@@ -184,7 +185,7 @@ class Backend:
         return await self.commit(plain, caller)
 
     async def after_conflict(self, rejected: Rejected, began: float) -> View:
-        """Return a fresh view to replan on. Raises if a retry cannot succeed or the deadline has passed."""
+        """Return a current view for retrying a rejected offer. Raises if a retry is futile or too late."""
         if rejected.reason is Reason.LIMIT and rejected.field not in RANGE_LIMITS:
             raise over_limit(f"the request is over the journal's limit {rejected.field}")
         self._check_deadline(began)
@@ -205,7 +206,7 @@ class Backend:
 
 
 def _take_some(steps: Steps[T], results: list[T]) -> None:
-    """Run steps for up to ``STEP_KEYS`` of work. After the last one, append their value to ``results``."""
+    """Advance ``steps`` by about ``STEP_KEYS`` keys of work. If it ends, append its value to ``results``."""
     work = 0
     try:
         while work < STEP_KEYS:

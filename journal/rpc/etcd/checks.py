@@ -13,7 +13,8 @@ from journal.rpc.pb import etcd_pb2 as pb
 
 REQUEST_BYTES_MAX: Final = 1536 * 1024
 OPERATIONS_MAX: Final = 128
-"""Limit on compares, and on each branch's operations. A nested transaction gets what its parent leaves."""
+"""Limit on a transaction's compares, and on each branch's operations. In a nested transaction, the limit is
+reduced by the longest of these lists in its parent."""
 NESTED_MAX: Final = 1_024
 """Limit on all compares and operations together, at any depth. It bounds the time that these checks take."""
 
@@ -83,8 +84,11 @@ def _check_txn(request: pb.TxnRequest, operations_max: int) -> None:
 
 
 def _written(branch: Sequence[Operation]) -> tuple[set[bytes], set[keys.Span]]:
-    """Return the keys that a branch may put and the spans that it may delete. A key put by one operation must
-    not be written by another, as a revision has one version per key. Sibling branches never both run."""
+    """Return the keys that a transaction's branch may put, and the ranges that it may delete.
+
+    Raises if one operation puts a key that another writes: a revision has one version per key. The two
+    branches of one nested transaction may share keys, since only one runs.
+    """
     puts: list[tuple[bytes, int]] = []
     deletes: list[tuple[keys.Span, int]] = []
     for index, operation in enumerate(branch):

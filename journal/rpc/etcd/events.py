@@ -13,15 +13,14 @@ from journal.rpc.pb import etcd_pb2 as pb
 from journal.space import Record, Space
 
 MESSAGE_BYTES: Final = 1024 * 1024
-"""At this size a response ends with the current revision, or immediately if fragments are allowed."""
+"""Size at which a watch response is sent: after the revision's last event, or at once as a fragment."""
 
 
 class WatchSpec(NamedTuple):
     """A watch's key range, start revision and options."""
 
     span: keys.Span
-    first: int
-    """The first revision."""
+    first: int  # the start revision
     puts: bool
     deletes: bool
     prev_kv: bool
@@ -85,7 +84,7 @@ def responses(
 def _add(
     response: pb.WatchResponse, space: Space, revision: int, change: Change, before: Record | None
 ) -> int:
-    """Add one event and return its approximate size."""
+    """Add the event for ``change`` to a watch response, and return its approximate size in bytes."""
     response.header.revision = revision
     event, key = response.events.add(), change.key
     if change.value is None:

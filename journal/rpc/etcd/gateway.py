@@ -34,14 +34,14 @@ from journal.security.policy import Caller
 T = TypeVar("T")
 
 BODY_BYTES_MAX: Final = REQUEST_BYTES_MAX * 4 // 3 + 256 * 1024
-"""The largest request in base64, plus an allowance for field names."""
+"""Limit on an HTTP body: the largest etcd request in base64, plus an allowance for field names."""
 STREAM_REQUESTS_MAX: Final = 1_024
 FIRST_RESPONSE_S: Final = 20.0
 """Timeout for a stream's first response. Until then, a client's disconnect would go unnoticed."""
 INLINE_BYTES_MAX: Final = 16 * 1024
-"""Larger messages are converted in a thread: protobuf does that in Python, and the node must not wait."""
+"""Messages above this size are converted to or from JSON in a thread, so as not to stall the node."""
 UNSENT_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Total size of such large responses, from conversion until sent. Their JSON is several times larger."""
+"""Limit on the total protobuf size of large responses not yet sent. Their JSON is several times larger."""
 
 _PATH: Final = re.compile(r"/v3(?:beta|alpha)?/(.*)")
 _NAMES: Final = {
@@ -78,7 +78,7 @@ _SPACES: Final = re.compile(r"\s*")
 
 
 class Etcd(Api):
-    """etcd's API with its gateway: a ``Dialect``."""
+    """etcd's API on one node, over gRPC and as JSON over HTTP/1.1. Implements the server's ``Dialect``."""
 
     body_bytes_max = BODY_BYTES_MAX
 
@@ -142,7 +142,7 @@ class Etcd(Api):
 
 
 class _Pieces:
-    """The rest of a response body, here empty. Until closed, it counts the latest large message as unsent."""
+    """An empty body stream that counts a large response against ``UNSENT_BYTES_MAX`` until it is closed."""
 
     def __init__(self, unsent: dict[_Pieces, int]) -> None:
         self._unsent = unsent
@@ -167,7 +167,7 @@ class _Pieces:
 
 
 class _Stream(_Pieces):
-    """A streaming call: a ``BidiStream`` for its handler, and a chunked body for the HTTP server."""
+    """A streaming call over JSON: a ``BidiStream`` to its handler, and a chunked body to the HTTP server."""
 
     def __init__(self, requests: list[Message], caller: Caller, unsent: dict[_Pieces, int]) -> None:
         super().__init__(unsent)
@@ -186,7 +186,7 @@ class _Stream(_Pieces):
         """Do nothing: the HTTP headers wait for the first response, so that an error gets its own status."""
 
     async def open(self, handler: Callable[[_Stream], Any]) -> bytes:
-        """Start the handler and return the first line. Raises ``CallFailed``; otherwise call ``aclose``."""
+        """Start the handler and return its first response as JSON. On success, call ``aclose`` later."""
 
         async def serve() -> None:
             try:
@@ -209,7 +209,7 @@ class _Stream(_Pieces):
         raise Error.TIMED_OUT.failure()
 
     async def _line(self) -> bytes:
-        """Return the next line, or empty bytes at the end."""
+        """Return the handler's next response as a line of JSON, or empty bytes at the end."""
         self.release()
         response = await bridge.host().run(self._responses.get)
         self._has_ended = not isinstance(response, Message)

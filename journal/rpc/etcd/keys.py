@@ -12,11 +12,11 @@ ALL: Final = prefix_range(PREFIX)
 ETCD_KEY_BYTES_MAX: Final = KEY_BYTES_MAX - len(PREFIX)
 
 COMPACTED: Final = b"synod/etcd/compacted"
-"""The revision of the last Compact, in decimal. The history below it is hidden from this API, but not
-removed: it is the cluster's history too, so only the journal's retention policy deletes it."""
+"""The key that holds the revision of the last etcd Compact call, in decimal. Older history is only hidden
+from etcd's clients: Synod's own processes share it, so only the journal's retention policy deletes it."""
 
 LEASES: Final = b"synod/etcd/lease/"
-"""Prefix of the marker key bound to each lease granted through this API. Other leases are invisible to it."""
+"""Prefix of the marker key bound to each lease of an etcd client. Leases without one are hidden from etcd."""
 
 Span = tuple[bytes, bytes]
 """A half-open range of journal keys, empty unless start < end."""

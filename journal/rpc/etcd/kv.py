@@ -1,4 +1,4 @@
-"""etcd's KV service, with optimistic concurrency: plan a request, submit it, and replan after a conflict."""
+"""etcd's KV service, optimistically: turn a request into a conditional offer, and retry after a conflict."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _RESPONSES = {
 }
 _OF_PLAIN_GET = frozenset(("key", "serializable"))
 PLAIN_TRIES = 2
-"""After this many conflicts the leader is asked to evaluate the compares (``journal.intake.compares``)."""
+"""Conflicts after which a transaction has the leader evaluate its compares (``journal.intake.compares``)."""
 
 
 class Kv:
@@ -59,7 +59,7 @@ class Kv:
                     raise
                 offer = None
             if offer is not None:
-                # Only every other try: a leader of an earlier release rejects each deferred offer.
+                # Only every other try, because a leader of an earlier release rejects each deferred offer.
                 may_defer = conflicts >= PLAIN_TRIES and (conflicts - PLAIN_TRIES) % 2 == 0
                 if may_defer and (deferred := plan.deferred_offer):
                     verdict = await backend.commit_deferred(deferred, offer, caller, began)
@@ -77,7 +77,7 @@ class Kv:
             is_current = True
 
     def _get(self, key: bytes, view: View) -> pb.RangeResponse:
-        """Serve the commonest read without a plan, which would take a quarter of the call's time."""
+        """Serve a plain single-key Range without a ``Plan``, which would be a quarter of the call's time."""
         response = pb.RangeResponse()
         if record := view.get(key := keys.PREFIX + key):
             response.count = 1

@@ -27,7 +27,7 @@ from journal.space.work import Steps
 TTL_S_MIN: Final = 2
 TTL_S_REFUSED_ABOVE: Final = 9_000_000_000
 UNKNOWN_LEASE_S: Final = 4.0
-"""How long a keep-alive waits for its node to learn of the lease. Without a leader it fails sooner."""
+"""How long a keep-alive waits for this node to apply the lease's grant. Without a leader it fails sooner."""
 
 _RANDOM: Final = SystemRandom()
 
@@ -75,7 +75,7 @@ class Leases:
         raise Error.NO_LEASE.failure()
 
     async def _granted_at(self, lease: int) -> int:
-        """Like ``View.lease_granted_at``. A result of 0 is linearizable; any other may be stale."""
+        """Return the revision of a lease's grant, which may be stale; 0 if a linearizable read finds none."""
         backend = self._backend
         return backend.view().lease_granted_at(lease) or (await backend.current()).lease_granted_at(lease)
 

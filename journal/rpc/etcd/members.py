@@ -13,7 +13,7 @@ from journal.security.policy import Caller
 from journal.status import is_stalled
 
 VERSION: Final = "3.5.13"
-"""Clients choose features by it: kube-apiserver asks for a watch's progress only from this version on."""
+"""The etcd version to report. kube-apiserver requests a watch's progress only from this version on."""
 CLUSTER_VERSION: Final = "3.5.0"
 
 

@@ -20,10 +20,9 @@ from journal.rpc.server.edge import Edge
 from journal.security.policy import Caller
 
 SESSIONS_MAX: Final = 256
-"""Client ids in use at once. The least recently used is dropped, and its caller later gets a new one."""
+"""Limit on sessions for etcd callers. The least recently used is dropped; its caller later gets a new one."""
 BATCH_OFFERS_MAX: Final = 256
 BATCH_BYTES: Final = 256 * 1024
-"""Offers share a batch up to this size."""
 LARGE_VALUES_BYTES: Final = 4096
 
 _RANDOM: Final = SystemRandom()
@@ -36,7 +35,7 @@ class _Waiting(NamedTuple):
 
 
 class _Session:
-    """One client id, with its sequence numbers and its batch in progress."""
+    """One client id that this node uses for an etcd caller, with its sequence numbers and its next batch."""
 
     def __init__(self, edge: Edge, caller: Caller) -> None:
         self._edge = edge
@@ -54,7 +53,7 @@ class _Session:
 
     @property
     def is_exhausted(self) -> bool:
-        """True if an old offer without a verdict has exhausted the session's window of sequence numbers."""
+        """True if the next sequence number is too far past an offer without a verdict for the journal."""
         return self._next - self._acked >= FOLD_SESSION_WINDOW_OFFERS_MAX
 
     def add(self, offer: Offer, caller: Caller) -> asyncio.Future[Verdict | JournalError]:
@@ -109,7 +108,7 @@ class Offers:
         self._sessions: OrderedDict[object, _Session] = OrderedDict()
 
     async def submit(self, offer: Offer, caller: Caller) -> Verdict:
-        """Return the verdict, once this node has folded it. Raises what ``Node.submit`` does."""
+        """Submit an offer; return its verdict once this node has applied it. Raises as ``Node.submit``."""
         size = sum(len(mutation.value) for mutation in offer.mutations if type(mutation) is Put)
         name = caller.identity, caller.serial, caller.is_tls, size >= LARGE_VALUES_BYTES
         session = self._sessions.get(name)

@@ -34,18 +34,19 @@ _FIELDS: Final = (
 )
 """Field names in a record and in a compare, indexed by ``Compare.CompareTarget``."""
 _PIECE_PAGES_MAX: Final = FOLD_SCAN_RECORDS_MAX // (2 * (4 * PAGE_KEYS + 1_000))
-"""Pages per piece of a split range: half the fold's scan limit, given the bound per page (``Space.page``)."""
+"""Pages of keys per piece when a large range delete is split. Even if each page scans the most records that
+``Space.page`` may, a piece stays within half of the fold's scan limit."""
 
 
 class Write(NamedTuple):
-    """A put, with ``ignore_value`` and ``ignore_lease`` resolved."""
+    """A planned put, with the value and lease that ``ignore_value`` and ``ignore_lease`` keep filled in."""
 
     put: Put
     prev_kv: bool
 
 
 class Branch(NamedTuple):
-    """A transaction whose compares have been evaluated."""
+    """The branch that a transaction's compares chose, and its planned operations."""
 
     succeeded: bool
     actions: list[Action]
@@ -55,7 +56,7 @@ Action = pb.RangeRequest | pb.DeleteRangeRequest | Write | Branch
 
 
 class Plan:
-    """Collects the offer while ``decide`` runs."""
+    """Translates one etcd request into an offer: run ``decide``, then read ``offer``."""
 
     def __init__(self, view: View, *, splits: bool = False) -> None:
         """``splits``: split each deleted range, as it may exceed the fold's limit for one mutation."""
@@ -65,14 +66,14 @@ class Plan:
         self._put_bytes = self._deleted_keys = 0
         self._expect: dict[bytes, int] = {}
         self._compared: dict[bytes, int] = {}
-        """Like ``_expect``, for the single keys that ``_compares`` read."""
+        """The modification revisions of the single keys that compares read. ``deferred_offer`` omits them."""
         self._compares: list[Compare] = []
         self._past_revisions: list[int] = []
         self._ranges: dict[keys.Span, None] = {}
 
     @property
     def offer(self) -> Offer | None:
-        """The offer, or None if the request writes nothing."""
+        """The offer, conditional on every key that the plan read; None if the request writes nothing."""
         if not self._mutations:
             return None
         expect, ranges = tuple((self._compared | self._expect).items()), tuple(self._ranges)
@@ -80,12 +81,13 @@ class Plan:
 
     @property
     def deferred_offer(self) -> Offer | None:
-        """The offer, conditional only on its compares' results. None if it has no compares, or too many."""
+        """The offer in a form whose compares the leader evaluates again, so that a write to a compared key
+        conflicts only if it changes the result. None if there are no compares, or too many."""
         offer = Offer(tuple(self._mutations), expect=tuple(self._expect.items()), label=LABEL)
         return deferred(offer, self._compares)
 
     def decide(self, request: Operation) -> Steps[Action]:
-        """Plan the request. Raises ``CallFailed``, which is a valid response only if the view is current."""
+        """Evaluate the compares and collect the writes. A ``CallFailed`` is final only on a current view."""
         action = yield from self._decide(request)
         if not self._splits and isinstance(request, pb.TxnRequest):
             yield from self._count_ranges()
@@ -95,7 +97,7 @@ class Plan:
         return action
 
     def _count_ranges(self) -> Steps[None]:
-        """Count the keys to delete if the ranges are too many for the fold's per-range limit to suffice."""
+        """Enforce ``DELETED_KEYS_MAX`` by counting, unless the fold's limit per range already ensures it."""
         spans = [(op.start, op.end) for op in self._mutations if isinstance(op, DeleteRange)]
         for span in spans if len(spans) * FOLD_DELETE_RANGE_KEYS_MAX > DELETED_KEYS_MAX else ():
             for part in self._view.parts(span):

@@ -26,8 +26,6 @@ _RESPONSE_FIELDS: Final = {
 
 
 class Results:
-    """Builds the response of one transaction."""
-
     def __init__(self, before: View) -> None:
         self._before = before
         self._revision = before.revision
@@ -37,7 +35,7 @@ class Results:
         self._room = RESPONSE_BYTES_MAX
 
     def write(self, action: Action, response: Any) -> Steps[None]:
-        """Fill in the response to an action. Raises ``CallFailed`` if it gets too large."""
+        """Fill in ``response`` for one operation of a transaction. Raises ``CallFailed`` if too large."""
         if isinstance(action, Write):
             key = action.put.key
             if action.prev_kv and (replaced := self._before.get(key)):
@@ -95,7 +93,7 @@ class Results:
         yield from self._add(response.kvs, _without_values(kept) if request.keys_only else kept)
 
     def _parts(self, span: keys.Span) -> Iterator[Part]:
-        """Yield the keys in ``span`` as they are after the actions replayed so far."""
+        """Yield the keys in ``span``, with the transaction's earlier puts and deletes applied."""
         for part in self._before.parts(span):
             start, end = part.span
             deleted = [(low, high) for low, high in self._deleted if low < end and start < high]

@@ -16,7 +16,7 @@ from journal.space import Record, Space
 PAGE_KEYS: Final = 500
 PAGE_BYTES: Final = 512 * 1024
 STEP_KEYS: Final = 500
-"""Work, in keys, that is done before yielding to the node."""
+"""Keys that a long operation reads before it lets the node's event loop run other work."""
 RESPONSE_BYTES_MAX: Final = 32 * 1024 * 1024
 KEY_VALUE_BYTES: Final = 48
 """Upper bound on the size of a ``KeyValue`` beyond its key and value."""
@@ -25,7 +25,7 @@ Row = tuple[bytes, Record]
 
 
 class Part(NamedTuple):
-    """All the rows in one subrange of a span, and the cost of reading them."""
+    """One page of a range read: all rows of the subrange ``span``, and the cost of reading them, in keys."""
 
     rows: Sequence[Row]
     span: keys.Span
@@ -64,7 +64,7 @@ class View(NamedTuple):
             raise Error.COMPACTED.failure()
 
     def lease_granted_at(self, lease: int) -> int:
-        """Return the modification revision of a lease's key; 0 if this API has no such lease."""
+        """Return the revision at which ``lease`` was granted through etcd's API; 0 if no such one lives."""
         record = self.get(keys.lease_key(lease))
         return record.mod if record is not None and record.lease == lease != 0 else 0
 
@@ -78,6 +78,6 @@ def size_of(key: bytes, record: Record) -> int:
 
 
 def fill(message: Any, key: bytes, record: Record) -> None:
-    """Fill a ``KeyValue`` message from a record."""
+    """Fill etcd's ``KeyValue`` message from a journal key and its record."""
     message.key = keys.outside(key)
     message.create_revision, message.mod_revision, message.version, message.lease, message.value = record

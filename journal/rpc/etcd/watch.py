@@ -1,8 +1,8 @@
 """etcd's Watch service. Like a tail, a watch is only a position, so nothing queues up for a slow reader.
 
 One task serves all watches of a stream, and is the only one to write. So ``created`` precedes a watch's
-events, and progress never overtakes them. Events are read within the loop's time slices (``server.shares``).
-While one watch waits for the catch-up slice, the task serves the stream's other watches.
+events, and progress never overtakes them. Reads of events get bounded slices of the event loop's time, with
+one for lagging readers (``server.shares``). While a watch waits for that one, the stream's others are served.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from journal.types import Revision
 from journal.util.lazy import dataclass
 
 WATCHES_MAX: Final = 10_000
-"""Watches per node. They are counted separately from tails, so they cannot crowd out the cluster's own."""
+"""Limit on etcd watches per node. They are counted apart from tails, so that they cannot crowd those out."""
 TICK_S: Final = 1.0
 PROGRESS_TICKS: Final = 5
 """Interval between the progress notifications of an idle watch."""
@@ -37,9 +37,9 @@ LEADERLESS_TICKS_MAX: Final = 3
 CHUNK_BYTES: Final = 256 * 1024
 """Bytes of the log read for one watch before the next watch is served."""
 PREVIOUS_READS_MAX: Final = 32
-"""Limit on the previous values that are read to estimate whether a chunk is large."""
+"""Limit on the previous values (``prev_kv``) that are read to estimate the size of a watch's next events."""
 STEP_S: Final = 0.02
-"""Time limit for building events without yielding. Not a count: one old value may cost a whole slot read."""
+"""Time limit for building events without yielding. Not a count: one old value may cost a disk read."""
 NO_WATCH: Final = -1
 
 
@@ -49,11 +49,11 @@ class _Watcher:
     watch: Watch
     notifies: bool
     is_idle: bool = True
-    """True if it has had no events since the last round of progress notifications."""
+    """True if the watch has had no events since the last round of progress notifications."""
 
 
 class _Events(NamedTuple):
-    """One step's result. ``rest`` is None when the chunk is finished."""
+    """A step of building watch events: a complete response, if any, and the iterator (None at its end)."""
 
     response: pb.WatchResponse | None
     rest: Iterator[pb.WatchResponse | None] | None
@@ -110,9 +110,9 @@ class _Stream:
         self._behind: dict[int, None] = {}
         """Watches that may have events, in the order in which they are served."""
         self._catching_up: dict[int, None] = {}
-        """Watches moved out of ``_behind`` because they lag far behind, also in order."""
+        """Watches that lag far behind, and wait in this order for the time slice of lagging readers."""
         self._catch_up_read: asyncio.Future[_Events | int] | None = None
-        """The queued read for the first of those."""
+        """The pending read of events for the first watch in ``_catching_up``."""
         self._next_id = 0
         self._owes_progress = False
         self._ticks = self._leaderless_ticks = 0
@@ -163,7 +163,7 @@ class _Stream:
         self._wakeup.set()
 
     async def _send(self, response: pb.WatchResponse) -> None:
-        """Send a response, whose revision defaults to the current one."""
+        """Send a watch response. If its header has no revision, it gets the node's current one."""
         self._backend.sign(response.header, response.header.revision or self._hub.revision)
         await self._conversation.write(response)
 
@@ -232,7 +232,7 @@ class _Stream:
         self._wakeup.set()
 
     async def _serve_watches(self) -> None:
-        """Send at most one chunk of a watch that catches up, and one of a watch that is up to date."""
+        """Send the next events of at most one lagging watch, and of one that is nearly up to date."""
         shares = self._edge.shares
         # This comes first: the read may have put its watch into ``_behind`` again, for later revisions.
         if self._catch_up_read is not None and self._catch_up_read.done():
@@ -257,7 +257,8 @@ class _Stream:
         return share.submit(watcher.watch.first, partial(self._read_chunk, watcher, skips=skips))
 
     def _read_chunk(self, watcher: _Watcher, *, skips: bool) -> _Events | int:
-        """Take a watch's next chunk. Put a large one back and return its size: thousands may be waiting."""
+        """Read a watch's next commits and start building events. If the values are large, put them back and
+        return their size: thousands of watches may wait for buffer space, and must not each hold a copy."""
         space, wanted = self._backend.node.space, watcher.wanted
         chunk = self._hub.take(watcher.watch, CHUNK_BYTES, [wanted.span] if skips else ())
         if (size := _value_bytes(space, wanted, chunk.commits)) > LARGE_BYTES:
@@ -274,7 +275,7 @@ class _Stream:
         return _step(rest)
 
     async def _send_events(self, watch_id: int, share: Share, reading: asyncio.Future[_Events | int]) -> None:
-        """Send one chunk's events."""
+        """Send the events that ``reading`` yields; cancel the watch if they are compacted or too large."""
         watcher, node = self._watchers[watch_id], self._backend.node
         try:
             events = await reading
@@ -297,8 +298,8 @@ class _Stream:
             await self._cancel(watch_id, cancel_reason=failure.text)
 
     def _has_begun(self, watcher: _Watcher) -> bool:
-        """Return whether progress may be reported. A client resumes after the last reported revision, so one
-        before the watch's start, as on a lagging node, would give it duplicate events."""
+        """Return whether the node has reached the watch's start, so that progress may be reported. A client
+        resumes after the last reported revision, so an earlier one would give it duplicate events."""
         return watcher.wanted.first <= self._hub.revision + 1
 
     async def _tick(self) -> None:

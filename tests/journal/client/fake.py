@@ -237,7 +237,7 @@ class FakeJournal:
 
 
 class Fate(Enum):
-    """The fault, if any, to inject into one submit message."""
+    """The network fault, if any, to inject into one submit message."""
 
     WELL = auto()
     REQUEST_LOST = auto()  # never arrives, and the connection breaks
@@ -254,7 +254,7 @@ BAD = tuple(fate for fate in Fate if fate is not Fate.WELL)
 
 @dataclass
 class Faults:
-    """Chooses each message's fault: from ``script`` first, then at random."""
+    """Chooses each submit message's fault: from ``script`` first, then with probability ``rate``."""
 
     rng: random.Random = field(default_factory=lambda: random.Random(0))
     rate: float = 0.0
@@ -269,7 +269,7 @@ class Faults:
 
 
 class FakeNode:
-    """One node's view of the journal, and its fault settings."""
+    """A fake node: its role, how far it lags behind the shared journal, and the faults to inject."""
 
     def __init__(self, endpoint: str, journal: FakeJournal) -> None:
         self.endpoint = endpoint

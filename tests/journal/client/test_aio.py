@@ -53,7 +53,7 @@ async def test_cancelling_a_call_cancels_it_in_the_client_thread(way, cluster):
 
 
 @on_asyncio
-async def test_a_cancelled_offer_that_was_not_sent_is_never_committed(way, cluster):
+async def test_offer_cancelled_before_it_was_sent_is_never_committed(way, cluster):
     async with opened(cluster) as journal:
         cluster.lead(None)
         put = asyncio.create_task(journal.put(b"a", b""))
@@ -65,7 +65,7 @@ async def test_a_cancelled_offer_that_was_not_sent_is_never_committed(way, clust
 
 
 @on_asyncio
-async def test_a_message_that_arrives_for_a_cancelled_wait_is_not_lost(way, cluster):
+async def test_tail_message_that_arrives_as_its_reader_is_cancelled_goes_to_the_next_read(way, cluster):
     async with opened(cluster) as journal, journal.tail(0) as tail:
         for revision in range(1, 4):
             wait = asyncio.create_task(anext(tail.commits()))
@@ -80,7 +80,7 @@ async def test_a_message_that_arrives_for_a_cancelled_wait_is_not_lost(way, clus
 
 
 @on_asyncio
-async def test_cancelled_lock_waiter_leaves_the_line(way, cluster):
+async def test_cancelled_lock_waiter_deletes_its_key(way, cluster):
     async def wait():
         async with recipes.lock(journal, b"job"):
             raise AssertionError
@@ -97,7 +97,7 @@ async def test_cancelled_lock_waiter_leaves_the_line(way, cluster):
 
 
 @on_asyncio
-async def test_a_lock_that_is_granted_to_a_cancelled_wait_is_released(way, cluster):
+async def test_lock_acquired_just_as_its_waiter_is_cancelled_is_released(way, cluster):
     async def wait():
         async with recipes.lock(journal, b"job"):
             raise AssertionError
@@ -111,7 +111,7 @@ async def test_a_lock_that_is_granted_to_a_cancelled_wait_is_released(way, clust
 
 
 @on_asyncio
-async def test_lease_loss_interrupts_any_await_in_the_block_without_cancelling_the_task(way, cluster):
+async def test_lease_loss_raises_lease_lost_from_any_await_and_leaves_the_task_uncancelled(way, cluster):
     async with opened(cluster) as journal:
         with pytest.raises(LeaseLost):
             async with recipes.lock(journal, b"job") as held:

@@ -23,7 +23,7 @@ ROOT = Path(__file__).parents[3]
 
 @pytest.fixture(scope="module")
 def processes(tmp_path_factory):
-    """A long election timeout, so that a busy machine causes no election: these calls are not retried."""
+    """Three nodes with a long election timeout: these tests do not retry, so load must cause no election."""
     calm = "--election-timeout-ms", "2500"
     cluster = LocalCluster.create(tmp_path_factory.mktemp("plain"), nodes=3, node_args=calm)
     cluster.start()
@@ -91,7 +91,7 @@ def test_retry_is_deduplicated_but_reusing_an_id_for_another_offer_fails(stub):
         submit(stub, put(b"plain/second"), client=b"forgetful")
 
 
-def test_a_command_that_knows_one_follower_writes_through_it(follower, monkeypatch):
+def test_one_shot_client_given_only_a_follower_has_its_offer_forwarded(follower, monkeypatch):
     once, asked = Once([follower]), set()
     ask = once._ask
     monkeypatch.setattr(once, "_ask", lambda endpoint, *rest: asked.add(endpoint) or ask(endpoint, *rest))
@@ -126,7 +126,7 @@ def test_keys_of_a_large_lease_are_paged_and_its_revocation_is_tailed_in_parts(s
     assert sorted(change.key for change in changes) == keys
 
 
-def test_large_receipts_are_split_across_replies(stub):
+def test_submit_stream_delivers_all_results_when_rejections_exceed_one_grpc_message(stub):
     expect = [pb.Expect(key=b"plain/%04000d" % 0, revision=1)]
     batch = pb.Batch(offers=[pb.Offer(expect=expect, mutations=[put(b"plain/never")])] * 100)
     replies = stub.Submit(iter([pb.SubmitRequest(id=number, batch=batch) for number in range(12)]))

@@ -93,7 +93,9 @@ def clock(kind: str) -> MockClock | None:
     return None if kind == "grpc" else MockClock(autojump_threshold=0)
 
 
-async def test_submit(kind: str, clock: object, real: LocalCluster) -> None:
+async def test_submit_commits_once_per_id_and_outcome_returns_the_verdict(
+    kind: str, clock: object, real: LocalCluster
+) -> None:
     async with world(kind, real) as w:
         first, second = await w.submit(w.put(b"a", b"1"), w.put(b"b", b"2"))
         assert isinstance(first, int)
@@ -109,7 +111,9 @@ async def test_submit(kind: str, clock: object, real: LocalCluster) -> None:
         assert await w.leader.outcome(os.urandom(16), 1) is None
 
 
-async def test_submit_refused(kind: str, clock: object, real: LocalCluster) -> None:
+async def test_submit_at_a_follower_or_with_an_invalid_offer_raises_and_commits_nothing(
+    kind: str, clock: object, real: LocalCluster
+) -> None:
     async with world(kind, real) as w:
         with pytest.raises(NotLeader):
             await w.submit(w.put(b"a"), at=w.follower)
@@ -120,7 +124,9 @@ async def test_submit_refused(kind: str, clock: object, real: LocalCluster) -> N
         assert (await w.leader.get([w.prefix + b"a"], at=None, consistency=LINEARIZABLE)).records == [None]
 
 
-async def test_get(kind: str, clock: object, real: LocalCluster) -> None:
+async def test_get_returns_current_and_past_records_at_leader_and_follower(
+    kind: str, clock: object, real: LocalCluster
+) -> None:
     async with world(kind, real) as w:
         (old,) = await w.submit(w.put(b"a", b"1"))
         (new,) = await w.submit(w.put(b"a", b"2"), first=2)
@@ -145,7 +151,9 @@ async def test_get(kind: str, clock: object, real: LocalCluster) -> None:
                 await connection.get([], at=Revision(10**9), consistency=LINEARIZABLE)
 
 
-async def test_scan(kind: str, clock: object, real: LocalCluster) -> None:
+async def test_scan_continues_at_the_first_pages_revision_on_another_node(
+    kind: str, clock: object, real: LocalCluster
+) -> None:
     async with world(kind, real) as w:
         verdicts = await w.submit(*[w.put(b"%02d" % i, b"x" * 100) for i in range(10)])
         end = w.prefix + b"\xff"
@@ -167,7 +175,9 @@ async def test_scan(kind: str, clock: object, real: LocalCluster) -> None:
         assert all(key >= end for key, _record in nothing.items)
 
 
-async def test_tail(kind: str, clock: object, real: LocalCluster) -> None:
+async def test_tail_delivers_contiguous_revisions_filtered_by_prefix(
+    kind: str, clock: object, real: LocalCluster
+) -> None:
     async with world(kind, real) as w:
         verdicts = await w.submit(*[w.put(b"%02d" % i) for i in range(8)])
         after = Revision(verdicts[0] - 1)  # type: ignore[operator]
@@ -201,7 +211,9 @@ async def test_idle_tail_sends_progress_messages(kind: str, clock: object, real:
                 assert not message.commits
 
 
-async def test_leases(kind: str, clock: object, real: LocalCluster) -> None:
+async def test_keep_alive_succeeds_only_at_the_leader_and_for_an_existing_lease(
+    kind: str, clock: object, real: LocalCluster
+) -> None:
     async with world(kind, real) as w:
         lease = int.from_bytes(os.urandom(7), "big") + 1
         await w.submit(Offer((LeaseGrant(lease, 60_000),)))
@@ -212,7 +224,9 @@ async def test_leases(kind: str, clock: object, real: LocalCluster) -> None:
             await w.follower.lease_keep_alive(lease)
 
 
-async def test_operations(kind: str, clock: object, real: LocalCluster) -> None:
+async def test_status_compact_and_leadership_transfer_reach_the_leader(
+    kind: str, clock: object, real: LocalCluster
+) -> None:
     async with world(kind, real) as w:
         (revision,) = await w.submit(w.put(b"a"))
         assert isinstance(revision, int)
@@ -232,7 +246,9 @@ async def test_operations(kind: str, clock: object, real: LocalCluster) -> None:
         assert (await w.leader.status()).role == "leader"
 
 
-async def test_closing(kind: str, clock: object, real: LocalCluster) -> None:
+async def test_calls_on_a_closed_connection_raise_and_closing_twice_is_harmless(
+    kind: str, clock: object, real: LocalCluster
+) -> None:
     async with world(kind, real) as w:
         await w.submit(w.put(b"a"))
         await w.leader.aclose()
@@ -243,7 +259,7 @@ async def test_closing(kind: str, clock: object, real: LocalCluster) -> None:
             await w.leader.get([], at=None, consistency=LOCAL)
 
 
-def test_a_program_that_only_connects_does_not_load_the_node() -> None:
+def test_importing_the_client_imports_no_server_packages() -> None:
     program = "import sys, journal.client, journal.rpc.client.connection; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
     packages = {name.split(".")[1] for name in done.stdout.split() if name.startswith("journal.")}

@@ -19,17 +19,17 @@ PAGE = ROOT / "docs/tutorials/write-a-client.md"
 TEXT = PAGE.read_text()
 
 
-def test_link_targets_exist() -> None:
+def test_client_tutorial_has_no_broken_links() -> None:
     for target in re.findall(r"\]\(([^)#]+)\)", TEXT):
         assert (PAGE.parent / target).exists(), target
 
 
-def test_every_example_is_mentioned() -> None:
+def test_client_tutorial_mentions_every_example_program() -> None:
     for path in (ROOT / "scripts" / "examples").glob("*.py"):
         assert f"scripts/examples/{path.name}" in TEXT, path.name
 
 
-def test_methods_that_are_named_exist() -> None:
+def test_methods_and_imports_in_the_client_tutorial_exist() -> None:
     for name in re.findall(r"\bjournal\.(\w+)\(", TEXT):
         assert hasattr(SyncJournal if name == "close" else Journal, name), name
     for name in re.findall(r"from journal\.client import ([\w, ]+)", TEXT):
@@ -47,7 +47,7 @@ def test_documented_defaults_match_the_config() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("mode", ["-i", "-"], ids=["pasted", "as a script"])
-def test_the_examples_print_what_their_comments_say(processes: LocalCluster, mode: str) -> None:
+def test_tutorial_code_prints_what_its_comments_say(processes: LocalCluster, mode: str) -> None:
     code = "\n".join(re.findall(r"```python\n(.*?)```", TEXT, re.DOTALL))
     code = re.sub(r"127\.0\.0\.1:[\d.:,]+", ",".join(processes.endpoints), code)
     shown = re.findall(r"print\(.*  # (.*)", code)

@@ -31,18 +31,18 @@ EXPECTED_OUTPUT = {
 }
 
 
-def test_every_example_has_expected_output() -> None:
+def test_every_example_program_has_its_expected_output_listed() -> None:
     assert {path.name for path in FOLDER.glob("*.py")} == set(EXPECTED_OUTPUT)
 
 
 @pytest.mark.parametrize("name", sorted(EXPECTED_OUTPUT))
-def test_an_example_is_short(name: str) -> None:
+def test_example_program_has_at_most_40_lines(name: str) -> None:
     assert len((FOLDER / name).read_text().splitlines()) <= 40
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(EXPECTED_OUTPUT))
-def test_an_example_runs(name, processes, monkeypatch, capfd) -> None:
+def test_example_run_in_process_prints_its_expected_output(name, processes, monkeypatch, capfd) -> None:
     monkeypatch.setattr(sys, "argv", [name, ",".join(processes.endpoints)])
     runpy.run_path(str(FOLDER / name), run_name="__main__")
     out, err = capfd.readouterr()
@@ -62,7 +62,9 @@ def _no_keys_of_an_earlier_run(request: pytest.FixtureRequest) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", in_ci(1, sorted(EXPECTED_OUTPUT, reverse=True)))
-def test_an_example_runs_as_a_program(name: str, processes: LocalCluster) -> None:
+def test_example_run_as_a_subprocess_prints_its_expected_output_without_warnings(
+    name: str, processes: LocalCluster
+) -> None:
     done = subprocess.run(
         [sys.executable, "-W", "error", str(FOLDER / name), ",".join(processes.endpoints)],
         capture_output=True,

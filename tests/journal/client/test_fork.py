@@ -22,12 +22,12 @@ def forks(cluster: LocalCluster) -> None:
 
 
 @pytest.mark.long
-def test_forking_with_plaintext(processes: LocalCluster) -> None:
+def test_plaintext_clients_work_in_parent_and_child_after_a_fork(processes: LocalCluster) -> None:
     forks(processes)
 
 
 @pytest.mark.slow
-def test_forking_with_tls(tmp_path: Path) -> None:
+def test_tls_clients_work_in_parent_and_child_after_a_fork(tmp_path: Path) -> None:
     cluster = LocalCluster.create(tmp_path, nodes=1, tls="require")
     cluster.start()
     try:

@@ -18,7 +18,7 @@ CALL_S = 1.0
 
 
 class Node:
-    """Responds to each call after a second. Each value records when its call was sent."""
+    """A fake node that answers each call after a second. Each value records when its call was sent."""
 
     def __init__(self) -> None:
         self.calls: list[tuple[bytes, ...]] = []
@@ -49,7 +49,7 @@ class Node:
 
 
 class Readers:
-    """Reader tasks and their results."""
+    """Tasks that each get one key through a shared ``GetBatcher``, and their results and errors."""
 
     def __init__(self, node: Node, nursery: trio.Nursery) -> None:
         self.gather = GetBatcher(node.get_many)
@@ -107,7 +107,7 @@ async def test_get_times_out_while_in_another_callers_batch(autojump_clock):
 
 
 async def test_get_never_joins_a_request_that_was_sent_before_it_started(autojump_clock: object) -> None:
-    """Otherwise it could miss an offer that was acknowledged in between."""
+    """A get that joined an earlier request could miss an offer that was acknowledged in between."""
     node = Node()
     async with trio.open_nursery() as nursery:
         readers = Readers(node, nursery)
@@ -164,7 +164,9 @@ async def test_timeout_of_the_batch_sender_does_not_fail_the_other_gets(autojump
     assert b"long" in readers.values
 
 
-async def test_cancelled_gets_do_not_strand_other_waiters(autojump_clock: object) -> None:
+async def test_queued_gets_complete_when_the_gets_that_would_send_their_batch_are_cancelled(
+    autojump_clock: object,
+) -> None:
     node = Node()
     async with trio.open_nursery() as nursery:
         readers = Readers(node, nursery)

@@ -34,7 +34,7 @@ def ballots(cluster: LocalCluster) -> set[str]:
     return {view.said.ballot if view.said else view.why for view in cluster.status(timeout_s=10)}
 
 
-def test_expensive_offer_causes_no_leader_change(cluster: LocalCluster) -> None:
+def test_offer_that_is_slow_to_apply_causes_no_leader_change(cluster: LocalCluster) -> None:
     async def main() -> None:
         async with connect(cluster.endpoints) as journal, connect(cluster.endpoints) as other:
             for first in range(0, len(KEYS), 500):

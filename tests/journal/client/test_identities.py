@@ -112,7 +112,7 @@ def test_repeated_goaway_neither_loses_nor_duplicates_offers(tmp_path):
     run()
 
 
-def test_settings_that_contradict_each_other_are_refused(tmp_path, monkeypatch):
+def test_tls_mode_that_is_unknown_or_lacks_a_usable_identity_is_rejected(tmp_path, monkeypatch):
     monkeypatch.delenv("SYNOD_IDENTITY", raising=False)
     monkeypatch.delenv("SYNOD_TLS", raising=False)
     assert set(TLS_CHOICES) == {str(choice) for choice in Tls}

@@ -32,7 +32,8 @@ CANCEL, SHORT, LONG = 0.0, 0.6 * TTL_S, 60.0
 
 
 class Interruption(trio.abc.Instrument):
-    """Cancels, or pauses for ``pause_s``, before one step."""
+    """A trio instrument that acts before task step number ``step``: it cancels the application's call, or,
+    with ``pause_s``, advances the clock as if the process had been paused."""
 
     def __init__(self, step, pause_s):
         self.steps_left, self.pause_s = step, pause_s
@@ -45,7 +46,7 @@ class Interruption(trio.abc.Instrument):
             trio.lowlevel.current_clock().jump(self.pause_s)
 
     def call(self):
-        """Return a cancel scope for one application call."""
+        """Return the cancel scope for one application call. Only a run without a pause cancels it."""
         if self.pause_s:
             return trio.CancelScope()
         self.scope = trio.CancelScope()
@@ -89,7 +90,7 @@ class Nodes(FakeCluster):
         return Expiring(self, self.nodes[endpoint])
 
     async def write(self, offers):
-        """Commit bursts of offers; after the second one the tail's node fails."""
+        """Commit bursts of offers as another client. After the second, nodes with a tail go down."""
         for number, burst in enumerate(offers):
             await trio.sleep(0.1)
             for mutations in burst:
@@ -191,7 +192,7 @@ async def offers(nodes, journal, harm):
 
 
 async def lease(nodes, journal, harm):
-    """A lease is alive while it is sure, survives a short pause, and is revoked when its block ends."""
+    """A lease exists whenever ``sure`` is true, survives a short pause, and is revoked on exit."""
     held = None
     with harm.call(), suppress(*(LeaseLost, OfferUnknown, Unavailable) if harm.pause_s == LONG else ()):
         async with journal.lease(TTL_S) as held:
@@ -206,7 +207,7 @@ async def lease(nodes, journal, harm):
 
 
 async def lock(nodes, journal, harm):
-    """A sure holder really has the lock, a loss is raised, and a cancelled waiter leaves no key behind."""
+    """A holder with a ``sure`` lease has the lock, a loss is raised, and a cancelled waiter leaves no key."""
 
     async def work(scope):
         with scope, suppress(*(LeaseLost, OfferUnknown, Unavailable) if harm.pause_s == LONG else ()):
@@ -281,7 +282,7 @@ SCENARIOS = [
 
 
 def run(scenario, step, pause_s):
-    """Return whether the scenario has that many steps."""
+    """Run ``scenario`` with an interruption before ``step``; return False if it ended before that step."""
     harm = Interruption(step, pause_s)
 
     async def main():
@@ -306,13 +307,13 @@ def run(scenario, step, pause_s):
     "pause_s", in_ci(1, [CANCEL, SHORT, LONG]), ids=["cancel", "short pause", "long pause"]
 )
 @pytest.mark.parametrize("scenario", SCENARIOS)
-def test_guarantees_hold_when_interrupted_at_every_step(scenario, pause_s):
+def test_client_guarantees_hold_when_cancelled_or_paused_at_any_scheduling_step(scenario, pause_s):
     steps = next(step for step in itertools.count() if not run(scenario, step, pause_s))
     assert steps > 20
 
 
 @pytest.mark.parametrize("late", ["submit", "lease_keep_alive"])
-async def test_a_lease_is_renewed_at_once_after_a_pause_that_it_has_survived(
+async def test_lease_is_renewed_immediately_after_a_process_pause_of_most_of_its_ttl(
     autojump_clock, monkeypatch, late
 ):
     """The process pauses after a response arrives, and before the client reads it."""
@@ -329,7 +330,7 @@ async def test_a_lease_is_renewed_at_once_after_a_pause_that_it_has_survived(
         await trio.sleep(3 * TTL_S)
 
 
-async def test_recipe_raises_lease_lost_if_the_lease_expires_before_it_joins_the_line(
+async def test_lock_and_semaphore_raise_lease_lost_if_the_lease_expires_before_they_queue(
     autojump_clock, monkeypatch
 ):
     async def never(_lease, _cancel_on_loss):
@@ -343,7 +344,7 @@ async def test_recipe_raises_lease_lost_if_the_lease_expires_before_it_joins_the
                     raise AssertionError
 
 
-async def test_paused_holder_that_never_awaits_gets_lease_lost_on_exit(autojump_clock):
+async def test_lock_holder_paused_past_its_ttl_gets_lease_lost_on_exit_even_without_an_await(autojump_clock):
     async with client(nodes := Nodes()) as journal:
         with pytest.raises(LeaseLost, match="no node renewed it"):
             async with recipes.lock(journal, b"job", ttl_s=TTL_S):

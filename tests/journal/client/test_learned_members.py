@@ -62,7 +62,7 @@ async def test_client_keeps_working_after_all_configured_nodes_are_replaced(
 
 
 @pytest.mark.long
-async def test_planted_client_without_member_discovery_becomes_unavailable(
+async def test_planted_bug_without_member_discovery_reads_fail_once_all_nodes_are_replaced(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Router, "learn_members", lambda *_arguments: None)

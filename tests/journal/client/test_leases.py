@@ -12,7 +12,7 @@ from journal.errors import InvalidRequest, JournalError, LeaseNotFound
 from .fake import FakeCluster, client
 
 
-async def test_a_lease_is_kept_alive_and_revoked_at_the_end(autojump_clock: object) -> None:
+async def test_lease_is_kept_alive_during_its_block_and_revoked_on_exit(autojump_clock: object) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal:
         async with journal.lease(3.0) as lease:
@@ -86,7 +86,9 @@ async def test_hold_surely_cancels_the_body_before_the_lease_can_expire(
         assert trio.current_time() <= began + 3 + CLOSE_TIMEOUT_S
 
 
-async def test_unreachable_journal_makes_a_lease_unsure_but_not_lost(autojump_clock: object) -> None:
+async def test_lease_is_in_doubt_but_not_lost_while_the_journal_is_unreachable(
+    autojump_clock: object,
+) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal, journal.lease(3.0) as lease:
         for node in cluster.nodes.values():
@@ -121,7 +123,9 @@ async def test_exception_in_the_body_propagates_and_the_lease_is_revoked(autojum
         assert cluster.journal.leases == {}
 
 
-async def test_exit_does_not_hang_while_the_journal_is_unreachable(autojump_clock: object) -> None:
+async def test_leaving_a_lease_block_does_not_hang_while_the_journal_is_unreachable(
+    autojump_clock: object,
+) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal:
         async with journal.lease(3.0):
@@ -178,7 +182,9 @@ async def test_lease_is_kept_alive_while_its_grant_awaits_a_verdict(autojump_clo
         assert lease.sure
 
 
-async def test_sure_period_allows_for_a_leader_clock_ten_percent_faster(autojump_clock: object) -> None:
+async def test_holder_stops_relying_on_a_lease_before_a_ten_percent_faster_leader_clock_expires_it(
+    autojump_clock: object,
+) -> None:
     async with client(FakeCluster()) as journal, journal.lease(11.0) as lease:
         for _ in range(100):  # after the grant, and after renewals
             assert lease.sure and (lease.sure_until - trio.current_time()) * 1.1 <= lease.ttl_s

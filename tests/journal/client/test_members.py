@@ -103,7 +103,7 @@ def fail_once(monkeypatch: pytest.MonkeyPatch, error: Unavailable) -> None:
         (Unfinished("it was not proposed"), ChangeRefused),
     ],
 )
-async def test_a_refusal_is_final_only_if_no_earlier_attempt_can_take_effect(
+async def test_retried_change_raises_change_refused_only_if_no_earlier_attempt_can_take_effect(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, first: Unavailable, raised: type
 ) -> None:
     async with running(3) as cluster, client(cluster) as journal:
@@ -117,7 +117,9 @@ async def test_a_refusal_is_final_only_if_no_earlier_attempt_can_take_effect(
             await promote(journal, 4, endpoint_of(4), 3, lambda _progress: None)
 
 
-async def test_a_deposed_leader_names_the_slot_of_its_change(autojump_clock: MockClock) -> None:
+async def test_deposed_leader_reports_the_slot_in_which_it_proposed_an_unfinished_change(
+    autojump_clock: MockClock,
+) -> None:
     async with running(3) as cluster:
         leader = await cluster.leader()
         await trio.sleep(1)

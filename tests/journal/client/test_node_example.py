@@ -49,7 +49,7 @@ def accepted(example: subprocess.Popen[str]) -> int:
     return int(line.split()[0])
 
 
-def test_no_offer_is_lost_or_doubled_when_the_leader_is_killed(
+def test_nodejs_example_commits_each_offer_once_when_the_leader_is_killed(
     example: subprocess.Popen[str], processes: LocalCluster
 ) -> None:
     assert accepted(example) == 100
@@ -78,18 +78,18 @@ def test_tutorial_links_to_the_example_and_all_link_targets_exist() -> None:
     assert [target for target in targets if not target.exists()] == []
 
 
-def test_example_is_short() -> None:
+def test_nodejs_example_has_at_most_270_lines_per_file() -> None:
     for path in FOLDER.glob("*.js"):
         assert len(path.read_text().splitlines()) <= 270, path.name
 
 
-def test_lock_file_pins_hashes_and_names_no_registry() -> None:
+def test_npm_lock_file_pins_hashes_and_names_no_registry() -> None:
     lock = (FOLDER / "package-lock.json").read_text()
     assert lock.count('"integrity"') == lock.count('"node_modules/')
     assert "://" not in lock
 
 
-def test_example_with_an_identity_uses_tls_and_owns_its_commits(tmp_path: Path) -> None:
+def test_nodejs_example_with_a_certificate_commits_under_its_identity(tmp_path: Path) -> None:
     authority = Authority.new(CLUSTER)
     node = made(tmp_path / "node", authority, "node", "1")
     made(tmp_path / "ci", authority, "operator", "ci")

@@ -34,7 +34,7 @@ def clients() -> list[threading.Thread]:
     return [thread for thread in threading.enumerate() if thread.name == "journal-client"]
 
 
-def test_a_client_is_opened_and_closed_without_a_block(cluster: FakeCluster) -> None:
+def test_close_without_a_with_block_revokes_leases_and_stops_the_client_thread(cluster: FakeCluster) -> None:
     journal = connect(cluster.endpoints, connector=cluster)
     assert journal.put(b"a", b"1") == 1
     with pytest.raises(NotSent, match="closed"), journal.lease(5.0):
@@ -79,7 +79,7 @@ def test_interpreter_exits_cleanly_with_unclosed_clients(processes: LocalCluster
 
 
 def test_keyboard_interrupt_cancels_the_wait_in_the_client_thread(journal: SyncJournal) -> None:
-    """Otherwise an interrupted notebook cell would keep reading, and consume the next cell's message."""
+    """A wait that outlived an interrupted notebook cell would consume the next cell's message."""
     main = threading.main_thread().ident
     assert main is not None
 

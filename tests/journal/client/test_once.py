@@ -45,7 +45,7 @@ def put(key: bytes, value: bytes = b"x", *, expect: int | None = None) -> Offer:
     return Offer((Put(key, value),), expect=() if expect is None else ((key, expect),))
 
 
-def test_offers_and_reads_at_any_node(cluster: LocalCluster) -> None:
+def test_one_shot_client_offers_and_reads_through_any_single_node(cluster: LocalCluster) -> None:
     """A follower redirects to the leader, which is tried next."""
     revisions = []
     for endpoint in cluster.endpoints:
@@ -146,8 +146,8 @@ def has_message(data: bytes) -> bool:
     return False
 
 
-def test_an_offer_whose_answer_is_lost_is_committed_once(cluster: LocalCluster) -> None:
-    """Its condition holds only once, so a retry under a new id would be rejected."""
+def test_offer_whose_response_is_lost_is_retried_and_committed_once(cluster: LocalCluster) -> None:
+    """The offer's condition holds only once, so a retry under a new id would be rejected."""
     leader = cluster.leader()
     assert leader is not None
     lost: list[int] = []
@@ -198,7 +198,7 @@ def test_status_reports_an_endpoint_that_speaks_only_http1() -> None:
         assert "speaks HTTP/1" in str(statuses([endpoint], None, 30)[endpoint])
 
 
-def test_a_redirect_does_not_hide_the_limit_that_the_leader_named(monkeypatch):
+def test_timeout_error_reports_the_leaders_overload_rather_than_a_later_redirect(monkeypatch):
     now = [0.0]
     monkeypatch.setattr("journal.once.time", SimpleNamespace(monotonic=lambda: now[0], sleep=lambda _s: None))
 

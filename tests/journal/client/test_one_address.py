@@ -70,7 +70,7 @@ async def behind_balancer(*, at_leader=False):
             yield cluster, routes, journal
 
 
-async def test_calls_are_forwarded_without_delay_if_the_leader_is_unreachable(autojump_clock):
+async def test_follower_forwards_calls_without_delay_if_the_client_cannot_reach_the_leader(autojump_clock):
     async with behind_balancer() as (cluster, _routes, journal):
         leader = cluster.leader_now().config.node
         for _ in range(30):
@@ -119,7 +119,7 @@ async def test_client_uses_the_leader_directly_only_while_it_is_reachable(autoju
 
 
 class Sticky(Routes):
-    """A connection stays with the node that the balancer chose for it."""
+    """A load balancer, the only way to the nodes, that keeps each connection at the node it first chose."""
 
     def __init__(self, cluster, behind):
         super().__init__(cluster, behind)
@@ -203,7 +203,7 @@ async def test_reconnects_to_the_balancer_are_rate_limited_while_all_nodes_are_d
 
 
 @pytest.mark.parametrize("recipe", ["take", "semaphore"])
-async def test_concurrent_nonblocking_attempts_claim_everything_that_is_free(autojump_clock, recipe):
+async def test_concurrent_calls_with_zero_timeout_get_every_free_permit_or_queue_item(autojump_clock, recipe):
     async def try_once():
         began = trio.current_time()
         try:
@@ -237,7 +237,7 @@ async def test_non_bytes_key_is_rejected_and_the_client_stays_usable(autojump_cl
         assert await journal.put(b"a", b"1")
 
 
-async def test_string_consistency_and_bare_mutation_are_rejected(autojump_clock):
+async def test_consistency_given_as_a_string_and_a_put_given_as_an_offer_are_rejected(autojump_clock):
     async with behind_balancer() as (_cluster, _routes, journal):
         for read, arguments in ((journal.get, [b"a"]), (journal.scan, [b"a", b"b"]), (journal.revision, [])):
             with pytest.raises(InvalidRequest, match=r"expected LINEARIZABLE, LOCAL .* not 'local'"):
@@ -247,7 +247,7 @@ async def test_string_consistency_and_bare_mutation_are_rejected(autojump_clock)
         assert await journal.put(b"a", b"1")
 
 
-async def test_a_timeout_of_zero_tries_once(autojump_clock):
+async def test_recipes_with_zero_timeout_succeed_if_free_and_otherwise_fail_without_waiting(autojump_clock):
     async with behind_balancer() as (_cluster, _routes, journal):
         await recipes.enqueue(journal, b"queue", b"item")
         async with recipes.lock(journal, b"lock", timeout_s=0), recipes.take(journal, b"queue", timeout_s=0):

@@ -54,7 +54,7 @@ async def two(**other: Any) -> AsyncIterator[tuple[Cluster, Cluster, Addresses, 
 
 
 async def observe(cluster: Cluster) -> None:
-    """Admit the cluster's nodes to each other, as the peer transport would."""
+    """Let each node learn the others' incarnations, which form the history id, as in a peer handshake."""
     for node in cluster.nodes.values():
         for other in cluster.nodes.values():
             if other is not node:
@@ -130,7 +130,7 @@ async def test_all_client_operations_fail_after_the_cluster_is_replaced(
 
 
 async def test_offer_in_flight_is_not_retried_on_the_replacement_cluster(autojump_clock: object) -> None:
-    """The old leader received it and vanished. The new cluster cannot deduplicate it, and would accept it."""
+    """The old leader received the offer and vanished. The new cluster could not deduplicate a retry."""
     async with two(name="restored") as (old, new, addresses, journal):
         await journal.put(b"a", b"")
         leader = await old.leader()
@@ -191,10 +191,10 @@ async def test_saved_history_id_is_checked_on_reconnect(autojump_clock: object) 
                     await tail.__anext__()
 
 
-async def test_without_the_pin_two_histories_are_mixed(
+async def test_planted_bug_without_the_history_check_a_replica_mixes_keys_of_two_clusters(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Planted bug: without the pin, the mixing that the tests above rule out does occur."""
+    """Planted bug: with the history check disabled, a replica holds keys of both clusters."""
     monkeypatch.setattr(Pin, "observe", lambda *_said: None)
     async with two(name="restored") as (_old, new, addresses, journal):
         await journal.put(b"old", b"")
@@ -211,7 +211,9 @@ async def test_without_the_pin_two_histories_are_mixed(
             assert b"old" in replica and b"new" in replica, "a state that no journal ever had"
 
 
-def test_a_command_offers_to_one_history_only(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_one_shot_client_sends_the_history_id_so_that_another_cluster_refuses_its_retry(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """A retry after a lost response names the history, so that another cluster at the address refuses it."""
     sent: list[tuple[str, object]] = []
 

@@ -37,7 +37,8 @@ pytestmark = pytest.mark.slow
 
 @asynccontextmanager
 async def fleet(count, *, at=None):
-    """Yield the nodes, and each client's lease and replica. ``at`` names the only node that clients know."""
+    """Start three nodes and ``count`` quiet clients; yield the nodes, and each client's lease and replica.
+    ``at`` names the only node that the clients are configured with."""
     async with forwarded() as world, AsyncExitStack() as stack:
         nodes, clients = world.cluster.nodes, []
         for node in nodes.values():
@@ -62,7 +63,9 @@ def all_have(clients, key):
 
 
 @pytest.mark.parametrize("seconds", [8, long(20)])
-async def test_idle_clients_cost_the_leader_a_few_batches_and_nothing_else(autojump_clock, seconds):
+async def test_idle_clients_cause_only_batched_renewals_at_the_leader_and_no_reads_or_tails(
+    autojump_clock, seconds
+):
     async with fleet(40) as (world, clients):
         sent = []
         world.change = lambda envelope: sent.append(type(envelope.message)) or [envelope]
@@ -73,7 +76,7 @@ async def test_idle_clients_cost_the_leader_a_few_batches_and_nothing_else(autoj
         await world.cluster.until(lambda: all_have(clients, b"a"), 1)
 
 
-async def test_a_failover_moves_no_client_and_costs_no_lease(autojump_clock):
+async def test_clients_keep_their_followers_and_leases_through_a_leader_failover(autojump_clock):
     async with fleet(10) as (world, clients):
         before = world.follower.tails.open, world.other.tails.open
         await world.cluster.kill(world.leader.config.node)
@@ -84,7 +87,7 @@ async def test_a_failover_moves_no_client_and_costs_no_lease(autojump_clock):
 
 
 @pytest.mark.parametrize("fault", ["killed", long("cut off"), "stuck", "unheard"])
-async def test_leases_and_tails_leave_a_bad_follower(autojump_clock, fault):
+async def test_renewals_and_tails_move_off_a_dead_partitioned_or_stuck_follower(autojump_clock, fault):
     async with fleet(3, at="follower") as (world, clients):
         number = world.follower.config.node
         if fault == "killed":
@@ -102,7 +105,7 @@ async def test_leases_and_tails_leave_a_bad_follower(autojump_clock, fault):
 
 
 @pytest.mark.parametrize("older", ["leader", "all"])
-async def test_with_nodes_of_an_earlier_release_the_leader_renews_and_a_stuck_home_is_left(
+async def test_with_older_nodes_clients_renew_at_the_leader_and_still_leave_a_stuck_follower(
     autojump_clock, older, monkeypatch
 ):
     async def unknown(_self, _lease):
@@ -149,7 +152,9 @@ async def test_leader_renews_no_lease_until_a_quorum_confirms_its_leadership(aut
         assert await world.result(results) == 2_000
 
 
-async def test_renewals_are_bounded_and_all_are_answered(autojump_clock, monkeypatch):
+async def test_follower_refuses_renewals_over_its_limit_and_fails_queued_ones_if_cut_off_or_stopped(
+    autojump_clock, monkeypatch
+):
     monkeypatch.setattr(forwarding, "CALLS_MAX", 0)  # as if offers had used up all forwarding capacity
     monkeypatch.setattr(renewals, "WAITING_MAX", 1)
     async with forwarded() as world:
@@ -197,7 +202,7 @@ async def test_client_in_a_large_fleet_polls_rarely_but_learns_of_new_members_an
         nursery.cancel_scope.cancel()
 
 
-async def test_former_members_are_skipped_while_a_lease_is_running_out(autojump_clock):
+async def test_failover_skips_addresses_of_former_members_while_a_lease_needs_renewal(autojump_clock):
     router = Router(["old1", "old2"], LocalConnector({}, "test"), ClientConfig(is_quiet=True), Random(1))
     router.learn_members(1, ["new1", "new2"])
     router.note_response("new1")
@@ -208,7 +213,7 @@ async def test_former_members_are_skipped_while_a_lease_is_running_out(autojump_
         assert router.home.startswith(expected)
 
 
-async def test_a_client_that_knows_only_a_node_that_is_cut_off_finds_the_others(autojump_clock):
+async def test_client_configured_with_only_a_partitioned_node_discovers_the_other_members(autojump_clock):
     async with forwarded() as world:
         world.cluster.isolate(world.follower)
         connector, config = LocalConnector(ByEndpoint(world.cluster), "test"), ClientConfig(is_quiet=True)
@@ -217,7 +222,7 @@ async def test_a_client_that_knows_only_a_node_that_is_cut_off_finds_the_others(
             assert await journal.revision(timeout_s=30) == 0
 
 
-async def test_only_quiet_clients_count_as_the_fleet(autojump_clock):
+async def test_fleet_size_estimate_ignores_leases_and_tails_of_ordinary_clients(autojump_clock):
     async with fleet(2, at="follower") as (world, [(lease, _), _]):
         await world.offer(*(Offer((LeaseGrant(number, 60_000),)) for number in range(1, 50)))
         for _ in range(50):
@@ -237,7 +242,7 @@ async def test_client_in_a_large_fleet_retries_rarely_while_all_nodes_are_down(a
         assert 0 < router.counters.troubles - before < 25
 
 
-async def test_calls_that_wait_for_one_connection_share_its_failure(autojump_clock):
+async def test_concurrent_calls_share_one_connection_attempt_and_its_error(autojump_clock):
     class Silent(Link):
         async def _opened(self):
             await trio.sleep(1)
@@ -267,7 +272,9 @@ async def test_calls_that_wait_for_one_connection_share_its_failure(autojump_clo
         (0, [NotSent], 0),
     ],
 )
-async def test_fleet_backoff_is_at_most_a_third_of_the_lease_ttl(autojump_clock, size, errors, window_s):
+async def test_reconnect_backoff_grows_with_the_fleet_up_to_a_third_of_the_lease_ttl(
+    autojump_clock, size, errors, window_s
+):
     router = Router(["a", "b"], LocalConnector({}, "test"), ClientConfig(is_quiet=True), Random(1))
     router.fleet.size, router.fleet.is_known = size, bool(size)
     for error in errors * 10:
@@ -300,7 +307,7 @@ async def test_refused_connection_is_distinguished_from_a_handshake_timeout(monk
 
 
 @pytest.mark.parametrize("size", [0, 5_000])
-async def test_client_in_a_large_fleet_stays_with_a_slow_node(autojump_clock, size):
+async def test_client_in_a_large_fleet_waits_for_a_slow_node_instead_of_failing_over(autojump_clock, size):
     async def slow(_connection):
         await trio.sleep(20)
 

@@ -30,7 +30,7 @@ async def test_get_returns_the_record_or_none(autojump_clock: object) -> None:
         assert [found and found.value for found in reply.records] == [None, b"2"]
 
 
-async def test_historical_reads_are_bounded_by_compaction_and_the_current_revision(
+async def test_read_at_a_compacted_or_future_revision_raises(
     autojump_clock: object,
 ) -> None:
     cluster = FakeCluster()
@@ -82,7 +82,7 @@ async def test_reads_never_go_backwards(autojump_clock: object, level: object) -
         assert journal.counters.stale_answers
 
 
-async def test_planted_without_the_check_a_read_goes_backwards(
+async def test_planted_bug_without_the_staleness_check_a_read_returns_an_older_revision(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(reads_module.Reads, "_floor", lambda self, consistency: 0)
@@ -95,7 +95,7 @@ async def test_planted_without_the_check_a_read_goes_backwards(
         assert (await journal.get_many([b"a"], consistency=LOCAL)).revision == 4
 
 
-async def test_local_read_by_a_new_client_accepts_the_nodes_revision(autojump_clock: object) -> None:
+async def test_new_client_accepts_a_stale_local_read_from_a_partitioned_node(autojump_clock: object) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal:
         for i in range(1, 6):
@@ -236,7 +236,7 @@ async def test_closed_client_fails_calls_immediately(autojump_clock: object) -> 
     assert trio.current_time() < 1
 
 
-async def test_status_and_leadership(autojump_clock: object) -> None:
+async def test_status_shows_the_new_leader_after_a_leadership_transfer(autojump_clock: object) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal:
         roles = {endpoint: status.role for endpoint, status in (await journal.statuses()).items()}  # type: ignore[union-attr]
@@ -248,7 +248,7 @@ async def test_status_and_leadership(autojump_clock: object) -> None:
         assert (await journal.status()).cluster == "c"
 
 
-def test_a_client_needs_an_endpoint() -> None:
+def test_connect_rejects_an_empty_endpoint_list() -> None:
     cluster = FakeCluster()
     with pytest.raises(InvalidRequest, match="endpoints"):
         connect([], connector=cluster)
@@ -265,7 +265,7 @@ def test_a_client_needs_an_endpoint() -> None:
         ("messages_inflight_max", -1),
     ],
 )
-def test_settings_are_checked(setting: str, value: Any) -> None:
+def test_connect_rejects_an_invalid_setting_by_name(setting: str, value: Any) -> None:
     with pytest.raises(ValueError, match=setting):
         connect(["n1:1"], connector=FakeCluster(), config=ClientConfig(**{setting: value}))
 

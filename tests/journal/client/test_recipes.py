@@ -96,7 +96,7 @@ async def test_lock_waiter_wakes_only_when_its_predecessor_leaves(autojump_clock
     assert len(scans) == 21, "and once more when its turn came"
 
 
-async def test_lock_waiter_that_times_out_leaves_the_line(autojump_clock) -> None:
+async def test_lock_waiter_that_times_out_deletes_its_key_and_does_not_block_the_next(autojump_clock) -> None:
     async with running(1) as cluster, client(cluster) as journal, trio.open_nursery() as nursery:
         entered = trio.Event()
 
@@ -119,7 +119,7 @@ async def test_lock_waiter_that_times_out_leaves_the_line(autojump_clock) -> Non
         await entered.wait()
 
 
-async def test_a_holder_that_is_cut_off_is_cancelled_before_the_next_one_has_the_lock(autojump_clock) -> None:
+async def test_partitioned_holder_is_cancelled_before_another_client_gets_the_lock(autojump_clock) -> None:
     events: list[str] = []
 
     async def holder(journal: Journal, held: trio.Event) -> None:
@@ -290,7 +290,7 @@ async def test_double_barrier_synchronizes_entry_and_exit_and_is_reusable(autoju
         assert not (await journal.scan(b"race", b"race0")).items
 
 
-async def test_more_parties_than_a_barrier_needs_form_groups(autojump_clock) -> None:
+async def test_double_barrier_admits_surplus_parties_in_further_groups(autojump_clock) -> None:
     async with running(1) as cluster, client(cluster) as journal:
         began: list[float] = []
 
@@ -306,7 +306,7 @@ async def test_more_parties_than_a_barrier_needs_form_groups(autojump_clock) -> 
         assert len(began) == 12
 
 
-async def test_a_party_that_dies_is_not_waited_for(autojump_clock) -> None:
+async def test_double_barrier_exit_does_not_wait_for_a_party_whose_lease_expired(autojump_clock) -> None:
     async with two() as (one, other, wire), trio.open_nursery() as nursery:
 
         async def dies() -> None:
@@ -358,7 +358,7 @@ async def test_queue_items_are_taken_in_order_and_completed_once_despite_failure
         assert not (await journal.scan(b"jobs", b"jobs0")).items
 
 
-async def test_item_of_a_partitioned_consumer_goes_to_another(autojump_clock) -> None:
+async def test_queue_item_of_a_partitioned_consumer_goes_to_another_consumer(autojump_clock) -> None:
     async with two() as (one, other, wire), trio.open_nursery() as nursery:
         taken = trio.Event()
 
@@ -416,7 +416,9 @@ async def test_counter_returns_a_unique_value_to_each_caller(autojump_clock) -> 
 
 
 @pytest.mark.parametrize("inner", [b"3", b"0" * 13, b"0" * 36, b"\xff", b"0002-" + b"0" * 13])
-async def test_recipe_with_a_name_nested_under_another_is_independent(autojump_clock, inner: bytes) -> None:
+async def test_recipes_ignore_the_keys_of_recipes_whose_names_are_nested_under_theirs(
+    autojump_clock, inner: bytes
+) -> None:
     async with client_of_fake(FakeCluster()) as journal, AsyncExitStack() as stack:
         for folder in (b"line", b"item", b"taken", b"size", b"permit"):
             name = b"plant/%s/%s" % (folder, inner)
@@ -443,7 +445,7 @@ async def test_recipe_with_a_name_nested_under_another_is_independent(autojump_c
             assert job.value == b"ours"
 
 
-async def test_take_skips_the_keys_of_a_long_nested_queue(autojump_clock) -> None:
+async def test_take_does_not_page_through_another_queue_nested_under_its_name(autojump_clock) -> None:
     cluster = FakeCluster()
     async with client_of_fake(cluster) as journal:
         await recipes.enqueue(journal, b"orders/item/0", *[b"theirs"] * 500)
@@ -453,7 +455,7 @@ async def test_take_skips_the_keys_of_a_long_nested_queue(autojump_clock) -> Non
     assert sum(node.calls for node in cluster.nodes.values()) < 30
 
 
-async def test_concurrent_semaphores_with_different_sizes_admit_only_one_size(autojump_clock) -> None:
+async def test_semaphore_rejects_clients_that_disagree_on_its_number_of_permits(autojump_clock) -> None:
     entered: list[int] = []
     refused: list[int] = []
 
@@ -475,7 +477,9 @@ async def test_concurrent_semaphores_with_different_sizes_admit_only_one_size(au
 
 
 @pytest.mark.parametrize("recipe", [partial(recipes.semaphore, permits=1), recipes.take])
-async def test_first_waiter_gets_lease_lost_if_its_key_is_deleted(autojump_clock, recipe) -> None:
+async def test_first_semaphore_or_queue_waiter_gets_lease_lost_if_its_key_is_deleted(
+    autojump_clock, recipe
+) -> None:
     async def wait() -> None:
         with pytest.raises(LeaseLost):
             async with recipe(journal, b"job", timeout_s=10):
@@ -492,7 +496,9 @@ async def test_first_waiter_gets_lease_lost_if_its_key_is_deleted(autojump_clock
         await journal.delete(place)
 
 
-async def test_a_holder_may_change_its_value_and_is_watched_through_a_compaction(autojump_clock) -> None:
+async def test_lock_survives_an_update_of_its_key_and_notices_a_deletion_despite_compaction(
+    autojump_clock,
+) -> None:
     cluster = FakeCluster()
     async with client_of_fake(cluster) as journal:
         with pytest.raises(LeaseLost, match="was deleted"):

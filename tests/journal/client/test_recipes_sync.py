@@ -38,7 +38,7 @@ def test_lost_lock_raises_at_the_end_of_the_block(journal: SyncJournal, cluster:
 
 
 def test_keyboard_interrupt_removes_the_lock_waiter(journal: SyncJournal) -> None:
-    """Otherwise an interrupted notebook cell would acquire the lock later, and hold it until closed."""
+    """A waiter left by an interrupted notebook cell would get the lock later, and hold it until closed."""
     main = threading.main_thread().ident
     assert main is not None
     seen: list[TailMessage] = []

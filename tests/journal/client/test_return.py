@@ -23,8 +23,8 @@ TERM_S = 20
 
 @asynccontextmanager
 async def outage(monkeypatch, error, count=1):
-    """For a minute, every call fails with ``error``. Then yield the nodes, which have just restarted, each
-    client's lease and replica, and the renewals and tails that were tried."""
+    """Stop all nodes for a minute, during which clients' calls fail with ``error``. Then restart them, and
+    yield the cluster, each client's lease and replica, and the calls that were tried, by method."""
 
     def learn(fleet, *_, **__):
         fleet.size, fleet.is_known = 1_000, True
@@ -57,7 +57,7 @@ async def outage(monkeypatch, error, count=1):
 
 
 @pytest.mark.parametrize("error", [NotSent("refused"), NotAdmitted("silent")], ids=str)
-async def test_all_clients_recover_within_half_a_ttl_and_renewals_have_priority(
+async def test_after_an_outage_clients_recover_within_half_a_ttl_and_retry_renewals_before_tails(
     autojump_clock, monkeypatch, error
 ):
     async with outage(monkeypatch, error, 10) as (cluster, clients, tries):
@@ -67,7 +67,7 @@ async def test_all_clients_recover_within_half_a_ttl_and_renewals_have_priority(
 
 
 @pytest.mark.parametrize(("delay_s", "nodes"), [(10, 1), (30, 3)])
-async def test_a_deferral_is_obeyed_unless_it_would_cost_the_lease(
+async def test_client_obeys_a_busy_nodes_retry_delay_unless_its_lease_would_expire(
     autojump_clock, monkeypatch, delay_s, nodes
 ):
     async with outage(monkeypatch, Deferred("busy", delay_s)) as (_, _, tries):
@@ -83,7 +83,7 @@ def quiet_router():
     return router
 
 
-async def test_deferred_leader_is_retried_after_the_requested_delay(autojump_clock):
+async def test_leader_that_is_busy_with_handshakes_is_retried_after_the_delay_it_requests(autojump_clock):
     router, call = quiet_router(), AsyncMock(side_effect=[Deferred("busy", 4), None])
     with pytest.raises(Deferred):
         await router.at_leader(call, 1)
@@ -101,7 +101,7 @@ async def test_timeout_during_a_handshake_causes_no_failover(autojump_clock, age
     assert (router.home == home) == stays
 
 
-async def test_client_does_not_move_off_the_leader_while_the_fleet_reconnects(autojump_clock):
+async def test_client_does_not_look_for_a_follower_while_other_clients_may_be_reconnecting(autojump_clock):
     router = quiet_router()
     router.connection = AsyncMock(side_effect=NotSent("refused"))
     followers = [Mock(node=name, endpoint=name, connected=True, lag=0) for name in "bc"]

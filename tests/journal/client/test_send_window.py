@@ -13,7 +13,7 @@ from tests.support.journal.timers import timers as timers
 
 
 def latencies(window, bytes_per_s, base_s, rounds):
-    """Fill the window in each round, and return the latencies."""
+    """Simulate a link that carries one full window per round; return each round's latency."""
     seen = []
     for _ in range(rounds):
         seen.append(base_s + window.available_bytes / bytes_per_s)
@@ -31,7 +31,7 @@ def test_window_grows_quickly_on_a_fast_link(base_s, rounds):
 
 @pytest.mark.parametrize("bytes_per_s", [300e3, 1.25e6, 12.5e6])
 @pytest.mark.parametrize("base_s", [0.002, 0.3, 1.3])
-def test_a_thin_link_is_kept_busy_and_its_queue_short(bytes_per_s, base_s):
+def test_window_saturates_a_slow_link_but_keeps_latency_within_five_seconds(bytes_per_s, base_s):
     seen = latencies(SendWindow(), bytes_per_s, base_s, 20)
     assert max(seen) <= 5.001 and 2 * base_s <= seen[-1] <= 4.001
 

@@ -13,7 +13,7 @@ from journal.errors import Unavailable
 
 
 def shared(before=lambda: None, after=lambda: None):
-    """Return a tail and its facade. ``before`` and ``after`` simulate another thread around each wait."""
+    """Return a tail and its thread-safe wrapper. ``before`` and ``after`` run around each of its waits."""
 
     async def run(_thread, function, *arguments):
         before()

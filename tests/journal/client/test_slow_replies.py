@@ -57,13 +57,15 @@ def link(cluster, monkeypatch, mock_clock):
     return settings
 
 
-async def test_by_default_a_timeout_holds_although_the_reply_is_arriving(cluster, link, mock_clock):
+async def test_read_times_out_by_default_even_while_its_response_is_still_arriving(cluster, link, mock_clock):
     async with connect(cluster.endpoints, **cluster.terms) as journal:
         with pytest.raises(Unavailable, match="within 10 s"):
             await journal.get(b"100 s")
 
 
-async def test_reads_that_wait_for_transfers_share_the_link(cluster, link, mock_clock):
+async def test_with_waits_for_transfers_concurrent_slow_reads_finish_but_a_stalled_one_times_out(
+    cluster, link, mock_clock
+):
     async def scan():
         assert dict((await journal.scan(b"1", b"9")).items.pairs()) == VALUES
 
@@ -77,7 +79,7 @@ async def test_reads_that_wait_for_transfers_share_the_link(cluster, link, mock_
             await journal.get(b"100 s")
 
 
-def test_a_single_call_waits_for_its_reply_unless_that_stalls(cluster, link):
+def test_one_shot_client_waits_for_a_slow_response_unless_it_stalls(cluster, link):
     client = Once(cluster.endpoints, **cluster.terms)
     assert client.get_many([b"100 s"]).records[0].value == VALUES[b"100 s"]
     link.packet_s = TRICKLE_S
@@ -85,7 +87,7 @@ def test_a_single_call_waits_for_its_reply_unless_that_stalls(cluster, link):
         client.get_many([b"100 s"])
 
 
-def test_a_single_call_asks_another_node_if_a_reply_breaks_off_late(cluster, link):
+def test_one_shot_client_retries_if_the_connection_resets_late_in_a_slow_response(cluster, link):
     link.resets_at = 50
     client = Once([*cluster.endpoints] * 2, **cluster.terms)
     assert client.get_many([b"100 s"]).records[0].value == VALUES[b"100 s"]
@@ -93,7 +95,9 @@ def test_a_single_call_asks_another_node_if_a_reply_breaks_off_late(cluster, lin
 
 
 @pytest.mark.parametrize("reads_state", [False, True])
-def test_a_command_waits_for_a_reply_unless_that_stalls(cluster, link, mock_clock, monkeypatch, reads_state):
+def test_cli_command_waits_for_a_slow_response_unless_it_stalls(
+    cluster, link, mock_clock, monkeypatch, reads_state
+):
     monkeypatch.setattr(trio, "run", partial(trio.run, clock=mock_clock))
     monkeypatch.setattr("synod.cli.common.TICK_S", 5)  # a jump of the clock counts as one tick at most
     target = Target(tuple(cluster.endpoints), None, 10, False, **cluster.terms)

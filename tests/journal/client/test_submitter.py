@@ -41,14 +41,16 @@ def next_sequence(journal: Journal) -> int:
 # -- without faults ------------------------------------------------------------------------
 
 
-async def test_an_offer_gets_its_revision(autojump_clock: object) -> None:
+async def test_committed_offer_returns_its_revision(autojump_clock: object) -> None:
     async with client(FakeCluster()) as journal:
         assert await journal.put(b"a", b"1") == 1
         assert await journal.put(b"a", b"2") == 2
         assert journal.seen == 2
 
 
-async def test_a_rejection_carries_the_receipt(autojump_clock: object) -> None:
+async def test_rejected_offer_raises_with_the_reason_and_the_conflicting_revision(
+    autojump_clock: object,
+) -> None:
     async with client(FakeCluster()) as journal:
         await journal.put(b"a", b"1")
         with pytest.raises(OfferRejected, match="a is at revision 1") as caught:
@@ -78,14 +80,16 @@ async def test_revision_in_a_rejection_receipt_counts_as_seen(autojump_clock: ob
         assert journal.seen == 3
 
 
-async def test_an_exception_of_the_body_is_not_wrapped(autojump_clock: object) -> None:
+async def test_exception_in_a_connect_block_is_not_wrapped_in_an_exception_group(
+    autojump_clock: object,
+) -> None:
     cluster = FakeCluster()
     with pytest.raises(OfferRejected):
         async with connect(cluster.endpoints, connector=cluster) as journal:
             await journal.offer(Offer((Put(b"a", b"2"),), expect=((b"a", 7),)))
 
 
-async def test_cancellation_passes_through_a_client(autojump_clock: object) -> None:
+async def test_cancelling_a_connect_block_closes_the_client_promptly(autojump_clock: object) -> None:
     cluster = FakeCluster()
     cluster.lead(None)
     with trio.move_on_after(1) as scope:
@@ -95,7 +99,7 @@ async def test_cancellation_passes_through_a_client(autojump_clock: object) -> N
     assert trio.current_time() < 3  # closing did not hang
 
 
-async def test_concurrent_offers_share_messages(autojump_clock: object) -> None:
+async def test_concurrent_offers_are_batched_into_few_messages(autojump_clock: object) -> None:
     cluster = FakeCluster()
     async with client(cluster, messages_inflight_max=4) as journal, trio.open_nursery() as nursery:
         for i in range(640):
@@ -120,7 +124,7 @@ async def test_finished_offers_leave_no_reference_cycles(autojump_clock: object)
     assert not left
 
 
-async def test_messages_keep_within_their_limits_and_order(autojump_clock: object) -> None:
+async def test_batches_respect_the_size_limits_and_keep_the_order_of_offers(autojump_clock: object) -> None:
     cluster = FakeCluster()
     settings = {"messages_inflight_max": 3, "message_offers_max": 10, "message_bytes_max": 4_000}
     async with client(cluster, **settings) as journal:
@@ -135,7 +139,9 @@ async def test_messages_keep_within_their_limits_and_order(autojump_clock: objec
     assert cluster.max_submits <= 3
 
 
-async def test_a_long_list_does_not_keep_single_offers_waiting(autojump_clock: object, monkeypatch) -> None:
+async def test_single_offer_does_not_wait_behind_all_of_a_large_offer_many(
+    autojump_clock: object, monkeypatch
+) -> None:
     monkeypatch.setattr(submitter_module, "MANY_OUTSTANDING_MAX", submitter_module.MANY_OUTSTANDING_MAX // 10)
     cluster = FakeCluster()
     async with client(cluster, messages_inflight_max=1, message_offers_max=100) as journal:
@@ -153,7 +159,7 @@ async def test_a_long_list_does_not_keep_single_offers_waiting(autojump_clock: o
     assert done_at["many"] == 3_001
 
 
-async def test_the_sequence_never_runs_out_of_the_session_window(
+async def test_sequence_numbers_sent_stay_within_the_deduplication_window_of_the_oldest_unanswered(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(submitter_module, "FOLD_SESSION_WINDOW_OFFERS_MAX", 100)
@@ -187,8 +193,8 @@ async def test_invalid_offer_does_not_fail_others_in_its_message(autojump_clock:
     assert str(results[3]).startswith("mutations[0].key")
 
 
-async def test_message_rejected_as_a_whole_is_split(autojump_clock: object) -> None:
-    """The nodes' own limits may be lower than what the client knows, and some errors name no offer."""
+async def test_batch_over_the_nodes_size_limit_is_split_and_committed(autojump_clock: object) -> None:
+    """The nodes' batch limits may be lower than the client's, and the error then names no single offer."""
     cluster = FakeCluster()
     for node in cluster.nodes.values():
         node.limits = Limits(batch_offers_max=5, entry_offers_max=5)
@@ -214,7 +220,7 @@ async def test_unencodable_or_oversized_offer_is_rejected_before_sending(autojum
 # -- the leader ----------------------------------------------------------------------------
 
 
-async def test_a_redirect_is_followed(autojump_clock: object) -> None:
+async def test_first_redirect_to_the_leader_is_followed_without_backoff(autojump_clock: object) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal:
         for endpoint in ("n2:1", "n3:1", "n1:1"):
@@ -225,7 +231,9 @@ async def test_a_redirect_is_followed(autojump_clock: object) -> None:
     assert set(cluster.journal.applied.values()) == {1}
 
 
-async def test_a_redirect_may_name_a_node_that_was_not_given(autojump_clock: object) -> None:
+async def test_redirect_to_a_leader_outside_the_configured_endpoints_is_followed(
+    autojump_clock: object,
+) -> None:
     cluster = FakeCluster()
     cluster.lead("n3:1")
     async with connect(["n1:1"], connector=cluster) as journal:
@@ -274,7 +282,9 @@ async def test_messages_commit_exactly_once_across_a_leader_crash(autojump_clock
     assert set(cluster.journal.applied.values()) == {1}
 
 
-async def test_a_paused_leader_is_left_when_it_does_not_answer(autojump_clock: object) -> None:
+async def test_offer_goes_to_the_new_leader_after_an_attempt_at_a_hung_one_times_out(
+    autojump_clock: object,
+) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal:
         await journal.put(b"a", b"")
@@ -319,7 +329,9 @@ async def test_first_offer_to_the_wrong_cluster_raises_wrong_cluster(autojump_cl
 
 
 @pytest.mark.parametrize("fate", list(Fate))
-async def test_one_lost_message_changes_nothing(autojump_clock: object, fate: Fate) -> None:
+async def test_offer_commits_once_despite_a_lost_late_or_duplicated_message(
+    autojump_clock: object, fate: Fate
+) -> None:
     cluster = faulty(fate)
     async with client(cluster, timeout_s=30.0) as journal:
         assert await journal.put(b"a", b"1") == 1
@@ -329,7 +341,7 @@ async def test_one_lost_message_changes_nothing(autojump_clock: object, fate: Fa
     assert cluster.journal.applied == {(journal._submitter.client, 1): 1, (journal._submitter.client, 2): 1}
 
 
-async def test_a_resubmission_keeps_id_and_base(autojump_clock: object) -> None:
+async def test_resent_offer_keeps_its_id_and_base_revision(autojump_clock: object) -> None:
     cluster = faulty(Fate.REPLY_LOST, Fate.REPLY_LOST)
     async with client(cluster, messages_inflight_max=2) as journal:
         await journal.revision()
@@ -343,7 +355,7 @@ async def test_a_resubmission_keeps_id_and_base(autojump_clock: object) -> None:
     assert set(cluster.journal.applied.values()) == {1}
 
 
-async def test_lost_verdict_after_session_eviction_is_unknown_and_not_duplicated(
+async def test_offer_whose_response_is_lost_before_a_session_eviction_is_unknown_and_applied_once(
     autojump_clock: object,
 ) -> None:
     """The offer took effect, the reply was lost, and then the journal evicted the client's session."""
@@ -361,10 +373,10 @@ async def test_lost_verdict_after_session_eviction_is_unknown_and_not_duplicated
     assert cluster.journal.applied[journal._submitter.client, 1] == 1
 
 
-async def test_planted_refreshing_the_base_on_retry_duplicates_an_offer(
+async def test_planted_bug_retry_with_a_newer_base_revision_applies_an_offer_twice(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Plant the bug that a fixed base prevents, to show that the test above would catch it."""
+    """Planted bug: a retry takes a newer base revision, so after a session eviction it is applied again."""
     original = submitter_module.Submitter._learn_base
 
     async def renewing(self: Any, connection: Any, message: Any) -> None:
@@ -384,7 +396,9 @@ async def test_planted_refreshing_the_base_on_retry_duplicates_an_offer(
     assert cluster.journal.applied[journal._submitter.client, 1] == 2
 
 
-async def test_evicted_client_resubmits_under_a_newer_base(autojump_clock: object) -> None:
+async def test_client_whose_session_was_evicted_resends_with_a_newer_base_revision(
+    autojump_clock: object,
+) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal:
         await journal.put(b"a", b"")
@@ -394,8 +408,10 @@ async def test_evicted_client_resubmits_under_a_newer_base(autojump_clock: objec
         assert await journal.offer_many([put(b"c"), put(b"d")]) == [4, 5]
 
 
-async def test_evicted_client_waits_for_a_revision_that_is_a_valid_base(autojump_clock: object) -> None:
-    """The eviction floor is above the current revision, so a retry under the same base would fail again."""
+async def test_client_whose_session_was_evicted_waits_for_a_new_revision_before_resending(
+    autojump_clock: object,
+) -> None:
+    """After an eviction only bases above the current revision are accepted, so an early retry would fail."""
     cluster = FakeCluster()
     async with client(cluster) as journal, trio.open_nursery() as nursery:
         await journal.put(b"a", b"")
@@ -409,14 +425,14 @@ async def test_evicted_client_waits_for_a_revision_that_is_a_valid_base(autojump
     assert len(cluster.journal.submissions) == sent + 3
 
 
-async def test_client_that_is_evicted_repeatedly_gets_unavailable(
+async def test_offer_raises_unavailable_if_the_session_is_evicted_at_every_attempt(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = FakeCluster()
     fold = cluster.journal.fold
 
     def forgetful(raw: RawBatch) -> list[Verdict]:
-        """After each submit, commit another client's offer and raise the eviction floor past it."""
+        """After each submit, commit another client's offer, and make all bases so far too old to accept."""
         verdicts = fold(raw)
         fold(foreign_batch(cluster.journal.revision))
         cluster.journal.forgotten_floor = cluster.journal.revision + 1
@@ -431,7 +447,9 @@ async def test_client_that_is_evicted_repeatedly_gets_unavailable(
     assert {client for client, _sequence in cluster.journal.applied} == {b"foreign"}
 
 
-async def test_offer_times_out_if_no_base_is_ever_accepted(autojump_clock: object) -> None:
+async def test_offer_times_out_if_the_revision_never_passes_the_last_session_eviction(
+    autojump_clock: object,
+) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal:
         cluster.journal.forgotten_floor = 1_000
@@ -450,7 +468,9 @@ def foreign_batch(sequence: int = 0) -> Any:
 # -- deadlines, cancellation, withdrawal ---------------------------------------------------
 
 
-async def test_an_offer_that_was_never_sent_is_definitely_not_committed(autojump_clock: object) -> None:
+async def test_offer_that_times_out_without_a_leader_raises_unavailable_and_never_commits(
+    autojump_clock: object,
+) -> None:
     cluster = FakeCluster()
     cluster.lead(None)
     async with client(cluster) as journal:
@@ -464,7 +484,9 @@ async def test_an_offer_that_was_never_sent_is_definitely_not_committed(autojump
         assert acked(journal) == next_sequence(journal)
 
 
-async def test_an_offer_without_an_answer_is_unknown_and_then_settled(autojump_clock: object) -> None:
+async def test_unanswered_offer_raises_offer_unknown_and_outcome_later_returns_its_revision(
+    autojump_clock: object,
+) -> None:
     cluster = faulty(Fate.SILENT_REPLY)
     async with client(cluster) as journal:
         with pytest.raises(OfferUnknown, match="may still be committed") as caught:
@@ -474,7 +496,9 @@ async def test_an_offer_without_an_answer_is_unknown_and_then_settled(autojump_c
         assert acked(journal) == next_sequence(journal)
 
 
-async def test_abandoned_offer_is_withdrawn_instead_of_retried(autojump_clock: object) -> None:
+async def test_lost_offer_whose_caller_timed_out_is_withdrawn_instead_of_retried(
+    autojump_clock: object,
+) -> None:
     cluster = faulty(Fate.SILENT_REQUEST)
     async with client(cluster) as journal:
         with pytest.raises(OfferUnknown) as caught:
@@ -498,7 +522,7 @@ async def test_a_late_copy_of_a_withdrawn_offer_has_no_effect(autojump_clock: ob
         assert await journal.get(b"a") is None
 
 
-async def test_planted_without_withdrawal_an_abandoned_offer_is_committed_later(
+async def test_planted_bug_without_withdrawal_an_offer_commits_after_its_caller_timed_out(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(submitter_module.Submitter, "_withdrawal", lambda self, pending: pending.packed)
@@ -509,7 +533,7 @@ async def test_planted_without_withdrawal_an_abandoned_offer_is_committed_later(
         assert await journal.outcome(caught.value.id) == 1
 
 
-async def test_cancelled_callers_leak_nothing(autojump_clock: object) -> None:
+async def test_cancelled_callers_leave_no_queued_or_unresolved_offers(autojump_clock: object) -> None:
     cluster = FakeCluster(faults=Faults(rate=0.3, rng=random.Random(5)))
     rng = random.Random(7)
     async with client(cluster) as journal:
@@ -544,7 +568,9 @@ async def test_an_offer_cancelled_in_the_queue_is_never_sent(autojump_clock: obj
     assert cluster.journal.applied == {(journal._submitter.client, 2): 1}
 
 
-async def test_the_queue_does_not_grow_while_callers_come_and_go(autojump_clock: object) -> None:
+async def test_timed_out_offers_do_not_accumulate_in_the_queue_without_a_leader(
+    autojump_clock: object,
+) -> None:
     cluster = FakeCluster()
     cluster.lead(None)
     async with client(cluster, messages_inflight_max=1, message_offers_max=1) as journal:
@@ -561,7 +587,7 @@ async def test_the_queue_does_not_grow_while_callers_come_and_go(autojump_clock:
         assert len(journal._submitter._window) < 2_500
 
 
-async def test_many_deadlines_cost_few_sweeps(autojump_clock: object) -> None:
+async def test_each_of_500_offers_times_out_within_20_ms_of_its_deadline(autojump_clock: object) -> None:
     cluster = FakeCluster()
     cluster.lead(None)
     async with client(cluster) as journal:
@@ -589,7 +615,9 @@ async def test_offer_many_reports_each_offers_outcome(autojump_clock: object) ->
     assert all(isinstance(verdict, Unavailable) for verdict in verdicts[4:])
 
 
-async def test_outcome_of_an_own_offer_requires_that_it_was_abandoned(autojump_clock: object) -> None:
+async def test_outcome_rejects_the_id_of_an_own_offer_that_already_returned_its_verdict(
+    autojump_clock: object,
+) -> None:
     from journal.client import OfferId
     from journal.errors import InvalidRequest
 
@@ -656,7 +684,7 @@ async def test_closing_fails_all_waiting_callers(autojump_clock: object) -> None
         await journal.put(b"a", b"")
 
 
-def test_the_withdrawn_offer_is_always_rejected() -> None:
+def test_placeholder_offer_sent_to_withdraw_an_id_is_rejected_by_the_fold() -> None:
     assert isinstance(submitter_module.WITHDRAWN.mutations[1], Adjust)
     receipt = FakeCluster().journal._apply(b"c", 1, submitter_module.WITHDRAWN)
     assert isinstance(receipt, Rejected)

@@ -88,12 +88,14 @@ async def storm(seed: int) -> tuple[FakeCluster, dict[str, int]]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", in_ci(3, range(30)))
-async def test_storm(autojump_clock: object, seed: int) -> None:
+async def test_reported_outcomes_match_the_commits_under_random_faults_and_leader_changes(
+    autojump_clock: object, seed: int
+) -> None:
     _cluster, tally = await storm(seed * 1000)
     assert tally["accepted"] > 50, tally
 
 
-async def test_the_storm_reaches_every_case(autojump_clock: object) -> None:
+async def test_stress_test_produces_every_kind_of_outcome_and_a_withdrawal(autojump_clock: object) -> None:
     total: dict[str, int] = {}
     withdrawals = 0
     for seed in range(5):
@@ -147,7 +149,7 @@ def plant_sure_when_it_is_not(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(
     "plant", [plant_new_ids, plant_eager_acked, plant_sure_when_it_is_not], ids=lambda plant: plant.__name__
 )
-async def test_the_storm_catches_planted_bugs(
+async def test_stress_test_catches_bugs_planted_in_the_submitter(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch, plant: Any
 ) -> None:
     plant(monkeypatch)

@@ -29,7 +29,7 @@ def journal(cluster: FakeCluster) -> Iterator[SyncJournal]:
         yield journal
 
 
-def test_offers_and_reads(journal: SyncJournal) -> None:
+def test_blocking_client_commits_offers_and_reads_them_back(journal: SyncJournal) -> None:
     assert journal.put(b"a", b"1") == 1
     assert journal.offer(Offer((Put(b"b", b"2"),), expect=((b"b", 0),))) == 2
     assert journal.offer_many([Offer((Put(b"c", b""),))] * 3) == [3, 4, 5]
@@ -49,7 +49,7 @@ def test_offers_and_reads(journal: SyncJournal) -> None:
     assert {getattr(status, "role", None) for status in journal.statuses().values()} == {"leader", "follower"}
 
 
-def test_transactions_from_several_threads(journal: SyncJournal) -> None:
+def test_transactions_from_several_threads_lose_no_update(journal: SyncJournal) -> None:
     def increment(transaction: SyncTransaction) -> int:
         count = int(transaction.get(b"count") or b"0") + 1
         transaction.put(b"count", b"%d" % count)
@@ -73,7 +73,7 @@ def test_transactions_from_several_threads(journal: SyncJournal) -> None:
     assert journal.get(b"count") is None
 
 
-def test_tail(journal: SyncJournal) -> None:
+def test_blocking_tail_delivers_commits_and_returns_none_on_timeout(journal: SyncJournal) -> None:
     journal.put(b"a", b"1")
     with journal.tail(0) as tail:
         message = next(iter(tail))
@@ -90,7 +90,7 @@ def test_tail(journal: SyncJournal) -> None:
         assert isinstance(next(whole), SnapshotPage)
 
 
-def test_replica(journal: SyncJournal) -> None:
+def test_blocking_replica_shows_a_write_after_wait_for(journal: SyncJournal) -> None:
     journal.put(b"p/a", b"1")
     with journal.replica(b"p/") as replica:
         revision = journal.put(b"p/b", b"2")
@@ -102,7 +102,9 @@ def test_replica(journal: SyncJournal) -> None:
         assert record.value == b"2"
 
 
-def test_lease(journal: SyncJournal, cluster: FakeCluster) -> None:
+def test_leaving_a_blocking_lease_block_revokes_the_lease_even_after_an_exception(
+    journal: SyncJournal, cluster: FakeCluster
+) -> None:
     with journal.lease(5.0) as lease:
         journal.put(b"alive", b"", lease=lease.id)
         assert not lease.is_lost

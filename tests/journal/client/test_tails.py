@@ -62,7 +62,7 @@ async def test_tail_starts_at_the_current_revision_by_default(autojump_clock: ob
             assert (await tail.__anext__()).commits[0].revision == 9
 
 
-async def test_a_process_that_is_paused_as_a_message_arrives_does_not_lose_it(autojump_clock, monkeypatch):
+async def test_tail_loses_no_message_that_arrives_as_the_process_is_paused(autojump_clock, monkeypatch):
     real, pauses = FakeConnection.tail, [3_600]
 
     class Paused:
@@ -91,7 +91,9 @@ async def test_a_process_that_is_paused_as_a_message_arrives_does_not_lose_it(au
         assert await collect(journal, 0, 4) == [1, 2, 3, 4]
 
 
-async def test_a_tail_resumes_after_every_failure(autojump_clock: object) -> None:
+async def test_tail_resumes_without_gaps_or_duplicates_under_random_node_failures(
+    autojump_clock: object,
+) -> None:
     cluster = FakeCluster()
     rng = random.Random(3)
     async with client(cluster) as journal, trio.open_nursery() as nursery:
@@ -160,7 +162,7 @@ async def test_tail_discards_corrupt_messages_from_a_faulty_node(
 
 
 @pytest.mark.parametrize("spoil", SPOILERS, ids=lambda spoil: spoil.__name__)
-async def test_planted_without_the_contiguity_check_corrupt_tails_get_through(
+async def test_planted_bug_without_the_contiguity_check_a_tail_delivers_corrupt_messages(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch, spoil: object
 ) -> None:
     monkeypatch.setattr(tails_module.Tail, "_verify_contiguous", lambda self, message, endpoint: None)
@@ -180,7 +182,9 @@ async def test_planted_without_the_contiguity_check_corrupt_tails_get_through(
         assert not found == covered == list(range(1, 31))
 
 
-async def test_a_tail_leaves_a_node_that_is_cut_off(autojump_clock: object) -> None:
+async def test_tail_fails_over_from_a_partitioned_node_that_still_sends_progress(
+    autojump_clock: object,
+) -> None:
     """The node keeps sending progress messages; only a read of the journal's revision reveals the lag."""
     cluster = FakeCluster()
     async with client(cluster) as journal:
@@ -201,7 +205,7 @@ async def test_a_tail_leaves_a_node_that_is_cut_off(autojump_clock: object) -> N
             assert not home.tails
 
 
-async def test_a_slow_reader_slows_only_itself(autojump_clock: object) -> None:
+async def test_slow_tail_reader_delays_no_other_tail_and_causes_no_failover(autojump_clock: object) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal, journal.tail(0) as slow:
         await write(journal, 1, 200)
@@ -241,7 +245,7 @@ async def test_tail_fails_over_from_nodes_that_lag_behind_its_start(autojump_clo
             assert message.last == 10
 
 
-async def test_a_tail_ends_with_its_client(autojump_clock: object) -> None:
+async def test_tail_raises_unavailable_when_its_client_closes(autojump_clock: object) -> None:
     async with trio.open_nursery() as nursery:
 
         async def follow(journal: Journal) -> None:
@@ -293,7 +297,7 @@ async def test_tail_delivers_a_snapshot_and_then_later_commits(autojump_clock: o
             assert found == [31, 33]
 
 
-async def test_a_reader_behind_compaction_starts_again_from_a_snapshot(autojump_clock: object) -> None:
+async def test_tail_with_snapshot_gets_a_snapshot_if_its_start_was_compacted(autojump_clock: object) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal:
         await write(journal, 1, 10)
@@ -367,7 +371,9 @@ async def test_replica_matches_the_key_space(autojump_clock: object) -> None:
             assert replica.lag == 0
 
 
-async def test_a_replica_survives_compaction(autojump_clock: object) -> None:
+async def test_replica_reloads_after_compaction_and_notifies_listeners_of_the_differences(
+    autojump_clock: object,
+) -> None:
     """After a disconnect that outlasts the retained history, listeners get the new snapshot as changes."""
     cluster = FakeCluster()
     async with client(cluster) as journal:
@@ -417,7 +423,9 @@ async def test_replica_waiters_get_unavailable_when_the_client_closes(autojump_c
         await manager.__aexit__(None, None, None)
 
 
-async def test_tail_queued_at_its_node_is_not_treated_as_stuck(autojump_clock, monkeypatch) -> None:
+async def test_tail_stays_with_a_node_that_is_up_to_date_but_slow_to_send_commits(
+    autojump_clock, monkeypatch
+) -> None:
     async def messages():
         for _ in range(30):
             yield TailMessage(1, 0, [], 1)

@@ -9,7 +9,7 @@ from .fake import FakeCluster, FakeConnection, client
 TRANSFER_S = 9
 
 
-async def test_a_lease_stays_sure_while_its_connection_is_clogged(autojump_clock):
+async def test_lease_is_renewed_over_a_second_connection_while_the_first_is_congested(autojump_clock):
     cluster = FakeCluster()
     async with client(cluster) as journal, journal.lease(3) as lease:
         await lease.hold_surely()
@@ -20,7 +20,7 @@ async def test_a_lease_stays_sure_while_its_connection_is_clogged(autojump_clock
     assert spare._closed
 
 
-async def test_a_read_gets_more_time_after_timeouts(autojump_clock, monkeypatch):
+async def test_read_timeout_grows_with_each_attempt_until_a_slow_response_fits(autojump_clock, monkeypatch):
     async def get(*arguments, **options):
         await trio.sleep(TRANSFER_S)
         return await original(*arguments, **options)
@@ -31,7 +31,9 @@ async def test_a_read_gets_more_time_after_timeouts(autojump_clock, monkeypatch)
         assert await journal.get(b"key", timeout_s=60) is None
 
 
-async def test_a_tail_gets_more_time_until_it_has_caught_up(autojump_clock, monkeypatch):
+async def test_tail_timeout_grows_on_a_slow_link_and_stays_long_until_the_tail_has_caught_up(
+    autojump_clock, monkeypatch
+):
     async def messages(*arguments):
         async with aclosing(original(*arguments)) as stream:
             async for message in stream:

@@ -24,7 +24,7 @@ async def increment(transaction: Transaction) -> int:
     return count
 
 
-async def test_concurrent_increments_all_count(autojump_clock: object) -> None:
+async def test_concurrent_increments_lose_no_update(autojump_clock: object) -> None:
     cluster = FakeCluster(faults=Faults(rate=0.1, rng=random.Random(1), fates=[Fate.REPLY_LOST, Fate.TWICE]))
     async with client(cluster) as journal, client(cluster, seed=2) as other:
         counts: list[int] = []
@@ -39,7 +39,7 @@ async def test_concurrent_increments_all_count(autojump_clock: object) -> None:
         assert journal.counters.conflicts + other.counters.conflicts > 10
 
 
-async def test_planted_untracked_reads_lose_updates(
+async def test_planted_bug_without_read_tracking_concurrent_increments_lose_updates(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     original = Transaction.offer
@@ -59,7 +59,7 @@ async def test_planted_untracked_reads_lose_updates(
         assert int(record.value) < 10
 
 
-async def test_all_reads_are_of_one_revision(autojump_clock: object) -> None:
+async def test_transaction_reads_one_revision_despite_concurrent_writes(autojump_clock: object) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal, client(cluster, seed=2) as other:
         await journal.put(b"a", b"1")
@@ -162,7 +162,7 @@ async def test_exception_aborts_the_transaction(autojump_clock: object) -> None:
     assert cluster.journal.revision == 0
 
 
-async def test_bounds_rejection_is_not_retried(autojump_clock: object) -> None:
+async def test_transaction_rejected_for_a_value_out_of_bounds_is_not_retried(autojump_clock: object) -> None:
     async with client(FakeCluster()) as journal:
         await journal.put(b"capacity", msgpack.packb({"cpu": 1}))
         runs = 0
@@ -228,7 +228,7 @@ async def test_rejection_of_a_separate_offer_inside_the_function_is_not_retried(
         assert runs == 1
 
 
-async def test_a_transaction_overtaken_by_compaction_runs_again(autojump_clock: object) -> None:
+async def test_transaction_runs_again_if_its_read_revision_is_compacted(autojump_clock: object) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal:
         await journal.put(b"a", b"1")
@@ -278,7 +278,7 @@ STEPS = st.lists(
 
 @examples(25, 100)
 @given(st.dictionaries(KEYS, st.binary(max_size=2)), STEPS)
-def test_reads_in_a_transaction_against_a_dict(
+def test_random_transaction_reads_and_commits_match_a_dict_model(
     base: dict[bytes, bytes], steps: list[tuple[object, ...]]
 ) -> None:
     """A transaction reads like a plain dict that is written to, and commits to the same."""

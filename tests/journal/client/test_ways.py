@@ -78,7 +78,7 @@ def test_tail_replica_and_transaction_facades_have_every_public_method(original,
 
 @pytest.mark.slow
 @every_way
-async def test_calls_against_real_nodes(way, processes):
+async def test_each_client_writes_reads_tails_and_holds_a_lease_on_real_nodes(way, processes):
     prefix = b"ways/%s/" % way.module.__name__.encode()
     async with way.connect(processes.endpoints) as journal:
         revision = await done(journal.put(prefix + b"a", b"1", timeout_s=30))
@@ -102,7 +102,7 @@ async def test_calls_against_real_nodes(way, processes):
 
 
 @every_way
-async def test_a_timeout_ends_a_call(way, cluster):
+async def test_calls_to_hung_nodes_raise_unavailable_at_their_timeout(way, cluster):
     for node in cluster.nodes.values():
         node.silent = True
     async with opened(way, cluster) as journal:
@@ -115,7 +115,7 @@ async def test_a_timeout_ends_a_call(way, cluster):
 
 
 @every_way
-async def test_a_transaction_runs_again_after_a_conflict_in_the_callers_thread(way, cluster):
+async def test_transaction_function_runs_in_the_callers_thread_also_after_a_conflict(way, cluster):
     threads = []
 
     async def increment(transaction):
@@ -133,7 +133,7 @@ async def test_a_transaction_runs_again_after_a_conflict_in_the_callers_thread(w
 
 @every_way
 async def test_tail_revision_is_the_last_delivered_commit(way, cluster):
-    """Otherwise, resuming from a ``tail.revision`` saved after a commit would skip the rest of a message."""
+    """If it were the message's last revision, resuming from it would skip the rest of that message."""
     async with opened(way, cluster) as journal:
         await done(journal.offer_many([Offer((Put(b"a", b""),))] * 5))
         async with entered(journal.tail(0)) as tail:
@@ -147,7 +147,7 @@ async def test_tail_revision_is_the_last_delivered_commit(way, cluster):
 
 
 @every_way
-async def test_replica_reads_and_notifications(way, cluster):
+async def test_replica_shows_a_write_and_notifies_its_listener(way, cluster):
     changes = []
     async with opened(way, cluster) as journal, entered(journal.replica(b"p/")) as replica:
         replica.subscribe(lambda key, record: changes.append((key, record.value)))
@@ -164,7 +164,7 @@ async def test_replica_reads_and_notifications(way, cluster):
 
 
 @every_way
-async def test_each_recipe(way, cluster):
+async def test_every_recipe_works_with_each_client_and_leaves_no_lease(way, cluster):
     async with opened(way, cluster) as journal:
         async with entered(recipes.lock(journal, b"job", value=b"me")) as held:
             await done(journal.offer(held.fenced(Put(b"a", b"1"))))
@@ -205,7 +205,9 @@ HOLDS = {
     ("recipe", "how"),
     [("lock", "revoked"), ("lock", "cut off"), *((recipe, "deleted") for recipe in HOLDS)],
 )
-async def test_waiting_holder_gets_lease_lost(way, cluster, recipe, how):
+async def test_holder_blocked_in_a_call_gets_lease_lost_if_its_lease_or_key_is_gone(
+    way, cluster, recipe, how
+):
     async with opened(way, cluster) as journal:
         await done(recipes.enqueue(journal, b"job", b"item"))
         with pytest.raises(LeaseLost):
@@ -226,7 +228,7 @@ async def test_waiting_holder_gets_lease_lost(way, cluster, recipe, how):
 
 
 @every_way
-async def test_a_holder_writes_nothing_more_after_its_loss(way, cluster):
+async def test_put_inside_a_lock_block_is_not_committed_once_the_lock_is_known_lost(way, cluster):
     async with opened(way, cluster) as journal:
         with pytest.raises(LeaseLost, match="its key b'job/line/"):
             async with entered(recipes.lock(journal, b"job")) as held:
@@ -237,7 +239,7 @@ async def test_a_holder_writes_nothing_more_after_its_loss(way, cluster):
 
 
 @every_way
-async def test_loss_not_yet_seen_by_the_tail_is_raised_on_exit(way, cluster):
+async def test_lock_exit_raises_lease_lost_for_a_deleted_key_that_no_tail_has_reported(way, cluster):
     for node in cluster.nodes.values():
         node.spoil_tail = lambda _message: []
     async with opened(way, cluster) as journal:
@@ -247,7 +249,7 @@ async def test_loss_not_yet_seen_by_the_tail_is_raised_on_exit(way, cluster):
 
 
 @every_way
-async def test_error_in_the_block_wins_over_the_loss_and_the_lease_is_held_until_exit(way, cluster):
+async def test_lost_lock_keeps_its_lease_until_exit_and_propagates_the_blocks_own_exception(way, cluster):
     async with opened(way, cluster) as journal:
         with pytest.raises(LookupError):
             async with entered(recipes.lock(journal, b"job")) as held:
@@ -277,7 +279,7 @@ async def test_lease_loss_does_not_interrupt_the_block_without_cancel_on_loss(wa
 
 
 @in_ways("aio", "sync")
-async def test_close_inside_a_transaction(way, cluster):
+async def test_closing_the_client_inside_a_transaction_makes_its_commit_raise_not_sent(way, cluster):
     async def close(transaction):
         await done(journal.close())
         transaction.put(b"a", b"")
@@ -288,7 +290,7 @@ async def test_close_inside_a_transaction(way, cluster):
 
 
 @in_ways("aio", "sync")
-async def test_close_inside_a_lock_releases_it_and_raises(way, cluster):
+async def test_closing_the_client_inside_a_lock_block_releases_the_lock_and_raises(way, cluster):
     async with opened(way, cluster) as journal:
         with pytest.raises(NotSent, match="closed"):
             async with entered(recipes.lock(journal, b"job")):
@@ -297,7 +299,7 @@ async def test_close_inside_a_lock_releases_it_and_raises(way, cluster):
 
 
 @in_ways("aio", "sync")
-async def test_an_offer_in_flight_at_close_is_unknown(way, cluster):
+async def test_offer_in_flight_when_the_client_closes_raises_offer_unknown(way, cluster):
     def close():
         until(lambda: cluster.journal.revision == 1, "the commit")
         way.run(lambda: done(journal.close()))
@@ -311,7 +313,7 @@ async def test_an_offer_in_flight_at_close_is_unknown(way, cluster):
         closer.join()
 
 
-def test_a_condition_that_calls_the_client_is_refused(cluster):
+def test_wait_for_condition_that_calls_the_client_raises_instead_of_deadlocking(cluster):
     with sync.connect(cluster.endpoints, connector=cluster) as journal:
         with pytest.raises(RuntimeError, match="client's thread"):
             recipes.wait_for(journal, b"a", lambda _record: journal.get(b"b"))

@@ -53,7 +53,7 @@ def history(node: Node) -> list[Commit]:
         commits += chunk.commits
 
 
-async def test_basic_offers_reads_and_tail(autojump_clock: object) -> None:
+async def test_committed_offers_appear_in_gets_scans_and_tails(autojump_clock: object) -> None:
     async with running(3) as cluster, client(cluster) as journal:
         assert await journal.put(b"a", b"1") == 1
         record = await journal.get(b"a")
@@ -176,7 +176,9 @@ async def test_tail_and_replica_survive_node_crashes(autojump_clock: object) -> 
             assert list(replica.scan()) == [item for item in reply.items if item[0][:1] in (b"a", b"c")]
 
 
-async def test_a_withdrawn_offer_is_settled_by_the_fold(autojump_clock: object) -> None:
+async def test_offer_that_timed_out_at_a_partitioned_leader_is_withdrawn_and_never_commits(
+    autojump_clock: object,
+) -> None:
     """The leader is cut off with the offer; the caller gives up; the offer never takes effect."""
     async with running(3) as cluster, client(cluster) as journal:
         await journal.put(b"a", b"1")
@@ -208,7 +210,9 @@ async def test_lease_survives_leader_crashes(autojump_clock: object) -> None:
         assert await journal.get(b"alive") is None
 
 
-async def test_transactions_on_nodes(autojump_clock: object) -> None:
+async def test_concurrent_transactions_lose_no_update_across_a_leadership_transfer(
+    autojump_clock: object,
+) -> None:
     async with running(3) as cluster, client(cluster) as journal, client(cluster, seed=2) as other:
 
         async def increment(transaction: Transaction) -> None:
@@ -225,7 +229,9 @@ async def test_transactions_on_nodes(autojump_clock: object) -> None:
         assert record.value == b"20"
 
 
-async def test_compaction_and_snapshots(autojump_clock: object) -> None:
+async def test_compacted_revision_fails_reads_and_tails_unless_the_tail_accepts_a_snapshot(
+    autojump_clock: object,
+) -> None:
     async with running(3, Limits(scan_keys_max=4)) as cluster, client(cluster) as journal:
         for i in range(30):
             await journal.put(b"k%d" % (i % 11), b"%d" % i)
@@ -247,14 +253,16 @@ async def test_compaction_and_snapshots(autojump_clock: object) -> None:
         assert [page.first for page in pages] == [True, *[False] * (len(pages) - 1)]
 
 
-async def test_many_callers_at_once(autojump_clock: object) -> None:
+async def test_offers_of_3000_concurrent_callers_take_fewer_than_40_messages(autojump_clock: object) -> None:
     async with running(3) as cluster, client(cluster) as journal, trio.open_nursery() as nursery:
         for i in range(3_000):
             nursery.start_soon(journal.put, b"%d" % i, b"")
     assert journal.counters.messages < 40
 
 
-async def test_status_of_nodes_and_wrong_clusters(autojump_clock: object) -> None:
+async def test_dead_node_wrong_cluster_id_and_unknown_transfer_target_are_reported_as_errors(
+    autojump_clock: object,
+) -> None:
     async with running(3) as cluster, client(cluster) as journal:
         await journal.put(b"a", b"")
         leader = await cluster.leader()
@@ -270,7 +278,7 @@ async def test_status_of_nodes_and_wrong_clusters(autojump_clock: object) -> Non
             await journal.transfer_leadership(NodeId(77))
 
 
-async def test_bounds_on_nodes(autojump_clock: object) -> None:
+async def test_adjustments_commit_until_one_would_cross_the_minimum(autojump_clock: object) -> None:
     import msgpack
 
     async with running(3) as cluster, client(cluster) as journal:

@@ -1,4 +1,5 @@
-"""Helpers to run one test with all three clients; it calls them through ``done``, ``entered``, ``each``."""
+"""Runs one test with the trio, asyncio and blocking clients. ``done``, ``entered``, ``following`` and
+``each`` stand for ``await``, ``with``, ``next`` and iteration, whichever the client needs."""
 
 from __future__ import annotations
 
@@ -65,7 +66,7 @@ WAYS = {
 
 
 def in_ways(*names):
-    """Run a test, whose first argument is ``way``, with each of these clients."""
+    """Run a test once with each named client ("trio", "aio", "sync"), which it gets as its first argument."""
 
     def decorate(test):
         @pytest.mark.parametrize("way", [pytest.param(WAYS[name], id=name) for name in names])

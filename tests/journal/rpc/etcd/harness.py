@@ -1,4 +1,4 @@
-"""A real node in this process, with blocking clients in a second thread."""
+"""Runs blocking etcd tests in a second thread, against a real node in this process."""
 
 from __future__ import annotations
 

@@ -82,7 +82,7 @@ def secured(tmp_path):
     return Secured(tmp_path)
 
 
-def test_roles_have_the_same_permissions_as_on_ordinary_keys(secured):
+def test_certificate_roles_have_the_same_permissions_in_etcds_api_as_in_the_native_one(secured):
     def test(node):
         with secured.grpc("operator") as operator:
             operator(pb.LeaseGrantRequest(ID=1, TTL=600))
@@ -120,7 +120,7 @@ def test_json_gateway_enforces_the_same_permissions(secured):
     secured.run(test)
 
 
-def test_a_revocation_ends_a_json_watch(secured):
+def test_revoking_a_certificate_ends_its_json_watch(secured):
     def test(node):
         watch = {"create_request": {"key": "YQ=="}}
         with secured.http("reader") as http, http.stream("POST", "/v3/watch", json=watch) as reply:

@@ -92,7 +92,7 @@ class Pair:
         return theirs
 
     def watch(self, fields):
-        """Compare a watch's events up to now. Its key is first put and deleted, to mark the last event."""
+        """Check that etcd and Synod deliver the same events. A put and a delete mark the last one."""
         put = self.call(pb.PutRequest(key=fields["key"])).header.revision
         deleted = self.call(pb.DeleteRangeRequest(key=fields["key"])).header.revision
         last = put if pb.WatchCreateRequest.NODELETE in fields["filters"] else deleted
@@ -118,7 +118,7 @@ class Pair:
 
 
 class Calls:
-    """Random requests, in etcd's revisions. They avoid cases where etcd 3.4 contradicts its documentation."""
+    """A generator of random etcd requests. It avoids cases where etcd 3.4 contradicts its documentation."""
 
     def __init__(self, seed, pair):
         self.rng, self.pair = Random(seed), pair
@@ -173,7 +173,7 @@ class Calls:
         return pb.Compare(**self.span(), result=rng.randrange(4), target=target, **operand)
 
     def txn(self, depth=0):
-        """Avoid duplicate keys that etcd misses: a put plus an open-ended delete or a later nested delete."""
+        """Return a random transaction, without open or nested deletes: etcd misses their duplicate keys."""
 
         def branch():
             kinds = [self.range, self.put, self.put] + [lambda: self.delete(is_open=False)] * (not depth)

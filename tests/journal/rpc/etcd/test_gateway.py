@@ -99,7 +99,7 @@ def test_request_split_after_its_first_byte_is_parsed_and_refused_if_too_large(n
 
 
 @pytest.mark.parametrize("name", METHODS)
-def test_any_body_is_parsed_or_refused(name):
+def test_random_json_body_is_parsed_or_refused_without_a_crash(name):
     rng, kind = Random(name), METHODS[name].request
     names = [*kind.DESCRIPTOR.fields_by_name, "key", "request_txn", "success", "filters", "\ud800"]
     leaves = [
@@ -136,7 +136,7 @@ def test_any_body_is_parsed_or_refused(name):
 
 
 @on_a_node
-def test_unread_large_responses_are_bounded(node):
+def test_large_read_gets_429_while_unread_responses_fill_the_buffer_limit(node):
     body = b'{"key":"YQ==","range_end":"Yg=="}'
     with pytest.MonkeyPatch.context() as patch, http_of(node) as http, socket.socket() as idle:
         patch.setattr(gateway, "UNSENT_BYTES_MAX", 12_000_000)
@@ -166,7 +166,7 @@ def test_nested_txns_and_ignore_value_count_toward_request_limits(node):
 
 
 @on_a_node
-def test_large_requests_share_a_limit(node):
+def test_large_request_gets_429_while_unfinished_uploads_fill_the_body_limit(node):
     server = listener_of(node.here.server)._http1._server
     server._limits = replace(server._limits, bodies_bytes_max=250_000)
     put = {"key": "YQ==", "value": "A" * 100_000}

@@ -44,7 +44,9 @@ async def hot_key(writes=10_000):
         (pb.Compare(key=b"hot", target="CREATE", create_revision=0), False),
     ],
 )
-async def test_a_compare_whose_result_stays_the_same_does_not_starve(autojump_clock, compare, holds):
+async def test_txn_on_a_constantly_written_key_commits_if_its_compare_result_is_stable(
+    autojump_clock, compare, holds
+):
     async with hot_key() as (world, etcd):
         response = await etcd.serve(txn([compare], [WRITE], [WRITE]))
         assert response.succeeded == holds and len(world.sent) <= 3
@@ -78,7 +80,7 @@ async def test_txn_commits_once_writes_stop_if_the_leader_is_of_an_earlier_relea
         assert world.follower.space.get(b"etcd/result").version == 1
 
 
-async def test_offer_with_malformed_deferred_compares_is_rejected(autojump_clock):
+async def test_offer_with_malformed_compares_for_the_leader_to_evaluate_is_rejected(autojump_clock):
     tests = [7, [], ["__class__", 3, 0, True], ["mod", 9, 0, True], ["mod", 1, b"", True], [[], [], [], []]]
     async with forwarded() as world:
         for packed in (b"", b"\xc1", b"\x91" * 2000, *map(msgpack.packb, tests)):

@@ -1,4 +1,4 @@
-"""KV and lease cases that the differential test cannot cover: isolation from the cluster, races, sizes."""
+"""etcd KV and lease cases beyond the differential test: isolation from Synod's own keys, races, sizes."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def test_an_empty_store_is_at_revision_1(node):
 
 
 @on_a_node
-def test_the_clusters_keys_are_neither_read_nor_deleted(node):
+def test_etcd_clients_can_neither_read_nor_delete_keys_outside_the_etcd_prefix(node):
     others = [b"cluster/a", b"etcd", b"etcd.", b"etcd0", b"synod/x", b"\xff"]
     node.offer(*(Put(key, b"theirs") for key in others))
     node.etcd.put(b"cluster/a", b"ours")
@@ -58,7 +58,7 @@ def test_the_clusters_keys_are_neither_read_nor_deleted(node):
 
 
 @on_a_node
-def test_the_clusters_leases_are_invisible_through_etcds_api(node):
+def test_leases_granted_through_the_native_api_are_invisible_to_etcd_clients(node):
     etcd = node.etcd
     node.offer(LeaseGrant(7, 600_000), Put(b"alive", b"", 7))
     assert etcd(pb.LeaseGrantRequest(ID=8, TTL=600)).ID == 8
@@ -73,7 +73,7 @@ def test_the_clusters_leases_are_invisible_through_etcds_api(node):
 
 @pytest.mark.parametrize("call", [pb.LeaseRevokeRequest(ID=7), pb.PutRequest(key=b"a", lease=7)])
 @on_a_node
-def test_cluster_lease_that_reuses_an_id_during_a_call_is_invisible(node, call):
+def test_etcd_call_cannot_use_a_native_lease_that_takes_over_its_lease_id_meanwhile(node, call):
     node.etcd(pb.LeaseGrantRequest(ID=7, TTL=600))
     real = node.here.node.submit
 
@@ -88,7 +88,7 @@ def test_cluster_lease_that_reuses_an_id_during_a_call_is_invisible(node, call):
 
 
 @on_a_node
-def test_part_of_the_lease_capacity_is_reserved_for_the_cluster(node, monkeypatch):
+def test_etcd_clients_cannot_use_the_lease_capacity_reserved_for_native_clients(node, monkeypatch):
     monkeypatch.setattr(backend, "LEASES_MAX", 1)
     monkeypatch.setattr(backend, "BINDINGS_MAX", 2)
     node.etcd(pb.LeaseGrantRequest(ID=1, TTL=600))
@@ -106,7 +106,7 @@ def test_lease_ttl_is_clamped_and_negative_ids_are_refused(node):
 
 
 @on_a_node
-def test_compact_hides_history_and_removes_none(node):
+def test_etcd_compact_hides_old_revisions_from_etcd_clients_but_deletes_nothing(node):
     first, second, third = (node.etcd.put(b"a", value) for value in (b"1", b"2", b"3"))
     node.etcd(pb.CompactionRequest(revision=second))
     assert node.etcd.outcome(pb.RangeRequest(key=b"a", revision=first)) == COMPACTED
@@ -133,7 +133,7 @@ def test_compare_is_reevaluated_if_its_keys_change_before_the_commit(node, compa
 
 
 @on_a_node
-def test_results_reflect_a_write_that_commits_just_before(node):
+def test_prev_kv_and_ignore_value_see_a_write_that_commits_just_before_the_put(node):
     node.etcd.put(b"a", b"old")
     overtaken(node, Put(b"etcd/a", b"theirs"))
     assert node.etcd(pb.PutRequest(key=b"a", value=b"ours", prev_kv=True)).prev_kv.value == b"theirs"
@@ -143,7 +143,7 @@ def test_results_reflect_a_write_that_commits_just_before(node):
 
 
 @on_a_node
-def test_a_stale_node_answers_only_from_a_current_view(node, monkeypatch):
+def test_lagging_node_catches_up_before_reporting_a_failed_compare_or_a_missing_lease(node, monkeypatch):
     before = node.etcd.put(b"other")
     node.etcd(pb.LeaseGrantRequest(ID=7, TTL=600))
     node.etcd.put(b"a")
@@ -220,7 +220,7 @@ def test_size_limits_match_etcds(node):
     assert node.etcd(txn([pb.Compare(key=longest + b"kk")], [pb.DeleteRangeRequest(key=longest)])).succeeded
 
 
-def test_limits_that_fitted_the_earlier_defaults_still_validate():
+def test_node_configured_with_a_1_mib_offer_or_batch_limit_passes_validation():
     Limits(offer_bytes_max=2**20).validate()
     Limits(batch_bytes_max=2**20).validate()
 
@@ -233,7 +233,7 @@ def test_writing_a_key_twice_in_a_transaction_is_refused(node):
 
 
 @on_a_node
-def test_ranges_of_many_pages_are_sorted_limited_and_overlaid(node, monkeypatch):
+def test_multi_page_range_applies_sort_limit_and_the_transactions_own_writes(node, monkeypatch):
     monkeypatch.setattr(view, "PAGE_KEYS", 2)
     node.offer(*(Put(b"etcd/%02d" % number, b"%02d" % (number * 7 % 20)) for number in range(20)))
     top = node.etcd(pb.RangeRequest(**EVERYTHING, limit=2, sort_target="VALUE", sort_order="DESCEND"))
@@ -283,7 +283,7 @@ def test_a_response_that_is_too_large_says_whether_anything_was_written(node, mo
 
 
 @on_a_node
-def test_long_reads_are_limited_and_a_committed_write_reports_a_timeout_not_a_refusal(node, monkeypatch):
+def test_over_the_long_read_limit_a_range_is_refused_but_a_committed_put_reports_a_timeout(node, monkeypatch):
     monkeypatch.setattr(backend, "LONG_READS_BEGUN_MAX", 0)
     node.etcd.put(b"a", bytes(10**6))
     assert node.etcd.outcome(pb.RangeRequest(key=b"a", range_end=b"b"))[1] == "etcdserver: too many requests"
@@ -291,7 +291,7 @@ def test_long_reads_are_limited_and_a_committed_write_reports_a_timeout_not_a_re
 
 
 @on_a_node
-def test_long_read_times_out(node, monkeypatch):
+def test_multi_page_range_fails_with_a_timeout_after_its_time_limit(node, monkeypatch):
     monkeypatch.setattr(backend, "LONG_READ_S", 0)
     node.etcd.put(b"a", bytes(10**6))
     assert node.etcd.outcome(pb.RangeRequest(**EVERYTHING))[1] == "etcdserver: request timed out"
@@ -311,7 +311,7 @@ def test_large_reads_that_finish_together_do_not_close_the_connection(node, monk
 
 
 @on_a_node
-def test_keep_alive_streams_have_a_limit_of_their_own(node, monkeypatch):
+def test_etcd_keep_alive_streams_are_limited_separately_from_native_streams(node, monkeypatch):
     monkeypatch.setattr(api, "STREAMS_MAX", 1)
     request, more = pb.LeaseKeepAliveRequest(ID=node.etcd(pb.LeaseGrantRequest(TTL=60)).ID), Queue()
     keep_alive = node.etcd.channel.stream_stream(

@@ -97,7 +97,7 @@ def test_watch_ids_are_assigned_and_duplicate_or_excess_watches_are_refused(node
 
 
 @on_a_node
-def test_a_revision_is_split_only_into_fragments(node, monkeypatch):
+def test_events_of_one_revision_are_split_across_responses_only_with_the_fragment_option(node, monkeypatch):
     monkeypatch.setattr(events, "MESSAGE_BYTES", 1)
     node.offer(Put(b"etcd/a", b""), Put(b"etcd/b", b""))
     node.offer(Put(b"etcd/c", b""))
@@ -183,7 +183,7 @@ def test_large_previous_value_reaches_many_watches_within_the_buffer_limit(node,
         assert [*sizes] == [10**6] * 20
 
 
-def test_stalled_reader_is_waited_for_only_once(monkeypatch):
+def test_large_responses_stop_waiting_for_buffer_space_held_by_a_stalled_client(monkeypatch):
     async def waits(unsent_mib):
         edge.loop, edge.unsent_bytes = asyncio.get_running_loop(), Mock(return_value=unsent_mib << 20)
         await served.await_buffer_space(2**20)
@@ -221,7 +221,7 @@ def catch_up(monkeypatch):
 
 @pytest.mark.usefixtures("quick_ticks")
 @on_a_node
-def test_a_watch_that_waits_to_catch_up_reports_no_progress_and_delays_no_other(node, catch_up):
+def test_lagging_watch_reports_no_progress_and_does_not_delay_other_watches_on_its_stream(node, catch_up):
     revisions = [node.etcd.put(b"old") for _ in range(3)]
     with node.etcd.watch(key=b"old", start_revision=1, progress_notify=True) as stream:
         stream.send(PROGRESS)
@@ -248,7 +248,9 @@ def test_a_watch_can_be_cancelled_while_it_waits_to_catch_up(node, catch_up):
 
 @pytest.mark.parametrize("large_bytes", [0, 10**6])
 @on_a_node
-def test_resumed_watches_read_only_their_own_commits_and_miss_none(node, monkeypatch, large_bytes):
+def test_watches_from_an_old_revision_skip_commits_of_other_keys_and_miss_no_event(
+    node, monkeypatch, large_bytes
+):
     monkeypatch.setattr(shares, "CURRENT_BYTES_MAX", -1)
     monkeypatch.setattr(watch, "CHUNK_BYTES", 1)
     monkeypatch.setattr(watch, "LARGE_BYTES", large_bytes)
@@ -269,7 +271,7 @@ def test_resumed_watches_read_only_their_own_commits_and_miss_none(node, monkeyp
 
 
 @on_a_node
-def test_a_watch_pauses_between_events_that_are_slow_to_read(node, monkeypatch):
+def test_watch_yields_to_the_event_loop_between_events_that_are_slow_to_read(node, monkeypatch):
     def counted(share, work):
         get.reset_mock()
         result = charge(share, work)
