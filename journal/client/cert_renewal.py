@@ -55,15 +55,13 @@ class CertificateRenewer:
 
     async def run(self) -> None:
         """Poll the nodes for CA changes, and renew the certificate when it is due, until cancelled."""
-        share, pause_s, failures = self._rng.uniform(*RENEWED_AT), INITIAL_DELAY_S, 0
-        looked_for, skips_until = 0, 0.0
+        renew_at, pause_s, failures = self._rng.uniform(*RENEWED_AT), INITIAL_DELAY_S, 0
+        polled, skips_until = 0, 0.0
         while True:
             try:
                 await self._sleep(min(pause_s, POLL_S_MAX, self._life.lasts_s / POLLS_PER_LIFETIME))
                 generation, now = self._fleet.generation, trio.current_time()
-                if self._fleet.is_overloaded or (
-                    generation and generation == looked_for and now < skips_until
-                ):
+                if self._fleet.is_overloaded or (generation and generation == polled and now < skips_until):
                     continue
                 self._life = self._credentials.life
                 # Set before the poll, so that it holds after a failure too: else polls pile up in an outage.
@@ -72,11 +70,13 @@ class CertificateRenewer:
                     self._life.lasts_s / POLLS_PER_LIFETIME - POLL_S_MAX,
                 )
                 # Renew at the last poll before the target time: the next one could come after the warning.
-                is_due = self._life.passed(time.time()) > max(share - 2 / POLLS_PER_LIFETIME, RENEWED_AT[0])
+                is_due = self._life.passed(time.time()) > max(
+                    renew_at - 2 / POLLS_PER_LIFETIME, RENEWED_AT[0]
+                )
                 if await trio.to_thread.run_sync(
                     self._poll, list(self._endpoints()), is_due, abandon_on_cancel=True
                 ):
-                    share, self._life = self._rng.uniform(*RENEWED_AT), self._credentials.life
+                    renew_at, self._life = self._rng.uniform(*RENEWED_AT), self._credentials.life
                     self._log.info(
                         "identity.renewed",
                         who=self._credentials.identity.short,
@@ -85,7 +85,7 @@ class CertificateRenewer:
                     )
                 self._last_error, pause_s, failures = "", POLL_S_MAX, 0
                 # Poll twice after a change: the first node may not have had the new CA's key yet.
-                looked_for = generation if looked_for in (0, generation) else 0
+                polled = generation if polled in (0, generation) else 0
             except (JournalError, OSError) as error:
                 self._log_failure(error)
                 pause_s, failures = INITIAL_DELAY_S * 2 ** min(failures, 8), failures + 1

@@ -42,7 +42,7 @@ class _QueuedGet:
 
 
 @dataclass(slots=True)
-class _Lane:
+class _GetQueue:
     """The gets of one consistency level that wait to be sent, and the number of requests in flight."""
 
     calls: int = 0
@@ -63,46 +63,46 @@ class GetBatcher:
 
     def __init__(self, get_many: GetMany) -> None:
         self._get_many = get_many
-        self._lanes = {LINEARIZABLE: _Lane(), LOCAL: _Lane()}
+        self._queues = {LINEARIZABLE: _GetQueue(), LOCAL: _GetQueue()}
 
     async def get(self, key: bytes, consistency: Consistency, timeout_s: float | None) -> Record | None:
         """Return the record of ``key``, or None. Raises the same errors as ``Reads.get_many``."""
-        lane = self._lanes.get(consistency)
-        if lane is None:
+        queue = self._queues.get(consistency)
+        if queue is None:
             return await self._get_unbatched(key, consistency, timeout_s)
         deadline = math.inf if timeout_s is None else trio.current_time() + timeout_s
         request = _QueuedGet(key, deadline)
-        if lane.calls < CALLS_INFLIGHT_MAX:
-            lane.calls += 1
-            await self._send_batch(lane, request, consistency)
-        elif await self._wait(lane, request):
-            await self._send_batch(lane, request, consistency)
+        if queue.calls < CALLS_INFLIGHT_MAX:
+            queue.calls += 1
+            await self._send_batch(queue, request, consistency)
+        elif await self._wait(queue, request):
+            await self._send_batch(queue, request, consistency)
         if not request.is_answered:  # the batch failed: retry alone, so that any error is about this key
             return await self._get_unbatched(key, consistency, _time_left(deadline))
         return request.record
 
-    async def _wait(self, lane: _Lane, request: _QueuedGet) -> bool:
+    async def _wait(self, queue: _GetQueue, request: _QueuedGet) -> bool:
         """Queue a get until it is woken or times out; return whether it must send the next batch."""
-        lane.waiting.append(request)
+        queue.waiting.append(request)
         try:
             with trio.move_on_at(request.deadline):
                 await request.woken.wait()
         except trio.Cancelled:
             if request.sends_batch:  # woken and cancelled at the same time
-                lane.wake_next_sender()
+                queue.wake_next_sender()
             raise
         finally:
             if not request.woken.is_set():
                 with suppress(ValueError):  # already taken into another caller's batch
-                    lane.waiting.remove(request)
+                    queue.waiting.remove(request)
         if not request.woken.is_set():
             raise Unavailable("no node answered in time: earlier reads used up the timeout")
         return request.sends_batch
 
-    async def _send_batch(self, lane: _Lane, own: _QueuedGet, consistency: Consistency) -> None:
+    async def _send_batch(self, queue: _GetQueue, own: _QueuedGet, consistency: Consistency) -> None:
         """Send one request for ``own`` and the waiting gets, and store their results. A failure is raised
         only if ``own`` was alone in the batch; otherwise all are left without a result."""
-        others = [lane.waiting.popleft() for _ in range(min(len(lane.waiting), CALL_KEYS_MAX - 1))]
+        others = [queue.waiting.popleft() for _ in range(min(len(queue.waiting), CALL_KEYS_MAX - 1))]
         batch = [own, *others]
         try:
             keys = [request.key for request in batch]
@@ -115,7 +115,7 @@ class GetBatcher:
         finally:
             for request in others:
                 request.woken.set()
-            lane.wake_next_sender()
+            queue.wake_next_sender()
 
     async def _get_unbatched(
         self, key: bytes, consistency: Consistency, timeout_s: float | None

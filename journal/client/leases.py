@@ -72,7 +72,7 @@ class Lease:
         self._router = router
         self._nursery = nursery
         self._forfeit_reason = ""
-        self._keeper = trio.CancelScope()
+        self._keep_alive_scope = trio.CancelScope()
 
     @property
     def sure(self) -> bool:
@@ -149,7 +149,7 @@ class Lease:
         interval = self.ttl_s / KEEP_ALIVES_PER_TTL
         backoff = self._router.backoff()
         delay = self._until_due(interval)
-        with self._keeper, ExitStack() as at_exit:
+        with self._keep_alive_scope, ExitStack() as at_exit:
             at_exit.callback(self._router.note_renewal)
             while True:
                 await trio.sleep(delay)
@@ -170,9 +170,9 @@ class Lease:
     def _until_retry(self, interval: float, backoff_s: float, error: JournalError) -> float:
         """Return the delay after a failed renewal: until the client may reconnect, but well within the TTL. A
         busy node's request for a longer delay is ignored while the TTL is known to be running out."""
-        turn_s = self._router.until_move_s() or self._router.stagger_s()
+        reconnect_s = self._router.until_move_s() or self._router.stagger_s()
         may_wait_longer = isinstance(error, Deferred) and not self.sure
-        return min(self.ttl_s - interval if may_wait_longer else interval, max(turn_s, backoff_s))
+        return min(self.ttl_s - interval if may_wait_longer else interval, max(reconnect_s, backoff_s))
 
     def _until_due(self, interval: float) -> float:
         """Return the delay before the next renewal. ``interval`` counts from when the last successful one was
@@ -199,7 +199,7 @@ class Lease:
 
     def release(self) -> None:
         """Stop sending keep-alives, so that the lease expires unless it is revoked first."""
-        self._keeper.cancel()
+        self._keep_alive_scope.cancel()
 
 
 async def grant(

@@ -60,7 +60,7 @@ class Reads:
 
     def __init__(self, router: Router) -> None:
         self._router = router
-        self._gather = GetBatcher(self.get_many)
+        self._get_batcher = GetBatcher(self.get_many)
 
     async def get(
         self, key: bytes, at: int | None, consistency: Consistency, timeout_s: float | None
@@ -68,7 +68,7 @@ class Reads:
         """Return the record of ``key``. The request may be batched with other gets."""
         if at is not None:
             return (await self.get_many([key], at, consistency, timeout_s)).records[0]
-        return await self._gather.get(key, self._level(None, consistency), timeout_s)
+        return await self._get_batcher.get(key, self._level(None, consistency), timeout_s)
 
     async def get_many(
         self, keys: Sequence[bytes], at: int | None, consistency: Consistency, timeout_s: float | None
@@ -76,15 +76,15 @@ class Reads:
         """Return the records of ``keys``, all at one revision."""
         revision = None if at is None else Revision(at)
         level = self._level(revision, consistency)
-        floor = self._floor(level)
+        minimum = self._minimum_revision(level)
 
         async def call(connection: Connection) -> GetReply:
             with _FailOverIfLagging(self._router, revision):
                 reply = await connection.get(keys, at=revision, consistency=level)
-                if reply.revision < floor and revision is None:
-                    self._refuse_stale(connection, reply.revision, floor, level)
-                    reply = await connection.get(keys, at=None, consistency=at_least(floor))
-            self._check(connection, reply.revision, revision, floor)
+                if reply.revision < minimum and revision is None:
+                    self._refuse_stale(connection, reply.revision, minimum, level)
+                    reply = await connection.get(keys, at=None, consistency=at_least(minimum))
+            self._check_revision(connection, reply.revision, revision, minimum)
             if len(reply.records) != len(keys):
                 raise ProtocolViolation(
                     f"{connection.endpoint} answered {len(keys)} keys with {len(reply.records)} records"
@@ -106,7 +106,7 @@ class Reads:
         """Return one page of a range. Without ``size``, the node decides how many bytes it holds."""
         revision = None if at is None else Revision(at)
         level = self._level(revision, consistency)
-        floor = self._floor(level)
+        minimum = self._minimum_revision(level)
 
         async def ask(connection: Connection, required: Consistency) -> ScanReply:
             began, limit_bytes = trio.current_time(), 0
@@ -123,10 +123,10 @@ class Reads:
         async def call(connection: Connection) -> ScanReply:
             with _FailOverIfLagging(self._router, revision):
                 reply = await ask(connection, level)
-                if reply.revision < floor and revision is None:
-                    self._refuse_stale(connection, reply.revision, floor, level)
-                    reply = await ask(connection, at_least(floor))
-            self._check(connection, reply.revision, revision, floor)
+                if reply.revision < minimum and revision is None:
+                    self._refuse_stale(connection, reply.revision, minimum, level)
+                    reply = await ask(connection, at_least(minimum))
+            self._check_revision(connection, reply.revision, revision, minimum)
             return reply
 
         return await self._anywhere(call, timeout_s, level)
@@ -188,32 +188,32 @@ class Reads:
             return consistency
         return at_least(at) if at <= self._router.seen else LINEARIZABLE
 
-    def _floor(self, consistency: Consistency) -> Revision:
+    def _minimum_revision(self, consistency: Consistency) -> Revision:
         """Return the lowest revision that a read may return: the highest one seen, or the one required."""
         return max(self._router.seen, consistency.revision)
 
     def _refuse_stale(
-        self, connection: Connection, revision: Revision, floor: Revision, level: Consistency
+        self, connection: Connection, revision: Revision, minimum: Revision, level: Consistency
     ) -> None:
         """Raise ``StaleResponse`` for a response that is too old, so that another node is tried. A ``LOCAL``
         read may be stale, so it is only counted, and the caller retries it at the same node."""
         if level != LOCAL:
             raise StaleResponse(
-                f"{connection.endpoint} answered at revision {revision}, but {floor} was seen before"
+                f"{connection.endpoint} answered at revision {revision}, but {minimum} was seen before"
             )
         self._router.counters.stale_answers += 1
 
-    def _check(
-        self, connection: Connection, revision: Revision, at: Revision | None, floor: Revision
+    def _check_revision(
+        self, connection: Connection, revision: Revision, at: Revision | None, minimum: Revision
     ) -> None:
         if at is not None:
             if revision != at:
                 raise ProtocolViolation(
                     f"{connection.endpoint} answered at revision {revision} instead of {at}"
                 )
-        elif revision < floor:
+        elif revision < minimum:
             raise StaleResponse(
-                f"{connection.endpoint} answered at revision {revision}, but {floor} was seen before"
+                f"{connection.endpoint} answered at revision {revision}, but {minimum} was seen before"
             )
         else:
             self._router.saw(revision)

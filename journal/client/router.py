@@ -188,19 +188,19 @@ class Router:
         self._proxies = frozenset(self._configured if len(self._configured) == 1 else ())
         """Configured endpoints that may be load balancers: those that the member list does not name. Until
         that list is known, a sole configured endpoint is assumed to be one."""
-        self._learned = Slot(0)
+        self._members_as_of = Slot(0)
         self.reached = trio.Event()
         """Set by the first response from any node."""
         self._home = 0
-        self._at_home: dict[trio.CancelScope, str] = {}
+        self._tail_endpoints: dict[trio.CancelScope, str] = {}
         self.home_healthy_until = -math.inf
         """The node that serves reads needs no health probe until this time. Each renewal there extends it."""
-        self._moves_at = self._failed_at = -math.inf
+        self._reconnects_at = self._failed_at = -math.inf
         self._is_deferred = False
         self._failover_reason = ""
-        self._awaiting_move = trio.lowlevel.ParkingLot()
+        self._reconnect_waiters = trio.lowlevel.ParkingLot()
         self._is_renewal_searching = False
-        self._behind_renewal = trio.lowlevel.ParkingLot()
+        self._renewal_waiters = trio.lowlevel.ParkingLot()
 
         self._leader = self._ring[0]
         self._ring_next = 1 % len(self._ring)
@@ -316,7 +316,7 @@ class Router:
         if was_slowed and may_go:  # else the client would seem connected while its tails still sleep
             self._is_deferred = False
             self._home_changed(0.0)
-            self._awaiting_move.unpark_all()
+            self._reconnect_waiters.unpark_all()
 
     def unverified_members(self) -> list[str]:
         """Return the discovered members that have never responded, and so may be unreachable."""
@@ -369,12 +369,12 @@ class Router:
 
     def learn_members(self, applied: Slot, endpoints: Sequence[str]) -> None:
         """Adopt the member list that a node reported with ``applied`` slots applied, unless it is older."""
-        if applied < self._learned or not endpoints:
+        if applied < self._members_as_of or not endpoints:
             return  # older than the current list
-        self._learned = applied
+        self._members_as_of = applied
         kept = [endpoint for endpoint in self._ring if endpoint in endpoints]
         others = [endpoint for endpoint in self._configured if endpoint not in endpoints]
-        for scope, endpoint in self._at_home.items():
+        for scope, endpoint in self._tail_endpoints.items():
             if self.may_be_proxy(endpoint) != (endpoint in others):
                 scope.cancel()  # restart the tail: quiet mode depends on whether this is a proxy
         self._proxies = frozenset(others)
@@ -641,28 +641,28 @@ class Router:
 
     def until_move_s(self) -> float:
         """Return the time until this client may reconnect. Its calls then share one handshake."""
-        return max(0.0, self._moves_at - trio.current_time())
+        return max(0.0, self._reconnects_at - trio.current_time())
 
     async def pause(self, least_s: float) -> None:
         """Sleep for ``least_s``, and then until this client may reconnect (``until_move_s``)."""
         await trio.sleep(least_s)
         if left_s := self.until_move_s():
             with trio.move_on_after(left_s):
-                await self._awaiting_move.park()
+                await self._reconnect_waiters.park()
         await self._let_renewal_go_first()
 
     async def _let_renewal_go_first(self) -> None:
         """Wait while a lease renewal looks for a working node: other calls would fail too, or delay it."""
         if self._is_renewal_searching:
             with trio.move_on_after(self.fleet.scaled_ttl_s(TTL_S_DEFAULT)):  # a long lease searches slowly
-                await self._behind_renewal.park()
+                await self._renewal_waiters.park()
 
     def note_renewal(self, error: JournalError | None = None) -> None:
         """Record a lease renewal's ``error``, or None if it succeeded or stopped. While a low-traffic
         client's renewals reach no node, its other retries wait."""
         self._is_renewal_searching = self.config.is_quiet and isinstance(error, NotSent | AttemptTimeout)
         if not self._is_renewal_searching:
-            self._behind_renewal.unpark_all()
+            self._renewal_waiters.unpark_all()
 
     @property
     def _is_throttled(self) -> bool:
@@ -674,15 +674,15 @@ class Router:
         """In low-traffic mode, cancel the block (a tail's stream) soon after reads move off ``endpoint``."""
         with trio.CancelScope() as scope:
             if self.config.is_quiet:
-                self._at_home[scope] = endpoint
+                self._tail_endpoints[scope] = endpoint
             try:
                 yield scope
             finally:
-                self._at_home.pop(scope, None)
+                self._tail_endpoints.pop(scope, None)
 
     def _home_changed(self, wait_s: float | None = None) -> None:
-        due = self._moves_at = trio.current_time() + (self.stagger_s() if wait_s is None else wait_s)
-        for scope, endpoint in self._at_home.items():
+        due = self._reconnects_at = trio.current_time() + (self.stagger_s() if wait_s is None else wait_s)
+        for scope, endpoint in self._tail_endpoints.items():
             scope.deadline = math.inf if endpoint == self.home else min(scope.deadline, due)
 
     async def anywhere(

@@ -517,28 +517,28 @@ class Submitter:
 
     def _handle_verdicts(self, message: Message, verdicts: list[Verdict]) -> list[Message]:
         """Deliver verdicts to their callers; return the offers to resend after a session eviction."""
-        forgotten: list[Pending] = []
+        expired: list[Pending] = []
         highest = self._router.seen
         for pending, verdict in zip(message.sent, verdicts, strict=True):
             if type(verdict) is int:
                 if verdict > highest:
                     highest = Revision(verdict)
             elif isinstance(verdict, Expired):
-                forgotten.append(pending)
+                expired.append(pending)
                 continue
             elif isinstance(verdict, Rejected) and verdict.reason in _REASONS_WITH_REACHED_REVISION:
                 highest = max(highest, Revision(verdict.revision))
             self._deliver(pending, verdict)
         self._router.saw(highest)
-        again = self._handle_expired(message, forgotten) if forgotten else []
+        again = self._handle_expired(message, expired) if expired else []
         self._advance()
         return again
 
-    def _handle_expired(self, message: Message, forgotten: list[Pending]) -> list[Message]:
+    def _handle_expired(self, message: Message, expired: list[Pending]) -> list[Message]:
         """Handle ``Expired`` verdicts: this client's session was evicted after the message's base revision.
         Return the offers that no earlier attempt can have applied, to be resent with a newer base."""
         renew: list[Pending] = []
-        for pending in forgotten:
+        for pending in expired:
             if pending.waiter is None:
                 self._deliver(pending, EXPIRED)
             elif message.may_be_applied:

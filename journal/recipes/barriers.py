@@ -85,14 +85,14 @@ async def double_barrier(
     async with journal.lease(ttl_s) as lease:
         with wait_limit(timeout_s, f"{parties} parties did not arrive at {name!r}"):
             own = await join_line(journal, name, Line.BARRIER, lease)
-            group = await _begin(journal, name, own, parties)
+            group = await _wait_for_group(journal, name, own, parties)
             await lease.hold_surely()
         async with holding(journal, own):
             yield
-        await _end(journal, name, own, group)
+        await _wait_for_group_to_finish(journal, name, own, group)
 
 
-async def _begin(journal: Journal, name: bytes, own: Held, parties: int) -> bytes:
+async def _wait_for_group(journal: Journal, name: bytes, own: Held, parties: int) -> bytes:
     """Wait until this party is in a group of ``parties`` clients, and return the group's id. A party that
     sees enough waiters forms the group, by writing its own key as the value of theirs in one offer."""
     while True:
@@ -111,7 +111,7 @@ async def _begin(journal: Journal, name: bytes, own: Held, parties: int) -> byte
             await journal.offer(Offer(puts, expect=tuple([(key, record.mod) for key, record in waiting])))
 
 
-async def _end(journal: Journal, name: bytes, own: Held, group: bytes) -> None:
+async def _wait_for_group_to_finish(journal: Journal, name: bytes, own: Held, group: bytes) -> None:
     """Wait until all parties of a double barrier's group have left the block. The first party keeps its key
     to the end and watches the others one by one; they watch only that key, so each is woken once."""
     while True:

@@ -102,7 +102,7 @@ async def semaphore(
 
     async with journal.lease(ttl_s) as lease:
         with wait_limit(timeout_s, f"no permit of {name!r} was free"):
-            place = await _line_up_agreeing(journal, name, permits, lease)
+            place = await _join_with_same_size(journal, name, permits, lease)
             await wait_until_first(journal, name, Line.SEMAPHORE, place, is_any_free)
             while True:
                 reply = await journal.get_many([*keys, place.key], timeout_s=None)
@@ -117,7 +117,7 @@ async def semaphore(
             yield held
 
 
-async def _line_up_agreeing(journal: Journal, name: bytes, permits: int, lease: Lease) -> Held:
+async def _join_with_same_size(journal: Journal, name: bytes, permits: int, lease: Lease) -> Held:
     """Join a semaphore's waiters, and record ``permits`` under ``NAME/size/`` to detect a mismatch. The offer
     is conditional only on the keys of other sizes, so clients with the same size do not conflict."""
     prefix, place = name + b"/size/", place_key(name, Line.SEMAPHORE, lease)

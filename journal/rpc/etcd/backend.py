@@ -114,9 +114,9 @@ class Backend:
         several steps, also wait for buffer space for ``response``, the message that it fills in."""
         results: list[T] = []
         if is_scan:  # later steps are limited by ``LONG_READS_MAX``
-            await self.edge.read_in_share(0, partial(_take_some, steps, results))
+            await self.edge.read_in_share(0, partial(_run_steps, steps, results))
         else:
-            _take_some(steps, results)
+            _run_steps(steps, results)
         if not results:
             try:
                 with self._counted_as_long():
@@ -124,7 +124,7 @@ class Backend:
                         while not results:
                             await asyncio.sleep(0)
                             self.node.check_readable()
-                            _take_some(steps, results)
+                            _run_steps(steps, results)
                         await self.await_buffer_space(response.ByteSize() if response else 0)
             except TimeoutError:
                 raise Unavailable(f"the read took over {LONG_READ_S:g} s") from None
@@ -167,7 +167,7 @@ class Backend:
     async def commit(self, offer: Offer, caller: Caller) -> int | Rejected:
         """Submit an offer and return its revision, or its rejection."""
         self.edge.check_allowed(caller, methods.SUBMIT, None)
-        self._check_reserve(offer)
+        self._check_lease_limits(offer)
         verdict = await self._offers.submit(offer, caller)
         if isinstance(verdict, Expired):
             raise Error.TIMED_OUT.failure()
@@ -195,7 +195,7 @@ class Backend:
         if self.edge.loop.time() > began + RETRY_S:
             raise Error.TIMED_OUT.failure()
 
-    def _check_reserve(self, offer: Offer) -> None:
+    def _check_lease_limits(self, offer: Offer) -> None:
         table = self.node.space.lease_table
         if len(table.leases) >= LEASES_MAX and isinstance(offer.mutations[0], LeaseGrant):
             raise over_limit(f"the journal has {LEASES_MAX} leases: the rest is reserved for the cluster")
@@ -205,7 +205,7 @@ class Backend:
             raise over_limit(f"{BINDINGS_MAX} keys have leases: the rest is reserved for the cluster")
 
 
-def _take_some(steps: Steps[T], results: list[T]) -> None:
+def _run_steps(steps: Steps[T], results: list[T]) -> None:
     """Advance ``steps`` by about ``STEP_KEYS`` keys of work. If it ends, append its value to ``results``."""
     work = 0
     try:

@@ -46,7 +46,7 @@ def over_limit(why: str) -> CallFailed:
     return CallFailed(Status.RESOURCE_EXHAUSTED, f"synod: {why}")
 
 
-_OF_JOURNAL: tuple[tuple[type[errors.JournalError], Error], ...] = (
+_ETCD_ERRORS: tuple[tuple[type[errors.JournalError], Error], ...] = (
     (errors.RevisionCompacted, Error.COMPACTED),
     (errors.LeaseNotFound, Error.NO_LEASE),
     (errors.PermissionDenied, Error.DENIED),
@@ -62,4 +62,4 @@ def translated(error: errors.JournalError) -> CallFailed:
         return (Error.TOO_MANY_OPERATIONS if "operations" in error.why else Error.TOO_LARGE).failure()
     if isinstance(error, errors.InvalidRequest):
         return invalid(str(error))
-    return next((ours for kind, ours in _OF_JOURNAL if isinstance(error, kind)), Error.TIMED_OUT).failure()
+    return next((etcds for kind, etcds in _ETCD_ERRORS if isinstance(error, kind)), Error.TIMED_OUT).failure()

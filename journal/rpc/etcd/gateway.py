@@ -84,7 +84,7 @@ class Etcd(Api):
 
     def __init__(self, edge: Edge) -> None:
         super().__init__(edge)
-        self._unsent: dict[_Pieces, int] = {}
+        self._unsent: dict[_CountedBody, int] = {}
 
     def oversized(self, _head: Request, _why: str) -> Reply:
         return _failure(Error.TOO_LARGE.failure())
@@ -131,20 +131,20 @@ class Etcd(Api):
         response = await bridge.host().run(self.call, name, needs_leader, message, request.caller)
         if response.ByteSize() <= INLINE_BYTES_MAX:
             return Reply(await _json(response, "%s"), content_type="application/json")
-        pieces = _Pieces(self._unsent)
+        body = _CountedBody(self._unsent)
         try:
             # A client expects that its write may have happened only after a timeout error.
-            pieces.hold(response, Error.TOO_MANY_REQUESTS if name == "KV/Range" else Error.TIMED_OUT)
-            return Reply(await _json(response, "%s"), content_type="application/json", stream=pieces)
+            body.hold(response, Error.TOO_MANY_REQUESTS if name == "KV/Range" else Error.TIMED_OUT)
+            return Reply(await _json(response, "%s"), content_type="application/json", stream=body)
         except BaseException:
-            pieces.release()
+            body.release()
             raise
 
 
-class _Pieces:
+class _CountedBody:
     """An empty body stream that counts a large response against ``UNSENT_BYTES_MAX`` until it is closed."""
 
-    def __init__(self, unsent: dict[_Pieces, int]) -> None:
+    def __init__(self, unsent: dict[_CountedBody, int]) -> None:
         self._unsent = unsent
 
     def hold(self, response: Message, otherwise: Error) -> None:
@@ -156,7 +156,7 @@ class _Pieces:
     def release(self) -> None:
         self._unsent.pop(self, None)
 
-    def __aiter__(self) -> _Pieces:
+    def __aiter__(self) -> _CountedBody:
         return self
 
     async def __anext__(self) -> bytes:
@@ -166,10 +166,10 @@ class _Pieces:
         self.release()
 
 
-class _Stream(_Pieces):
+class _Stream(_CountedBody):
     """A streaming call over JSON: a ``BidiStream`` to its handler, and a chunked body to the HTTP server."""
 
-    def __init__(self, requests: list[Message], caller: Caller, unsent: dict[_Pieces, int]) -> None:
+    def __init__(self, requests: list[Message], caller: Caller, unsent: dict[_CountedBody, int]) -> None:
         super().__init__(unsent)
         self.caller = caller
         self._requests = deque(requests)

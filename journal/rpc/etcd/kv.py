@@ -24,7 +24,7 @@ _RESPONSES = {
     pb.DeleteRangeRequest: pb.DeleteRangeResponse,
     pb.TxnRequest: pb.TxnResponse,
 }
-_OF_PLAIN_GET = frozenset(("key", "serializable"))
+_PLAIN_GET_FIELDS = frozenset(("key", "serializable"))
 PLAIN_TRIES = 2
 """Conflicts after which a transaction has the leader evaluate its compares (``journal.intake.compares``)."""
 
@@ -39,7 +39,7 @@ class Kv:
         backend.check_may_read(caller)
         check(request)
         if isinstance(request, pb.RangeRequest) and all(
-            field.name in _OF_PLAIN_GET for field, _value in request.ListFields()
+            field.name in _PLAIN_GET_FIELDS for field, _value in request.ListFields()
         ):
             return self._get(request.key, await backend.current(linearizable=not request.serializable))
         began, splits, conflicts = backend.edge.loop.time(), False, 0

@@ -32,14 +32,14 @@ class Results:
         """The revision after the actions replayed so far."""
         self._puts: dict[bytes, Put] = {}
         self._deleted: list[keys.Span] = []
-        self._room = RESPONSE_BYTES_MAX
+        self._bytes_left = RESPONSE_BYTES_MAX
 
     def write(self, action: Action, response: Any) -> Steps[None]:
         """Fill in ``response`` for one operation of a transaction. Raises ``CallFailed`` if too large."""
         if isinstance(action, Write):
             key = action.put.key
             if action.prev_kv and (replaced := self._before.get(key)):
-                self._take_room(size_of(key, replaced))
+                self._reserve_bytes(size_of(key, replaced))
                 fill(response.prev_kv, key, replaced)
                 yield work_of(replaced)
             self._puts[key] = action.put
@@ -84,10 +84,10 @@ class Results:
                 if limit and len(kept) > limit:
                     response.more = True
                     # Sorting after every page would make a large limit quadratic.
-                    if len(kept) > 2 * limit or size > self._room:
+                    if len(kept) > 2 * limit or size > self._bytes_left:
                         kept = _sorted(request, kept)[:limit]
                         size = sum([size_of(*row) for row in kept])
-                self._check_room(size)
+                self._check_fits(size)
             yield part.work
         kept = _sorted(request, kept)[: limit or None]
         yield from self._add(response.kvs, _without_values(kept) if request.keys_only else kept)
@@ -113,16 +113,16 @@ class Results:
 
     def _add(self, messages: Any, rows: Sequence[Row]) -> Steps[None]:
         for key, record in rows:
-            self._take_room(size_of(key, record))
+            self._reserve_bytes(size_of(key, record))
             fill(messages.add(), key, record)
             yield work_of(record)
 
-    def _take_room(self, size: int) -> None:
-        self._check_room(size)
-        self._room -= size
+    def _reserve_bytes(self, size: int) -> None:
+        self._check_fits(size)
+        self._bytes_left -= size
 
-    def _check_room(self, size: int) -> None:
-        if size > self._room:
+    def _check_fits(self, size: int) -> None:
+        if size > self._bytes_left:
             raise over_limit(f"the response is over {RESPONSE_BYTES_MAX} bytes: read in pages, with a limit")
 
 

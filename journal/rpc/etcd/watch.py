@@ -45,7 +45,7 @@ NO_WATCH: Final = -1
 
 @dataclass(slots=True)
 class _Watcher:
-    wanted: WatchSpec
+    spec: WatchSpec
     watch: Watch
     notifies: bool
     is_idle: bool = True
@@ -67,10 +67,10 @@ def _step(rest: Iterator[pb.WatchResponse | None]) -> _Events:
     return _Events(None, None)
 
 
-def _value_bytes(space: Space, wanted: WatchSpec, commits: Iterable[Commit]) -> int:
+def _value_bytes(space: Space, spec: WatchSpec, commits: Iterable[Commit]) -> int:
     """Estimate the total size of the values in a watch's events."""
-    (start, end), size = wanted.span, 0
-    reads_left = PREVIOUS_READS_MAX if wanted.prev_kv else 0
+    (start, end), size = spec.span, 0
+    reads_left = PREVIOUS_READS_MAX if spec.prev_kv else 0
     deadline = time.monotonic() + STEP_S
     for commit in commits:
         for change in commit.changes:
@@ -130,7 +130,7 @@ class _Stream:
                 if reading is not None and reading.done():
                     request = reading.result()
                     reading = None if request is None else self._read()
-                    await self._take(request or pb.WatchRequest())
+                    await self._handle_request(request or pb.WatchRequest())
                 await self._serve_watches()
                 if loop.time() >= tick.when():
                     tick.cancel()
@@ -140,7 +140,7 @@ class _Stream:
                     self._owes_progress
                     and not self._behind
                     and not self._catching_up
-                    and all(map(self._has_begun, self._watchers.values()))
+                    and all(map(self._has_reached_start, self._watchers.values()))
                 ):
                     self._owes_progress = False
                     await self._send(pb.WatchResponse(watch_id=NO_WATCH))
@@ -169,7 +169,7 @@ class _Stream:
 
     # -- requests ---------------------------------------------------------------------------------
 
-    async def _take(self, request: pb.WatchRequest) -> None:
+    async def _handle_request(self, request: pb.WatchRequest) -> None:
         kind = request.WhichOneof("request_union")
         if kind == "create_request":
             await self._create(request.create_request)
@@ -180,7 +180,7 @@ class _Stream:
 
     async def _create(self, request: pb.WatchCreateRequest) -> None:
         view = self._backend.view()
-        wanted = WatchSpec.of(request, view.revision)
+        spec = WatchSpec.of(request, view.revision)
         if why := self._refusal(request):
             await self._send(
                 pb.WatchResponse(watch_id=NO_WATCH, created=True, canceled=True, cancel_reason=why)
@@ -188,13 +188,13 @@ class _Stream:
             return
         watch_id = request.watch_id or self._new_id()
         compacted = view.compacted()
-        after = Revision(min(max(wanted.first - 1, 0), view.revision))
-        watch = self._hub.watch(wanted.interest, partial(self._note, watch_id), after)
-        self._watchers[watch_id] = _Watcher(wanted, watch, request.progress_notify)
+        after = Revision(min(max(spec.first - 1, 0), view.revision))
+        watch = self._hub.watch(spec.interest, partial(self._mark_behind, watch_id), after)
+        self._watchers[watch_id] = _Watcher(spec, watch, request.progress_notify)
         self._watches.count += 1
-        self._note(watch_id)
+        self._mark_behind(watch_id)
         await self._send(pb.WatchResponse(watch_id=watch_id, created=True))
-        if wanted.first < compacted:
+        if spec.first < compacted:
             await self._cancel(watch_id, compact_revision=max(compacted, view.space.compacted + 1))
 
     def _refusal(self, request: pb.WatchCreateRequest) -> str:
@@ -227,7 +227,7 @@ class _Stream:
 
     # -- events and progress ----------------------------------------------------------------------
 
-    def _note(self, watch_id: int) -> None:
+    def _mark_behind(self, watch_id: int) -> None:
         self._behind[watch_id] = None
         self._wakeup.set()
 
@@ -259,16 +259,16 @@ class _Stream:
     def _read_chunk(self, watcher: _Watcher, *, skips: bool) -> _Events | int:
         """Read a watch's next commits and start building events. If the values are large, put them back and
         return their size: thousands of watches may wait for buffer space, and must not each hold a copy."""
-        space, wanted = self._backend.node.space, watcher.wanted
-        chunk = self._hub.take(watcher.watch, CHUNK_BYTES, [wanted.span] if skips else ())
-        if (size := _value_bytes(space, wanted, chunk.commits)) > LARGE_BYTES:
+        space, spec = self._backend.node.space, watcher.spec
+        chunk = self._hub.take(watcher.watch, CHUNK_BYTES, [spec.span] if skips else ())
+        if (size := _value_bytes(space, spec, chunk.commits)) > LARGE_BYTES:
             watcher.watch.note(chunk.first)
             return size
-        return _step(responses(space, wanted, chunk.commits))
+        return _step(responses(space, spec, chunk.commits))
 
     def _read_large_chunk(self, watcher: _Watcher) -> _Events:
         chunk = self._hub.take(watcher.watch, CHUNK_BYTES)
-        return _step(responses(self._backend.node.space, watcher.wanted, chunk.commits))
+        return _step(responses(self._backend.node.space, watcher.spec, chunk.commits))
 
     def _continue(self, rest: Iterator[pb.WatchResponse | None]) -> _Events:
         self._backend.node.check_readable()
@@ -297,10 +297,10 @@ class _Stream:
         except CallFailed as failure:
             await self._cancel(watch_id, cancel_reason=failure.text)
 
-    def _has_begun(self, watcher: _Watcher) -> bool:
+    def _has_reached_start(self, watcher: _Watcher) -> bool:
         """Return whether the node has reached the watch's start, so that progress may be reported. A client
         resumes after the last reported revision, so an earlier one would give it duplicate events."""
-        return watcher.wanted.first <= self._hub.revision + 1
+        return watcher.spec.first <= self._hub.revision + 1
 
     async def _tick(self) -> None:
         self._backend.node.check_following()
@@ -316,7 +316,7 @@ class _Stream:
                 and watcher.is_idle
                 and watch_id not in self._behind
                 and watch_id not in self._catching_up
-                and self._has_begun(watcher)
+                and self._has_reached_start(watcher)
             ):
                 await self._send(pb.WatchResponse(watch_id=watch_id))
             watcher.is_idle = True

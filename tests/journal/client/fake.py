@@ -236,10 +236,10 @@ class FakeJournal:
 # -- nodes -------------------------------------------------------------------------------
 
 
-class Fate(Enum):
+class Fault(Enum):
     """The network fault, if any, to inject into one submit message."""
 
-    WELL = auto()
+    NONE = auto()
     REQUEST_LOST = auto()  # never arrives, and the connection breaks
     REPLY_LOST = auto()  # takes effect, and the connection breaks
     SILENT_REQUEST = auto()  # never arrives, and the call hangs
@@ -249,7 +249,7 @@ class Fate(Enum):
     OVERLOADED = auto()
 
 
-BAD = tuple(fate for fate in Fate if fate is not Fate.WELL)
+BAD = tuple(fault for fault in Fault if fault is not Fault.NONE)
 
 
 @dataclass
@@ -258,14 +258,14 @@ class Faults:
 
     rng: random.Random = field(default_factory=lambda: random.Random(0))
     rate: float = 0.0
-    fates: Sequence[Fate] = BAD
-    script: list[Fate] = field(default_factory=list)
+    kinds: Sequence[Fault] = BAD
+    script: list[Fault] = field(default_factory=list)
     late_s: float = 1.0
 
-    def fate(self) -> Fate:
+    def fault(self) -> Fault:
         if self.script:
             return self.script.pop(0)
-        return self.rng.choice(self.fates) if self.rng.random() < self.rate else Fate.WELL
+        return self.rng.choice(self.kinds) if self.rng.random() < self.rate else Fault.NONE
 
 
 class FakeNode:
@@ -374,21 +374,21 @@ class FakeConnection:
                 await trio.sleep_forever()
             if len(raw.offers) > node.limits.offers_inflight_max:
                 raise Overloaded("offers_inflight_max", node.limits.offers_inflight_max, 10)
-            fate = cluster.faults.fate()
-            if fate is Fate.OVERLOADED:
+            fault = cluster.faults.fault()
+            if fault is Fault.OVERLOADED:
                 raise Overloaded("offers_inflight_max", 1, 10)
-            if fate in (Fate.LATE, Fate.TWICE):
+            if fault in (Fault.LATE, Fault.TWICE):
                 assert cluster.nursery is not None
                 cluster.nursery.start_soon(cluster.later, raw)
-            if fate in (Fate.REQUEST_LOST, Fate.LATE):
+            if fault in (Fault.REQUEST_LOST, Fault.LATE):
                 raise Unavailable("connection broken")
-            if fate is Fate.SILENT_REQUEST:
+            if fault is Fault.SILENT_REQUEST:
                 await trio.sleep_forever()
             verdicts = journal.fold(raw)
             await sleep(LATENCY_S + node.answers_after_s)
-            if fate is Fate.REPLY_LOST:
+            if fault is Fault.REPLY_LOST:
                 raise Unavailable("connection broken")
-            if fate is Fate.SILENT_REPLY:
+            if fault is Fault.SILENT_REPLY:
                 await trio.sleep_forever()
             return verdicts
         finally:
@@ -425,10 +425,10 @@ class FakeConnection:
         found = self._node.journal.scan(start, end, revision)
         limit = min(limit_keys, self._node.limits.scan_keys_max)
         bytes_max = self._node.limits.scan_bytes_max
-        page, room = Page(), min(limit_bytes or bytes_max, bytes_max)
+        page, bytes_left = Page(), min(limit_bytes or bytes_max, bytes_max)
         for key, record in found[:limit]:
             page.append(key, record)
-            if (room := room - len(key) - len(record.value)) <= 0:
+            if (bytes_left := bytes_left - len(key) - len(record.value)) <= 0:
                 break
         return ScanReply(revision, page, found[len(page)][0] if len(found) > len(page) else None)
 

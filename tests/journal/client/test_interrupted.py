@@ -23,7 +23,7 @@ from journal.offers import Delete, LeaseRevoke, Offer, Put
 from tests.harness.sets import in_ci
 from tests.sim import determinism
 
-from .fake import FakeCluster, FakeConnection, Fate, client
+from .fake import FakeCluster, FakeConnection, Fault, client
 
 SEED = int(os.environ.get("SEED") or 1)
 TTL_S = 9.0
@@ -52,7 +52,7 @@ class Interruption(trio.abc.Instrument):
         self.scope = trio.CancelScope()
         return self.scope
 
-    async def again(self, function, *arguments):
+    async def retry(self, function, *arguments):
         """Call ``function``, retrying whenever it is cancelled, and return its result."""
         while True:
             with self.call():
@@ -68,12 +68,12 @@ class Nodes(FakeCluster):
         self._sequence = itertools.count(1)
         fold = self.journal.fold
 
-        def fold_and_start_terms(raw):
+        def fold_and_start_ttls(raw):
             verdicts = fold(raw)
             self.expire()
             return verdicts
 
-        self.journal.fold = fold_and_start_terms
+        self.journal.fold = fold_and_start_ttls
 
     def commit(self, *mutations):
         self.journal._apply(b"other", next(self._sequence), Offer(mutations))
@@ -120,19 +120,19 @@ BURSTS = [
 ]
 
 
-async def tail_by_commits(nodes, journal, harm):
+async def tail_by_commits(nodes, journal, interruption):
     nodes.nursery.start_soon(nodes.write, BURSTS)
     async with journal.tail(0) as tail:
         for revision in range(1, 7):
-            commit = await harm.again(anext, tail.commits())
+            commit = await interruption.retry(anext, tail.commits())
             assert commit.revision == tail.revision == revision
 
 
-async def tail_resumed_where_it_stood(nodes, journal, harm):
+async def tail_resumed_at_its_revision(nodes, journal, interruption):
     nodes.nursery.start_soon(nodes.write, BURSTS)
     position, delivered = 0, []
     while position < 6:
-        with harm.call():
+        with interruption.call():
             async with journal.tail(position) as tail:
                 while position < 6:
                     delivered += [commit.revision for commit in (await anext(tail)).commits]
@@ -140,7 +140,7 @@ async def tail_resumed_where_it_stood(nodes, journal, harm):
     assert delivered == [1, 2, 3, 4, 5, 6]
 
 
-async def tail_with_snapshots(nodes, journal, harm):
+async def tail_with_snapshots(nodes, journal, interruption):
     for node in nodes.nodes.values():
         node.limits = type(node.limits)(scan_keys_max=1)
     nodes.commit(Put(b"k0", b""), Put(b"gone", b""))
@@ -155,7 +155,7 @@ async def tail_with_snapshots(nodes, journal, harm):
     nodes.nursery.start_soon(write)
     async with journal.tail(snapshot=True) as tail:
         while tail.revision < 8:
-            message = await harm.again(anext, tail)
+            message = await interruption.retry(anext, tail)
             if isinstance(message, SnapshotPage):
                 copy = ({} if message.first else copy) | {key: record.value for key, record in message.items}
                 if not message.last:
@@ -166,9 +166,9 @@ async def tail_with_snapshots(nodes, journal, harm):
             assert {key: value for key, value in copy.items() if value is not None} == truth
 
 
-async def offers(nodes, journal, harm):
+async def offers(nodes, journal, interruption):
     """Each offer commits at most once, its reported outcome is true, and cancelling it affects no other."""
-    nodes.faults.script = [Fate.WELL, Fate.REPLY_LOST, Fate.REQUEST_LOST]
+    nodes.faults.script = [Fault.NONE, Fault.REPLY_LOST, Fault.REQUEST_LOST]
     outcomes = {}
 
     async def put(key, scope):
@@ -182,35 +182,38 @@ async def offers(nodes, journal, harm):
 
     for round_ in range(2):
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(put, b"%d cancelled" % round_, harm.call())
+            nursery.start_soon(put, b"%d cancelled" % round_, interruption.call())
             nursery.start_soon(put, b"%d beside" % round_, trio.CancelScope())
-        assert harm.pause_s == LONG or outcomes[b"%d beside" % round_]
+        assert interruption.pause_s == LONG or outcomes[b"%d beside" % round_]
     await trio.sleep(5)
     assert journal._submitter.acked == 5, "every offer is settled"
     assert set(nodes.journal.applied.values()) <= {1}
     assert outcomes == {key: nodes.journal.modified(key) or None for key in outcomes}
 
 
-async def lease(nodes, journal, harm):
+async def lease(nodes, journal, interruption):
     """A lease exists whenever ``sure`` is true, survives a short pause, and is revoked on exit."""
     held = None
-    with harm.call(), suppress(*(LeaseLost, OfferUnknown, Unavailable) if harm.pause_s == LONG else ()):
+    with (
+        interruption.call(),
+        suppress(*(LeaseLost, OfferUnknown, Unavailable) if interruption.pause_s == LONG else ()),
+    ):
         async with journal.lease(TTL_S) as held:
             for _ in range(4):
                 await trio.sleep(TTL_S / 4)
                 nodes.expire()
                 assert not held.sure or held.id in nodes.journal.leases
-                assert harm.pause_s == LONG or held.id in nodes.journal.leases
+                assert interruption.pause_s == LONG or held.id in nodes.journal.leases
     if held is not None:
         assert not held.sure
-        assert harm.pause_s or held.id not in nodes.journal.leases
+        assert interruption.pause_s or held.id not in nodes.journal.leases
 
 
-async def lock(nodes, journal, harm):
+async def lock(nodes, journal, interruption):
     """A holder with a ``sure`` lease has the lock, a loss is raised, and a cancelled waiter leaves no key."""
 
     async def work(scope):
-        with scope, suppress(*(LeaseLost, OfferUnknown, Unavailable) if harm.pause_s == LONG else ()):
+        with scope, suppress(*(LeaseLost, OfferUnknown, Unavailable) if interruption.pause_s == LONG else ()):
             async with recipes.lock(journal, b"job", ttl_s=TTL_S) as held:
                 await trio.sleep(0.1)
                 nodes.expire()
@@ -220,15 +223,18 @@ async def lock(nodes, journal, harm):
             assert is_held, "or the block would have raised"
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(work, harm.call())
+        nursery.start_soon(work, interruption.call())
         nursery.start_soon(work, trio.CancelScope())
-    assert harm.pause_s or not nodes.journal.scan(b"job/", b"job0", nodes.journal.revision)
+    assert interruption.pause_s or not nodes.journal.scan(b"job/", b"job0", nodes.journal.revision)
 
 
-async def queue(nodes, journal, harm):
+async def queue(nodes, journal, interruption):
     nodes.commit(*(Put(b"jobs/item/%036x" % number, b"%d" % number) for number in range(2)))
     while nodes.journal.scan(b"jobs/item/", b"jobs/item0", nodes.journal.revision):
-        with harm.call(), suppress(*(LeaseLost, OfferUnknown, Unavailable) if harm.pause_s else ()):
+        with (
+            interruption.call(),
+            suppress(*(LeaseLost, OfferUnknown, Unavailable) if interruption.pause_s else ()),
+        ):
             async with recipes.take(journal, b"jobs", ttl_s=TTL_S, timeout_s=100) as job:
                 job.results.append(Put(b"done", job.value))
         await trio.sleep(0.1)
@@ -242,7 +248,7 @@ def clusters(bursts):
     ]
 
 
-async def feed(nodes, journal, harm):
+async def feed(nodes, journal, interruption):
     nodes.commit(*clusters([[1]])[0][0])
     nodes.nursery.start_soon(nodes.write, clusters([[2], [3, 4], [5]]))
     async with follow(journal) as followed:
@@ -250,18 +256,18 @@ async def feed(nodes, journal, harm):
         followed.listener = lambda commit: notified.append(commit.revision)
         began = followed.state.revision
         for revision in range(1, 6):
-            state = await harm.again(followed.reached, revision)
+            state = await interruption.retry(followed.reached, revision)
             assert len(state.clusters) == state.revision >= revision
         assert notified == list(range(began + 1, 6))
 
 
-async def shared_feed(nodes, journal, harm):
+async def shared_feed(nodes, journal, interruption):
     nodes.nursery.start_soon(nodes.write, clusters([[1], [2, 3], [4]]))
     async with share(journal) as shared, trio.open_nursery() as nursery:
         nursery.start_soon(shared.reached, 4)
         nursery.start_soon(shared.until, lambda state: len(state.clusters) == 4)
         for revision in range(1, 5):
-            state = await harm.again(shared.reached, revision)
+            state = await interruption.retry(shared.reached, revision)
             assert len(state.clusters) == state.revision >= revision
         with trio.move_on_after(1):
             await shared.reached(100)
@@ -270,7 +276,7 @@ async def shared_feed(nodes, journal, harm):
 
 SCENARIOS = [
     tail_by_commits,
-    tail_resumed_where_it_stood,
+    tail_resumed_at_its_revision,
     tail_with_snapshots,
     offers,
     lease,
@@ -283,23 +289,23 @@ SCENARIOS = [
 
 def run(scenario, step, pause_s):
     """Run ``scenario`` with an interruption before ``step``; return False if it ended before that step."""
-    harm = Interruption(step, pause_s)
+    interruption = Interruption(step, pause_s)
 
     async def main():
         nodes = Nodes()
         with trio.fail_after(300):
             async with client(nodes, seed=SEED, messages_inflight_max=2) as journal:
                 await trio.testing.wait_all_tasks_blocked()
-                trio.lowlevel.add_instrument(harm)
-                await scenario(nodes, journal, harm)
-                trio.lowlevel.remove_instrument(harm)
+                trio.lowlevel.add_instrument(interruption)
+                await scenario(nodes, journal, interruption)
+                trio.lowlevel.remove_instrument(interruption)
 
     try:
         determinism.run(SEED, main)
     except BaseException as error:
         error.add_note(f"again: run({scenario.__name__}, {step}, {pause_s})")
         raise
-    return harm.steps_left < 0
+    return interruption.steps_left < 0
 
 
 @pytest.mark.slow

@@ -22,7 +22,7 @@ WITHIN_S = 20.0
 
 
 @asynccontextmanager
-async def exchanged() -> AsyncIterator[tuple[Cluster, Journal]]:
+async def all_nodes_replaced() -> AsyncIterator[tuple[Cluster, Journal]]:
     """Start three nodes and a client, then add three new nodes, and remove and kill the original three."""
     async with running(3) as cluster:
         connector = LocalConnector(ByEndpoint(cluster))
@@ -50,7 +50,7 @@ async def exchanged() -> AsyncIterator[tuple[Cluster, Journal]]:
 async def test_client_keeps_working_after_all_configured_nodes_are_replaced(
     autojump_clock: MockClock,
 ) -> None:
-    async with exchanged() as (cluster, journal):
+    async with all_nodes_replaced() as (cluster, journal):
         assert set(cluster.nodes) == {4, 5, 6}
         await journal.put(b"after", b"2")
         record = await journal.get(b"before")
@@ -66,7 +66,7 @@ async def test_planted_bug_without_member_discovery_reads_fail_once_all_nodes_ar
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Router, "learn_members", lambda *_arguments: None)
-    async with exchanged() as (_cluster, journal):
+    async with all_nodes_replaced() as (_cluster, journal):
         journal._router._confirmed = False  # also discard the leader learned from redirects
         journal._router._leader = endpoint_of(1)
         with pytest.raises(Unavailable):

@@ -97,7 +97,7 @@ def test_calls_are_retried_through_a_leader_failover(cluster: LocalCluster) -> N
 
 
 @contextmanager
-def between(there: str, harm: Callable[[int, bytes], bytes | None]) -> Iterator[str]:
+def proxy_to(there: str, alter: Callable[[int, bytes], bytes | None]) -> Iterator[str]:
     """Run a TCP proxy to a node. ``harm`` may alter each connection's responses, or close it with None."""
     host, _, port = there.rpartition(":")
     with socket.create_server(("127.0.0.1", 0)) as server:
@@ -118,7 +118,7 @@ def between(there: str, harm: Callable[[int, bytes], bytes | None]) -> Iterator[
                 there = threading.Thread(target=pump, args=(here, node), daemon=True)
                 there.start()
                 while data := node.recv(65_536):
-                    changed = harm(number, data)
+                    changed = alter(number, data)
                     if changed is None:
                         here.shutdown(socket.SHUT_RDWR)
                         break
@@ -159,8 +159,8 @@ def test_offer_whose_response_is_lost_is_retried_and_committed_once(cluster: Loc
             return None
         return data
 
-    with between(cluster.endpoint(leader), lose_first_verdict) as way:
-        revision = Once([way], timeout_s=30).offer(put(b"d", expect=0))
+    with proxy_to(cluster.endpoint(leader), lose_first_verdict) as proxy:
+        revision = Once([proxy], timeout_s=30).offer(put(b"d", expect=0))
     assert lost, "no answer was lost"
     assert isinstance(revision, int), revision
     [record] = Once(cluster.endpoints).get_many([b"d"]).records
@@ -179,8 +179,8 @@ def test_calls_time_out_if_no_node_responds(cluster: LocalCluster) -> None:
             Once([endpoint], timeout_s=0.2).get_many([b"a"])
     leader = cluster.leader()
     assert leader is not None
-    with between(cluster.endpoint(leader), lambda number, data: data if number == 1 else b"") as way:
-        unknown: object = Once([way], timeout_s=1).offer(put(b"e"))
+    with proxy_to(cluster.endpoint(leader), lambda number, data: data if number == 1 else b"") as proxy:
+        unknown: object = Once([proxy], timeout_s=1).offer(put(b"e"))
     assert isinstance(unknown, OfferUnknown) and isinstance(unknown, JournalError)
 
 

@@ -172,16 +172,16 @@ async def test_follower_refuses_renewals_over_its_limit_and_fails_queued_ones_if
 async def test_client_in_a_large_fleet_polls_rarely_but_learns_of_new_members_and_cas(
     autojump_clock, monkeypatch
 ):
-    async def look(*_arguments, **_options):
-        looks.append(trio.current_time())
+    async def poll(*_arguments, **_options):
+        polls.append(trio.current_time())
 
     async def status(connection):
         asked.append(connection.endpoint)
         return await original(connection)
 
-    looks, asked, original = [], [], LocalConnection.status
+    polls, asked, original = [], [], LocalConnection.status
     monkeypatch.setattr(LocalConnection, "status", status)
-    monkeypatch.setattr(trio.to_thread, "run_sync", look)
+    monkeypatch.setattr(trio.to_thread, "run_sync", poll)
     monkeypatch.setattr("journal.client.cert_renewal.Credentials", lambda _folder: None)
     monkeypatch.setattr("journal.client.cert_renewal.POLL_S_MAX", 5)
     async with fleet(1) as (world, [(lease, _)]), trio.open_nursery() as nursery:
@@ -194,9 +194,9 @@ async def test_client_in_a_large_fleet_polls_rarely_but_learns_of_new_members_an
         await trio.sleep(10)
         asked.clear()
         await trio.sleep(25)
-        assert len(looks) == 1 and not asked
+        assert len(polls) == 1 and not asked
         await submit(world.leader, Offer((Put(AUTHORITIES, b""),)))
-        await world.cluster.until(lambda: len(looks) == 3 and asked, 45)
+        await world.cluster.until(lambda: len(polls) == 3 and asked, 45)
         await world.call(world.leader.change_members, AddLearner(4, "node-4:7401"))
         await world.cluster.until(lambda: "node-4:7401" in router.endpoints, 45)
         nursery.cancel_scope.cancel()

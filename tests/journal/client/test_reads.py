@@ -85,7 +85,7 @@ async def test_reads_never_go_backwards(autojump_clock: object, level: object) -
 async def test_planted_bug_without_the_staleness_check_a_read_returns_an_older_revision(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(reads_module.Reads, "_floor", lambda self, consistency: 0)
+    monkeypatch.setattr(reads_module.Reads, "_minimum_revision", lambda self, consistency: 0)
     cluster = FakeCluster()
     async with client(cluster) as journal:
         for i in range(1, 6):

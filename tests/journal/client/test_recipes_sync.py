@@ -1,4 +1,4 @@
-"""Recipe behaviour specific to ``journal.sync``; ``test_ways`` covers the rest."""
+"""Recipe behaviour specific to ``journal.sync``; ``test_three_clients`` covers the rest."""
 
 from __future__ import annotations
 

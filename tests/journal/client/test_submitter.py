@@ -19,14 +19,14 @@ from journal.limits import Limits
 from journal.offers import Adjust, Offer, Put, RawBatch, Reason, Rejected, Verdict, pack_batch, pack_offer
 from journal.types import Revision
 
-from .fake import LATENCY_S, FakeCluster, Fate, Faults, client
+from .fake import LATENCY_S, FakeCluster, Fault, Faults, client
 
 
 def put(key: bytes, value: bytes = b"") -> Offer:
     return Offer((Put(key, value),))
 
 
-def faulty(*script: Fate) -> FakeCluster:
+def faulty(*script: Fault) -> FakeCluster:
     return FakeCluster(faults=Faults(script=list(script)))
 
 
@@ -163,7 +163,7 @@ async def test_sequence_numbers_sent_stay_within_the_deduplication_window_of_the
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(submitter_module, "FOLD_SESSION_WINDOW_OFFERS_MAX", 100)
-    cluster = faulty(Fate.SILENT_REPLY)  # the first message gets no response until it times out
+    cluster = faulty(Fault.SILENT_REPLY)  # the first message gets no response until it times out
     async with client(cluster, message_offers_max=7, messages_inflight_max=4) as journal:
         await journal.offer_many([put(b"%d" % i) for i in range(1_000)])
         assert acked(journal) == next_sequence(journal) == 1_001
@@ -328,11 +328,11 @@ async def test_first_offer_to_the_wrong_cluster_raises_wrong_cluster(autojump_cl
 # -- exactly once --------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("fate", list(Fate))
+@pytest.mark.parametrize("fault", list(Fault))
 async def test_offer_commits_once_despite_a_lost_late_or_duplicated_message(
-    autojump_clock: object, fate: Fate
+    autojump_clock: object, fault: Fault
 ) -> None:
-    cluster = faulty(fate)
+    cluster = faulty(fault)
     async with client(cluster, timeout_s=30.0) as journal:
         assert await journal.put(b"a", b"1") == 1
         await trio.sleep(10)  # late copies arrive
@@ -342,7 +342,7 @@ async def test_offer_commits_once_despite_a_lost_late_or_duplicated_message(
 
 
 async def test_resent_offer_keeps_its_id_and_base_revision(autojump_clock: object) -> None:
-    cluster = faulty(Fate.REPLY_LOST, Fate.REPLY_LOST)
+    cluster = faulty(Fault.REPLY_LOST, Fault.REPLY_LOST)
     async with client(cluster, messages_inflight_max=2) as journal:
         await journal.revision()
         async with trio.open_nursery() as nursery:
@@ -359,7 +359,7 @@ async def test_offer_whose_response_is_lost_before_a_session_eviction_is_unknown
     autojump_clock: object,
 ) -> None:
     """The offer took effect, the reply was lost, and then the journal evicted the client's session."""
-    cluster = faulty(Fate.SILENT_REPLY)
+    cluster = faulty(Fault.SILENT_REPLY)
     async with client(cluster, timeout_s=30.0) as journal, trio.open_nursery() as nursery:
 
         async def lost() -> None:
@@ -386,7 +386,7 @@ async def test_planted_bug_retry_with_a_newer_base_revision_applies_an_offer_twi
         await original(self, connection, message)
 
     monkeypatch.setattr(submitter_module.Submitter, "_learn_base", renewing)
-    cluster = faulty(Fate.SILENT_REPLY)
+    cluster = faulty(Fault.SILENT_REPLY)
     async with client(cluster, timeout_s=30.0) as journal, trio.open_nursery() as nursery:
         nursery.start_soon(journal.put, b"a", b"")
         await trio.sleep(1)
@@ -487,7 +487,7 @@ async def test_offer_that_times_out_without_a_leader_raises_unavailable_and_neve
 async def test_unanswered_offer_raises_offer_unknown_and_outcome_later_returns_its_revision(
     autojump_clock: object,
 ) -> None:
-    cluster = faulty(Fate.SILENT_REPLY)
+    cluster = faulty(Fault.SILENT_REPLY)
     async with client(cluster) as journal:
         with pytest.raises(OfferUnknown, match="may still be committed") as caught:
             await journal.offer(put(b"a"), timeout_s=1.0)
@@ -499,7 +499,7 @@ async def test_unanswered_offer_raises_offer_unknown_and_outcome_later_returns_i
 async def test_lost_offer_whose_caller_timed_out_is_withdrawn_instead_of_retried(
     autojump_clock: object,
 ) -> None:
-    cluster = faulty(Fate.SILENT_REQUEST)
+    cluster = faulty(Fault.SILENT_REQUEST)
     async with client(cluster) as journal:
         with pytest.raises(OfferUnknown) as caught:
             await journal.offer(put(b"a"), timeout_s=1.0)
@@ -510,7 +510,7 @@ async def test_lost_offer_whose_caller_timed_out_is_withdrawn_instead_of_retried
 
 
 async def test_a_late_copy_of_a_withdrawn_offer_has_no_effect(autojump_clock: object) -> None:
-    cluster = faulty(Fate.LATE, Fate.OVERLOADED)
+    cluster = faulty(Fault.LATE, Fault.OVERLOADED)
     cluster.faults.late_s = 20.0
     async with client(cluster) as journal:
         cluster.lead("n1:1")
@@ -526,7 +526,7 @@ async def test_planted_bug_without_withdrawal_an_offer_commits_after_its_caller_
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(submitter_module.Submitter, "_withdrawal", lambda self, pending: pending.packed)
-    cluster = faulty(Fate.SILENT_REQUEST)
+    cluster = faulty(Fault.SILENT_REQUEST)
     async with client(cluster) as journal:
         with pytest.raises(OfferUnknown) as caught:
             await journal.offer(put(b"a"), timeout_s=1.0)
@@ -605,7 +605,7 @@ async def test_each_of_500_offers_times_out_within_20_ms_of_its_deadline(autojum
 
 
 async def test_offer_many_reports_each_offers_outcome(autojump_clock: object) -> None:
-    cluster = faulty(Fate.WELL, Fate.SILENT_REPLY)
+    cluster = faulty(Fault.NONE, Fault.SILENT_REPLY)
     async with client(cluster, message_offers_max=2, messages_inflight_max=1) as journal:
         with pytest.raises(OffersUnresolved, match="4 of 6") as caught:
             await journal.offer_many([put(b"%d" % i) for i in range(6)], timeout_s=1.0)
@@ -632,7 +632,7 @@ async def test_outcome_rejects_the_id_of_an_own_offer_that_already_returned_its_
 
 
 async def test_overloaded_is_retried_after_the_requested_delay(autojump_clock: object) -> None:
-    cluster = faulty(*[Fate.OVERLOADED] * 5)
+    cluster = faulty(*[Fault.OVERLOADED] * 5)
     async with client(cluster) as journal:
         assert await journal.put(b"a", b"") == 1
         assert trio.current_time() >= 5 * 0.010
@@ -640,7 +640,7 @@ async def test_overloaded_is_retried_after_the_requested_delay(autojump_clock: o
 
 
 async def test_persistent_overload_raises_overloaded(autojump_clock: object) -> None:
-    cluster = FakeCluster(faults=Faults(rate=1.0, fates=[Fate.OVERLOADED]))
+    cluster = FakeCluster(faults=Faults(rate=1.0, kinds=[Fault.OVERLOADED]))
     async with client(cluster) as journal:
         with pytest.raises(Overloaded, match="offers_inflight_max"):
             await journal.put(b"a", b"")
@@ -661,7 +661,7 @@ async def test_message_over_the_nodes_inflight_limit_is_split(autojump_clock: ob
 
 
 async def test_closing_fails_all_waiting_callers(autojump_clock: object) -> None:
-    cluster = faulty(Fate.SILENT_REPLY)
+    cluster = faulty(Fault.SILENT_REPLY)
     errors: dict[str, JournalError] = {}
     async with trio.open_nursery() as nursery:
         closing = trio.Event()

@@ -51,7 +51,7 @@ async def storm(seed: int) -> tuple[FakeCluster, dict[str, int]]:
                     tally["not"] += 1
                 await trio.sleep(rng.uniform(0, 0.01))
 
-        async def unrest() -> None:
+        async def inject_faults() -> None:
             while True:
                 await trio.sleep(rng.uniform(0, 0.3))
                 cluster.lead(rng.choice([*cluster.endpoints, None]), hints=rng.random() < 0.7)
@@ -59,7 +59,7 @@ async def storm(seed: int) -> tuple[FakeCluster, dict[str, int]]:
                     node.up = rng.random() < 0.9
 
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(unrest)
+            nursery.start_soon(inject_faults)
             async with trio.open_nursery() as callers:
                 for number in range(25):
                     callers.start_soon(caller, number)
@@ -133,7 +133,7 @@ def plant_eager_acked(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(submitter_module, "pack_batch", pack)
 
 
-def plant_sure_when_it_is_not(monkeypatch: pytest.MonkeyPatch) -> None:
+def plant_false_not_committed(monkeypatch: pytest.MonkeyPatch) -> None:
     """Report "not committed" for an offer that was sent and got no response."""
     original = submitter_module.Submitter._abandon
 
@@ -147,7 +147,7 @@ def plant_sure_when_it_is_not(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    "plant", [plant_new_ids, plant_eager_acked, plant_sure_when_it_is_not], ids=lambda plant: plant.__name__
+    "plant", [plant_new_ids, plant_eager_acked, plant_false_not_committed], ids=lambda plant: plant.__name__
 )
 async def test_stress_test_catches_bugs_planted_in_the_submitter(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch, plant: Any

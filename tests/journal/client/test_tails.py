@@ -98,7 +98,7 @@ async def test_tail_resumes_without_gaps_or_duplicates_under_random_node_failure
     rng = random.Random(3)
     async with client(cluster) as journal, trio.open_nursery() as nursery:
 
-        async def unrest() -> None:
+        async def inject_faults() -> None:
             while True:
                 await trio.sleep(rng.uniform(0, 0.5))
                 for node in cluster.nodes.values():
@@ -106,7 +106,7 @@ async def test_tail_resumes_without_gaps_or_duplicates_under_random_node_failure
                     node.silent = rng.random() < 0.1
                 cluster.lead(rng.choice(cluster.endpoints))
 
-        nursery.start_soon(unrest)
+        nursery.start_soon(inject_faults)
         async with trio.open_nursery() as both:
             found: list[int] = []
 

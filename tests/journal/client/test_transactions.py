@@ -15,7 +15,7 @@ from journal.errors import InvalidRequest
 from journal.offers import Offer, Put, Reason
 from tests.support.examples import examples
 
-from .fake import FakeCluster, Fate, Faults, client
+from .fake import FakeCluster, Fault, Faults, client
 
 
 async def increment(transaction: Transaction) -> int:
@@ -25,7 +25,9 @@ async def increment(transaction: Transaction) -> int:
 
 
 async def test_concurrent_increments_lose_no_update(autojump_clock: object) -> None:
-    cluster = FakeCluster(faults=Faults(rate=0.1, rng=random.Random(1), fates=[Fate.REPLY_LOST, Fate.TWICE]))
+    cluster = FakeCluster(
+        faults=Faults(rate=0.1, rng=random.Random(1), kinds=[Fault.REPLY_LOST, Fault.TWICE])
+    )
     async with client(cluster) as journal, client(cluster, seed=2) as other:
         counts: list[int] = []
 

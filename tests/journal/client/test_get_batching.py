@@ -52,7 +52,7 @@ class Readers:
     """Tasks that each get one key through a shared ``GetBatcher``, and their results and errors."""
 
     def __init__(self, node: Node, nursery: trio.Nursery) -> None:
-        self.gather = GetBatcher(node.get_many)
+        self.batcher = GetBatcher(node.get_many)
         self.nursery = nursery
         self.values: dict[bytes, bytes] = {}
         self.errors: dict[bytes, Exception] = {}
@@ -62,7 +62,7 @@ class Readers:
         self, key: bytes, consistency: Consistency = LINEARIZABLE, timeout_s: float | None = None
     ) -> None:
         try:
-            record = await self.gather.get(key, consistency, timeout_s)
+            record = await self.batcher.get(key, consistency, timeout_s)
         except Exception as error:
             self.errors[key] = error
         else:
@@ -190,6 +190,9 @@ async def test_queued_gets_complete_when_the_gets_that_would_send_their_batch_ar
     assert not readers.errors
     began = trio.current_time()
     # No request is still counted as in flight.
-    assert await readers.gather.get(b"again", LINEARIZABLE, None) is not None
+    assert await readers.batcher.get(b"again", LINEARIZABLE, None) is not None
     assert trio.current_time() - began == pytest.approx(CALL_S)
-    assert [(lane.calls, list(lane.waiting)) for lane in readers.gather._lanes.values()] == [(0, []), (0, [])]
+    assert [(queue.calls, list(queue.waiting)) for queue in readers.batcher._queues.values()] == [
+        (0, []),
+        (0, []),
+    ]

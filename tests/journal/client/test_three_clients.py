@@ -19,7 +19,7 @@ from journal.offers import LeaseRevoke, Offer, Put, Reason, Rejected, prefix_ran
 from journal.recipes import NotInTime
 from tests.support.waiting import until
 
-from .fake import FakeCluster, Fate
+from .fake import FakeCluster, Fault
 from .ways import done, each, entered, every_way, following, in_ways
 
 
@@ -304,7 +304,7 @@ async def test_offer_in_flight_when_the_client_closes_raises_offer_unknown(way, 
         until(lambda: cluster.journal.revision == 1, "the commit")
         way.run(lambda: done(journal.close()))
 
-    cluster.faults.script = [Fate.SILENT_REPLY] * 100
+    cluster.faults.script = [Fault.SILENT_REPLY] * 100
     async with opened(way, cluster) as journal:
         closer = threading.Thread(target=close)
         closer.start()

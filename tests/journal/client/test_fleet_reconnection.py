@@ -18,7 +18,7 @@ from journal.fleet import Fleet
 from tests.journal.node.cluster import ByEndpoint, put, running, submit
 from tests.support.journal.timers import timers as timers
 
-TERM_S = 20
+TTL_S = 20
 
 
 @asynccontextmanager
@@ -43,7 +43,7 @@ async def outage(monkeypatch, error, count=1):
             connector, config = LocalConnector(ByEndpoint(cluster), "test"), ClientConfig(is_quiet=True)
             opening = connect(cluster.endpoints, connector=connector, config=config, rng=Random(seed))
             journal = await stack.enter_async_context(opening)
-            lease = await stack.enter_async_context(journal.lease(TERM_S, revoke=False))
+            lease = await stack.enter_async_context(journal.lease(TTL_S, revoke=False))
             clients.append((lease, await stack.enter_async_context(journal.replica(b"a"))))
         await trio.sleep(1)
         with monkeypatch.context() as patch:
@@ -62,7 +62,7 @@ async def test_after_an_outage_clients_recover_within_half_a_ttl_and_retry_renew
 ):
     async with outage(monkeypatch, error, 10) as (cluster, clients, tries):
         await submit(await cluster.leader(), put("a"))
-        await cluster.until(lambda: all(lease.sure and copy.get(b"a") for lease, copy in clients), TERM_S / 2)
+        await cluster.until(lambda: all(lease.sure and copy.get(b"a") for lease, copy in clients), TTL_S / 2)
         assert len(tries["tail"]) < len(tries["lease_renew"]) / 2
 
 
@@ -74,7 +74,7 @@ async def test_client_obeys_a_busy_nodes_retry_delay_unless_its_lease_would_expi
         times, endpoints = zip(*tries["lease_renew"], strict=True)
         gaps = [later - earlier for earlier, later in pairwise(times)]
         assert len(set(endpoints)) == nodes
-        assert gaps[-1] > TERM_S / 3 + 0.01 and max(gaps) <= 2 * TERM_S / 3
+        assert gaps[-1] > TTL_S / 3 + 0.01 and max(gaps) <= 2 * TTL_S / 3
 
 
 def quiet_router():
@@ -109,4 +109,4 @@ async def test_client_does_not_look_for_a_follower_while_other_clients_may_be_re
     for connections in (0, 2):
         await leave_the_leader(router, Mock(role="leader", peers=followers, members=followers))
         assert router.connection.call_count == connections
-        await trio.sleep(2 * TERM_S)
+        await trio.sleep(2 * TTL_S)
