@@ -31,9 +31,10 @@ class OfferRejected(JournalError):
 
 
 class OfferUnknown(JournalError):
-    """The offer was submitted, but no verdict arrived: it may have been committed, or may still be. The
-    client stops trying to commit it, and resolves its outcome, which ``Journal.outcome(error.id)`` waits
-    for."""
+    """The offer was submitted, but no verdict arrived: it may have been committed, or may still be.
+
+    The client stops trying to commit it, and finds out its outcome: ``Journal.outcome(error.id)`` waits.
+    """
 
     def __init__(self, offer_id: OfferId, why: str) -> None:
         super().__init__(f"the outcome of offer {offer_id} is unknown, and it may still be committed: {why}")

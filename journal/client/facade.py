@@ -205,7 +205,7 @@ class TailFacade(Generic[E]):
             is_over = timeout_s <= 0
 
     async def _arrival(self, timeout_s: float) -> float:
-        """Wait until a message is available; return the remainder of ``timeout_s``."""
+        """Wait up to ``timeout_s`` for the tail's next message; return the time that is left."""
         deadline = trio.current_time() + timeout_s
         with trio.move_on_at(deadline) as timeout:
             async with self._waiting:

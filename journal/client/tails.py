@@ -175,7 +175,7 @@ class Tail(Generic[E]):
         return bool(self._arrived) or self._receive.statistics().current_buffer_used > 0
 
     def commits(self) -> Commits:
-        """Iterate over the commits one by one. Not for a tail with a snapshot."""
+        """Iterate over the commits one by one. Do not use this on a tail opened with ``snapshot=True``."""
         return Commits(self)
 
     # -- the reader -----------------------------------------------------------------

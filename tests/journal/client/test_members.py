@@ -47,7 +47,7 @@ async def test_add_and_promote_a_learner_then_remove_the_leader(autojump_clock: 
                 await trio.sleep(0.1)
 
 
-async def test_unsafe_and_invalid_changes_are_refused_immediately(autojump_clock: MockClock) -> None:
+async def test_unsafe_or_invalid_member_changes_are_refused_immediately(autojump_clock: MockClock) -> None:
     async with running(3) as cluster, client(cluster) as journal:
         leader = await cluster.leader()
         down, up = (node for node in (1, 2, 3) if node != leader.config.node)

@@ -49,7 +49,7 @@ def test_watch_sees_only_its_keys_and_continues_after_half_close(node):
 
 
 @on_a_node
-def test_progress_never_overtakes_an_event(node, monkeypatch):
+def test_progress_response_is_sent_only_after_all_earlier_events(node, monkeypatch):
     monkeypatch.setattr(watch, "CHUNK_BYTES", 1)
     revisions = [node.etcd.put(b"a") for _ in range(30)]
     with node.etcd.watch(key=b"a", start_revision=1) as stream:
