@@ -22,7 +22,7 @@ ALPN = "http/1.1"
 
 
 class Door:
-    """Authenticates connections according to ``access`` (None: plaintext, open to all).
+    """Negotiates TLS or plaintext on an HTTP port, and authenticates callers (``access`` None: open to all).
 
     A renewed certificate is used at once. ``is_revoked`` checks a caller's certificate. With
     ``allows_plain``, plaintext HTTP is served to any address, regardless of ``access``.
@@ -52,10 +52,8 @@ class Door:
     async def enter(
         self, stream: trio.SocketStream, log: FilteringBoundLogger
     ) -> tuple[trio.abc.Stream, Caller]:
-        """Do the TLS handshake, if any; return the stream to use and its ``Caller``. It has no timeout.
-
-        Raises ``trio.BrokenResourceError`` if the client disconnects or the handshake fails.
-        """
+        """Do the TLS handshake, if any, without a timeout; return the stream to use and its ``Caller``.
+        Raises ``trio.BrokenResourceError`` if the client disconnects or the handshake fails."""
         try:
             address = stream.socket.getpeername()
             if self._access is None or await _first_byte(stream.socket) != HANDSHAKE:

@@ -21,10 +21,10 @@ class Request:
 
     method: str = "GET"
     path: str = "/"
-    """As it was sent: percent-encoded."""
+    """The URL path as the client sent it, still percent-encoded."""
     query_string: str = ""
     headers: Mapping[str, str] = field(default_factory=dict)
-    """Names are in lower case."""
+    """The request headers, with their names in lower case."""
     body: bytes = b""
     caller: Caller = NOBODY
     """The sender's identity and address."""
@@ -37,8 +37,6 @@ class Request:
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """An HTTP response."""
-
     body: bytes
     status: int = HTTPStatus.OK
     content_type: str = TEXT
@@ -48,13 +46,12 @@ class Reply:
     upgrade: Callable[[Any], Awaitable[None]] | None = None
     """With status 101: a handler that takes over the connection (``trio.abc.Stream``) until it returns."""
     is_finite: bool = False
-    """True if ``stream`` has an end. If it is cut short, the connection is aborted so the client notices."""
+    """True if ``stream`` is meant to end. If it is cut short, the connection is aborted, to show that."""
     until: Callable[[], Awaitable[None]] | None = None
     """Runs concurrently with ``stream``, and ends it by returning, even while the stream is idle."""
 
 
 Respond = Callable[[Request], Awaitable[Reply]]
-"""A request handler."""
 
 
 def text(said: str, status: int = HTTPStatus.OK) -> Reply:

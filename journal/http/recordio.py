@@ -8,6 +8,6 @@ from typing import Any
 
 
 def frame(event: Mapping[str, Any]) -> bytes:
-    """Return one JSON record. Send it as one chunk: some clients require that, ASCII, and a single line."""
+    """Frame an event as one line of ASCII JSON. Send it as one HTTP chunk: some clients require all that."""
     data = json.dumps(event, separators=(",", ":")).encode("ascii")
     return b"%d\n%s" % (len(data), data)

@@ -31,17 +31,18 @@ from journal.util.open_files import ConnectionPool, allowed
 RECEIVE_BYTES = 64 * 1024
 CLOSE_TIMEOUT_S = 1.0
 OVERFLOW_MAX = 128
-"""Connections over the limit that may wait for their first request; a new one evicts the oldest."""
+"""Connections beyond ``connections_max`` that may await their first request; a new one evicts the oldest."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
-    """Resource limits and timeouts. The defaults suit a few monitoring pages."""
+    """An HTTP server's resource limits and timeouts. The defaults suit a few monitoring pages."""
 
     connections_max: int = 64
-    """Open connections. A further one evicts an idle one; if all are busy, its request gets 503."""
+    """Limit on open connections. A further one evicts an idle one; if all are busy, its request gets 503."""
     files_share: float = 0.1
-    """Their share of the open file budget (``journal.util.open_files``); overflow adds a quarter of it."""
+    """The fraction of the process's file descriptors (``journal.util.open_files``) that connections may use.
+    Those waiting beyond ``connections_max`` may use a quarter as many again."""
     head_bytes_max: int = 16 * 1024
     body_bytes_max: int = 16 * 1024
     larger_bodies: tuple[tuple[str, str, int], ...] = ()
@@ -148,7 +149,7 @@ class HttpServer:
 
     async def _serve(self, connection: _Connection, entering: trio.SocketStream | None) -> None:
         self._connections.add(connection)
-        # Over the limit, it evicts no admitted connection until it sends a request; a leaked one never does.
+        # A connection over the limit evicts no other until it sends a request, which a leaked one never does.
         (self._overflow if self._admitted.is_full else self._admitted).admit(connection)
         try:
             if entering is not None:
@@ -169,7 +170,7 @@ class HttpServer:
                 self._overflow.discard(connection)
 
     def _admit(self, connection: _Connection) -> bool:
-        """Admit a connection that has sent a request, if it is not admitted yet. False: all are busy."""
+        """Count a connection that sent a request towards ``connections_max``; False if all are busy."""
         if connection in self._admitted:
             self._admitted.touch(connection)
         elif self._admitted.admit(connection):
@@ -241,8 +242,6 @@ class _BodyBudgetExceeded(Exception):
 
 
 class _Connection:
-    """One client's connection."""
-
     def __init__(
         self, stream: trio.abc.Stream, limits: Limits, abort: Callable[[], None], caller: Caller = NOBODY
     ) -> None:
@@ -259,8 +258,7 @@ class _Connection:
         self._is_send_interrupted = False
         """True after a send was interrupted; nothing more can be sent."""
         self.wait_scope = trio.CancelScope()
-        """Cancelled when the server stops. It encloses long waits: for the next request, and for a
-        streaming response."""
+        """Cancelled at shutdown. It encloses the waits for the next request and for a streaming response."""
 
     async def enter(self, socket: trio.SocketStream, door: Door, log: FilteringBoundLogger) -> None:
         """Negotiate TLS or plaintext. Raises ``trio.BrokenResourceError`` on failure or timeout."""
@@ -285,11 +283,8 @@ class _Connection:
             await self._stream.aclose()
 
     async def request(self, has_room: Callable[[], bool]) -> Request | None:
-        """Return the next request, or None if the client has disconnected or was idle for too long.
-
-        Raises ``h11.RemoteProtocolError``, ``BodyTooLarge``, ``_BodyBudgetExceeded`` or
-        ``trio.TooSlowError``.
-        """
+        """Return the next request, or None if the client has disconnected or was idle for too long. Raises
+        ``h11.RemoteProtocolError``, ``BodyTooLarge``, ``_BodyBudgetExceeded`` or ``trio.TooSlowError``."""
         with self.wait_scope:
             self.wait_scope.deadline = trio.current_time() + self._limits.keep_alive_s
             if not self._h11.trailing_data[0] and not await self._receive():
@@ -329,7 +324,7 @@ class _Connection:
         return bytes(body)
 
     async def _event(self) -> h11.Event:
-        """Return the next event. Raises ``h11.RemoteProtocolError``."""
+        """Return the next HTTP event from h11, reading as needed. Raises ``h11.RemoteProtocolError``."""
         while (event := self._h11.next_event()) is h11.NEED_DATA:
             await self._receive()
         assert not isinstance(event, type), event  # paused only before a reply is complete
@@ -367,10 +362,8 @@ class _Connection:
         await self._send(h11.EndOfMessage())
 
     async def switch_protocols(self, reply: Reply, use: Callable[[trio.abc.Stream], Awaitable[None]]) -> None:
-        """Upgrade the connection, and let ``use`` run another protocol on it until the server stops.
-
-        Raises ``h11.LocalProtocolError`` if the request did not ask for an upgrade.
-        """
+        """Upgrade the connection, and let ``use`` run another protocol on it until the server stops. Raises
+        ``h11.LocalProtocolError`` if the request did not ask for an upgrade."""
         if self._h11.trailing_data[0]:
             raise trio.BrokenResourceError("it did not wait for the response")
         headers = [*reply.headers.items(), ("connection", "upgrade")]

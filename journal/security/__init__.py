@@ -10,7 +10,7 @@
 ``keyring``      the CA keys on the nodes' disks
 ``rotation``     the steps of a CA rotation without downtime. PURE
 ``tokens``       single-use join tokens. PURE
-``lifetime``         certificate lifetimes, renewal times and expiry alarms. PURE
+``lifetime``     certificate lifetimes, renewal times and expiry alarms. PURE
 ``records``      security records in the journal: CAs, tokens, issued and revoked certificates. PURE
 ``vault``        encryption of secrets that are stored in the journal
 ``audit``        the audit log of logins, refusals and grants

@@ -42,7 +42,7 @@ class ConnectArguments(TypedDict):
 
 
 def terms(access: Access | None) -> ConnectArguments:
-    """Return ``connect`` arguments for ``access`` (None: plaintext) that override the environment."""
+    """Return ``connect`` arguments that enforce ``access`` (None: plaintext), whatever the environment."""
     if access is None:
         return {"identity": None, "tls": "off"}
     return {"identity": access.credentials, "tls": access.tls}

@@ -17,19 +17,19 @@ from typing import Any
 from journal.security.policy import Caller
 
 BYTES_MAX = 64 * 1024 * 1024
-"""Maximum file size. The file is then rotated to ``NAME.1``, replacing the previous one."""
+"""Maximum size of the audit log. The file is then rotated to ``NAME.1``, replacing the previous one."""
 AUDIT_LOG_PATH = Path("audit") / "audit.log"
 """The log's path within a process's directory. It is in a subdirectory, because LevelDB treats every
 ``*.log`` in a node's data directory as its own."""
 TEXT_MAX = 1_000
-"""Maximum characters per value, since callers control some values."""
+"""Maximum characters of each string in an audit entry, since callers control some of them."""
 REPEATS_MAX, REPEATS_S = 120, 60.0
 """Rate limit for one caller's refusals: entries per period in seconds. One further entry notes the omission.
 This keeps a single caller from quickly rotating other entries out of the log."""
 LOGIN_S = 3_600.0
 """Repeated logins with one certificate from one host are logged once per this interval."""
 COUNTED_MAX = 10_000
-"""Maximum number of callers tracked for each of these two limits."""
+"""Maximum number of callers tracked for rate-limiting refusals, and likewise for deduplicating logins."""
 
 
 class _Counts:

@@ -58,12 +58,12 @@ class Authority:
 
     @property
     def expires_at(self) -> float:
-        """The expiry time of its certificate, as Unix time."""
+        """The expiry time of the CA's certificate, as Unix time."""
         return self.certificate.not_valid_after_utc.timestamp()
 
     @property
     def fingerprint(self) -> str:
-        """The SHA-256 of its certificate, in hex. A joining machine verifies the CA with it."""
+        """The SHA-256 of the CA's certificate, in hex. A joining machine verifies the CA with it."""
         return self.certificate.fingerprint(hashes.SHA256()).hex()
 
     def pack(self) -> bytes:
@@ -118,7 +118,7 @@ class Authority:
 
 
 def new_key() -> tuple[bytes, bytes]:
-    """Return a new private key and its public one, both PEM."""
+    """Return a new private key and its public key, both PEM."""
     key = ec.generate_private_key(ec.SECP256R1())
     public = key.public_key().public_bytes(
         serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo

@@ -26,12 +26,12 @@ from journal.util.endpoints import endpoint_of
 OWN = "identity.pem"
 TRUSTED = "trusted.pem"
 UNLISTED = "unlisted"
-"""A marker file in an identity created by ``synod ca issue``; removed once a command has used it."""
+"""A marker file in an identity issued offline; removed once a command has introduced it to the journal."""
 ALPN = ("h2", "http/1.1")
 
 
 class CredentialsUnusable(JournalError):
-    """The directory has no identity, or an invalid one; the message says why."""
+    """An identity directory lacks a valid key, certificate or trusted CAs; the message says which."""
 
 
 class Tls(StrEnum):
@@ -82,7 +82,7 @@ class Credentials:
         return self._life
 
     def server_context(self) -> ssl.SSLContext:
-        """Return a listener's TLS context. A client certificate is optional; without it one is anonymous."""
+        """Return a listener's TLS context. A client that presents no certificate is anonymous."""
         self._refresh()
         if "server" not in self._contexts:
             context = self._context(ssl.PROTOCOL_TLS_SERVER)

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from journal.limits import CLIENT_ID_BYTES_MAX
 
 NAME_MAX: Final = 40
-"""Maximum length of a name. With the longest role, it leaves 13 random bytes in a client id."""
+"""Maximum length of an identity's name. With the longest role, it leaves 13 random bytes in a client id."""
 
 _SCHEME: Final = "synod://"
 _NAME: Final = re.compile(rf"[A-Za-z0-9][A-Za-z0-9._-]{{0,{NAME_MAX - 1}}}")
@@ -56,7 +56,7 @@ class Identity(NamedTuple):
 
     @property
     def short(self) -> str:
-        """Role and name, which are enough within one cluster."""
+        """The identity as ``ROLE/NAME``, which is unique within one cluster."""
         return f"{self.role}/{self.name}"
 
     def new_client(self, rng: Random) -> bytes:

@@ -22,7 +22,7 @@ AUTHORITIES = "authority"
 TOKENS = "tokens"
 ISSUED = "issued"
 OPERATOR = "operator"
-"""The first operator's identity directory, inside the first node's."""
+"""The name of the first operator's identity directory, which is inside the first node's."""
 
 
 _unpacked = lru_cache(maxsize=8)(Authority.unpack)
@@ -30,7 +30,7 @@ _unpacked = lru_cache(maxsize=8)(Authority.unpack)
 
 
 class Keyring:
-    """Access to these files in one directory. Raises ``CredentialsUnusable`` if they cannot be read."""
+    """A node's CA keys, offline join tokens and certificates on disk. May raise ``CredentialsUnusable``."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -62,8 +62,7 @@ class Keyring:
                 write_atomically(file, authority.pack(), 0o600)
 
     def delete_older_than(self, oldest: bytes) -> None:
-        """Delete the CAs older than ``oldest`` (PEM). Newer ones are kept: the journal may be about to
-        list them."""
+        """Delete the CAs older than ``oldest`` (PEM). Keep newer ones: the journal may soon list them."""
         for fingerprint, authority in list(self.authorities().items())[:-1]:
             if authority.certificate.serial_number < serial_of(oldest):
                 (self._folder / AUTHORITIES / f"{fingerprint}.pem").unlink(missing_ok=True)
@@ -75,7 +74,7 @@ class Keyring:
         write_atomically(folder / f"{serial_of(certificate):x}.pem", certificate, 0o600)
 
     def issued(self) -> list[Path]:
-        """Return the files that ``note_issued`` wrote."""
+        """Return the files of certificates that were signed offline and are not yet in the journal."""
         return sorted((self._folder / ISSUED).glob("*.pem"))
 
     def token(self, digest: str) -> Token | None:

@@ -20,13 +20,12 @@ class Caller(NamedTuple):
     """The peer of an incoming connection."""
 
     identity: Identity | None = None
-    """None: anonymous, because it used plaintext or presented no certificate."""
+    """The caller's identity; None if it used plaintext or presented no certificate."""
     address: str = ""
     """The remote address, ``host:port``."""
     is_tls: bool = False
-    """True if the connection uses TLS."""
     serial: int = 0
-    """The serial of its certificate."""
+    """The serial number of the caller's certificate."""
 
     def __str__(self) -> str:
         return self.identity.short if self.identity is not None else f"an anonymous caller at {self.address}"
@@ -60,7 +59,7 @@ class Policy(Protocol):
         ...
 
     def is_routine(self, caller: Caller, name: bytes) -> bool:
-        """Return whether the caller decrypts such values so often that they would flood the audit log."""
+        """Return whether the caller decrypts secrets like ``name`` so often as to flood the audit log."""
         ...
 
 

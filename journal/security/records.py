@@ -27,18 +27,18 @@ ISSUED: Final = b"identity/issued/"
 REVOKED: Final = b"identity/revoked/"
 TOKENS: Final = b"identity/token/"
 BINDINGS: Final = b"identity/clusters/"
-"""Followed by ``ROLE/NAME``: the clusters that an identity is bound to. Only the policy reads it."""
+"""Key prefix, followed by ``ROLE/NAME``: the ECS clusters that an identity is limited to. For the policy."""
 PERMANENT_SERIAL: Final = 1 << 150
-"""The serial of a permanent revocation: it is above any that a renewal could get."""
+"""Revoking the serials below this revokes an identity permanently: no renewal can get a higher one."""
 
 
 class Authorities(NamedTuple):
     """The trusted CAs. During a rotation there are two, the old one first."""
 
     trusted: tuple[str, ...]
-    """Their certificates, PEM."""
+    """The CAs' certificates, as PEM."""
     signs: int = 0
-    """The index of the CA that signs."""
+    """The index in ``trusted`` of the CA that signs new certificates."""
 
     @property
     def is_rotating(self) -> bool:
@@ -49,7 +49,7 @@ class Authorities(NamedTuple):
 
 
 class Issued(NamedTuple):
-    """The last certificate of an identity."""
+    """The journal's record of the last certificate issued to an identity."""
 
     serial: int
     authority: str
@@ -57,7 +57,7 @@ class Issued(NamedTuple):
     expires_s: int
     """The expiry time, as Unix time."""
     before_restore: bool = False
-    """True if it names the cluster that this one was restored from, and so is rejected here."""
+    """True if the certificate names the cluster that this one was restored from, and so is rejected."""
     earlier_expires_s: int = 0
     """The latest expiry time of the identity's earlier certificates, which may outlive this one."""
 
@@ -74,13 +74,13 @@ class Token(NamedTuple):
 
     role: str
     name: str
-    """Empty: the joining process keeps its own name, unless that is taken."""
+    """The name of the identity granted. If empty, the joining process keeps its own, unless that is taken."""
     hosts: tuple[str, ...]
     """Host names and addresses for the certificate, for clients such as browsers."""
     expires_s: int
     """The expiry time, as Unix time."""
     used_by: str = ""
-    """The hash of the key that redeemed it. The same key may retry, since a response may be lost."""
+    """The hash of the public key that redeemed the token. That key may retry, in case of a lost response."""
 
     def pack(self) -> bytes:
         return _pack(self._asdict())

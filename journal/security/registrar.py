@@ -27,7 +27,7 @@ class Registrar:
     """Issues and inspects certificates, using a node's identity directory."""
 
     def __init__(self, folder: Path, life: timedelta = LIFE) -> None:
-        """``life`` is the lifetime of the certificates that it issues."""
+        """``life`` is the lifetime of the certificates that this registrar issues."""
         self.keyring = Keyring(folder)
         self.life = life
         self._folder = folder
@@ -70,10 +70,8 @@ class Registrar:
         authorities: Authorities | None = None,
         above: int = 0,
     ) -> tuple[bytes, Issued]:
-        """Issue a certificate; return its chain (PEM) and its record for the journal.
-
-        Raises ``InvalidRequest`` for a key or hosts that cannot be signed.
-        """
+        """Issue a certificate; return its chain (PEM) and its record for the journal. Raises
+        ``InvalidRequest`` for a key or hosts that cannot be signed."""
         authority = self.signer(who.role, authorities)
         try:
             certificate = authority.sign(who, public_key, hosts, self.life, above)
@@ -86,7 +84,7 @@ class Registrar:
 
     def write(self, who: Identity, hosts: Iterable[str], folder: Path) -> bytes:
         """Write a new identity to a directory, without the journal; return its certificate. A node's
-        directory also gets the CA keys and the sealing keys."""
+        directory also gets the CA keys and the keys that encrypt secrets."""
         if who.role is Role.NODE and folder != self._folder:
             authorities, sealing = self.node_keys()
             Vault.install(folder, sealing)
@@ -125,7 +123,7 @@ class Registrar:
             raise InvalidRequest("certificate", f"cannot be read: {error}") from None
 
     def node_keys(self) -> tuple[list[bytes], bytes]:
-        """Return the secrets that only nodes hold: the packed CAs, and the sealing keys."""
+        """Return the keys that only nodes hold: the packed CAs, and the keys that encrypt secrets."""
         return [ca.pack() for ca in self.keyring.authorities().values()], Vault(self._folder).pack()
 
 

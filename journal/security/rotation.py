@@ -24,7 +24,7 @@ def waits_for(
     revoked: Mapping[str, int],
     now: float,
 ) -> list[str]:
-    """Return the identities (role/name) that must renew before the next step.
+    """Return the identities (role/name) that must renew their certificates before a CA rotation proceeds.
 
     ``newest``: the new CA's fingerprint. ``nodes``: the members. ``issued`` and ``revoked``: by role/name,
     the latest certificate, and the serial below which certificates are revoked.
@@ -42,7 +42,7 @@ def waits_for(
 
 
 def following(authorities: Authorities) -> Authorities:
-    """Return the record for the next step, to be written once ``waits_for`` is empty."""
+    """Return the trusted CAs after a rotation's next step, to be written once ``waits_for`` is empty."""
     if authorities.signs:
         return Authorities(authorities.trusted[-1:])
     return authorities._replace(signs=len(authorities.trusted) - 1)

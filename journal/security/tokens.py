@@ -23,8 +23,6 @@ class TokenInvalid(ValueError):
 
 
 class JoinToken(NamedTuple):
-    """A parsed join token."""
-
     role: Role
     fingerprint: str
     """The fingerprint of the cluster's CA (``Authority.fingerprint``)."""

@@ -26,10 +26,10 @@ from journal.errors import InvalidRequest, VaultClosed
 from journal.security.authority import write_atomically
 
 SEALING = "sealing.keys"
-"""The name of the file."""
+"""The file in a node's identity directory that holds the keys that encrypt secrets."""
 
 KEYS_MAX: Final = 10_000
-"""Each rotation adds one."""
+"""Limit on a node's encryption keys. Each key rotation adds one, and none is ever removed."""
 
 _FORMAT_VERSION: Final = 1
 _KEY_BYTES: Final = 32
@@ -43,10 +43,8 @@ Keys = dict[str, bytes]
 
 
 class Vault:
-    """Encrypts and decrypts with the keys in an identity directory, reloading the file when it changes.
-
-    Any use raises ``VaultClosed`` if the file is missing or invalid. ``make`` creates it.
-    """
+    """Encrypts and decrypts secrets with the keys in an identity directory, reloading the key file when it
+    changes. Any use raises ``VaultClosed`` if the file is missing or invalid; ``make`` creates it."""
 
     def __init__(self, folder: str | Path) -> None:
         self._path = Path(folder) / SEALING
@@ -82,7 +80,7 @@ class Vault:
 
     @property
     def key_ids(self) -> list[str]:
-        """The ids of its keys. The last one encrypts."""
+        """The ids of the vault's keys. The last key encrypts; all decrypt."""
         self._refresh()
         return list(self._keys)
 
@@ -122,7 +120,7 @@ class Vault:
         return key
 
     def seal(self, name: bytes, data: bytes) -> bytes:
-        """Encrypt ``data`` for the record at the key ``name``."""
+        """Encrypt ``data`` so that it decrypts only for the journal key ``name``."""
         self._refresh()
         key, cipher = next(reversed(self._keys.items()))
         nonce = os.urandom(_NONCE_BYTES)
@@ -160,7 +158,7 @@ class Vault:
 
 
 def new_key() -> tuple[str, bytes]:
-    """Return a new key's id, and the key."""
+    """Return a new random encryption key as (id, secret)."""
     return os.urandom(4).hex(), AESGCM.generate_key(_KEY_BYTES * 8)
 
 
@@ -191,7 +189,7 @@ def _with_active_key(keys: Keys, key: str) -> Keys:
 
 
 def _change(path: Path, change: Callable[[Keys], Keys]) -> None:
-    """Rewrite the file under a lock: a lost update would lose a key, and all that it encrypted."""
+    """Rewrite the key file under a lock: a lost update would lose a key, and all that it encrypted."""
     folder = os.open(path.parent, os.O_RDONLY)
     try:
         fcntl.flock(folder, fcntl.LOCK_EX)

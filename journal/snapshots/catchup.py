@@ -9,7 +9,7 @@
            -> clearing: delete the staged records -> idle
 
 Nothing here blocks: each step is a message, a batch for the writer, or a bounded read of staged records in
-one turn of the host's loop. The node runs normally while fetching and checking. While installing it still
+one iteration of the event loop. The node runs normally while fetching and checking. While installing it still
 votes, but folds nothing and starts no election, and readers see the old state. On any failure (a closed view,
 a bad checksum) the staged records are discarded and the transfer restarts, from another peer if possible.
 """
@@ -38,10 +38,11 @@ NOTHING = Slot(0)
 STALL_RETRIES = 10
 """After this many retry intervals without a response, switch to another peer that has a snapshot."""
 TRIAL_RETRIES, TRIAL_BYTES = 5, 1_000_000
-"""Also switch if a transfer starts slower than this, but only once per peer: the local link may be slow."""
+"""Switch peers if a transfer has fewer bytes than this after this many retry intervals, but only once per
+peer: the local link may be slow."""
 
 UNWRITTEN_MAX = 2
-"""Chunks in memory: one is written while the next one is fetched."""
+"""Snapshot chunks held in memory: one is written while the next one is fetched."""
 
 
 class Host(Protocol):
@@ -54,7 +55,7 @@ class Host(Protocol):
 
     @property
     def peers(self) -> list[NodeId]:
-        """The other members."""
+        """The ids of the cluster's members other than this node."""
         ...
 
     def send(self, to: NodeId, message: Message) -> None: ...
@@ -64,12 +65,12 @@ class Host(Protocol):
         ...
 
     def begin_install(self, end: Trailer, marker: Write, written: Callable[[], None]) -> None:
-        """Queue ``marker`` for fsync after the core's pending writes. In the same turn, stop folding and
-        advance the core to ``end.slot``, so that it stores no more values at or below that slot."""
+        """Queue the fsync of ``marker``, which commits the node to the snapshot, after pending Paxos writes.
+        At once stop folding and advance Paxos to ``end.slot``, so that it stores no values up to there."""
         ...
 
     def pin_read_view(self) -> None:
-        """Serve reads from a view taken now, until the key space is reloaded. The marker is durable."""
+        """Serve reads from a storage view taken now, while the installation overwrites the key space."""
         ...
 
     def installed(self, end: Trailer) -> None:
@@ -93,10 +94,7 @@ class CatchUp:
         log: Log,
     ) -> None:
         """``found`` is the transfer that a restart interrupted (``fetch.read_transfer``); see ``resume``.
-
-        ``needed`` is nonzero if the node has no usable key space and cannot rebuild one. It then needs a
-        snapshot of that slot or a later one.
-        """
+        ``needed``: if the key space is lost beyond repair, the lowest slot whose snapshot can replace it."""
         self._storage = storage
         self._limits = limits
         self._host = host
@@ -123,7 +121,7 @@ class CatchUp:
         self._needed = needed
         self._asked = 0
         self.is_installing = needed > 0 or (found is not None and found.phase is Phase.INSTALLING)
-        """True from the marker until the reload, or while there is no key space. Nothing may be folded."""
+        """True while a snapshot replaces the key space, or there is no key space. Nothing may be folded."""
         self.is_paused = False
         """Set by the host while it lacks disk space. Fetching stops and the staged records are deleted, so
         the source soon releases its view and the log that it retains. An installation continues."""
@@ -145,7 +143,7 @@ class CatchUp:
 
     @property
     def described(self) -> str:
-        """A human-readable status; empty when idle."""
+        """The snapshot transfer's progress, for status output; empty when idle."""
         if self.is_installing and self._end is not None and self._check is None:
             return f"installing a snapshot of revision {self._end.revision}"
         if self._check is not None and self._end is not None:
@@ -224,7 +222,7 @@ class CatchUp:
             self.tick(self._now)
 
     def on_chunk(self, sender: NodeId, chunk: SnapshotChunk, now: float) -> None:
-        """Stage a chunk. A corrupt one counts as lost, and raises ``ProtocolViolation`` so it is logged."""
+        """Store a received chunk. A corrupt one is dropped, and raises ``ProtocolViolation`` to be logged."""
         self._now = now
         fetch = self._fetch
         if fetch is None or sender != fetch.source:
@@ -266,7 +264,7 @@ class CatchUp:
             fetch.ask_at = now + self._retry_s
 
     def tick(self, now: float) -> None:
-        """Send or resend the requests that are due."""
+        """Send or resend the snapshot requests that are due."""
         self._now = now
         if self._held is not None:
             ask = self._held.ask(now, self._limits.snapshot_idle_s * IN_USE_SHARE / 4)
@@ -295,7 +293,7 @@ class CatchUp:
     # -- checking -----------------------------------------------------------------------
 
     def work(self, now: float) -> bool:
-        """Verify a bounded number of staged records, and install once done. Return whether more remain."""
+        """Verify some fetched records and return whether more remain. After the last, start installing."""
         self._now = now
         check, end, fetch = self._check, self._end, self._fetch
         if check is None or end is None or fetch is None:

@@ -38,7 +38,7 @@ class Phase(enum.IntEnum):
 
 
 class Transfer(NamedTuple):
-    """The contents of the ``TRANSFER`` record."""
+    """The durable progress of a snapshot transfer (the ``TRANSFER`` record), from which a restart resumes."""
 
     phase: Phase
     source: NodeId = NodeId(0)
@@ -65,7 +65,7 @@ def read_transfer(reader: Reader) -> Transfer | None:
 
 @dataclass(slots=True)
 class Fetch:
-    """One transfer from ``source``. ``after`` is the key of the last record received."""
+    """One snapshot download from node ``source``. ``after`` is the key of the last record received."""
 
     source: NodeId
     view: int
@@ -75,24 +75,21 @@ class Fetch:
     ask_at: float
     """The time of the next request or retry. Infinite while received chunks must be written first."""
     unwritten: int = 0
-    """The number of chunks received but not yet staged."""
+    """The number of chunks received but not yet written to storage."""
     records: int = 0
     bytes: int = 0
     unanswered: int = 0
 
     def ask(self, now: float, retry_s: float) -> SnapshotAsk | None:
-        """Return the next request, if it is due."""
+        """Return the request for the next snapshot chunk, if it is due."""
         if now < self.ask_at:
             return None
         self.ask_at = now + retry_s
         return SnapshotAsk(self.view, self.after)
 
     def take(self, chunk: SnapshotChunk, now: float) -> tuple[list[Write], Trailer | None] | None:
-        """Process a chunk. Return (the writes that stage it, the trailer if it is the last chunk).
-
-        Return None if it does not answer the current request. Raises ``ProtocolViolation`` for a corrupt
-        chunk, which then counts as lost.
-        """
+        """Return (the writes that store a chunk, the trailer if it is the last); None if it does not answer
+        the current request. A corrupt chunk raises ``ProtocolViolation``, and counts as lost."""
         if chunk.view != self.view or chunk.after != self.after or self.ask_at == float("inf"):
             return None
         records = check_chunk(chunk)
@@ -107,20 +104,20 @@ class Fetch:
 
 
 def last_staged(storage: Storage) -> bytes:
-    """Return the key of the last staged record; empty if there is none."""
+    """Return the key of the last snapshot record received and stored; empty if there is none."""
     for key, _value in storage.iterate(STAGED, family_end(STAGED), reverse=True):
         return key[len(STAGED) :]
     return b""
 
 
 def staged(reader: Reader) -> Iterator[Record]:
-    """Yield the staged records, with the ``STAGED`` prefix removed from their keys."""
+    """Yield the snapshot records that were received but not installed, without their ``STAGED`` prefix."""
     for key, value in reader.iterate(STAGED, family_end(STAGED)):
         yield key[len(STAGED) :], value
 
 
 class StagedVerifier:
-    """Incrementally reads back the staged records and verifies them against the snapshot's trailer."""
+    """Reads a fetched snapshot back from storage, a part at a time, and verifies it against its trailer."""
 
     def __init__(self, storage: Storage, end: Trailer) -> None:
         self._records = staged(storage)
@@ -129,10 +126,8 @@ class StagedVerifier:
         self._state: bytes | None = None
 
     def step(self, records_max: int) -> bool:
-        """Verify up to ``records_max`` more records. Return True once the whole snapshot is verified.
-
-        Raises ``ProtocolViolation`` or ``RecordDamaged`` if verification fails.
-        """
+        """Verify up to ``records_max`` more records, and return True once the whole snapshot is verified.
+        Raises ``ProtocolViolation`` or ``RecordDamaged`` if verification fails."""
         count = 0
         for key, value in islice(self._records, records_max):
             verify_checksum(key, value)

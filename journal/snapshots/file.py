@@ -18,7 +18,7 @@ from journal.util.files import sync_path
 
 
 class SnapshotWriter:
-    """A context manager that publishes the file on exit, if ``end`` was called and nothing was raised."""
+    """Writes a snapshot file, and renames it into place on exit if ``end`` was called and nothing raised."""
 
     def __init__(self, path: Path) -> None:
         """``path`` must not exist. Raises ``OSError``."""
@@ -36,7 +36,6 @@ class SnapshotWriter:
         self._write(MAGIC + pack_block(KIND_HEADER, header.pack()))
 
     def records(self, packed: bytes) -> None:
-        """Write some packed records."""
         if packed:
             self._write(pack_block(KIND_RECORDS, packed))
 
@@ -55,10 +54,7 @@ class SnapshotWriter:
         return self
 
     def __exit__(
-        self,
-        _kind: type[BaseException] | None,
-        error: BaseException | None,
-        _trace: TracebackType | None,
+        self, _kind: type[BaseException] | None, error: BaseException | None, _trace: TracebackType | None
     ) -> None:
         self._file.close()
         if error is not None or not self._is_whole:

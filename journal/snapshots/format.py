@@ -45,10 +45,10 @@ class Header(NamedTuple):
     revision: Revision
     chain: bytes
     compacted: Revision
-    """The oldest revision that it can be restored to."""
+    """The oldest revision that the snapshot can be restored to."""
     window_slots_max: int
     time_ms: int
-    """The creation time by that node's wall clock. Informational."""
+    """The creation time by the source node's wall clock. Informational."""
 
     def pack(self) -> bytes:
         packed: bytes = msgpack.packb(self)
@@ -93,11 +93,8 @@ def read_end(file: BinaryIO) -> Trailer:
 
 
 class Reader:
-    """Reads a snapshot sequentially, and verifies all of it.
-
-    ``records`` yields the contents and finally checks them against the trailer. Any failure raises
-    ``SnapshotDamaged`` with the byte offset.
-    """
+    """Reads a snapshot file sequentially. ``records`` yields the contents and finally checks them against the
+    trailer. Any failure raises ``SnapshotDamaged`` with the byte offset."""
 
     def __init__(self, read: Callable[[int], bytes]) -> None:
         """``read(n)`` returns n bytes, or fewer at the end of the file."""

@@ -25,14 +25,12 @@ from journal.storage.records import ENDED, LOG_FAMILIES, STAGED, STATE, family_e
 from journal.storage.usage import Sized
 
 STEP_BYTES = 4 * 1024 * 1024
-"""The size limit of a step. LevelDB holds a batch in memory, and twice on disk."""
+"""The size limit of an installation's write batches. LevelDB holds a batch in memory, and twice on disk."""
 
 
 def installation(storage: Storage, end: Trailer, records_max: int) -> Iterator[list[Write]]:
-    """Yield the installation's batches. Store each one before requesting the next.
-
-    The last must be fsynced: it completes the new key space, and moves the marker to ``CLEARING``.
-    """
+    """Yield the write batches that replace the key space with a fetched snapshot. Store each before taking
+    the next. Fsync the last: it completes the new key space, and records the phase ``CLEARING``."""
     for start, stop in replaced_ranges(end):
         yield from removals(storage, start, stop, records_max)
     state: bytes | None = None
@@ -46,13 +44,13 @@ def installation(storage: Storage, end: Trailer, records_max: int) -> Iterator[l
 
 
 def has_room_to_install(storage: Storage, disk: Sized, limits: Limits) -> bool:
-    """Return whether the disk has space for a copy of the staged records, in addition to the old data."""
+    """Return whether the disk has space for a second copy of the fetched snapshot, besides the old data."""
     free = storage.free_bytes()
     return free is None or free > disk.bytes_in(STAGED, family_end(STAGED)) + limits.disk_reserve_bytes
 
 
 def replaced_ranges(end: Trailer) -> list[tuple[bytes, bytes]]:
-    """Return the key ranges that an installation deletes first."""
+    """Return the storage ranges that installing a snapshot deletes: the key space, and the log up to it."""
     whole = [(family, family_end(family)) for family in (*FAMILIES, ENDED)]
     return whole + [(family, number_key(family, end.slot + 1)) for family in LOG_FAMILIES]
 
@@ -75,5 +73,5 @@ def removals(storage: Storage, start: bytes, stop: bytes, records_max: int) -> I
 
 
 def clearing(storage: Storage, records_max: int) -> Iterator[list[Write]]:
-    """Yield batches that delete the staged records."""
+    """Yield batches that delete the temporary copy of a fetched snapshot (the ``STAGED`` records)."""
     yield from removals(storage, STAGED, family_end(STAGED), records_max)

@@ -57,19 +57,19 @@ class DirectorySummary:
 
 @dataclass(frozen=True, slots=True)
 class Salvage:
-    """A report of what was saved, and of what may be missing from it."""
+    """A report on a snapshot made from stopped nodes' directories: what it holds, and what it may lack."""
 
     header: Header
     records: int
     bytes: int
     folders: tuple[DirectorySummary, ...]
     undecided: int
-    """The number of final revisions that come from entries accepted but not known to be chosen."""
+    """How many of the last revisions come from entries that were accepted but not known to be chosen."""
     others: tuple[NodeId, ...]
-    """The missing voters, if they formed a quorum and so could have chosen more (old copies count as
-    missing). If empty, no acknowledged write is lost."""
+    """The voters whose directory is missing or an old copy, if they formed a quorum and so could have chosen
+    more. If empty, no acknowledged write is lost."""
     old_copies: Mapping[NodeId, NodeId]
-    """Maps each node whose directory is an old copy to a node that recorded a later position for it."""
+    """Maps each node whose directory is an outdated copy to a node that has seen it further ahead."""
     last_ms: int
     """The time of the last entry, by the clock of its leader; 0 if unknown."""
     damaged: Slot | None
@@ -84,7 +84,6 @@ class _Opened:
     survivor: Survivor
     revision: Revision
     synced: int
-    """The directory's synced batch count."""
 
 
 async def save_folders(
@@ -153,7 +152,7 @@ def _locked(folder: Path) -> Iterator[None]:
 
 
 async def _open(folder: Path, copy: Path) -> _Opened:
-    """Open a copy, and recover its state as its node would at startup."""
+    """Open the scratch ``copy`` of a data directory, and recover its state as its node would at startup."""
     try:
         storage = await trio.to_thread.run_sync(lambda: LevelDBStorage(copy, create=False))
     except FolderDamaged as error:

@@ -12,8 +12,6 @@ ORIGIN = "restored.json"
 
 
 class Origin(NamedTuple):
-    """The source of a restored data directory."""
-
     cluster: str
     """The id of the cluster that the snapshot was taken from."""
     revision: int
@@ -25,7 +23,7 @@ def write_origin(folder: Path, origin: Origin) -> None:
 
 
 def read_origin(folder: Path) -> Origin | None:
-    """Return the origin, or None if the file is missing or unreadable. A node can run without it."""
+    """Return the cluster that ``folder`` was restored from; None if the optional file cannot be read."""
     try:
         fields = json.loads((folder / ORIGIN).read_bytes())
         return Origin(str(fields["cluster"]), int(fields["revision"]))

@@ -38,8 +38,8 @@ from journal.storage.state import read_state
 from journal.types import Ballot, NodeId, Revision, Slot
 
 FAMILIES: Final = tuple(sorted((BINDING, MEMBERSHIP, CURRENT, LEASE, RECENT, SESSION, HISTORY, SWEPT, STATE)))
-"""The key families in a snapshot: everything that the fold depends on. That includes the deduplication table
-(``SESSION``), or an offer decided before the snapshot could be applied again after it. The log and its
+"""The key prefixes of a snapshot's records: all that the fold depends on. That includes the deduplication
+table (``SESSION``), or an offer decided before the snapshot could be applied again after it. The log and its
 outcomes are excluded, since a partial log could not be served from."""
 
 _LENGTHS = Struct(">II")
@@ -75,7 +75,7 @@ def _family(view: Reader, family: bytes, start: bytes, stop: bytes) -> Iterator[
 
 
 def history(view: Reader, start: bytes = HISTORY) -> Iterator[Record]:
-    """Yield the older versions from the key ``start`` on as full records, wherever they are stored."""
+    """Yield the superseded key versions from the storage key ``start`` on, each with its value."""
     state = read_state(view)
     compacted = Revision(0) if state is None else state.compacted
     return ended.history(view, start, compacted)
@@ -103,12 +103,12 @@ def unpack_records(data: bytes) -> list[Record]:
 
 
 class Digest:
-    """Counts and hashes records, in key order."""
+    """The running count and SHA-256 of a snapshot's records, which must be added in key order."""
 
     def __init__(self) -> None:
         self.count = 0
         self.last = b""
-        """The last key that was added."""
+        """The key of the last record added."""
         self._hash = sha256()
 
     def add(self, key: bytes, packed: bytes) -> None:
@@ -120,7 +120,6 @@ class Digest:
         self._hash.update(packed)
 
     def digest(self) -> bytes:
-        """Return the SHA-256 of all records added so far."""
         return self._hash.digest()
 
 
@@ -128,19 +127,18 @@ class Trailer(NamedTuple):
     """A snapshot's trailer, sent with the last chunk: its record count, digest and position in the log."""
 
     records: int
-    """The number of records."""
     digest: bytes
     slot: Slot
-    """The last slot folded into it."""
+    """The last slot folded into the snapshot."""
     revision: Revision
     chain: bytes
     ballot: Ballot
-    """The sender's promise, which is at or above every ballot at which one of these slots was chosen."""
+    """The sender's promised ballot, which is at or above any at which a slot up to ``slot`` was chosen."""
     memberships: tuple[tuple[Slot, Membership], ...]
     """(first slot it governs, membership) for the slots after ``slot``, oldest first."""
 
     def history(self, first: Membership) -> tuple[tuple[Slot, Membership], ...]:
-        """Return the memberships for starting a core at this slot. ``first`` is the cluster's first one."""
+        """Return the memberships that Paxos needs to start at this snapshot. ``first``: the initial one."""
         return ((Slot(1), first), *(entry for entry in self.memberships if entry[0] > 1))
 
     def pack(self) -> bytes:

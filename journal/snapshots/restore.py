@@ -68,7 +68,7 @@ RESTORED_LEASE_TTL_MS = 60_000
 RAISE_BY = 1_000_000_000
 """More revisions than a journal adds between two backups: eleven days at a thousand offers per second."""
 REVISIONS_A_SECOND = 100_000
-"""More than a journal can sustain. Multiplied by the Unix time, it is still exact as a float."""
+"""More revisions per second than a journal can sustain. Times the Unix time, it is still exact as a float."""
 
 _PAGE_KEYS = 1_000
 
@@ -151,9 +151,10 @@ async def restore(
 
 
 def next_mark(header: Header, known: str, now: float) -> str:
-    """Return a history mark later than the snapshot's own and than ``known``, even if the clock is wrong.
+    """Return the timestamped id (*mark*) for a history that is restored under its old cluster id.
 
-    Raises ``DataFolderError`` if that would exceed the latest possible mark.
+    It is later than the snapshot's own mark and than ``known``, even if the clock is wrong. Raises
+    ``DataFolderError`` if that would exceed the latest possible mark.
     """
     last_s = max(header.revision // REVISIONS_A_SECOND, marked_at(known))
     # A clock that is behind gives no bound on how far the lost history advanced, so add a margin.
@@ -166,14 +167,14 @@ def next_mark(header: Header, known: str, now: float) -> str:
 
 
 async def _put(storage: Storage, puts: Mapping[bytes, bytes], revision: Revision) -> None:
-    """Create keys at the first revision, replacing any existing ones (which must have no lease)."""
+    """Create keys at the restored history's first ``revision``. Any that they replace must have no lease."""
     for key, value in puts.items():
         stored = succeed(ABSENT, revision, revision, 1, 0, value, revision)
         await storage.write([(CURRENT + key, with_checksum(CURRENT + key, stored[4]))], sync=True)
 
 
 async def _copy(file: Path, storage: Storage) -> None:
-    """Store all records of ``file`` except the memberships. The state record sorts last."""
+    """Store all records of the snapshot ``file`` except the memberships. The state record sorts last."""
     with reading(file) as reader:
         records = (record for record in reader.records() if record[0][:1] not in _DROPPED)
         while batch := list(islice(records, BATCH_RECORDS)):
@@ -200,10 +201,8 @@ async def _expire(storage: Storage, selects: Callable[[bytes], bool]) -> None:
 
 
 def reuses_address(file: Path, endpoints: Iterable[str]) -> bool:
-    """Return whether ``endpoints`` reuse an address of the snapshot's cluster, whose clients would connect.
-
-    Raises ``SnapshotDamaged`` or ``OSError``.
-    """
+    """Return whether ``endpoints`` reuse an address of the snapshot's cluster, whose clients would then
+    connect to the restored one. Raises ``SnapshotDamaged`` or ``OSError``."""
     with file.open("rb") as opened:
         end = read_end(opened)
     old = {endpoint for _first, membership in end.memberships for endpoint in membership.endpoints().values()}
@@ -232,10 +231,8 @@ async def _copy_at_revision(file: Path, storage: Storage, at: Revision, raise_by
 
 
 def past(whole: Storage, at: Revision, raise_by: int = 0) -> Iterator[Write]:
-    """Yield the records of the key space in ``whole`` as of revision ``at``, with the state record last.
-
-    The new revision is ``at + raise_by``. Earlier revisions cannot be read or used in conditions.
-    """
+    """Yield the records of the key space in ``whole`` as of revision ``at``, with the state record last. The
+    new revision is ``at + raise_by``; earlier ones cannot be read or used in conditions."""
     space = Space.load(whole)
     bound: dict[int, None] = {}
     start: bytes | None = b""
@@ -258,7 +255,7 @@ def past(whole: Storage, at: Revision, raise_by: int = 0) -> Iterator[Write]:
         key = number_key(LEASE, lease)
         yield key, with_checksum(key, NUMBER.pack(ttl_ms) + NUMBER.pack(granted))
     chain = sha256(b"synod restore" + space.chain + NUMBER.pack(at)).digest()
-    # Every offer decided at or before ``at`` had a lower base revision, so the floor expires its retries.
+    # Every offer decided at or before ``at`` had a lower base revision, so its retries expire.
     begin = Revision(at + raise_by)
     state = State(
         space.applied,

@@ -24,8 +24,8 @@ from journal.storage.state import State, read_state
 from journal.types import Ballot, NodeId, Slot
 
 IN_USE_SHARE = 1 / 12
-"""A view requested within this fraction of ``snapshot_idle_s`` is in use, whatever progress its requester
-reports. A peer that is still installing a snapshot already reports the snapshot's slot as chosen."""
+"""A snapshot requested within this fraction of ``snapshot_idle_s`` is kept open, whatever progress its
+requester reports: a peer that is still installing a snapshot already reports its slot as chosen."""
 
 _BALLOT = Struct(">QI")  # as in ``storage.log``
 
@@ -35,13 +35,12 @@ class SnapshotPart(NamedTuple):
 
     header: Header
     records: bytes
-    """Packed records."""
     end: Trailer | None
     """The trailer, in the last part only."""
 
 
 class Source:
-    """Reads one view in key order, as chunks for a peer or for a snapshot file."""
+    """Reads a snapshot from one storage view in key order, as chunks for a peer or for a file."""
 
     def __init__(self, view: View, state: State, first: Membership, window_slots_max: int) -> None:
         """``first`` is the cluster's first membership. The view is closed with ``close``."""
@@ -57,10 +56,8 @@ class Source:
         self._is_closed = False
 
     def chunk(self, after: bytes, bytes_max: int) -> tuple[bytes, bytes]:
-        """Return (packed records that follow ``after``, the packed ``Trailer`` if they are the last).
-
-        Raises ``RecordDamaged`` rather than serving a corrupt record.
-        """
+        """Return (the packed records that follow the key ``after``, the packed ``Trailer`` if they are the
+        last). Raises ``RecordDamaged`` rather than serving a corrupt record."""
         if self._position != after:
             self._records = walk(self._view, after)
             self._ahead = next(self._records, None)
@@ -137,7 +134,7 @@ class Source:
 
 
 class Server:
-    """The open snapshot views, one per requester."""
+    """Serves snapshots to peers and clients, keeping one storage view open for each requester."""
 
     def __init__(self, storage: Storage, limits: Limits, first: Membership, window_slots_max: int) -> None:
         self._storage = storage
@@ -149,7 +146,7 @@ class Server:
         self._finished: set[NodeId] = set()
 
     def source(self) -> Source | None:
-        """Open a view, or return None if nothing is folded yet. The caller must close it."""
+        """Open a snapshot of the current state, which the caller must close; None if nothing is folded."""
         view = self._storage.view()
         state = read_state(view)
         if state is None:
@@ -158,7 +155,7 @@ class Server:
         return Source(view, state, self._first, self._window)
 
     def open_for(self, asker: NodeId, ask: SnapshotAsk, now: float) -> Source | SnapshotRefused:
-        """Find or open the view for a request, to pass to ``chunk``; or return a refusal."""
+        """Return the snapshot that a request continues or begins, to pass to ``chunk``; or a refusal."""
         view, source = self._open.get(asker, (None, None))
         if source is None or view != ask.view:
             if ask.after:
@@ -185,18 +182,18 @@ class Server:
         return make_chunk(ask.view, ask.after, records, end)
 
     def answer(self, asker: NodeId, ask: SnapshotAsk, now: float) -> SnapshotChunk | SnapshotRefused:
-        """Answer a request synchronously."""
+        """Return the requested snapshot chunk, read in the calling thread, or a refusal."""
         source = self.open_for(asker, ask, now)
         return self.chunk(source, ask) if isinstance(source, Source) else source
 
     def finished(self, asker: NodeId) -> None:
-        """Note that a client was sent the trailer. Its view stays open for retries, but may be evicted."""
+        """Note that a client has its last chunk. Its view stays open for retries, but may be evicted."""
         if asker in self._open:
             self._finished.add(asker)
 
     def caught_up(self, known: Mapping[NodeId, Slot], enough: int, now: float) -> None:
-        """Close the idle views of peers that have reached both ``enough`` and the view's slot. They no longer
-        need the view or the log that it retains, and other requesters may be waiting."""
+        """Close the idle snapshots of peers whose progress (``known``) has reached both ``enough`` and the
+        snapshot's slot. They no longer need it or the log that it retains, and others may be waiting."""
         in_use_s = self._limits.snapshot_idle_s * IN_USE_SHARE
         for asker, (_view, source) in list(self._open.items()):
             has_caught_up = known.get(asker, 0) >= max(source.state.applied, enough)
@@ -216,11 +213,10 @@ class Server:
 
     @property
     def oldest_slot(self) -> Slot | None:
-        """The slot of the oldest open view. The log after it must be retained for the receiver."""
+        """The slot of the oldest snapshot being served. The log after it must be kept for the receiver."""
         return min((source.state.applied for _view, source in self._open.values()), default=None)
 
     def close(self) -> None:
-        """Close all views."""
         for asker in list(self._open):
             self._close(asker)
 

@@ -78,11 +78,10 @@ def recover_suffix(survivors: Sequence[Survivor]) -> RecoveredSuffix:
 def could_agree_without(
     nodes: Collection[NodeId], memberships: Sequence[tuple[Slot, Membership]], following: Slot
 ) -> tuple[NodeId, ...]:
-    """Return the voters outside ``nodes`` if they alone form a quorum for slot ``following`` or a later one;
-    otherwise an empty tuple. ``memberships`` are those known to ``nodes``.
+    """Return the voters outside ``nodes`` if they alone form a quorum for slot ``following`` or a later one.
 
-    Any unknown membership would have been chosen under a known one. So if the other voters are not a quorum
-    of any known membership, there is no unknown one.
+    ``memberships`` are those known to ``nodes``. Any unknown one would have been chosen under a known one, so
+    if the other voters are not a quorum of any known membership, there is no unknown one.
     """
     for membership in MembershipHistory(memberships).since(following):
         others = membership.voter_ids - set(nodes)

@@ -43,7 +43,7 @@ from journal.types import Slot
 from journal.util.lazy import dataclass
 
 FINDINGS_MAX = 100
-"""This many findings are reported in full; the rest are only counted."""
+"""This many problems are reported in full; the rest are only counted."""
 
 NAMES = {
     records.IDENTITY: "identity",
@@ -85,7 +85,7 @@ class Report:
 
     name: str
     kind: str
-    """``folder`` or ``snapshot``."""
+    """What was verified: ``folder`` (a data directory) or ``snapshot``."""
     facts: dict[str, object] = field(default_factory=dict)
     records: int = 0
     checked: list[str] = field(default_factory=list)
@@ -94,7 +94,7 @@ class Report:
     """The checks that were skipped, with reasons."""
     findings: list[str] = field(default_factory=list)
     more: int = 0
-    """The number of findings beyond ``FINDINGS_MAX``."""
+    """The number of problems found beyond the ``FINDINGS_MAX`` that are listed."""
 
     def find(self, text: str) -> None:
         if len(self.findings) < FINDINGS_MAX:
@@ -223,7 +223,7 @@ def _describe_key(key: bytes) -> str:
 
 
 def _verify_records(storage: Storage, report: Report, known: set[bytes]) -> State | None:
-    """Verify every record's family and checksum. Return the state record, if it is readable."""
+    """Verify every record's key prefix and checksum. Return the state record, if it is readable."""
     damaged = 0
     for key, sealed in storage.iterate(b"", None):
         report.records += 1
@@ -467,7 +467,7 @@ def _verify_leases(storage: Storage, report: Report, bound: dict[bytes, int]) ->
 
 
 async def _verify_fold(storage: Storage, report: Report, state: State) -> None:
-    """Fold the whole log again, and compare record by record."""
+    """Fold the whole log into an empty key space, and compare that with ``storage`` record by record."""
     with tempfile.TemporaryDirectory(prefix="synod-verify-") as scratch:
         replayed = LevelDBStorage(Path(scratch) / "db")
         try:

@@ -20,12 +20,10 @@ from journal.space.work import OPERATION, STATE_DEPENDENT, VALUE_BYTES, Steps
 from journal.storage import Write
 
 KEYS_PER_STEP: Final = 256
-"""Keys deleted or committed per step."""
+"""Keys that an offer deletes or commits before the fold pauses to let the node do other work."""
 
 
 class Attempt:
-    """The staged mutations of one offer: committed atomically, or discarded."""
-
     __slots__ = (
         "_bound",
         "_decoded",
@@ -41,7 +39,7 @@ class Attempt:
     def __init__(self, space: StateView, revision: int) -> None:
         self.revision = revision
         self.computed: list[list[Any]] = []
-        """[mutation index, result], as in ``commits``."""
+        """[mutation index, result] of the mutations whose effect depends on the state, for tails to read."""
         self._space = space
         self._staged: dict[bytes, Stored] = {}
         self._leases: dict[int, int] = {}  # lease -> ttl in ms; 0: revoked
@@ -49,7 +47,7 @@ class Attempt:
         self._leased: dict[int, list[bytes]] = {}  # lease -> those keys
         self._range_index: RangeIndex | None = None
         self._decoded: dict[bytes, tuple[Stored, Fields]] = {}
-        """By key: (the record that the last computed mutation staged, its decoded value)."""
+        """Avoids decoding a value twice. By key: (the record last staged by ``_compute``, its value)."""
 
     def apply(self, mutations: Sequence[Sequence[Any]]) -> Steps[Rejected | None]:
         """Stage all mutations in order; return the rejection for the first that fails, or None."""
@@ -94,7 +92,7 @@ class Attempt:
             self._grant(mutation[1], mutation[2])
 
     def _apply_in_steps(self, index: int, mutation: Sequence[Any]) -> Steps[None]:
-        """Stage a mutation whose cost depends on the state and may be high (``journal.space.work``)."""
+        """Stage a range deletion, lease revocation or read-modify-write, yielding as the work proceeds."""
         kind = mutation[0]
         if kind == DELETE_RANGE:
             start, end = mutation[1:]
@@ -136,7 +134,7 @@ class Attempt:
         return self._staged.get(key) or self._space.versions.current(key)
 
     def _stage(self, key: bytes, value: bytes, lease: int) -> None:
-        """Give ``key`` a new record. Several mutations of a key in one offer make one version."""
+        """Stage a new value for ``key``. Several mutations of a key in one offer make one version."""
         old = self._space.versions.current(key)
         create, modified, version = self._current(key)[:3]
         if not version:
@@ -194,7 +192,7 @@ class Attempt:
         return lease in self._space.lease_table.leases if staged is None else staged > 0
 
     def _bind(self, lease: int) -> None:
-        """Count one more key for ``lease``. Keys that the offer unbinds still count, which is safe."""
+        """Check that ``lease`` can take one more key. Keys that the offer unbinds still count, to be safe."""
         if not self._exists(lease):
             raise Refused(Reason.LEASE, actual=lease)
         bound = self._bound[lease] = self._bound.get(lease, 0) + 1

@@ -21,7 +21,7 @@ from journal.space.record import MODIFIED, VERSION, Stored
 from journal.space.work import ROWS_TOGETHER, Steps
 
 EARLY_WORK_MAX: Final = 1_024
-"""Budget of the leader's early range check, per offer, in the units of ``journal.space.work``."""
+"""The most work (``journal.space.work``) that the leader spends on an offer's ranges before proposing."""
 
 
 class ChangedKeys:
@@ -34,10 +34,8 @@ class ChangedKeys:
         self._sorted: list[bytes] = []  # keys of ``records``, sorted lazily by ``within``
 
     def within(self, start: bytes, end: bytes, keys_max: int | None = None) -> list[bytes]:
-        """Return the (first) keys of the range that the slot being folded has changed so far, sorted.
-
-        ``records`` is append-only, so only the keys added since the last call need to be merged in.
-        """
+        """Return the range's keys that this slot has changed so far, sorted, and at most ``keys_max``.
+        ``records`` is append-only, so only the keys added since the last call need to be merged in."""
         keys = self._sorted
         if len(keys) < len(self.records):
             new = list(islice(self.records, len(keys), None))
@@ -60,7 +58,7 @@ class CurrentVersions(Protocol):
 
     @property
     def load(self) -> Callable[[bytes], Stored]:
-        """Returns the record of a key that is not in ``young``."""
+        """A function that returns the current record of a key that is not in the cache (``young``)."""
         ...
 
     def current(self, key: bytes) -> Stored: ...
@@ -71,7 +69,7 @@ class CurrentVersions(Protocol):
 
 
 class Conditions:
-    """Checks preconditions against the current versions of keys and the index of recent changes."""
+    """Checks an offer's preconditions against the keys' current versions and their recent changes."""
 
     def __init__(
         self, versions: CurrentVersions, recent: RecentKeys, changed: ChangedKeys | None = None
@@ -134,7 +132,7 @@ class Conditions:
         return None
 
     def _changed_recently(self, at: int, start: bytes, end: bytes) -> Steps[bytes | None]:
-        """Return the lowest key of the range that was modified after ``at``, which must be recent."""
+        """Return the range's lowest key modified after ``at``, which the index of recent keys must cover."""
         changed = self._changed.within(start, end)
         key: bytes | None = None
         for candidate in changed:
@@ -150,11 +148,10 @@ class Conditions:
     def _scan_for_change(
         self, at: int, start: bytes, end: bytes, compacted: int, count: int, counted: list[bytes]
     ) -> Steps[bytes | None]:
-        """Return the lowest key of the range that was modified after ``at``, scanning record by record.
+        """Scan the range for the lowest key that was modified after ``at``, and return it or None.
 
-        Keys before it are appended to ``counted``; the scan stops when they and ``count`` together reach
-        FOLD_SCAN_RECORDS_MAX. Tombstones at or below the compaction revision are not counted, because other
-        nodes may already have removed them.
+        Unmodified keys are appended to ``counted``; the scan stops when they and ``count`` together reach
+        FOLD_SCAN_RECORDS_MAX. Compacted tombstones do not count: other nodes may already have removed them.
         """
         position: bytes | None = start
         while position is not None:
@@ -187,12 +184,8 @@ class Conditions:
         return self._versions.current(key)[MODIFIED]
 
     def doomed(self, offer: Sequence[Any], compacted: int, revision: int) -> Rejected | None:
-        """Return a rejection if no later slot can accept ``offer`` (packed form), else None.
-
-        Only permanent failures count: a key that was modified after ``at`` stays so, and a key never
-        returns to an earlier modification revision. The fold would also reject the offer, though
-        possibly for a different reason.
-        """
+        """Return a rejection if ``offer`` (packed form) fails a precondition that can never hold again, else
+        None. ``Space.doomed`` explains which failures are permanent."""
         at, reads, ranges, expect = offer[2:6]
         if reads or ranges:
             if at < compacted:
@@ -212,7 +205,7 @@ class Conditions:
         return None
 
     def _doomed_by_ranges(self, at: int, ranges: Sequence[Sequence[bytes]]) -> Rejected | None:
-        """Return the rejection for the first range that changed after ``at``, if found within the budget."""
+        """Return the rejection for the first range that changed after ``at``, searching within a budget."""
         work = 0
         for index, (start, end) in enumerate(ranges):
             steps = self._recent.changed_after(at, start, end, self._modified)

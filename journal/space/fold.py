@@ -89,7 +89,7 @@ CACHE_BYTES_MAX: Final = 384 * 1024 * 1024
 
 @dataclass(frozen=True, slots=True)
 class Folded:
-    """The result of folding one slot."""
+    """The result of applying one log entry: the verdicts of its offers, and the writes to store."""
 
     slot: Slot
     kind: int
@@ -99,18 +99,18 @@ class Folded:
     before: Revision
     """The journal's revision before this slot."""
     revision: Revision
-    """The journal's revision after it: ``revision - before`` offers were accepted."""
+    """The journal's revision after this slot: ``revision - before`` offers were accepted."""
     batches: Sequence[Any]
-    """The entry's batches in packed form, decoded (``offers``)."""
+    """The clients' batches of offers in the entry, as nested tuples (``journal.offers``)."""
     verdicts: list[list[Verdict]]
-    """For each batch the verdicts of its offers, in order."""
+    """For each batch in the entry, the verdicts of its offers, in order."""
     outcome: bytes
-    """The outcome record. Together with the entry, it is the input of ``commits``."""
+    """The fold's decisions, packed. ``commits`` derives the slot's commits from this and the entry."""
     writes: list[Write]
     """The writes to store: in one batch, in this order, after those of earlier slots."""
     chain: bytes
     older_bytes: int = 0
-    """Bytes of superseded versions in ``writes``. A small entry can supersede very many."""
+    """Bytes of superseded key versions in ``writes``. A small entry can supersede very many."""
 
     @property
     def first_revision(self) -> Revision:
@@ -119,8 +119,6 @@ class Folded:
 
 
 class _EmptyReader:
-    """A reader with no records."""
-
     def get(self, _key: bytes) -> bytes | None:
         return None
 
@@ -146,11 +144,11 @@ class Space:
         log_reach_bytes: int = 0,
         late_bytes: int = 0,
     ) -> None:
-        """Create an empty space over an empty ``reader``; use ``load`` if it has records.
+        """Create an empty key space over an empty ``reader``; use ``load`` if it has records.
 
-        ``log_reach_bytes``: the reader also holds the log, and a superseded value within this many bytes of
-        the log's end is not stored a second time (``older``). ``late_bytes``: storing the version that
-        superseded it is deferred until this many more bytes have been folded (``unstored``).
+        Two options save writes, if the reader also holds the log. An overwritten value is not copied to
+        history if it is in the log's last ``log_reach_bytes`` (``older``). The version that overwrote it is
+        stored only after ``late_bytes`` more bytes have been folded (``unstored``).
         """
         self.revision = Revision(0)
         self.applied = Slot(0)
@@ -250,11 +248,10 @@ class Space:
         return run_to_completion(self._fold(self, slot, entry, batches))
 
     def fold_in_steps(self, slot: Slot, entry: bytes, batches: Sequence[Any] | None = None) -> Steps[Folded]:
-        """Like ``fold``, but incrementally, because a single offer can take seconds.
+        """Like ``fold``, but as a generator that pauses often, because a single offer can take seconds.
 
-        Between steps, reads see the state before the slot, and ``flushed`` may be called. Other folds, offer
-        checks and compaction are not allowed. A caller that abandons the generator must load the space again
-        before the next fold.
+        During a pause, reads see the state before the slot, and ``flushed`` may be called. Other folds, offer
+        checks and compaction are not allowed. After abandoning the generator, load the space again.
         """
         overlay = Overlay(self.versions, self._recent, self.lease_table, self.compacted)
         steps = self._fold(overlay, slot, entry, batches)
@@ -321,11 +318,7 @@ class Space:
         floor = self.slots.floor(self._log_reach_bytes)
         changes = SlotChanges(slot, revision, changed, superseded, outcome)
         yield from self.versions.commit(
-            changes,
-            writes,
-            floor=floor,
-            entry_bytes=len(entry),
-            is_overlay=view is not self,
+            changes, writes, floor=floor, entry_bytes=len(entry), is_overlay=view is not self
         )
         # No yield from here on: the slot's changes become visible together.
         if changed:
@@ -426,7 +419,7 @@ class Space:
         return Revision(revision), verdicts, skipped
 
     def _state(self) -> Write:
-        """Return the state record, to be stored with or after all writes of the last folded slot."""
+        """Return the write of the state record, to be stored with or after the last folded slot's writes."""
         unstored = self.versions.unstored
         state = State(
             self.applied,
@@ -440,24 +433,23 @@ class Space:
         )
         return STATE, state.with_checksum()
 
-    # -- the early check ------------------------------------------------------------
+    # -- the leader's checks before it proposes --------------------------------------
 
     def seen(self, client: bytes, sequence: int, base: int | None = None) -> Verdict | None:
-        """Return the verdict of an offer id that was already decided, ``EXPIRED`` if it is no longer
-        remembered (for an unknown client, only if ``base`` is given), else None."""
+        """Return the verdict if the offer id (``client``, ``sequence``) was already decided, else None.
+        ``EXPIRED`` means that it is no longer remembered; for an unknown client, that needs ``base``."""
         return self._sessions.find(client, sequence, base)
 
     def outcome(self, client: bytes, sequence: int, base: int | None = None) -> Verdict | None:
-        """Return the verdict of an offer id; None if not yet folded or (without ``base``) forgotten."""
+        """Return the verdict of the offer id (``client``, ``sequence``) once readers can see its effect. None
+        if it is not yet folded, or if the client's session was evicted and no ``base`` is given."""
         verdict = self._sessions.find(client, sequence, base)
         # While a slot is folded in steps, the sessions are updated before its revisions are visible.
         return None if isinstance(verdict, int) and verdict > self.revision else verdict
 
     def early_verdicts(self, client: bytes, base: int, offers: Sequence[Sequence[Any]]) -> dict[int, Verdict]:
-        """Return the verdicts that are known before a batch is proposed, by index in ``offers``.
-
-        Each is the result of ``seen`` or, failing that, of ``doomed``. Undecided offers are omitted.
-        """
+        """Return the verdicts that the leader can give without proposing, by index in ``offers``: for retries
+        of decided offers (``seen``), and for offers that can never be accepted (``doomed``)."""
         assert not self._is_broken, "a slot is being folded"
         self.versions.trim()
         session = self._sessions.get(client) if client else None
@@ -480,8 +472,9 @@ class Space:
         return verdicts
 
     def may_propose(self, batch: RawBatch, writers: dict[bytes, Slot], keys: list[bytes]) -> bool:
-        """Return whether all offers of ``batch`` are plain, none has an early verdict, and none reads a key
-        that a slot in flight writes (``writers``). If so, append the keys they write to ``keys``."""
+        """Return whether the leader can propose ``batch`` without further checks; if so, append the keys that
+        it writes to ``keys``. Each offer must be a new, single put, conditional only on keys that are
+        unchanged and that no proposed but unfolded slot writes (``writers``)."""
         client, offers = batch.client, batch.offers
         if client:
             session = self._sessions.get(client)
@@ -531,10 +524,8 @@ class Space:
     def unchanged_until(
         self, ranges: Sequence[tuple[bytes, bytes]], after: int, changes_max: int
     ) -> Revision:
-        """Return the revision up to which a cheap check proves ``ranges`` unchanged since ``after``.
-
-        Raises ``RecordDamaged``.
-        """
+        """Return a revision up to which no key in ``ranges`` changed since ``after``, so that a tail can skip
+        to it. Gives up (returns ``after``) beyond ``changes_max`` changes. Raises ``RecordDamaged``."""
         if self._is_broken or not max(self._recent.floor, self.compacted) <= after <= self.revision:
             return Revision(after)
         self.versions.trim()
@@ -562,14 +553,11 @@ class Space:
 
     @property
     def sessions(self) -> int:
-        """The number of client sessions."""
         return len(self._sessions)
 
     def get(self, key: bytes, at: int | None = None) -> Record | None:
-        """Return the record of ``key`` now, or as of revision ``at``; None if it did not exist.
-
-        Raises ``RevisionCompacted``, ``RevisionInFuture``, ``RecordDamaged``.
-        """
+        """Return the record of ``key`` now, or as of revision ``at``; None if it did not exist. Raises
+        ``RevisionCompacted``, ``RevisionInFuture`` or ``RecordDamaged``."""
         revision = self._readable(at)
         self.versions.trim()
         record = self.versions.at(key, self.versions.current(key), revision)
@@ -591,7 +579,7 @@ class Space:
     def page(
         self, start: bytes, end: bytes, at: int | None, limit_keys: int, limit_bytes: int
     ) -> tuple[Page, bytes | None]:
-        """Like ``scan``, but return the page in columns."""
+        """Like ``scan``, but return a ``Page``, which holds keys, metadata and values in separate arrays."""
         return read_page(self.versions, start, end, self._readable(at), limit_keys, limit_bytes)
 
     def _readable(self, at: int | None) -> int:
@@ -636,13 +624,4 @@ def _family(reader: Reader, family: bytes) -> list[tuple[bytes, bytes]]:
     return [(key, verify_checksum(key, sealed)) for key, sealed in reader.iterate(family, family_end(family))]
 
 
-__all__ = [
-    "CHAIN_START",
-    "Change",
-    "Commit",
-    "Folded",
-    "Lease",
-    "Record",
-    "Space",
-    "commits",
-]
+__all__ = ["CHAIN_START", "Change", "Commit", "Folded", "Lease", "Record", "Space", "commits"]

@@ -28,12 +28,12 @@ class Lease:
 
 
 class LeaseTable:
-    """All leases by id."""
+    """The active leases, by id. Each change appends its storage records to ``writes``."""
 
     def __init__(self) -> None:
         self.leases: dict[int, Lease] = {}
         self.bindings = 0
-        """The total number of bound keys over all leases."""
+        """The total number of keys bound to leases."""
 
     def grant(self, lease: int, ttl_ms: int, revision: int, writes: list[Write]) -> None:
         self.leases[lease] = Lease(ttl_ms, revision)
@@ -68,7 +68,7 @@ class LeaseTable:
 
 
 class LeaseOverlay(LeaseTable):
-    """A copy-on-write view of ``table`` for a slot that is folded in steps. ``finish`` publishes it."""
+    """A copy-on-write view of the leases, which hides a half-folded slot's changes until ``finish``."""
 
     def __init__(self, table: LeaseTable) -> None:
         self.leases = table.leases

@@ -20,7 +20,7 @@ from journal.limits import FOLD_VALUE_BYTES_MAX
 from journal.offers import INT64_MAX, INT64_MIN, Member, Number, Reason
 
 SEPARATE_FIELDS_MAX: Final = 64
-"""Maximum number of fields that are packed separately. A larger map is repacked in full each time."""
+"""A map with up to this many fields is repacked field by field after a change; a larger one in full."""
 
 
 class Refused(Exception):
@@ -34,7 +34,7 @@ class Refused(Exception):
 
 
 class Fields:
-    """A decoded map value, updated in place by the mutations of one offer."""
+    """A key's value, decoded as a msgpack map and updated in place by the mutations of one offer."""
 
     __slots__ = ("_is_packed", "_members", "_parts", "map")
 
@@ -81,10 +81,7 @@ def _head(count: int) -> bytes:
 
 
 def adjust(
-    value: Fields,
-    deltas: Mapping[str, Number],
-    minimum: Mapping[str, Number],
-    maximum: Mapping[str, Number],
+    value: Fields, deltas: Mapping[str, Number], minimum: Mapping[str, Number], maximum: Mapping[str, Number]
 ) -> bytes:
     """Return ``value`` with each delta added to its field. Raises ``Refused``."""
     fields = value.map
@@ -134,7 +131,7 @@ def set_remove(value: Fields, field: str, members: Sequence[Member]) -> bytes:
 
 
 def _plain(members: list[Any]) -> list[Member]:
-    """Only ints and strings are members: ``True`` is not 1 here, nor is 1.0."""
+    """Return the items that can be set members: ints and strings. ``True`` and 1.0 do not count as 1."""
     return [member for member in members if type(member) is int or type(member) is str]
 
 

@@ -1,4 +1,4 @@
-"""Superseded versions that are stored without their values, because the log already has them. PURE.
+"""Superseded key versions that are stored without their values, because the log already has them. PURE.
 
 The log is retained as far back as history, so a value is already on disk when a later offer overwrites it.
 Writing it again as history took a third of a node's CPU time under load. So the versions that a slot
@@ -48,19 +48,19 @@ PlaceOf = Callable[[Revision], tuple[Slot, Revision]]
 """Maps a revision within the retained log to (its slot, that slot's last revision)."""
 
 CACHE_BYTES_MAX: Final = 16 * 1024 * 1024
-"""Size limit of the cache of decoded entries and pages. The newest item is kept regardless of its size."""
+"""Size limit of the cache in ``OlderVersions``. The newest item is kept regardless of its size."""
 BATCH_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Bytes of versions that ``history`` rebuilds per batch, so that one decoded entry serves many of them."""
+"""Bytes of superseded versions that ``history`` rebuilds at once, so that a log entry is decoded seldom."""
 
 
 @dataclass(slots=True)
 class Page:
-    """The versions superseded by one slot whose values are in the log. Columnar, in order of supersession."""
+    """The key versions that one slot superseded, in order, without their values, which the log has."""
 
     floor: int
-    """All of them were modified after this revision."""
+    """Every version in this page was written after this revision, so the log is needed only from there."""
     size: int
-    """Bytes of their heads and values."""
+    """Total bytes of the versions, including the values that are in the log."""
     keys: list[bytes]
     ends: list[int]
     """For each version, the revision that superseded it."""
@@ -74,12 +74,12 @@ class Page:
         )
 
     def by_end(self) -> dict[tuple[bytes, int], bytes]:
-        """Return the heads, indexed by (key, superseding revision)."""
+        """Return each version's metadata (``record.head_of``), indexed by (key, superseding revision)."""
         return dict(zip(zip(self.keys, self.ends, strict=True), self.heads, strict=True))
 
 
 def unpack_page(key: bytes, sealed: bytes) -> Page:
-    """Decode a stored page. Raises ``RecordDamaged``."""
+    """Decode the stored record of the versions that one slot superseded. Raises ``RecordDamaged``."""
     try:
         page = Page(*msgpack.unpackb(verify_checksum(key, sealed)))
         if not len(page.keys) == len(page.ends) == len(page.heads):
@@ -90,14 +90,14 @@ def unpack_page(key: bytes, sealed: bytes) -> Page:
 
 
 def first_page(reader: Reader, after: int) -> Page | None:
-    """Return the first page of a slot that ended after revision ``after``, if there is one."""
+    """Return the first stored ``Page`` of superseded versions whose slot ends after revision ``after``."""
     for key, sealed in reader.iterate(number_key(ENDED, after + 1), family_end(ENDED)):
         return unpack_page(key, sealed)
     return None
 
 
 class OlderVersions:
-    """Looks up versions in pages and their values in the log, with an LRU cache of decoded records."""
+    """Reads superseded versions: their metadata from ``Page`` records, their values from the log. Cached."""
 
     def __init__(self, reader: Reader, place_of: PlaceOf) -> None:
         self._reader = reader
@@ -106,10 +106,8 @@ class OlderVersions:
         self._cache_bytes = 0
 
     def head(self, key: bytes, end: int) -> bytes | None:
-        """Return the head of the version of ``key`` superseded at revision ``end``; None if no page has it.
-
-        Raises ``RecordDamaged``.
-        """
+        """Return the metadata of the version of ``key`` that revision ``end`` superseded; None if no ``Page``
+        has it. Raises ``RecordDamaged``."""
         try:
             _slot, last = self._place_of(Revision(end))
         except RevisionCompacted:
@@ -162,11 +160,8 @@ class OlderVersions:
 
 
 def history(view: Reader, start: bytes, compacted: int) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the record of every superseded version from ``start`` (a ``HISTORY`` key) on, in key order, as if
-    all were stored in full. Versions in pages that were superseded at or before ``compacted`` are omitted.
-
-    Raises ``RecordDamaged``.
-    """
+    """Yield every superseded version from the storage key ``start`` on, in key order, with its value. Omits
+    those kept only in the log that were superseded at or before ``compacted``. Raises ``RecordDamaged``."""
     return merge(view.iterate(start, family_end(HISTORY)), _from_pages(view, start, compacted))
 
 

@@ -1,4 +1,4 @@
-"""The set of key ranges that have already been scanned. PURE.
+"""A set of key ranges, used to track which parts of an offer's ranges have been scanned. PURE.
 
 One offer can contain hundreds of overlapping ranges. Tracking them lets each key be examined only once.
 """

@@ -19,7 +19,7 @@ from journal.space.work import ROWS_TOGETHER, Steps
 
 
 class RangeIndex:
-    """The live keys and tombstones in the ranges scanned so far."""
+    """The live keys and tombstones in the ranges that one offer has deleted so far, so each is read once."""
 
     __slots__ = ("_dead", "_live", "_merged_count", "_others", "_scanned", "_space", "_staged")
 
@@ -79,7 +79,7 @@ class RangeIndex:
                 insort(keys, key)
 
     def _merge_staged(self) -> None:
-        """Merge the keys staged since the last call into ``_others``."""
+        """Add the keys that the offer has changed since the last call to the sorted list ``_others``."""
         new = len(self._staged) - self._merged_count
         if new:
             self._others += islice(reversed(self._staged), new)
@@ -87,9 +87,8 @@ class RangeIndex:
             self._merged_count = len(self._staged)
 
     def _scan(self, start: bytes, end: bytes, live: int, dead: int) -> Steps[None]:
-        """Scan one part of a range; ``live`` and ``dead`` are the counts in the preceding parts.
-
-        The scan stops early once a limit is exceeded."""
+        """Add the keys from ``start`` to ``end`` to the index, stopping early once a limit is exceeded.
+        ``live`` and ``dead`` count the keys and tombstones in the preceding parts of the deleted range."""
         space = self._space
         more_live: list[bytes] = []
         more_dead: list[bytes] = []

@@ -24,13 +24,13 @@ from journal.space.work import OPERATION, Steps
 from journal.types import Slot
 
 SLOT_BYTES = 64
-"""Bytes charged per slot in addition to its keys."""
+"""Bytes that each slot counts towards the index's size limit, in addition to its keys."""
 
 RUNS_UNMERGED = 24
-"""Runs are merged once a check would have to search this many."""
+"""The per-slot key lists are merged once a range check would have to search this many."""
 
 LOOKUPS_PER_STEP = 1_024
-"""Keys whose revision is looked up per step."""
+"""Keys that a range check looks up before it pauses to let the node do other work."""
 
 
 class _Run:
@@ -50,21 +50,19 @@ class _Run:
 
 
 class RecentKeys:
-    """An index of the keys that changed after any given revision >= ``floor``."""
+    """An index of recently changed keys: tells whether a range changed after any revision >= ``floor``."""
 
     def __init__(self, floor: int = 0) -> None:
         self.floor = floor
-        """The oldest ``at`` that can be answered from here."""
+        """The index covers every change after this revision."""
         self._slots = array("Q")  # three numbers for each: the slot, the revision after it, packed bytes
         self._first = 0  # the numbers before this index belong to evicted slots
         self._bytes = 0
         self._runs: deque[_Run] = deque()  # oldest first
 
     def add(self, slot: Slot, last: int, keys: list[bytes], size: int) -> list[Slot]:
-        """Note that ``slot`` changed ``keys`` (``size`` bytes packed) and ended at revision ``last``.
-
-        Returns the slots evicted to stay within the size limit, possibly including ``slot`` itself.
-        """
+        """Note that ``slot`` changed ``keys`` (``size`` bytes packed) and ended at revision ``last``. Return
+        the slots evicted to stay within the size limit, possibly including ``slot`` itself."""
         size += SLOT_BYTES
         slots = self._slots
         slots.extend((slot, last, size))
@@ -92,10 +90,8 @@ class RecentKeys:
     def changed_after(
         self, at: int, start: bytes, end: bytes, modified: Callable[[bytes], int]
     ) -> Steps[bytes | None]:
-        """Return the lowest key of the range that was modified after ``at``, or None.
-
-        ``modified`` gives a key's last modification revision. ``at`` must not be below ``floor``.
-        """
+        """Return the range's lowest key that was modified after revision ``at``, or None. The index must
+        cover ``at``. ``modified`` returns a key's last modification revision."""
         assert at >= self.floor, (at, self.floor)
         runs = self._runs
         if len(runs) > RUNS_UNMERGED and runs[-RUNS_UNMERGED].last > at:
@@ -122,7 +118,7 @@ class RecentKeys:
         return lowest
 
     def _merge(self) -> None:
-        """Merge runs until each is at least twice as long as the next newer one."""
+        """Merge the sorted key lists until each is at least twice as long as the next newer one."""
         merged: deque[_Run] = deque()
         for run in self._runs:
             run.sort()

@@ -1,6 +1,6 @@
-"""One version of a key as it is stored: its numbers, its trail and its value. PURE.
+"""One version of a key as it is stored: its metadata, its trail and its value. PURE.
 
-See ``versions`` for the meaning of the numbers and the trail.
+The *trail* lists revisions of the key's earlier versions, as skip-list pointers into history (``versions``).
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from journal.errors import RecordDamaged
 from journal.storage.records import NUMBER, verify_checksum
 
 Stored = tuple[int, int, int, int, bytes, int]
-"""A record in memory. A plain tuple, because the fold creates one per mutation. Its indexes follow."""
+"""A key's version in memory: a tuple, because the fold creates one per mutation. Its indexes follow."""
 CREATED: Final = 0
 """The revision that created the key."""
 MODIFIED: Final = 1
@@ -20,9 +20,9 @@ MODIFIED: Final = 1
 VERSION: Final = 2
 """The key's version number: 1 at creation, incremented by each modification; 0 if the key is absent."""
 BOUND_TO: Final = 3
-"""The lease, or 0."""
+"""The id of the lease that the key is bound to, or 0."""
 PAYLOAD: Final = 4
-"""The stored bytes: ``HEAD``, trail and value."""
+"""The stored bytes: metadata (``HEAD``), pointers to earlier versions, and the value."""
 ORDINAL: Final = 5
 """The record's position among all records of its key, counted from 1 (``versions``)."""
 
@@ -44,10 +44,8 @@ def decode(stored_key: bytes, sealed: bytes) -> Stored:
 def succeed(
     old: Stored, create: int, revision: int, version: int, lease: int, value: bytes, compacted: int
 ) -> Stored:
-    """Return the record that follows ``old``, the key's record before this revision.
-
-    ``plain.pxd`` has a C version for the fold's hot loop.
-    """
+    """Return a key's next version after ``old``, with updated skip-list pointers to its earlier versions.
+    ``plain.pxd`` has a copy in C for the fold's hot loop."""
     ordinal, trail = old[ORDINAL], b""
     if not old[VERSION] and old[MODIFIED] <= compacted:
         ordinal = 0  # other nodes may have compacted this tombstone, so the count restarts
@@ -63,12 +61,11 @@ def succeed(
 
 
 def head_of(record: Stored) -> bytes:
-    """Return the payload up to its value: the numbers and the trail."""
+    """Return a stored version without its value: the metadata and the pointers to earlier versions."""
     return record[PAYLOAD][: HEAD_BYTES - 8 + 8 * record[ORDINAL].bit_count()]
 
 
 def value_of(record: Stored) -> bytes:
-    """Return the value of a live record."""
     return record[PAYLOAD][HEAD_BYTES + 8 * record[ORDINAL].bit_count() - 8 :]
 
 

@@ -23,7 +23,7 @@ ABSENT_PAYLOAD: Final = bytes(HEAD_BYTES)
 OVERHEAD_BYTES: Final = len(CURRENT) + CHECKSUM_BYTES + HEAD_BYTES
 """Storage overhead of a record, in addition to its key, trail and value."""
 VALUE_START: Final = [0, *(HEAD_BYTES + 8 * count for count in range(64))]
-"""Offset of the value in a payload, indexed by the number of one bits in the ordinal."""
+"""Offset of the value in a stored version, indexed by the number of one bits in its ``record.ORDINAL``."""
 
 BATCH_ROWS_MAX: Final = 64
 """Maximum records per read from storage. It bounds the over-read when large records follow small ones."""
@@ -35,7 +35,7 @@ _without_family = itemgetter(slice(len(CURRENT), None))
 def read_page(
     versions: Versions, start: bytes, end: bytes, at: int, limit_keys: int, limit_bytes: int
 ) -> tuple[Page, bytes | None]:
-    """Implement ``Space.page``. The caller has checked that revision ``at`` is readable."""
+    """Return a page of the range as of revision ``at``, which must be readable, and the next page's key."""
     page = Page()
     following: bytes | None = start
     rows_left = 4 * limit_keys + 1000
@@ -65,7 +65,7 @@ class _Rows:
     def __init__(self, keys: list[bytes], payloads: list[bytes], heads: bytes) -> None:
         self.keys, self.payloads = keys, payloads
         self.heads = big_endian(array("Q", heads))
-        """The numbers of ``HEAD``, row after row."""
+        """Each row's metadata (the five integers of ``record.HEAD``), row after row."""
         self.following: bytes | None = None
         """The next key of the range, if there are more."""
         self.hit_byte_limit = False
@@ -78,14 +78,13 @@ class _Rows:
         del self.keys[count:], self.payloads[count:], self.heads[HEAD_NUMBERS * count :]
 
     def replace(self, index: int, record: Stored) -> None:
-        """Replace the record of row ``index``."""
         self.payloads[index] = record[PAYLOAD] or ABSENT_PAYLOAD
         self.heads[HEAD_NUMBERS * index : HEAD_NUMBERS * (index + 1)] = array(
             "Q", HEAD.unpack_from(self.payloads[index])
         )
 
     def page(self) -> Page:
-        """Return the live rows as a page."""
+        """Return the rows that are not tombstones, as a ``Page``."""
         keys, payloads, heads = self.keys, self.payloads, self.heads
         versions = heads[2::HEAD_NUMBERS]
         if 0 in versions:
@@ -118,10 +117,10 @@ def _current_rows(versions: Versions, start: bytes, end: bytes, rows_max: int, b
 def _stored_rows(
     records: Iterator[tuple[bytes, bytes]], rows_max: int, bytes_max: int
 ) -> tuple[list[bytes], list[bytes], bool]:
-    """Return stored keys and values, and whether the byte limit ended the read. If the range has enough rows,
-    the result has one more than ``rows_max``, or one more than fits in ``bytes_max`` (at least two).
+    """Return stored keys and values, and whether the byte limit ended the read.
 
-    Rows are read in batches, sized on the assumption that they are as large as the preceding rows.
+    If the range continues, the result has one extra row, and at least two rows. Rows are read in batches,
+    sized on the assumption that they are as large as the preceding rows.
     """
     stored_keys: list[bytes] = []
     values: list[bytes] = []
@@ -146,10 +145,7 @@ def _stored_rows(
 
 
 def _decoded(stored_keys: list[bytes], values: list[bytes]) -> _Rows:
-    """Return storage's records as rows. Raises ``RecordDamaged``.
-
-    Equivalent to ``record.decode`` on each record, including the checksum, but the loops run in C.
-    """
+    """Verify and decode records like ``record.decode``, but with loops in C. Raises ``RecordDamaged``."""
     payloads = list(map(_without_checksum, values))
     heads = b"".join([value[: CHECKSUM_BYTES + HEAD_BYTES] for value in values])
     if len(heads) == (CHECKSUM_BYTES + HEAD_BYTES) * len(values):  # so each of them is long enough

@@ -50,7 +50,7 @@ _PLACE = Struct(">QI")  # slot, batch
 
 
 class _Chunk:
-    """The verdicts of one batch. Ranges replace lists if possible: most batches have consecutive
+    """The verdicts of one batch of offers. Ranges replace lists if possible: most batches have consecutive
     sequence numbers, all accepted at consecutive revisions, and so take constant memory."""
 
     __slots__ = ("last", "record", "sequences", "size", "verdicts")
@@ -66,14 +66,14 @@ class _Chunk:
 
 
 class Session:
-    """One client's session. ``last`` is the highest sequence number seen; none above it is decided."""
+    """The remembered verdicts of one client, for the sequence numbers from ``floor`` to ``last``."""
 
     __slots__ = ("_dense", "_firsts", "_sparse", "chunks", "floor", "last", "opened", "revision", "size")
 
     def __init__(self, floor: int, opened: int) -> None:
         self.floor = floor
         self.opened = opened
-        """The forgotten floor at creation. An offer with a lower base may belong to an earlier session."""
+        """An offer whose base revision is below this may belong to an evicted session of this client."""
         self.last = -1
         self.revision = 0
         self.size = 0
@@ -85,7 +85,7 @@ class Session:
         self._sparse: dict[int, Verdict] = {}
 
     def find(self, sequence: int) -> Verdict | None:
-        """Return the remembered verdict of ``sequence``; ``EXPIRED`` below the floor; None if undecided."""
+        """Return the verdict of ``sequence``: ``EXPIRED`` if already acknowledged, None if undecided."""
         if sequence > self.last:
             return None
         if sequence < self.floor:
@@ -161,7 +161,8 @@ class Sessions:
             self._forget(client, writes)
 
     def open(self, client: bytes, acked: int, base: int, writes: list[Write]) -> Session | None:
-        """Return the session for a batch; None if ``base`` is too old, so that only ``find`` may answer."""
+        """Return the client's session, created if needed, and drop its verdicts below ``acked``. Return None
+        if the batch's ``base`` revision is so old that an evicted session may have decided its offers."""
         session = self._sessions.get(client)
         if session is None:
             if base < self.forgotten_floor:
@@ -232,7 +233,7 @@ class Sessions:
     # -- restoring --------------------------------------------------------------
 
     def restore(self, records: list[tuple[bytes, bytes]]) -> None:
-        """Rebuild from all session records: (record key, verified payload)."""
+        """Rebuild the sessions from their stored records, given as (record key, verified payload)."""
         rows = sorted((_place_of(key), key, payload) for key, payload in records)
         for (client, _slot, _batch), key, payload in sorted(rows, key=lambda item: item[0][1:]):
             try:
@@ -248,8 +249,8 @@ class Sessions:
 
 
 def _compress(sequences: Sequence[int], verdicts: Sequence[Verdict]) -> tuple[range | None, int]:
-    """Return (the sequences as a range or None, the first revision if the verdicts are consecutive
-    revisions, else 0)."""
+    """Return a batch's compact form: (its sequence numbers as a range, or None if they have gaps; its first
+    revision if all offers were accepted, else 0)."""
     if not sequences:
         return None, 0
     count = len(sequences)

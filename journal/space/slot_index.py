@@ -35,7 +35,6 @@ class SlotIndex:
         self._bytes.append(self._bytes_in_all)
 
     def forget(self, count: int) -> None:
-        """Drop the first ``count`` slots."""
         self.first = Slot(self.first + count)
         self.base = Revision(self._after[count - 1])
         self._bytes_forgotten = self._bytes[count - 1]
@@ -47,7 +46,7 @@ class SlotIndex:
         return Slot(self.first + index), Revision(self._after[index])
 
     def floor(self, bytes_max: int) -> Revision:
-        """Return the revision after which the entries total at most ``bytes_max``; never below ``base``."""
+        """Return the oldest revision after which the log entries fit in ``bytes_max``; at least ``base``."""
         enough = self._bytes_in_all - bytes_max
         return self.base if enough <= 0 else Revision(self._after[bisect_left(self._bytes, enough)])
 

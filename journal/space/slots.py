@@ -1,4 +1,4 @@
-"""Per-slot results of the fold: the outcome record, the hash chain and the revisions. PURE.
+"""Per-slot results of the fold: the outcome record (its decisions), the hash chain and the revisions. PURE.
 
 A slot's outcome record and its log entry are enough to serve tails and to verify that two nodes folded
 identically. Both are retained for the slots from ``first`` on; ``trim_step`` deletes the oldest once no
@@ -42,8 +42,8 @@ _SLOT_AND_LENGTH = Struct(">QQ")
 
 
 def chain_link(before: bytes, revisions: tuple[int, int], slot: Slot, entry: bytes, decided: bytes) -> bytes:
-    """Return the chain hash after ``slot``. It covers the previous hash (``before``), the journal's revisions
-    before and after the slot, the entry, and the packed decisions (``decided``)."""
+    """Return the running hash of the history after ``slot``. It covers the previous hash (``before``), the
+    revisions before and after the slot, the entry, and the fold's packed decisions (``decided``)."""
     link = sha256(OUTCOME_HEAD.pack(before, *revisions))
     link.update(_SLOT_AND_LENGTH.pack(slot, len(entry)))
     link.update(entry)
@@ -54,7 +54,7 @@ def chain_link(before: bytes, revisions: tuple[int, int], slot: Slot, entry: byt
 def chain_link_in_steps(
     before: bytes, revisions: tuple[int, int], slot: Slot, entry: bytes, decided: bytes
 ) -> Steps[bytes]:
-    """Like ``chain_link``, but incrementally, for a very large ``decided``."""
+    """Compute the same hash as ``chain_link``, pausing after each megabyte of a very large ``decided``."""
     link = sha256(OUTCOME_HEAD.pack(before, *revisions))
     link.update(_SLOT_AND_LENGTH.pack(slot, len(entry)))
     link.update(entry)
@@ -65,7 +65,7 @@ def chain_link_in_steps(
 
 
 class SpaceState(Protocol):
-    """The part of ``Space`` that ``Slots`` needs: its position and its storage."""
+    """The part of ``Space`` that ``Slots`` needs: how far it has folded, and its storage."""
 
     @property
     def applied(self) -> Slot: ...
@@ -87,13 +87,13 @@ class SpaceState(Protocol):
 
 
 class Slots:
-    """The folded slots of one space."""
+    """Maps revisions to folded slots, reads each slot's outcome and hash, and trims obsolete log entries."""
 
     def __init__(self, space: SpaceState) -> None:
         self.first = Slot(1)
         """The first slot whose log entry and outcome record are retained."""
         self.base = Revision(0)
-        """The journal's revision before it."""
+        """The journal's revision before the first retained slot."""
         self._trimming_to = Revision(0)
         """The log up to this revision is being trimmed incrementally."""
         self._recent_slots = SlotIndex(Slot(1), Revision(0))
@@ -113,27 +113,23 @@ class Slots:
             break
 
     def folded(self, revision: Revision, entry_bytes: int) -> None:
-        """Record the next slot, just before its fold completes. It ends at ``revision``."""
+        """Index the slot being folded, which ends at ``revision``, just before its changes become visible."""
         self._recent_slots.append(revision, entry_bytes)
         if len(self._recent_slots) >= 2 * SLOTS_IN_MEMORY:
             self._recent_slots.forget(SLOTS_IN_MEMORY)
 
     def floor(self, bytes_max: int) -> Revision:
-        """Return a revision after which the log is currently retained and totals at most ``bytes_max``.
-
-        The result never decreases. Entries folded before startup count as exceeding the limit.
-        """
+        """Return a revision after which the log is retained and totals at most ``bytes_max``. The result
+        never decreases. Entries folded before startup count as exceeding the limit."""
         return max(self.base, self._trimming_to, self._recent_slots.floor(bytes_max))
 
     def retained_from(self, slots: int, bytes_max: int) -> Slot:
-        """Return the first slot to retain in order to keep at most ``slots`` slots and ``bytes_max`` bytes.
-
-        Entries folded before startup count as zero bytes.
-        """
+        """Return the first slot to retain so that the log has at most ``slots`` slots and ``bytes_max``
+        bytes. Entries folded before startup count as zero bytes."""
         return Slot(max(self._space.applied - slots + 1, self._recent_slots.within(bytes_max)))
 
     def outcome(self, slot: Slot) -> bytes | None:
-        """Return the outcome record of ``slot``; None if it is trimmed or not yet folded."""
+        """Return the fold's packed decisions for ``slot``; None if it is trimmed or not yet folded."""
         outcome = self._space.versions.outcome(slot)
         if outcome is None and 0 < slot <= self._space.applied:
             key = number_key(OUTCOME, slot)
@@ -142,7 +138,7 @@ class Slots:
         return outcome
 
     def chain_at(self, slot: Slot) -> bytes | None:
-        """Return the chain hash after ``slot``, for comparing nodes; None if this node does not have it."""
+        """Return the history's running hash after ``slot``, for comparing nodes; None if it is unknown."""
         if slot == 0:
             return CHAIN_START
         if slot == self._space.applied:
@@ -151,7 +147,7 @@ class Slots:
         return None if record is None else outcome_head(record).chain
 
     def matches_chain(self, slot: Slot, entry: bytes) -> bool | None:
-        """Return whether the chain confirms that ``entry`` was folded in ``slot``; None if unknown."""
+        """Return whether the stored hash shows that ``entry`` was folded in ``slot``; None if unknown."""
         before = self.chain_at(Slot(slot - 1))
         outcome = self.outcome(slot)
         if before is None or outcome is None:
@@ -161,10 +157,8 @@ class Slots:
         return chain_link(before, revisions, slot, entry, outcome[OUTCOME_HEAD.size :]) == head.chain
 
     def of_revision(self, revision: Revision) -> Slot:
-        """Return the slot in which the offer of ``revision`` (1 or above) was accepted.
-
-        Raises ``RevisionInFuture``, or ``RevisionCompacted`` if the log has been trimmed past it.
-        """
+        """Return the slot in which the offer of ``revision`` (1 or above) was accepted. Raises
+        ``RevisionInFuture``, or ``RevisionCompacted`` if the log has been trimmed past it."""
         return self.place_of(revision)[0]
 
     def place_of(self, revision: Revision) -> tuple[Slot, Revision]:
@@ -232,7 +226,7 @@ class Slots:
 
 
 def packed(not_applied: Sequence[Any], computed: Sequence[Any]) -> Steps[bytes]:
-    """Pack ``[not_applied, computed]`` with msgpack incrementally, since ``computed`` can be very large."""
+    """Pack the body of a slot's outcome record, pausing often, since ``computed`` can be very large."""
     packer = msgpack.Packer()
     parts = [packer.pack_array_header(2), packer.pack(not_applied), packer.pack_array_header(len(computed))]
     for result in computed:

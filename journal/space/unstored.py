@@ -1,4 +1,4 @@
-"""Deferred writes of current versions, which until then can be rebuilt from pages and the log. PURE.
+"""Deferred writes of keys' current versions, which until then can be rebuilt from the log. PURE.
 
 Without this, a frequently updated key would be written on every put, and LevelDB would merge each write with
 the previous one: half of the key space's cost under load. So a version that overwrites another is not stored
@@ -49,24 +49,24 @@ from journal.types import Slot
 
 SLOT_BYTES: Final = 1024
 VERSION_BYTES: Final = 128
-"""Bytes charged per slot and per unstored version on top of the entry, for their equivalent read time."""
+"""The cost of replaying a slot, and a deferred version, at restart, in equivalent bytes of log."""
 SETTLED_PER_SLOT_MAX: Final = 4_096
-"""Limit on the deferred records written with one slot. The records of a single slot are never split."""
+"""Limit on the earlier slots' deferred writes that are stored with one slot. A slot's are never split."""
 
 Records = list[tuple[bytes, Stored]]
 """Current versions to be stored, with their keys."""
 
 
 class UnsettledSlot(NamedTuple):
-    """A slot after the settled one."""
+    """A folded slot that a restart must replay, because its key writes or earlier ones are still deferred."""
 
     slot: Slot
     revision: int
-    """The journal's revision after it."""
+    """The journal's revision after the slot."""
     size: int
-    """Bytes of its entry."""
+    """Bytes of the slot's log entry."""
     keys: list[bytes]
-    """The keys for which it wrote versions that may still be unstored."""
+    """The keys that the slot overwrote, and whose new versions may not be in storage yet."""
     has_page: bool
 
     @property
@@ -75,32 +75,34 @@ class UnsettledSlot(NamedTuple):
 
 
 class DeferredWrites:
-    """The unstored versions, and the queue of unsettled slots that wrote them."""
+    """Current key versions that are not yet written to storage, and the queue of slots that made them."""
 
     def __init__(self, bytes_max: int) -> None:
-        """``bytes_max``: the total ``cost`` of unsettled slots above which the oldest are settled."""
+        """Once the queued slots' total ``cost`` exceeds ``bytes_max``, the oldest ones' writes are issued."""
         self.records: dict[bytes, Stored] = {}
-        """All unstored versions, including those whose write is not yet flushed."""
+        """The deferred versions by key, including those whose write is issued but not yet flushed."""
         self.settled = Slot(0)
         self.pages = 0
-        """The number of unsettled slots that have a page."""
+        """The number of queued slots that have a record of superseded versions (``older.Page``)."""
         self._bytes_max = bytes_max
         self._slots: deque[UnsettledSlot] = deque()
         self._bytes = 0
         self._unflushed: deque[tuple[int, Records]] = deque()
-        """Pairs of (slot, settled records that are in storage once that slot is flushed)."""
+        """Pairs of (slot, deferred versions that are in storage once that slot is flushed)."""
 
     def restore(self, reader: Reader, state: State) -> None:
-        """Rebuild the unstored versions from storage. Raises ``RecordDamaged``."""
+        """Rebuild the deferred versions after a restart, by replaying the log. Raises ``RecordDamaged``."""
         self.settled = state.settled
         slots, self.records = read_unstored(reader, state)
         for slot in slots:
             self._append(slot)
 
     def folded(self, slot: UnsettledSlot, unstored: dict[bytes, Stored], replaced: list[bytes]) -> Records:
-        """Add the slot that was just folded, and return the deferred records that must be stored with it.
-        ``unstored``: its versions that may be deferred. ``replaced``: keys whose unstored version it
-        supersedes with one that is stored immediately."""
+        """Queue the slot that was just folded, and return the deferred versions that must be stored with it.
+
+        ``unstored``: its versions that may be deferred. ``replaced``: keys whose deferred version it
+        supersedes with one that is stored immediately.
+        """
         records = self.records
         for key in replaced:
             records.pop(key, None)
@@ -116,8 +118,8 @@ class DeferredWrites:
         return settled
 
     def settle(self, revision: int, records_max: int) -> Records:
-        """Settle slots up to ``revision`` and return their records, about ``records_max`` per call. They must
-        be stored before any write of the next slot."""
+        """Dequeue slots up to ``revision`` and return their deferred versions, about ``records_max`` per
+        call. The caller must store them before any write of the next slot."""
         settled: Records = []
         following = self._slots[-1].slot + 1 if self._slots else 0
         while self.has_unsettled(revision) and len(settled) < records_max:
@@ -126,11 +128,11 @@ class DeferredWrites:
         return settled
 
     def has_unsettled(self, revision: int) -> bool:
-        """Return whether any slot that ends at or before ``revision`` is unsettled."""
+        """Return whether the queue of deferred writes has a slot that ends at or before ``revision``."""
         return bool(self._slots) and self._slots[0].revision <= revision
 
     def flushed(self, slot: Slot) -> None:
-        """Release the records that were stored with the slots up to ``slot``."""
+        """Free the deferred versions that were stored with the slots up to ``slot``."""
         records = self.records
         while self._unflushed and self._unflushed[0][0] <= slot:
             for key, record in self._unflushed.popleft()[1]:
@@ -154,10 +156,8 @@ class DeferredWrites:
 
 
 def read_unstored(view: Reader, state: State) -> tuple[list[UnsettledSlot], dict[bytes, Stored]]:
-    """Return the unsettled slots and the unstored versions, rebuilt from storage.
-
-    Raises ``RecordDamaged`` with the key of a key space record, even if the damage is in the log.
-    """
+    """Replay the log after slot ``state.settled``; return those slots and the key versions that storage
+    lacks. Raises ``RecordDamaged`` with the key of a key space record, even if the damage is in the log."""
     for damage in missing_pages(view, state):
         raise damage
     slots: list[UnsettledSlot] = []
@@ -174,7 +174,7 @@ def read_unstored(view: Reader, state: State) -> tuple[list[UnsettledSlot], dict
 
 
 def missing_pages(view: Reader, state: State) -> Iterator[RecordDamaged]:
-    """Yield an error if the number of pages of unsettled slots differs from the state record's count."""
+    """Yield an error if storage does not hold as many ``older.Page`` records as ``state.pages`` says."""
     key = number_key(OUTCOME, state.settled + 1)
     sealed = view.get(key)
     if sealed is not None:
@@ -186,7 +186,7 @@ def missing_pages(view: Reader, state: State) -> Iterator[RecordDamaged]:
 
 
 def _replay(view: Reader, slot: Slot, outcome: bytes, unstored: dict[bytes, Stored]) -> UnsettledSlot:
-    """Replay the changes of ``slot`` onto ``unstored``."""
+    """Update ``unstored``, the deferred key versions, with the changes in the log entry of ``slot``."""
     head = outcome_head(outcome)
     page_key = number_key(ENDED, head.after)
     sealed = view.get(page_key) if head.after > head.before else None
@@ -214,8 +214,8 @@ def _replay(view: Reader, slot: Slot, outcome: bytes, unstored: dict[bytes, Stor
 
 
 def present(view: Reader, start: bytes = CURRENT) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the record of every key from ``start`` (a key of ``CURRENT``) on, in key order, as if all
-    were stored. Raises ``RecordDamaged``."""
+    """Yield each key's current record from the storage key ``start`` on, in order, including versions whose
+    write is still deferred. Raises ``RecordDamaged``."""
     state = read_state(view)
     unstored = {} if state is None else read_unstored(view, state)[1]
     left = {key for key in unstored if CURRENT + key >= start}

@@ -69,15 +69,14 @@ from journal.types import Revision, Slot
 from journal.versions import Record as Record
 
 CACHED_PER_SLOT_MAX: Final = 16_384
-"""Most records of a slot folded in steps that are copied into the cache; the copy is not incremental."""
+"""``Space.fold_in_steps`` caches a slot's new records only up to this many: the copying cannot pause."""
 
 Superseded = tuple[bytes, int, Stored]
-"""(key, the revision that ended the record, the record)."""
+"""(key, the revision that overwrote or deleted the record, the record)."""
 
 
 class SlotChanges:
-    """The key changes of one folded slot. Kept until they are flushed, and indexed lazily on the first
-    read."""
+    """The key changes of one folded slot, kept until they are flushed, and indexed on the first read."""
 
     __slots__ = (
         "_ended",
@@ -108,9 +107,9 @@ class SlotChanges:
         """The versions that the slot superseded, in order."""
         self.outcome = outcome
         self.floor: int | None = None
-        """The floor of the slot's page, if it has one (``older``)."""
+        """The revision after which the log holds values that this slot superseded; None if it holds none."""
         self.older_bytes = 0
-        """Bytes of the superseded versions that are stored in full."""
+        """Bytes of the superseded versions that are stored with their values, not left in the log."""
         self._keys: list[bytes] | None = None
         self._ended: dict[tuple[bytes, int], Stored] | None = None
 
@@ -156,7 +155,7 @@ class Versions:
         self._cursor = HISTORY  # compaction has removed all history before it
 
     def restore(self, state: State) -> None:
-        """Restore the flushed revision, the unstored versions and the compaction cursor from storage."""
+        """Restore the flushed revision, the deferred writes and the compaction cursor from storage."""
         self._flushed_revision = state.revision
         self.unstored.restore(self._reader, state)
         sealed = self._reader.get(SWEPT)
@@ -179,7 +178,7 @@ class Versions:
         return self.young.get(key) or self.load(key)
 
     def load(self, key: bytes) -> Stored:
-        """Like ``current``, for a key that is not in ``young``."""
+        """Return the current record of a key that is not in the ``young`` cache, and add it there."""
         record = self._old.pop(key, None)
         if record is None:
             record = self._stored(key)
@@ -205,11 +204,8 @@ class Versions:
     def rows(
         self, start: bytes, end: bytes, rows_max: int, extra: Sequence[bytes] = ()
     ) -> tuple[list[tuple[bytes, Stored]], bytes | None]:
-        """Return up to ``rows_max`` (key, current record) pairs of the range in order, including tombstones,
-        and the key to continue from (None at the end).
-
-        ``extra`` lists further keys of the range, sorted, that may be in the cache only.
-        """
+        """Return up to ``rows_max`` (key, current record) pairs of the range in order, with tombstones, and
+        the key to continue from (None at the end). ``extra``: sorted keys that may be only in the cache."""
         rows = list(islice(self._rows(start, end, rows_max, extra), rows_max))
         return rows, rows[-1][0] + b"\0" if len(rows) == rows_max else None
 
@@ -248,10 +244,8 @@ class Versions:
     # -- older versions ---------------------------------------------------------
 
     def at(self, key: bytes, record: Stored, revision: int) -> Stored:
-        """Return the record of ``key`` as of ``revision``, walking back from ``record`` if that is newer.
-
-        ``revision`` must not be below the compaction revision.
-        """
+        """Return the record of ``key`` as of ``revision``, which must not be compacted, walking back through
+        history from ``record`` if that is newer."""
         if record[MODIFIED] <= revision:
             return record
         record, is_whole, _end = self._walk_back(key, record, revision)
@@ -266,7 +260,7 @@ class Versions:
         return current[ORDINAL] - record[ORDINAL], end
 
     def _walk_back(self, key: bytes, record: Stored, revision: int) -> tuple[Stored, bool, int]:
-        """Return the record as of ``revision``, whether it has its value, and the revision that ended it."""
+        """Return (the record as of ``revision``, whether it has its value, the revision superseding it)."""
         is_whole, end = True, 0
         while record[MODIFIED] > revision:
             ordinal, payload = record[ORDINAL], record[PAYLOAD]
@@ -288,7 +282,7 @@ class Versions:
         return record, is_whole, end
 
     def _ended(self, key: bytes, end: int) -> tuple[Stored, bool]:
-        """Return the record of ``key`` that revision ``end`` ended, and whether it has its value."""
+        """Return the record of ``key`` superseded at revision ``end``, and whether it includes its value."""
         if end > self._flushed_revision:
             for slot in self._unflushed:
                 if end <= slot.revision:
@@ -351,8 +345,8 @@ class Versions:
     def _end(
         self, changes: SlotChanges, page: Page, unstored: dict[bytes, Stored], writes: list[Write]
     ) -> Steps[int]:
-        """Add a slot's superseded versions to ``page``, or in full to ``writes``. Add their successors to
-        ``unstored`` if they may be deferred. Return the bytes of the superseded versions that were cached."""
+        """Add a slot's superseded versions to ``page`` without their values, or else whole to ``writes``. Add
+        their successors to ``unstored`` if the write may be deferred. Return the cache bytes superseded."""
         before = self._unflushed[-1].revision if self._unflushed else self._flushed_revision
         changed, superseded = changes.changed, changes.superseded
         index, cached_bytes = 0, 0
@@ -381,7 +375,7 @@ class Versions:
         return cached_bytes
 
     def _add_to_cache(self, changed: dict[bytes, Stored]) -> int:
-        """Put ``changed`` into the cache; return the bytes of the young records that this replaces."""
+        """Put ``changed`` into the cache's young generation; return the bytes that it replaces there."""
         for key in changed.keys() & self._old.keys():
             self._old_bytes -= len(self._old.pop(key)[PAYLOAD])
         young = self.young
@@ -396,17 +390,15 @@ class Versions:
         self._uncached = self._unflushed.copy()
 
     def trim(self) -> None:
-        """Evict down to the cache limits. This may replace ``young``, so no caller may be holding it."""
+        """Evict down to the cache limits. This may replace the dict ``young``, so keep no reference to it."""
         if not self._evict():
             self._old, self._old_bytes = self.young, self._young_bytes
             self.young, self._young_bytes = {}, 0
             self._evict()
 
     def _evict(self) -> bool:
-        """Drop old records until the cache is within its bounds; return whether it is.
-
-        Unflushed records move to the young generation instead, because reads find them only in the cache.
-        """
+        """Drop records of the old generation until the cache is within its limits; return whether it is.
+        Unflushed records move to the young generation instead, because reads find them only in the cache."""
         young, old, flushed = self.young, self._old, self._flushed_revision
         while (
             len(young) + len(old) > self._cache_records_max
@@ -432,7 +424,7 @@ class Versions:
         self.unstored.flushed(slot)
 
     def outcome(self, slot: Slot) -> bytes | None:
-        """Return the outcome record of ``slot``, if it is not in storage yet."""
+        """Return the fold's packed decisions for ``slot`` if they are still unflushed, else None."""
         if not self._unflushed or slot < self._unflushed[0].slot:
             return None
         index = slot - self._unflushed[0].slot
@@ -460,15 +452,13 @@ class Versions:
         return self._cursor < self._sweep_end(compacted)
 
     def settle_step(self, compacted: int, max_records: int) -> list[Write]:
-        """Return writes for about ``max_records`` unstored versions of slots up to revision ``compacted``."""
+        """Return about ``max_records`` deferred writes of key versions, from slots up to ``compacted``."""
         settled = self.unstored.settle(compacted, max_records)
         return [(CURRENT + key, with_checksum(CURRENT + key, record[PAYLOAD])) for key, record in settled]
 
     def compact_step(self, compacted: int, max_records: int) -> list[Write]:
-        """Return deletions of records that no read can see any more, examining up to ``max_records``.
-
-        A tombstone is deleted together with the record that it superseded, which always exists.
-        """
+        """Return deletions of records that no read can see any more, examining up to ``max_records``. A
+        tombstone is deleted together with the record that it superseded, which always exists."""
         stop = self._sweep_end(compacted)
         if self._cursor >= stop:
             return []
@@ -497,7 +487,7 @@ class Versions:
         return HISTORY + NUMBER.pack(min(compacted, self._flushed_revision) + 1)
 
     def _peek(self, key: bytes) -> Stored:
-        """Like ``current``, but leaves the cache as it is."""
+        """Return the current record of ``key`` without changing the cache."""
         return self.young.get(key) or self._old.get(key) or self._stored(key)
 
 
@@ -541,7 +531,6 @@ def _records(versions: Iterable[tuple[bytes, Stored]]) -> list[Write]:
 
 
 def public_record(record: Stored) -> Record:
-    """Convert a live record to the public ``Record`` type."""
     return Record(
         Revision(record[CREATED]),
         Revision(record[MODIFIED]),

@@ -40,7 +40,7 @@ class StateView(Protocol):
 
 
 class Overlay:
-    """An overlay on the key space that holds a slot's changes while it is folded in steps."""
+    """Holds a slot's changes during ``Space.fold_in_steps``, so that readers see none before the end."""
 
     def __init__(
         self, versions: Versions, recent: RecentKeys, lease_table: LeaseTable, compacted: Revision
@@ -53,8 +53,8 @@ class Overlay:
 
 
 class _VersionsOverlay:
-    """The slot's new records, layered over ``Versions``. Between steps the underlying records may move
-    from memory to storage and back."""
+    """The new records of a half-folded slot, layered over ``Versions``. While the fold pauses, the underlying
+    records may move from memory to storage and back."""
 
     def __init__(self, versions: Versions, young: dict[bytes, Stored]) -> None:
         self.young = young

@@ -1,8 +1,8 @@
 """The cost model: estimates of the work needed to validate and decide an offer. PURE.
 
-A node handles peer messages only between turns of its loop. So the length of a turn must not grow with client
-requests, and large work is split into steps using these estimates. The unit is the cost of a plain offer
-(``plain``): 1.5 us to validate, 5 to 10 us to fold. The figures were measured and need only be approximate.
+A node handles peer messages only between iterations of its event loop. So an iteration must not grow with
+client requests, and large work is split into steps using these estimates. The unit is the cost of a single
+put (``plain``): 1.5 us to validate, 5 to 10 us to fold. The figures were measured and may be approximate.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ Steps: TypeAlias = Generator[int, None, T]
 
 PLAIN: Final = 1
 OFFER: Final = 4
-"""Base cost of an offer that is not plain, excluding its operations."""
+"""Base cost of an offer that misses the fast path for single puts, excluding its operations."""
 OPERATION: Final = 3
 """Cost of a condition, a mutation, or each key that one of them touches."""
 UNKNOWN: Final = 1 << 40
@@ -31,7 +31,7 @@ ROWS_TOGETHER: Final = 512
 """Keys that one step of a fold reads or changes."""
 
 STATE_DEPENDENT: Final = frozenset((DELETE_RANGE, LEASE_REVOKE, ADJUST, SET_ADD, SET_REMOVE))
-"""Mutations whose cost depends on the state."""
+"""Mutations whose cost depends on the stored keys and values, not only on the offer."""
 
 
 def work_of(offer: Sequence[Any]) -> int:
@@ -51,7 +51,7 @@ def work_of(offer: Sequence[Any]) -> int:
 
 
 def run_to_completion(steps: Steps[T]) -> T:
-    """Run all steps and return the result."""
+    """Run an incremental computation without pausing, and return its result."""
     try:
         while True:
             next(steps)

@@ -67,8 +67,7 @@ class Storage(Protocol):
     def iterate(
         self, start: bytes, stop: bytes | None, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Yield (key, value) for start <= key < stop (None: no end) in order, from one
-        consistent view taken now."""
+        """Yield (key, value) for start <= key < stop (None: no end) in order, as of this call."""
         ...
 
     def view(self) -> View:
@@ -76,7 +75,7 @@ class Storage(Protocol):
         ...
 
     async def write(self, writes: Iterable[Write], *, sync: bool) -> None:
-        """Apply one atomic batch. Later entries override earlier ones."""
+        """Apply one atomic batch. If it has several writes of a key, the last one wins."""
         ...
 
     def write_now(self, writes: Iterable[Write], *, sync: bool) -> None:

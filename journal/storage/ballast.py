@@ -15,25 +15,25 @@ from pathlib import Path
 from typing import Final
 
 NAME: Final = "BALLAST"
-"""LevelDB does not use this file name, and ignores the file."""
+"""The ballast file's name in the data directory. LevelDB does not use this name, and ignores the file."""
 PIECE_BYTES: Final = 1024 * 1024
-"""Bytes allocated per call. Without fallocate support, libc touches every block, which can take seconds."""
+"""Bytes allocated to the file per call. Without fallocate, libc writes each block, which can take seconds."""
 PROBE_BYTES: Final = 128 * 1024
 PROBE_S: Final = 0.5
 
 
 class Ballast:
-    """The ballast file of one data directory. Thread-safe. Never raises, since a node works without it."""
+    """A placeholder file that reserves disk space. Thread-safe. Never raises: a node works without it."""
 
     def __init__(self, folder: Path) -> None:
         self._path = folder / NAME
         self._lock = threading.Lock()
         self.target_bytes = 0
-        """The size that ``grow`` is working towards; 0 if it is not growing."""
+        """The file size that ``grow`` is working towards; 0 if the file is not growing."""
 
     @property
     def size(self) -> int:
-        """The allocated size. Copying the directory may have made the file sparse."""
+        """The disk space allocated to the file, which copying the directory may have made sparse."""
         try:
             stat = self._path.stat()
         except OSError:
@@ -41,19 +41,19 @@ class Ballast:
         return min(stat.st_size, stat.st_blocks * 512)
 
     def resize(self, size: int) -> None:
-        """Grow or shrink to ``size``, as far as the disk allows."""
+        """Grow or shrink the file to ``size`` bytes, as far as the disk allows."""
         with self._lock:
             self.target_bytes = 0
             self._resize(size)
 
     def shrink(self, size: int) -> None:
-        """Shrink to at most ``size``. Never grows, even if another thread has just shrunk it further."""
+        """Shrink the file to at most ``size``. Never grow it, even if another thread just shrank it more."""
         with self._lock:
             self.target_bytes = 0
             self._resize(min(size, self.size))
 
     def grow(self) -> None:
-        """Grow by one piece towards ``target_bytes``. Abandon the target if the disk is full."""
+        """Grow the file by ``PIECE_BYTES`` towards ``target_bytes``. Give up the target on a full disk."""
         with self._lock:
             old_size, target = self.size, self.target_bytes
             if old_size < target:
@@ -77,15 +77,13 @@ class Ballast:
                 os.close(file)
 
     def release_half(self) -> bool:
-        """Release half of the ballast, or all of it if it is small. Return the result of ``release``."""
+        """Free half of the reserved space, or all of it if little is left; return whether any was freed."""
         old_size = self.size
         return self.release(old_size // 2 if old_size > PIECE_BYTES else old_size)
 
     def release(self, count: int) -> bool:
-        """Release ``count`` bytes for the node's own use. Blocks for ``PROBE_S``.
-
-        Return False if the ballast is empty, or another program is filling the disk and would take the space.
-        """
+        """Free ``count`` bytes of the reserved space for the node's own use. Blocks for ``PROBE_S``. Return
+        False if none is left, or if another program is filling the disk and would take the space."""
         old_size = self.size
         if not old_size or self._is_disk_filling():
             return False
@@ -93,10 +91,8 @@ class Ballast:
         return self.size < old_size
 
     def _is_disk_filling(self) -> bool:
-        """Return whether other programs consume most of the free space within ``PROBE_S``.
-
-        On a full disk another writer is detectable only if it gets some space, so a little is released first.
-        """
+        """Return whether other programs consume most of the free space within ``PROBE_S``. On a full disk
+        another writer is detectable only if it gets some space, so a little is released first."""
         try:
             before, free = self._own_and_free_bytes(), shutil.disk_usage(self._path).free
             self.shrink(max(0, self.size - max(0, PROBE_BYTES - free)))
@@ -114,7 +110,7 @@ class Ballast:
         return usage.total - usage.used + blocks * 512
 
     def is_probe_free(self) -> bool:
-        """Return whether ``release`` can probe for a filling disk without spending ballast on the probe."""
+        """Return whether ``release`` can test for a filling disk without giving up reserved space."""
         with suppress(OSError):
             return not self.size or shutil.disk_usage(self._path).free >= PROBE_BYTES
         return True

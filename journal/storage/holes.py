@@ -21,7 +21,7 @@ HEADER: Final = Struct("<IHB")
 
 
 def refuse_holes(folder: Path) -> None:
-    """Raise ``FolderDamaged`` if a log in ``folder`` has a hole, or ``OSError`` if one cannot be read."""
+    """Raise ``FolderDamaged`` if a LevelDB log has zeros before later records; ``OSError`` if unreadable."""
     for log in sorted(folder.glob("*.log")):
         offset = hole_in(log.read_bytes())
         if offset is not None:
@@ -29,7 +29,7 @@ def refuse_holes(folder: Path) -> None:
 
 
 def hole_in(log: bytes) -> int | None:
-    """Return the offset of the first hole. None if there is none, or LevelDB will detect the corruption."""
+    """Return the offset of zeros that precede more data; None if there are none, or LevelDB will notice."""
     offset = 0
     while offset + HEADER.size <= len(log):
         left = BLOCK_BYTES - offset % BLOCK_BYTES

@@ -34,17 +34,18 @@ from journal.util.lazy import dataclass
 FORMAT = 1
 """The data directory's format version. A directory with an unknown format is left untouched."""
 FORMAT_MARKED = 2
-"""``FORMAT`` plus a history mark. Older versions would ignore the mark, so they must reject the directory."""
+"""The format of a directory restored under its old cluster id (``Identity.mark``). Older versions would
+ignore that field, so they must reject the directory."""
 
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """The contents of the identity record."""
+    """The cluster and node that a data directory belongs to, and how the node was created."""
 
     cluster: str
     node: NodeId
     incarnation: bytes
-    """Empty if the directory was created by a version without incarnations."""
+    """A random id of this directory, by which peers detect data loss. Empty if it predates this field."""
     first: Membership | None
     """The membership that the node was created with. None if the directory predates this field."""
     joined: bool
@@ -54,7 +55,7 @@ class Identity:
     """The id of the node that this one replaced by rejoining after data loss. The operator's configuration
     still uses that id."""
     to_vote: bool = False
-    """True if the replaced node was a voter."""
+    """True if the node that this one replaced (``stands_for``) was a voter."""
     mark: str = ""
 
 
@@ -147,8 +148,7 @@ async def claim(
 
 
 def read_identity(storage: Storage, name: str) -> Identity | None:
-    """Return the identity, or None if there is none. Raises ``DataFolderError`` for an unknown format, and
-    ``RecordDamaged``."""
+    """Return the directory's identity, if any. Raises ``RecordDamaged`` or ``DataFolderError`` (format)."""
     sealed = storage.get(IDENTITY)
     if sealed is None:
         return None
@@ -183,7 +183,6 @@ async def _write(storage: Storage, identity: Identity) -> None:
 
 
 def identity_write(identity: Identity) -> Write:
-    """Return the record of ``identity``."""
     fields: dict[str, Any] = {
         "format": FORMAT,
         "cluster": identity.cluster,

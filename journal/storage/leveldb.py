@@ -50,8 +50,8 @@ from journal.storage.mark import NAME, SyncMark
 from journal.storage.usage import split
 
 WRITE_BUFFER_BYTES_MIN, WRITE_BUFFER_BYTES_MAX = 20 * 1024 * 1024, sizing.WRITE_BUFFER_BYTES_MAX
-"""Each node picks a random size in this range when it opens. Nodes write the same data, so equal buffers
-would all flush at once and slow the fsyncs of a whole quorum (by 60 ms when measured)."""
+"""Each node picks a random memtable size in this range when it opens. Nodes write the same data, so equal
+memtables would all flush at once and slow the fsyncs of a whole quorum (by 60 ms when measured)."""
 BLOCK_CACHE_BYTES = 64 * 1024 * 1024
 """Used only for compressed blocks from earlier versions: LevelDB memory-maps its tables and does not cache
 uncompressed blocks. 1 MB and 256 MB performed the same."""
@@ -59,8 +59,8 @@ OPEN_FILES_MAX = 512
 BLOOM_FILTER_BITS = 10
 """Most lookups of a new key find nothing. Ten bits per key keep 99% of them from reading the disk."""
 COMPRESSION = None
-"""Applies to new blocks; compressed ones remain readable. The Snappy build in plyvel's wheels took a fifth of
-a node's CPU under load (docs/concepts/decisions.md), and a journal's size is bounded anyway."""
+"""New blocks are not compressed; compressed ones remain readable. The Snappy build in plyvel's wheels took a
+fifth of a node's CPU under load (docs/concepts/decisions.md), and a journal's size is bounded anyway."""
 _FILE_CLOCK = getattr(time, "CLOCK_REALTIME_COARSE", time.CLOCK_REALTIME)
 """The clock that file systems use for modification times."""
 _AFTER_ALL_KEYS = b"\xff\xff\xff"
@@ -215,16 +215,16 @@ class LevelDBStorage(_Reads):
             raise self._fail(error) from error
 
     def _let_merge_catch_up(self) -> None:
-        """Block while a manual merge is running and levels 0 and 1 exceed their steady-state size.
+        """Block while a manual LevelDB compaction runs and levels 0 and 1 exceed their steady-state size.
 
-        A manual merge stays at level 0 as long as new tables arrive, and takes priority over the automatic
-        merges that drain level 1. Each step rewrites all of level 1, which would grow until the disk is full.
+        It stays at level 0 as long as new tables arrive, and takes priority over the automatic compactions
+        that drain level 1. Each step rewrites all of level 1, which would grow until the disk is full.
         """
         while self._is_merging and self._top_bytes() > self._top_bytes_max:
             time.sleep(MERGE_POLL_S)
 
     def _top_bytes(self) -> int:
-        """Return the size of levels 0 and 1, rounded up."""
+        """Return the size of LevelDB's levels 0 and 1, rounded up."""
         levels = _TOP_LEVELS.findall(self._db.get_property(b"leveldb.stats"))
         return sum(int(mib) + 1 for mib in levels) * sizing.MIB
 
@@ -273,8 +273,7 @@ class LevelDBStorage(_Reads):
         return self._bytes_of("*")
 
     def manifest_bytes(self) -> int:
-        """Return the size of LevelDB's manifest and info log, which grow until the database is reopened.
-        May block."""
+        """Return the size of LevelDB's manifest and info log, which grow until it is reopened. May block."""
         return self._bytes_of("MANIFEST-*") + self._bytes_of("LOG")
 
     def _bytes_of(self, pattern: str) -> int:
@@ -317,10 +316,10 @@ class LevelDBStorage(_Reads):
         return max(0, free + old_size - target)
 
     def _grow_ballast(self, size: int) -> None:
-        """Grow the ballast under the write lock, so that nothing is written after a failed fsync.
+        """Grow the file that reserves disk space, under the write lock: nothing may follow a failed fsync.
 
-        A slow fsync must not delay free-space monitoring, and slow growth must not delay the writer. So this
-        grows only while the storage is idle; after that, each write adds one more piece.
+        A slow fsync must not delay free-space monitoring, and slow growth must not delay the writer. So the
+        file grows here only while the storage is idle; after that, each write adds one more piece.
         """
         self._ballast.target_bytes = size
         if not self._write_lock.acquire(blocking=False):
@@ -345,8 +344,8 @@ class LevelDBStorage(_Reads):
             self._is_merging = False
 
     def delete_obsolete_tables(self) -> None:
-        """If a merge ends while an iterator is open, LevelDB keeps its input tables until the next flush of
-        the write buffer. Merging an empty range forces that flush."""
+        """Make LevelDB delete the input tables of compactions that ended while an iterator was open. It keeps
+        them until the next flush of the write buffer, which compacting an empty range forces."""
         live_bytes = self.bytes_in(b"", _AFTER_ALL_KEYS)
         if live_bytes == self._live_bytes_without_obsolete:
             return
@@ -372,8 +371,8 @@ class LevelDBStorage(_Reads):
             return True
 
     def _merge(self, start: bytes, stop: bytes, obsolete_bytes: int = 0) -> bool:
-        """Merge the tables of a range, if there is space for the largest step: flushing the write buffer to
-        level 0, deleting obsolete tables, and merging all of level 0 into level 1."""
+        """Have LevelDB compact a range; return False if the disk lacks space for the largest step: flushing
+        the write buffer to level 0, deleting obsolete tables, and merging all of level 0 into level 1."""
         buffered, top = self._bytes_of("*.log"), max(self._top_bytes() - obsolete_bytes, 0)
         needed = min(buffered + top + 2 * self._table_bytes, self.size_bytes() + sizing.MIB)
         free, ballast_size = self.free_bytes(), self._ballast.size

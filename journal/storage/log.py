@@ -57,7 +57,7 @@ _BALLOT = Struct(">QI")  # round, node
 _IDENTIFIER = Struct(">QIBI")  # ballot; whether it is only an upper bound; checksum of the value
 GONE = "it is missing, though the slot is folded and not trimmed"
 _BOUND = 1
-"""Flags an identifier that replaces a corrupt one: its ballot is only an upper bound."""
+"""Flags an ``Identifier`` that was written in place of a corrupt one: its ballot is only an upper bound."""
 
 
 class Identifier(NamedTuple):
@@ -137,7 +137,7 @@ class LogStore:
         return repairs
 
     def _promised(self, repairs: list[Write]) -> Ballot:
-        """Return the promise, from either copy. Raises ``VoteLost``."""
+        """Return the promised ballot, from either of its two stored copies. Raises ``VoteLost``."""
         ballots: list[Ballot] = []
         damage: RecordDamaged | None = None
         for key in (PROMISED, PROMISED_COPY):
@@ -189,7 +189,7 @@ class LogStore:
         raise RecordDamaged(number_key(MEMBERSHIP, chosen), "in both copies, and it is not in the log")
 
     def writes_for(self, effects: Effects) -> list[Write]:
-        """Encode the promise and accepted values. They must be fsynced before ``send_durable`` is sent."""
+        """Encode the promise and accepted values as writes. Fsync them before sending ``send_durable``."""
         writes: list[Write] = []
         if effects.promised is not None:
             writes.extend(_promise_writes(effects.promised))
@@ -244,7 +244,7 @@ class LogStore:
         return records
 
     def identifier(self, slot: Slot) -> Identifier | None:
-        """Return the identifier of ``slot``, or None if it is absent or corrupt."""
+        """Return the ballot and checksum recorded for the value of ``slot``; None if absent or corrupt."""
         return _readable_identifier(slot, self._storage.get(number_key(IDENTIFIER, slot)))
 
 
@@ -328,7 +328,7 @@ def _readable_identifier(slot: Slot, sealed: bytes | None) -> Identifier | None:
 
 
 def _is_superseded(value: AcceptedValue, identifier: Identifier | None) -> bool:
-    """Return whether the identifier shows that an intact ``value`` is not the last one accepted."""
+    """Return whether the slot's separately stored ballot and checksum show that ``value`` is stale."""
     if identifier is None or identifier.ballot < value.ballot:
         return False
     return identifier.ballot > value.ballot or identifier.checksum not in (None, crc32(value.value))

@@ -24,24 +24,21 @@ from journal.errors import FolderDamaged
 from journal.storage.checksum import crc32
 
 NAME: Final = "SYNCED"
-"""LevelDB does not use this file name, and ignores the file."""
+"""The name of the file in the data directory. LevelDB does not use this name, and ignores the file."""
 
 _MARK = Struct(">QI")  # number of synced batches, checksum
 _NUMBER = Struct(">Q")
 
 
 class SyncMark:
-    """The sync mark of one data directory. Methods raise ``OSError`` on I/O errors."""
+    """A file with the count of fsynced batches, to detect a truncated LevelDB log. May raise ``OSError``."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._file = os.open(folder / NAME, os.O_RDWR | os.O_CREAT, 0o644)
 
     def check(self, synced: int) -> None:
-        """Check the mark against ``synced``, the last batch number found in the data, and then update it.
-
-        Raises ``FolderDamaged`` if synced batches are missing.
-        """
+        """Update the file to LevelDB's count, ``synced``. Raises ``FolderDamaged`` if the file had more."""
         marked = self._read()
         if marked is not None and marked > synced:
             raise FolderDamaged(

@@ -149,7 +149,7 @@ class MemoryStorage:
         return len(self._unsynced)
 
     def crashed(self, unsynced_kept: int = 0) -> MemoryStorage:
-        """Return the storage after a crash: the synced batches and the first ``unsynced_kept`` others."""
+        """Return the storage after a crash: all synced batches, and the first ``unsynced_kept`` unsynced."""
         restarted = MemoryStorage()
         restarted._durable = self._durable.copy()
         for batch in self._unsynced[:unsynced_kept]:

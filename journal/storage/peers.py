@@ -25,7 +25,7 @@ INCARNATION_BYTES = 8
 
 
 def load_peers(storage: Storage) -> dict[NodeId, bytes]:
-    """Return the recorded incarnation of every peer. Raises ``RecordDamaged``."""
+    """Return each peer's incarnation (its data directory's random id). Raises ``RecordDamaged``."""
     incarnations: dict[NodeId, bytes] = {}
     for key, sealed in storage.iterate(PEER, family_end(PEER)):
         incarnation = verify_checksum(key, sealed)
@@ -36,7 +36,7 @@ def load_peers(storage: Storage) -> dict[NodeId, bytes]:
 
 
 def peer_write(peer: NodeId, incarnation: bytes) -> Write:
-    """Return the write that records a peer's incarnation at first contact."""
+    """Return the write that records the id of a peer's data directory at first contact."""
     key = number_key(PEER, peer)
     return key, with_checksum(key, incarnation)
 

@@ -1,7 +1,7 @@
 """Storage position records, for detecting a data directory that was restored from an old copy. PURE.
 
-They hold this node's recent starts and the known position of each member (``journal.repair.old_copies``).
-Like the records of ``peers``, they are local to this node and not part of a snapshot.
+A *position* is a process start's random id and a count of synced batches. A node records its own recent
+starts and each member's known positions (``journal.repair.old_copies``). Snapshots do not include them.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ from journal.types import NodeId
 
 _ENTRY = Struct(">QQ")
 _MAINTENANCE = 0
-"""The start id for batches that offline tools write while the node is stopped."""
+"""Stands in for a process start's id, for batches that offline tools write while the node is stopped."""
 
 Entries = tuple[tuple[int, int], ...]
 """(random id of a process start, number of synced batches), oldest first."""
 
 
 def load_starts(storage: Storage) -> Entries:
-    """Return this node's recent starts, each with the number of synced batches at that time."""
+    """Return this node's recent process starts, each with the number of synced batches at that time."""
     sealed = storage.get(STARTS)
     return () if sealed is None else entries(STARTS, sealed)
 
@@ -40,10 +40,11 @@ def starts_write(starts: Entries) -> Write:
 
 
 def maintenance_writes(storage: Storage) -> list[Write]:
-    """Return the writes to include in the first batch written while the node is stopped.
+    """Return the writes that an offline tool must add to its first batch, to record it as a separate run.
 
-    Without them, offline batches would count as part of the node's last run, and an old copy could reach the
-    position that peers recorded for that run."""
+    Otherwise its batches would count as part of the node's last run, and an old copy of the directory could
+    reach the batch count that peers recorded for that run.
+    """
     try:
         starts = load_starts(storage)
     except RecordDamaged:
@@ -53,7 +54,7 @@ def maintenance_writes(storage: Storage) -> list[Write]:
 
 
 def load_known(storage: Storage) -> dict[NodeId, Entries]:
-    """Return the known storage positions of each member. Raises ``RecordDamaged``."""
+    """Return how many batches each member is known to have synced, per start. Raises ``RecordDamaged``."""
     records = storage.iterate(KNOWN, family_end(KNOWN))
     return {NodeId(number_of(key)): entries(key, sealed) for key, sealed in records}
 
@@ -71,7 +72,7 @@ def _write(key: bytes, positions: Entries) -> Write:
 
 
 def entries(key: bytes, sealed: bytes) -> Entries:
-    """Decode a storage position record. Raises ``RecordDamaged``."""
+    """Decode a record of (process start id, synced batch count) pairs. Raises ``RecordDamaged``."""
     packed = verify_checksum(key, sealed)
     if len(packed) % _ENTRY.size:
         raise RecordDamaged(key, "it is not a valid storage position")

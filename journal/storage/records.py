@@ -77,14 +77,14 @@ LEASE: Final = b"l"
 BINDING: Final = b"b"
 SWEPT: Final = b"w"
 SPACE_FAMILIES: Final = (STATE, CURRENT, HISTORY, ENDED, OUTCOME, RECENT, SESSION, LEASE, BINDING, SWEPT)
-"""All families that the fold writes, except memberships. They can be rebuilt by replaying the log."""
+"""The key prefixes of all records that the fold writes, except memberships. The log can rebuild them."""
 TRIMMED: Final = b"t"
 STAGED: Final = b"x"
 TRANSFER: Final = b"y"
 
 LOG_FAMILIES: Final = (ACCEPTED, IDENTIFIER, OUTCOME)
-"""The per-slot families, which are trimmed together. Above the applied slot, ``ACCEPTED`` records are also
-the acceptor's live state."""
+"""The key prefixes of the per-slot records, which are trimmed together. Above the applied slot, ``ACCEPTED``
+records are also the acceptor's live state."""
 
 NUMBER: Final = Struct(">Q")
 CHECKSUM: Final = Struct(">I")
@@ -92,17 +92,17 @@ CHECKSUM_BYTES: Final = 4
 
 
 def number_key(family: bytes, number: int) -> bytes:
-    """Return the key of a family that is keyed by one number."""
+    """Return the storage key with the one-byte prefix ``family``, followed by ``number``."""
     return family + NUMBER.pack(number)
 
 
 def number_of(key: bytes) -> Slot:
-    """Return the number at the end of a key."""
+    """Return the 8-byte number at the end of a storage key."""
     return Slot(NUMBER.unpack_from(key, len(key) - 8)[0])
 
 
 def family_end(family: bytes) -> bytes:
-    """Return the key just after a family."""
+    """Return the exclusive upper bound of the storage keys with the one-byte prefix ``family``."""
     return bytes([family[0] + 1])
 
 

@@ -23,7 +23,7 @@ from journal.types import NodeId, Slot
 from journal.util.files import sync_path, write_synced
 
 NAME: Final = "moved.json"
-"""LevelDB does not use this file name, and ignores the file."""
+"""The name of the file in the data directory. LevelDB does not use this name, and ignores the file."""
 
 
 class RelocationResult(NamedTuple):
@@ -52,10 +52,8 @@ def read_relocation(folder: Path) -> Relocation | None:
 async def note_relocation(
     folder: Path, *, cluster: str, node: NodeId, now: Mapping[NodeId, str]
 ) -> RelocationResult:
-    """Record the new member addresses ``now`` in the data directory of the stopped ``node``.
-
-    Raises ``DataFolderError`` if the directory is in use or another node's, or ``now`` lists other members.
-    """
+    """Record the new member addresses ``now`` in the data directory of the stopped ``node``. Raises
+    ``DataFolderError`` if the directory is in use or another node's, or ``now`` lists other members."""
     storage = await open_folder(folder, cluster=cluster, node=node, create=False, stands_for=node)
     try:
         identity = read_identity(storage, str(folder))
@@ -84,7 +82,7 @@ async def note_relocation(
 
 
 def _write(folder: Path, relocation: Relocation | None) -> None:
-    """Durably replace the file, or delete it if ``relocation`` is None."""
+    """Durably replace the file of address overrides, or delete it if ``relocation`` is None."""
     if relocation is None:
         (folder / NAME).unlink(missing_ok=True)
     else:

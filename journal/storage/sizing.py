@@ -1,7 +1,6 @@
 """Buffer and reserve sizes as functions of the disk's capacity. PURE.
 
-The defaults suit a disk of several gigabytes. They alone would fill a smaller disk, so they scale down
-with it.
+The largest sizes suit a disk of several gigabytes. They would fill a smaller disk, so they scale down.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ TABLE_BYTES_MAX, TABLE_BYTES_LEAST = 2 * MIB, MIB
 """LevelDB's default and minimum table sizes."""
 SMALL_DISK_BYTES: Final = 1024 * MIB
 STEP_TABLES_MAX: Final = 25
-"""LevelDB expands a merge (its compaction) below level 0 to at most this many tables."""
+"""LevelDB expands a compaction below level 0 to at most this many tables."""
 
 
 def write_buffer_bytes_max(capacity: int) -> int:
@@ -33,17 +32,17 @@ def table_bytes(capacity: int) -> int:
 
 
 def step_bytes(capacity: int) -> int:
-    """Return the most that one merge below level 0 writes."""
+    """Return the most bytes that one LevelDB compaction below level 0 writes."""
     return STEP_TABLES_MAX * table_bytes(capacity)
 
 
 def top_bytes_max(capacity: int) -> int:
-    """Return the steady-state size of levels 0 and 1: four write buffers, 10 MiB, and 2 MiB for rounding."""
+    """Return the usual size of LevelDB's levels 0 and 1: four write buffers, 10 MiB, and 2 for rounding."""
     return 4 * write_buffer_bytes_max(capacity) + 12 * MIB
 
 
 def merge_bytes(capacity: int) -> int:
-    """Return the free space that LevelDB needs for a merge, which deletes its inputs only at the end.
+    """Return the free space that a LevelDB compaction needs, since it deletes its inputs only at the end.
 
     LevelDB throttles writes at eight level-0 tables, each the size of a write buffer; level 1 adds to that.
     The result exceeds ``step_bytes`` on any disk of 80 MiB or more.
@@ -57,7 +56,7 @@ def manifest_bytes_max(capacity: int) -> int:
 
 
 def ballast_bytes(capacity: int, folder_bytes: int) -> int:
-    """Return the ballast size needed to open the database and merge its tables on a full disk.
+    """Return how much space to reserve in a file (``ballast``) to open and compact LevelDB on a full disk.
 
     In the steady state there are fewer than four level-0 tables and 10 MiB of level 1. Level 1 does not scale
     with the disk, so a very small disk reserves a larger fraction.
@@ -68,7 +67,7 @@ def ballast_bytes(capacity: int, folder_bytes: int) -> int:
 
 
 def next_ballast_bytes(size: int, *, wanted: int, free: int, reserve: int) -> int:
-    """Return the next size for a ballast that currently has ``size`` bytes.
+    """Return the next size of the file that reserves disk space (``ballast``), which now has ``size`` bytes.
 
     If other programs have filled the disk, it shrinks gradually, but never below half of ``wanted``. They
     could take that space too, and then the database could not be reopened.
@@ -82,15 +81,13 @@ def next_ballast_bytes(size: int, *, wanted: int, free: int, reserve: int) -> in
 
 
 def low_bytes(reserve: int) -> int:
-    """Return the free-space threshold below which a node frees all it can, to avoid becoming full."""
+    """Return the free space below which a node frees all it can, before it reaches its ``reserve``."""
     return reserve + reserve // 2
 
 
 def free_bytes_needed(capacity: int, limits: Limits | None = None) -> int:
-    """Return what other programs must leave free on a node's file system of ``capacity`` bytes.
-
-    With less, the node compacts its history. With less than two thirds of it, the node is full.
-    """
+    """Return the bytes that other programs must leave free on a node's file system of ``capacity`` bytes.
+    With less, the node compacts its history. With less than two thirds, it treats the disk as full."""
     return low_bytes(scaled_limits(limits or Limits(), capacity).disk_reserve_bytes)
 
 

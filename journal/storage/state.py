@@ -14,7 +14,7 @@ from journal.storage.records import STATE, verify_checksum, with_checksum
 from journal.types import Revision, Slot
 
 FORMATS: Final = (1, 2)
-"""Format 1 omits ``settled`` and ``pages``, and is used when every applied slot is settled."""
+"""The state record's formats. Format 1, used if no write is deferred, omits ``settled`` and ``pages``."""
 
 
 class Reader(Protocol):
@@ -22,20 +22,20 @@ class Reader(Protocol):
 
 
 class State(NamedTuple):
-    """The record's fields, in their stored order after the format number."""
+    """How far the stored key space has been folded and compacted. Stored in this order, after the format."""
 
     applied: Slot
     revision: Revision
     chain: bytes
     compacted: Revision
     forgotten_floor: int
-    """See ``journal.space.sessions``."""
+    """Offers with a lower base revision may belong to an evicted session (``journal.space.sessions``)."""
     recent_floor: int
-    """See ``journal.space.recent``."""
+    """The index of recently changed keys covers all changes after this (``journal.space.recent``)."""
     settled: Slot
     """The stored key records reflect all slots up to this one (see ``space.unstored``)."""
     pages: int
-    """The number of slots after ``settled`` that have a page of older versions (``journal.space.older``)."""
+    """The number of ``journal.space.older.Page`` records after slot ``settled``, to detect a lost one."""
 
     def with_checksum(self) -> bytes:
         """Return the value to store under ``STATE``."""
@@ -44,7 +44,7 @@ class State(NamedTuple):
 
 
 def unpack_state(sealed: bytes) -> State:
-    """Decode the record. Raises ``RecordDamaged``, or ``DataFolderError`` for an unknown format."""
+    """Decode the state record. Raises ``RecordDamaged``, or ``DataFolderError`` for an unknown format."""
     try:
         form, *fields = msgpack.unpackb(verify_checksum(STATE, sealed))
         if form not in FORMATS:

@@ -48,11 +48,11 @@ class Disk(Sized, Protocol):
         ...
 
     def adjust_ballast(self, reserve_bytes: int) -> int | None:
-        """Adjust the ballast's size. Return the free bytes that a full-size ballast leaves, if known."""
+        """Resize the file that reserves disk space. Return the bytes left free at its full size, if known."""
         ...
 
     def delete_obsolete_tables(self) -> None:
-        """Delete the table files that a merge has replaced. Raises ``StorageFailed``."""
+        """Delete the table files that a LevelDB compaction has replaced. Raises ``StorageFailed``."""
         ...
 
     def reclaim(self, start: bytes, stop: bytes, *, is_empty: bool) -> bool:
@@ -120,7 +120,6 @@ class Usage:
         """Return the oldest revision after which the history takes no more than ``bytes_max``."""
 
         def fits(slot: int) -> bool:
-            """Return whether the history after ``slot`` fits in ``bytes_max``."""
             return self._log_bytes(slot + 1) + self._versions_bytes(self._revision_after(slot)) <= bytes_max
 
         slots, state = self._slots, self._state
@@ -134,8 +133,8 @@ class Usage:
         return revisions.start + bisect_left(revisions, True, key=lambda at: self._versions_bytes(at) <= left)
 
     def slot_within(self, slots_max: int, bytes_max: int) -> int:
-        """Return the oldest of the last ``slots_max`` slots from which the log fits in ``bytes_max``; 0 if
-        all of them fit."""
+        """Return the oldest of the last ``slots_max`` slots from which the log fits in ``bytes_max``, or 0 if
+        all those slots fit."""
 
         def fits(slot: int) -> bool:
             return self._disk.bytes_in(number_key(ACCEPTED, slot), family_end(ACCEPTED)) <= bytes_max
