@@ -40,13 +40,13 @@ class _Counts:
         self._since = time.monotonic()
         self._counts = Counter[Hashable]()
 
-    def add(self, thing: Hashable) -> int:
+    def add(self, key: Hashable) -> int:
         now = time.monotonic()
         if now - self._since > self._period_s or len(self._counts) >= COUNTED_MAX:
             self._counts.clear()
             self._since = now
-        self._counts[thing] += 1
-        return self._counts[thing]
+        self._counts[key] += 1
+        return self._counts[key]
 
 
 class Audit:

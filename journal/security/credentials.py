@@ -65,7 +65,7 @@ class Credentials:
 
     def __init__(self, folder: str | Path) -> None:
         self.folder = Path(folder)
-        self._seen: tuple[tuple[int, int], ...] = ()
+        self._loaded_stamps: tuple[tuple[int, int], ...] = ()
         self._contexts: dict[str, ssl.SSLContext] = {}
         self._pem_files: PemFiles | None = None
         self.identity = self._read()
@@ -131,7 +131,7 @@ class Credentials:
         return context
 
     def _refresh(self) -> None:
-        if self._stamps() != self._seen:
+        if self._stamps() != self._loaded_stamps:
             self._read()
 
     def _stamps(self) -> tuple[tuple[int, int], ...]:
@@ -142,7 +142,7 @@ class Credentials:
         return tuple((stat.st_mtime_ns, stat.st_ino) for stat in stats)
 
     def _read(self) -> Identity:
-        seen = self._stamps()
+        stamps = self._stamps()
         try:
             # The standard library has no other function that decodes a certificate file.
             certificate = ssl._ssl._test_decode_cert(str(self.folder / OWN))  # type: ignore[attr-defined]
@@ -151,7 +151,7 @@ class Credentials:
         who = identity_of(certificate)
         if who is None:
             raise self._unusable(f"the certificate in {OWN} names no identity")
-        self._seen = seen
+        self._loaded_stamps = stamps
         made_at = issued_at(int(certificate["serialNumber"], 16))
         self._life = Lifetime(made_at, ssl.cert_time_to_seconds(certificate["notAfter"]))
         self._contexts.clear()

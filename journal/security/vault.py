@@ -48,7 +48,7 @@ class Vault:
 
     def __init__(self, folder: str | Path) -> None:
         self._path = Path(folder) / SEALING
-        self._seen: tuple[int, int, int] | None = None
+        self._loaded_stamp: tuple[int, int, int] | None = None
         self._keys: dict[str, AESGCM] = {}
         self._refresh()
 
@@ -148,11 +148,11 @@ class Vault:
     def _refresh(self) -> None:
         try:
             stat = self._path.stat()
-            seen = (stat.st_mtime_ns, stat.st_ino, stat.st_size)
-            if seen != self._seen:
+            stamp = (stat.st_mtime_ns, stat.st_ino, stat.st_size)
+            if stamp != self._loaded_stamp:
                 keys = _read(self._path.read_bytes(), str(self._path))
                 self._keys = {key: AESGCM(secret) for key, secret in keys.items()}
-                self._seen = seen
+                self._loaded_stamp = stamp
         except OSError as error:
             raise VaultClosed(f"{self._path}: {error.strerror}. `synod init` creates the keys") from None
 

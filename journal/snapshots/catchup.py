@@ -98,16 +98,16 @@ class CatchUp:
         self._storage = storage
         self._limits = limits
         self._host = host
-        self._found = found
+        self._interrupted = found
         self._retry_s = retry_s
         self._rng = rng
         self._log = log
         self._fetch: Fetch | None = None
-        self._held: Fetch | None = None
+        self._keep_alive: Fetch | None = None
         """The transfer being installed. Its last request is repeated as a keep-alive, so that the source
         retains the log after the snapshot, which this node learns next."""
         self._end: Trailer | None = found.end if found is not None else None
-        self._check: StagedVerifier | None = None
+        self._verifier: StagedVerifier | None = None
         self._steps: Iterator[list[Write]] = iter(())
         self._clearing = False
         self._avoided: tuple[NodeId, float] | None = None
@@ -119,7 +119,7 @@ class CatchUp:
         self.cleared = 0
         """The number of transfers, installed or not, whose staged records were deleted since startup."""
         self._needed = needed
-        self._asked = 0
+        self._peers_tried = 0
         self.is_installing = needed > 0 or (found is not None and found.phase is Phase.INSTALLING)
         """True while a snapshot replaces the key space, or there is no key space. Nothing may be folded."""
         self.is_paused = False
@@ -128,7 +128,7 @@ class CatchUp:
 
     @property
     def is_fetching(self) -> bool:
-        return self._fetch is not None and self._check is None
+        return self._fetch is not None and self._verifier is None
 
     @property
     def is_idle(self) -> bool:
@@ -138,15 +138,15 @@ class CatchUp:
     def replaces(self) -> Slot:
         """The slot of the snapshot being installed, or 0. Until the installation ends, the log up to that
         slot may hold accepted values that were never chosen."""
-        is_replacing = self.is_installing and self._end is not None and self._check is None
+        is_replacing = self.is_installing and self._end is not None and self._verifier is None
         return self._end.slot if is_replacing and self._end is not None else NOTHING
 
     @property
     def described(self) -> str:
         """The snapshot transfer's progress, for status output; empty when idle."""
-        if self.is_installing and self._end is not None and self._check is None:
+        if self.is_installing and self._end is not None and self._verifier is None:
             return f"installing a snapshot of revision {self._end.revision}"
-        if self._check is not None and self._end is not None:
+        if self._verifier is not None and self._end is not None:
             return f"checking a snapshot of revision {self._end.revision}"
         if self._fetch is not None:
             size = self._fetch.bytes / 1_000_000
@@ -156,7 +156,7 @@ class CatchUp:
     def resume(self, now: float) -> None:
         """Continue the transfer that a restart interrupted, if any."""
         self._now = now
-        transfer, self._found = self._found, None
+        transfer, self._interrupted = self._interrupted, None
         if transfer is None:
             return
         if transfer.phase is Phase.FETCHING:
@@ -168,7 +168,7 @@ class CatchUp:
             self._log.info(
                 "snapshot.installing_again", slot=transfer.end.slot, revision=transfer.end.revision
             )
-            self._held = Fetch(transfer.source, transfer.view, last_staged(self._storage), now, now)
+            self._keep_alive = Fetch(transfer.source, transfer.view, last_staged(self._storage), now, now)
             self._install()
         else:
             self._clear(lambda: None)
@@ -206,7 +206,7 @@ class CatchUp:
     def _is_stalled(self) -> bool:
         fetch = self._fetch
         timeout_s = STALL_RETRIES * self._retry_s
-        return fetch is not None and self._check is None and self._now - fetch.heard_at > timeout_s
+        return fetch is not None and self._verifier is None and self._now - fetch.heard_at > timeout_s
 
     def _begin(self, source: NodeId) -> None:
         view = self._rng.getrandbits(62) + 1
@@ -239,7 +239,7 @@ class CatchUp:
                 return
             if end is not None:
                 self._end = end
-                self._check = StagedVerifier(self._storage, end)
+                self._verifier = StagedVerifier(self._storage, end)
             elif fetch.ask_at == float("inf"):
                 self._ask_next()
 
@@ -252,7 +252,7 @@ class CatchUp:
         fetch = self._fetch
         if fetch is None or sender != fetch.source or message.view != fetch.view:
             return
-        if self._check is not None or fetch.ask_at == float("inf"):
+        if self._verifier is not None or fetch.ask_at == float("inf"):
             return  # refuses a request that has already been answered
         self._log.info("snapshot.refused", source=sender, gone=message.is_gone, reason=message.reason)
         if message.is_gone:
@@ -266,10 +266,10 @@ class CatchUp:
     def tick(self, now: float) -> None:
         """Send or resend the snapshot requests that are due."""
         self._now = now
-        if self._held is not None:
-            ask = self._held.ask(now, self._limits.snapshot_idle_s * IN_USE_SHARE / 4)
+        if self._keep_alive is not None:
+            ask = self._keep_alive.ask(now, self._limits.snapshot_idle_s * IN_USE_SHARE / 4)
             if ask is not None:
-                self._host.send(self._held.source, ask)
+                self._host.send(self._keep_alive.source, ask)
         if self.is_paused:
             if self.is_fetching:
                 self._log.warning("snapshot.abandoned", reason="there is no room for it")
@@ -287,15 +287,15 @@ class CatchUp:
             # The core is not lagging, so no Trimmed will arrive. Try each peer in turn instead.
             peers = self._host.peers
             if peers:
-                self._asked += 1
-                self._begin(peers[self._asked % len(peers)])
+                self._peers_tried += 1
+                self._begin(peers[self._peers_tried % len(peers)])
 
     # -- checking -----------------------------------------------------------------------
 
     def work(self, now: float) -> bool:
         """Verify some fetched records and return whether more remain. After the last, start installing."""
         self._now = now
-        check, end, fetch = self._check, self._end, self._fetch
+        check, end, fetch = self._verifier, self._end, self._fetch
         if check is None or end is None or fetch is None:
             return False
         try:
@@ -305,7 +305,7 @@ class CatchUp:
             self._log.error("snapshot.wrong", source=fetch.source, reason=str(error))
             self._discard(avoid=fetch.source)
             return False
-        self._check, self._fetch = None, None
+        self._verifier, self._fetch = None, None
         if end.slot < self._needed if self._needed else end.slot <= self._host.chosen:
             self._log.info("snapshot.late", slot=end.slot, chosen=self._host.chosen)
             self._discard(avoid=None)
@@ -318,14 +318,14 @@ class CatchUp:
             bytes=fetch.bytes,
         )
         self.is_installing = True
-        self._held, fetch.ask_at = fetch, now
+        self._keep_alive, fetch.ask_at = fetch, now
         marker = Transfer(Phase.INSTALLING, fetch.source, fetch.view, end).write()
-        self._host.begin_install(end, marker, self._marked)
+        self._host.begin_install(end, marker, self._on_marker_durable)
         return False
 
     # -- installing ---------------------------------------------------------------------
 
-    def _marked(self) -> None:
+    def _on_marker_durable(self) -> None:
         self._host.pin_read_view()
         self._install()
 
@@ -344,7 +344,7 @@ class CatchUp:
     def _installed(self) -> None:
         end = self._end
         assert end is not None
-        self._end, self._held = None, None
+        self._end, self._keep_alive = None, None
         self._needed = NOTHING
         self.is_installing = False
         self.fetched += 1
@@ -360,7 +360,7 @@ class CatchUp:
         self._discard_staged(lambda: None)
 
     def _discard_staged(self, then: Callable[[], None]) -> None:
-        self._fetch, self._check, self._end = None, None, None
+        self._fetch, self._verifier, self._end = None, None, None
         self._clearing = True
         self._host.write([Transfer(Phase.CLEARING).write()], sync=False, written=lambda: self._clear(then))
 

@@ -53,11 +53,11 @@ class Transfer(NamedTuple):
 
 def read_transfer(reader: Reader) -> Transfer | None:
     """Return the transfer that was in progress before a restart, if any. Raises ``RecordDamaged``."""
-    sealed = reader.get(TRANSFER)
-    if sealed is None:
+    raw = reader.get(TRANSFER)
+    if raw is None:
         return None
     try:
-        phase, source, view, end = msgpack.unpackb(verify_checksum(TRANSFER, sealed))
+        phase, source, view, end = msgpack.unpackb(verify_checksum(TRANSFER, raw))
         return Transfer(Phase(phase), NodeId(source), view, Trailer.unpack(end) if end else None)
     except (ValueError, TypeError, ProtocolViolation) as error:
         raise RecordDamaged(TRANSFER, f"it does not decode: {error}") from error

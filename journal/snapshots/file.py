@@ -25,7 +25,7 @@ class SnapshotWriter:
         self._path = path
         self.partial = path.with_name(f".{path.name}.partial-{os.getpid()}")
         """The temporary path, used until the file is complete."""
-        self._is_whole = False
+        self._is_complete = False
         self.bytes = 0
         if path.exists():
             raise FileExistsError(f"{path} exists already: choose another name, or remove it")
@@ -44,7 +44,7 @@ class SnapshotWriter:
         self._write(pack_block(KIND_END, packed))
         self._file.flush()
         os.fsync(self._file.fileno())
-        self._is_whole = True
+        self._is_complete = True
 
     def _write(self, data: bytes) -> None:
         self._file.write(data)
@@ -57,7 +57,7 @@ class SnapshotWriter:
         self, _kind: type[BaseException] | None, error: BaseException | None, _trace: TracebackType | None
     ) -> None:
         self._file.close()
-        if error is not None or not self._is_whole:
+        if error is not None or not self._is_complete:
             self.partial.unlink(missing_ok=True)
             return
         self.partial.rename(self._path)

@@ -107,11 +107,11 @@ class Reader:
             raise SnapshotDamaged(0, "it is not a Synod snapshot")
         kind, payload = self._block()
         if kind != KIND_HEADER:
-            raise self._wrong("its first block is not a header")
+            raise self._damaged("its first block is not a header")
         try:
             self.header = Header.unpack(payload)
         except ProtocolViolation as error:
-            raise self._wrong(str(error)) from error
+            raise self._damaged(str(error)) from error
 
     def records(self) -> Iterator[Record]:
         """Yield (key, checksummed value) for every record, in key order."""
@@ -167,5 +167,5 @@ class Reader:
         self._position += count
         return data
 
-    def _wrong(self, why: str) -> SnapshotDamaged:
+    def _damaged(self, why: str) -> SnapshotDamaged:
         return SnapshotDamaged(self._position, why)

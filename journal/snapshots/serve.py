@@ -50,9 +50,9 @@ class Source:
         self._window = window_slots_max
         self._records: Iterator[Record] = iter(())
         self._position: bytes | None = None
-        self._ahead: Record | None = None
+        self._next_record: Record | None = None
         self._digest = Digest()
-        self._is_read = False
+        self._is_being_read = False
         self._is_closed = False
 
     def chunk(self, after: bytes, bytes_max: int) -> tuple[bytes, bytes]:
@@ -60,14 +60,14 @@ class Source:
         last). Raises ``RecordDamaged`` rather than serving a corrupt record."""
         if self._position != after:
             self._records = walk(self._view, after)
-            self._ahead = next(self._records, None)
+            self._next_record = next(self._records, None)
         self._position = None  # an unreadable record ends the iterator, so a retry must start a new one
         digest = self._digest
         packed: list[bytes] = []
         size = 0
         last = after
-        while self._ahead is not None:
-            key, value = self._ahead
+        while self._next_record is not None:
+            key, value = self._next_record
             record = pack_record(key, value)
             if packed and size + len(record) > bytes_max:
                 break
@@ -77,9 +77,9 @@ class Source:
             last = key
             if key > digest.last:  # a retried chunk must not be hashed twice
                 digest.add(key, record)
-            self._ahead = next(self._records, None)
+            self._next_record = next(self._records, None)
         self._position = last
-        return b"".join(packed), b"" if self._ahead is not None else self._end().pack()
+        return b"".join(packed), b"" if self._next_record is not None else self._end().pack()
 
     def has_read(self, key: bytes) -> bool:
         """Return whether ``key`` is at or before the last record read."""
@@ -104,32 +104,32 @@ class Source:
         )
 
     def _memberships(self) -> Iterator[tuple[Slot, Membership]]:
-        for key, sealed in self._view.iterate(MEMBERSHIP, family_end(MEMBERSHIP)):
-            yield Slot(number_of(key) + self._window), Membership.unpack(verify_checksum(key, sealed))
+        for key, raw in self._view.iterate(MEMBERSHIP, family_end(MEMBERSHIP)):
+            yield Slot(number_of(key) + self._window), Membership.unpack(verify_checksum(key, raw))
 
     def _promised(self) -> Ballot:
-        sealed = self._view.get(PROMISED)
-        if sealed is None:
+        raw = self._view.get(PROMISED)
+        if raw is None:
             return Ballot.ZERO
-        round_, node = _BALLOT.unpack(verify_checksum(PROMISED, sealed))
+        round_, node = _BALLOT.unpack(verify_checksum(PROMISED, raw))
         return Ballot(round_, NodeId(node))
 
     @contextmanager
     def being_read(self) -> Iterator[Source]:
         """Defer ``close`` until the ``with`` block ends, since another thread may be reading the view."""
-        assert not self._is_read, "one reader at a time"
-        self._is_read = True
+        assert not self._is_being_read, "one reader at a time"
+        self._is_being_read = True
         try:
             yield self
         finally:
-            self._is_read = False
+            self._is_being_read = False
             if self._is_closed:
                 self.close()
 
     def close(self) -> None:
         self._is_closed = True
-        if not self._is_read:
-            self._records, self._ahead, self._position = iter(()), None, None
+        if not self._is_being_read:
+            self._records, self._next_record, self._position = iter(()), None, None
             self._view.close()
 
 
@@ -142,7 +142,7 @@ class Server:
         self._first = first
         self._window = window_slots_max
         self._open: dict[NodeId, tuple[int, Source]] = {}
-        self._used: dict[NodeId, float] = {}
+        self._last_used_at: dict[NodeId, float] = {}
         self._finished: set[NodeId] = set()
 
     def source(self) -> Source | None:
@@ -162,7 +162,7 @@ class Server:
                 return SnapshotRefused(ask.view, True, "the view is no longer open")
             self._close(asker)  # the requester has restarted its transfer
             if self._finished and len(self._open) >= self._limits.snapshot_views_max:
-                self._close(min(self._finished, key=self._used.__getitem__))
+                self._close(min(self._finished, key=self._last_used_at.__getitem__))
             if len(self._open) >= self._limits.snapshot_views_max:
                 limit = self._limits.snapshot_views_max
                 return SnapshotRefused(ask.view, False, f"snapshot_views_max={limit} is reached")
@@ -172,7 +172,7 @@ class Server:
             self._open[asker] = ask.view, source
         elif not source.has_read(ask.after):
             return SnapshotRefused(ask.view, True, "the view has not been read that far")
-        self._used[asker] = now
+        self._last_used_at[asker] = now
         return source
 
     def chunk(self, source: Source, ask: SnapshotAsk) -> SnapshotChunk:
@@ -197,13 +197,13 @@ class Server:
         in_use_s = self._limits.snapshot_idle_s * IN_USE_SHARE
         for asker, (_view, source) in list(self._open.items()):
             has_caught_up = known.get(asker, 0) >= max(source.state.applied, enough)
-            if has_caught_up and now - self._used[asker] >= in_use_s:
+            if has_caught_up and now - self._last_used_at[asker] >= in_use_s:
                 self._close(asker)
 
     def tick(self, now: float) -> None:
         """Close the views that have had no request for ``snapshot_idle_s``."""
         for asker in [
-            asker for asker, used in self._used.items() if now - used >= self._limits.snapshot_idle_s
+            asker for asker, used in self._last_used_at.items() if now - used >= self._limits.snapshot_idle_s
         ]:
             self._close(asker)
 
@@ -222,7 +222,7 @@ class Server:
 
     def _close(self, asker: NodeId) -> None:
         _view, source = self._open.pop(asker, (0, None))
-        self._used.pop(asker, None)
+        self._last_used_at.pop(asker, None)
         self._finished.discard(asker)
         if source is not None:
             source.close()

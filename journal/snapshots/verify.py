@@ -225,13 +225,13 @@ def _describe_key(key: bytes) -> str:
 def _verify_records(storage: Storage, report: Report, known: set[bytes]) -> State | None:
     """Verify every record's key prefix and checksum. Return the state record, if it is readable."""
     damaged = 0
-    for key, sealed in storage.iterate(b"", None):
+    for key, raw in storage.iterate(b"", None):
         report.records += 1
         if key[:1] not in known:
             report.find(f"{_describe_key(key)}: no record of this kind belongs here ({key[:40]!r})")
             continue
         try:
-            verify_checksum(key[1:] if key[:1] == records.STAGED else key, sealed)
+            verify_checksum(key[1:] if key[:1] == records.STAGED else key, raw)
         except RecordDamaged as error:
             damaged += 1
             report.find(f"{_describe_key(key)}: {str(error).partition(': ')[2]}")
@@ -264,9 +264,9 @@ def _verify_identity(storage: Storage, report: Report) -> None:
 
 def _payload(storage: Storage, key: bytes) -> bytes | None:
     """Return a record's payload, or None if it is missing or corrupt (which is already reported)."""
-    sealed = storage.get(key)
+    raw = storage.get(key)
     try:
-        return None if sealed is None else verify_checksum(key, sealed)
+        return None if raw is None else verify_checksum(key, raw)
     except RecordDamaged:
         return None
 
@@ -278,16 +278,14 @@ def _verify_chain(storage: Storage, report: Report, state: State | None) -> bool
     """Verify the hash chain slot by slot. Return whether the log is complete from slot 1 on."""
     applied = 0 if state is None else state.applied
     first = applied + 1
-    for key, _sealed in storage.iterate(records.OUTCOME, family_end(records.OUTCOME)):
+    for key, _raw in storage.iterate(records.OUTCOME, family_end(records.OUTCOME)):
         first = min(first, int(number_of(key)))
         break
     report.facts["log_first"] = first
-    for key, _sealed in storage.iterate(
-        number_key(records.OUTCOME, applied + 1), family_end(records.OUTCOME)
-    ):
+    for key, _raw in storage.iterate(number_key(records.OUTCOME, applied + 1), family_end(records.OUTCOME)):
         report.find(f"{_describe_key(key)}: it is above the applied slot {applied}")
     for family in (records.ACCEPTED, records.IDENTIFIER):
-        for key, _sealed in storage.iterate(family, number_key(family, first)):
+        for key, _raw in storage.iterate(family, number_key(family, first)):
             report.find(f"{_describe_key(key)}: it is below the first outcome, of slot {first}")
     before: Outcome | None = Outcome(CHAIN_START, 0, 0, b"") if first == 1 else None  # type: ignore[arg-type]
     is_whole = first == 1
@@ -348,13 +346,13 @@ def _verify_link(report: Report, slot: Slot, before: Outcome, outcome: Outcome, 
 
 def _verify_references(storage: Storage, report: Report, state: State | None) -> None:
     if state is None:
-        for key, _sealed in walk(storage, families=FAMILIES):
+        for key, _raw in walk(storage, families=FAMILIES):
             report.find(f"{_describe_key(key)}: it exists without a state record")
         return
     referenced: dict[tuple[bytes, int], int] = {}  # (key, end revision) -> the expected ordinal
     bound: dict[bytes, int] = {}
-    for key, sealed in _present(storage, report):
-        record = _decoded(report, key, sealed)
+    for key, raw in _present(storage, report):
+        record = _decoded(report, key, raw)
         if record is None:
             continue
         _note_predecessor(referenced, key[1:], record, state)
@@ -365,8 +363,8 @@ def _verify_references(storage: Storage, report: Report, state: State | None) ->
         if record[BOUND_TO]:
             bound[key[1:]] = record[BOUND_TO]
     history: dict[tuple[bytes, int], int] = {}
-    for key, sealed in storage.iterate(records.HISTORY, family_end(records.HISTORY)):
-        record = _decoded(report, key, sealed)
+    for key, raw in storage.iterate(records.HISTORY, family_end(records.HISTORY)):
+        record = _decoded(report, key, raw)
         end = int(number_of(key[:9]))
         if record is not None:
             _note_predecessor(referenced, key[9:], record, state)
@@ -411,10 +409,10 @@ def _verify_pages(
 ) -> None:
     """Add the older versions whose values are in the log to ``history``, and check that they are readable."""
     try:
-        for key, sealed in storage.iterate(
+        for key, raw in storage.iterate(
             number_key(records.ENDED, state.compacted + 1), family_end(records.ENDED)
         ):
-            page = unpack_page(key, sealed)
+            page = unpack_page(key, raw)
             for name, end, head in zip(page.keys, page.ends, page.heads, strict=True):
                 record = parse(head)
                 if end > state.compacted:
@@ -429,13 +427,13 @@ def _verify_pages(
         )
 
 
-def _decoded(report: Report, key: bytes, sealed: bytes) -> Stored | None:
+def _decoded(report: Report, key: bytes, raw: bytes) -> Stored | None:
     try:
-        verify_checksum(key, sealed)
+        verify_checksum(key, raw)
     except RecordDamaged:
         return None  # already reported
     try:
-        return decode(key, sealed)
+        return decode(key, raw)
     except RecordDamaged as error:
         report.find(f"{_describe_key(key)}: {error}")
         return None
@@ -450,10 +448,8 @@ def _note_predecessor(
 
 
 def _verify_leases(storage: Storage, report: Report, bound: dict[bytes, int]) -> None:
-    leases = {
-        int(number_of(key)) for key, _sealed in storage.iterate(records.LEASE, family_end(records.LEASE))
-    }
-    for key, _sealed in storage.iterate(records.BINDING, family_end(records.BINDING)):
+    leases = {int(number_of(key)) for key, _raw in storage.iterate(records.LEASE, family_end(records.LEASE))}
+    for key, _raw in storage.iterate(records.BINDING, family_end(records.BINDING)):
         lease, name = int(records.NUMBER.unpack_from(key, 1)[0]), key[9:]
         if lease not in leases:
             report.find(f"binding of {name!r} to lease {lease}: there is no such lease")
@@ -511,19 +507,19 @@ def _compare(storage: Storage, replayed: Storage, report: Report, state: State) 
 
 
 def _intact(stored: Iterator[tuple[bytes, bytes]], report: Report) -> Iterator[tuple[bytes, bytes]]:
-    for key, sealed in stored:
+    for key, raw in stored:
         try:
-            verify_checksum(key, sealed)
+            verify_checksum(key, raw)
         except RecordDamaged:
             continue  # already reported
-        yield key, sealed
+        yield key, raw
 
 
-def _may_be_compacted(key: bytes, sealed: bytes, state: State) -> bool:
+def _may_be_compacted(key: bytes, raw: bytes, state: State) -> bool:
     """Return whether compaction may have deleted this record: an old enough version or tombstone."""
     if key[:1] == records.HISTORY:
         return int(number_of(key[:9])) <= state.compacted
     if key[:1] == records.CURRENT:
-        record = decode(key, sealed)
+        record = decode(key, raw)
         return not record[VERSION] and record[MODIFIED] <= state.compacted
     return False

@@ -107,11 +107,11 @@ class Conditions:
         if not compacted <= at <= revision:
             return reject_revision(at, compacted, revision)
         is_recent = at >= self._recent.floor
-        looked = RangeSet()  # ranges already checked: no key in them was modified after ``at``
+        checked = RangeSet()  # ranges already checked: no key in them was modified after ``at``
         counted: list[bytes] = []  # their keys that count towards FOLD_SCAN_RECORDS_MAX
         for index, (start, end) in enumerate(ranges):
             count = 0
-            for low, high, is_known in looked.parts(start, end):
+            for low, high, is_known in checked.parts(start, end):
                 key: bytes | None = None
                 if is_recent:
                     if not is_known:
@@ -128,7 +128,7 @@ class Conditions:
                     return Rejected(Reason.RANGE, f"ranges[{index}]", key, self._modified(key))
                 if count >= FOLD_SCAN_RECORDS_MAX:
                     return Rejected(Reason.LIMIT, f"ranges[{index}]", start, field="FOLD_SCAN_RECORDS_MAX")
-            looked.add(start, end)
+            checked.add(start, end)
         return None
 
     def _changed_recently(self, at: int, start: bytes, end: bytes) -> Steps[bytes | None]:

@@ -621,7 +621,7 @@ def _without(repeated: set[int], decided: list[T]) -> list[T]:
 
 
 def _family(reader: Reader, family: bytes) -> list[tuple[bytes, bytes]]:
-    return [(key, verify_checksum(key, sealed)) for key, sealed in reader.iterate(family, family_end(family))]
+    return [(key, verify_checksum(key, raw)) for key, raw in reader.iterate(family, family_end(family))]
 
 
 __all__ = ["CHAIN_START", "Change", "Commit", "Folded", "Lease", "Record", "Space", "commits"]

@@ -51,7 +51,7 @@ class Fields:
         items = _members_of(self.map, field)
         present = self._members.get(field)
         if present is None:
-            present = self._members[field] = set(_plain(items))
+            present = self._members[field] = set(_valid_members(items))
         return items, present
 
     def pack(self, changed: Collection[str], added: Sequence[Member] = ()) -> bytes:
@@ -121,16 +121,16 @@ def set_remove(value: Fields, field: str, members: Sequence[Member]) -> bytes:
         if member not in present:
             raise Refused(Reason.SET, field, member)
         present.discard(member)
-    gone = set(members)
+    removed = set(members)
     value.map[field] = [
         member
         for member in items
-        if (type(member) is not int and type(member) is not str) or member not in gone
+        if (type(member) is not int and type(member) is not str) or member not in removed
     ]
     return value.pack((field,))
 
 
-def _plain(members: list[Any]) -> list[Member]:
+def _valid_members(members: list[Any]) -> list[Member]:
     """Return the items that can be set members: ints and strings. ``True`` and 1.0 do not count as 1."""
     return [member for member in members if type(member) is int or type(member) is str]
 

@@ -91,8 +91,8 @@ def unpack_page(key: bytes, sealed: bytes) -> Page:
 
 def first_page(reader: Reader, after: int) -> Page | None:
     """Return the first stored ``Page`` of superseded versions whose slot ends after revision ``after``."""
-    for key, sealed in reader.iterate(number_key(ENDED, after + 1), family_end(ENDED)):
-        return unpack_page(key, sealed)
+    for key, raw in reader.iterate(number_key(ENDED, after + 1), family_end(ENDED)):
+        return unpack_page(key, raw)
     return None
 
 
@@ -115,11 +115,11 @@ class OlderVersions:
         stored_key = number_key(ENDED, last)
         heads = self._find(stored_key)
         if heads is None:
-            sealed = self._reader.get(stored_key)
-            if sealed is None:
+            raw = self._reader.get(stored_key)
+            if raw is None:
                 return None
-            heads = unpack_page(stored_key, sealed).by_end()
-            self._add_to_cache(stored_key, len(sealed), heads)
+            heads = unpack_page(stored_key, raw).by_end()
+            self._add_to_cache(stored_key, len(raw), heads)
         return heads.get((key, end))
 
     def value(self, key: bytes, revision: int) -> bytes:
@@ -170,8 +170,8 @@ def _from_pages(view: Reader, start: bytes, compacted: int) -> Iterator[tuple[by
     older = OlderVersions(view, read_slot_index(view).place_of)
     pages: list[Page] = []
     size = 0
-    for key, sealed in view.iterate(number_key(ENDED, first), family_end(ENDED)):
-        page = unpack_page(key, sealed)
+    for key, raw in view.iterate(number_key(ENDED, first), family_end(ENDED)):
+        page = unpack_page(key, raw)
         pages.append(page)
         size += page.size
         if size >= BATCH_BYTES_MAX:

@@ -21,7 +21,7 @@ from journal.space.work import ROWS_TOGETHER, Steps
 class RangeIndex:
     """The live keys and tombstones in the ranges that one offer has deleted so far, so each is read once."""
 
-    __slots__ = ("_dead", "_live", "_merged_count", "_others", "_scanned", "_space", "_staged")
+    __slots__ = ("_changed_keys", "_live", "_merged_count", "_scanned", "_space", "_staged", "_tombstones")
 
     def __init__(self, space: StateView, staged: dict[bytes, Stored]) -> None:
         """``staged`` holds the offer's changes so far. Keys are only ever added to it."""
@@ -30,9 +30,9 @@ class RangeIndex:
         self._scanned = RangeSet()
         self._live: list[bytes] = []
         """Live keys in the scanned ranges, sorted."""
-        self._dead: list[bytes] = []
+        self._tombstones: list[bytes] = []
         """Tombstones in the scanned ranges that count towards FOLD_SCAN_RECORDS_MAX, sorted."""
-        self._others: list[bytes] = []
+        self._changed_keys: list[bytes] = []
         """Keys that the offer has changed other than by a range deletion, sorted."""
         self._merged_count = 0
 
@@ -44,7 +44,7 @@ class RangeIndex:
             if not is_known:
                 yield from self._scan(low, high, live, dead)
             live += len(between(self._live, low, high))
-            dead += bisect_left(self._dead, high) - bisect_left(self._dead, low)
+            dead += bisect_left(self._tombstones, high) - bisect_left(self._tombstones, low)
             if live > FOLD_DELETE_RANGE_KEYS_MAX or dead > FOLD_SCAN_RECORDS_MAX:
                 raise self._too_many(start)
         self._scanned.add(start, end)
@@ -57,11 +57,11 @@ class RangeIndex:
             low = bisect_left(self._live, start)
             del self._live[low : low + len(keys)]
             compacted, staged = self._space.compacted, self._staged
-            dead = between(self._dead, start, end)
-            low, count = bisect_left(self._dead, start), len(dead)
+            dead = between(self._tombstones, start, end)
+            low, count = bisect_left(self._tombstones, start), len(dead)
             dead += [key for key in keys if staged[key][MODIFIED] > compacted]
             dead.sort()
-            self._dead[low : low + count] = dead
+            self._tombstones[low : low + count] = dead
 
     def staged(self, key: bytes, record: Stored) -> None:
         """Record that the offer staged a new ``record`` for ``key``."""
@@ -69,7 +69,7 @@ class RangeIndex:
             return
         for keys, belongs in (
             (self._live, record[VERSION] > 0),
-            (self._dead, not record[VERSION] and record[MODIFIED] > self._space.compacted),
+            (self._tombstones, not record[VERSION] and record[MODIFIED] > self._space.compacted),
         ):
             index = bisect_left(keys, key)
             is_listed = index < len(keys) and keys[index] == key
@@ -79,11 +79,11 @@ class RangeIndex:
                 insort(keys, key)
 
     def _merge_staged(self) -> None:
-        """Add the keys that the offer has changed since the last call to the sorted list ``_others``."""
+        """Add the keys that the offer has changed since the last call to the sorted ``_changed_keys``."""
         new = len(self._staged) - self._merged_count
         if new:
-            self._others += islice(reversed(self._staged), new)
-            self._others.sort()
+            self._changed_keys += islice(reversed(self._staged), new)
+            self._changed_keys.sort()
             self._merged_count = len(self._staged)
 
     def _scan(self, start: bytes, end: bytes, live: int, dead: int) -> Steps[None]:
@@ -99,7 +99,7 @@ class RangeIndex:
             and dead + len(more_dead) <= FOLD_SCAN_RECORDS_MAX
         ):
             extra = space.changed.within(position, end, ROWS_TOGETHER)
-            others = between(self._others, position, end, ROWS_TOGETHER)
+            others = between(self._changed_keys, position, end, ROWS_TOGETHER)
             if others:
                 extra = sorted({*others, *extra})
             rows, position = space.versions.rows(position, end, ROWS_TOGETHER, extra)
@@ -110,13 +110,13 @@ class RangeIndex:
                 elif record[MODIFIED] > space.compacted:
                     more_dead.append(key)
             yield len(rows)
-        for keys, more in ((self._live, more_live), (self._dead, more_dead)):
+        for keys, more in ((self._live, more_live), (self._tombstones, more_dead)):
             index = bisect_left(keys, start)
             keys[index:index] = more
 
     def _too_many(self, start: bytes) -> Refused:
         """Return the error for a range from ``start``, naming the first limit it exceeds in key order."""
         live = self._live[bisect_left(self._live, start) + FOLD_DELETE_RANGE_KEYS_MAX :][:1]
-        dead = self._dead[bisect_left(self._dead, start) + FOLD_SCAN_RECORDS_MAX :][:1]
+        dead = self._tombstones[bisect_left(self._tombstones, start) + FOLD_SCAN_RECORDS_MAX :][:1]
         is_live = not dead or (bool(live) and live < dead)
         return Refused(Reason.LIMIT, "FOLD_DELETE_RANGE_KEYS_MAX" if is_live else "FOLD_SCAN_RECORDS_MAX")

@@ -61,10 +61,10 @@ class SlotIndex:
 
 def read_slot_index(view: Reader) -> SlotIndex:
     """Return the index of all slots retained in the log in ``view``. Raises ``RecordDamaged``."""
-    stretch: SlotIndex | None = None
-    for key, sealed in view.iterate(number_key(OUTCOME, trimmed_slot(view) + 1), family_end(OUTCOME)):
-        head = outcome_head(verify_checksum(key, sealed))
-        if stretch is None:
-            stretch = SlotIndex(number_of(key), head.before)
-        stretch.append(head.after)
-    return stretch or SlotIndex(Slot(1), Revision(0))
+    slots: SlotIndex | None = None
+    for key, raw in view.iterate(number_key(OUTCOME, trimmed_slot(view) + 1), family_end(OUTCOME)):
+        head = outcome_head(verify_checksum(key, raw))
+        if slots is None:
+            slots = SlotIndex(number_of(key), head.before)
+        slots.append(head.after)
+    return slots or SlotIndex(Slot(1), Revision(0))

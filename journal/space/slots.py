@@ -107,9 +107,9 @@ class Slots:
         begin = number_key(OUTCOME, trimmed_slot(reader) + 1)  # avoids scanning LevelDB's deletion markers
         self.base = self._space.revision
         self._recent_slots = SlotIndex(self.first, self.base)
-        for key, sealed in reader.iterate(begin, family_end(OUTCOME)):
+        for key, raw in reader.iterate(begin, family_end(OUTCOME)):
             if number_of(key) < self.first:
-                self.first, self.base = number_of(key), outcome_head(verify_checksum(key, sealed)).before
+                self.first, self.base = number_of(key), outcome_head(verify_checksum(key, raw)).before
             break
 
     def folded(self, revision: Revision, entry_bytes: int) -> None:
@@ -133,8 +133,8 @@ class Slots:
         outcome = self._space.versions.outcome(slot)
         if outcome is None and 0 < slot <= self._space.applied:
             key = number_key(OUTCOME, slot)
-            sealed = self._space.reader.get(key)
-            outcome = None if sealed is None else verify_checksum(key, sealed)
+            raw = self._space.reader.get(key)
+            outcome = None if raw is None else verify_checksum(key, raw)
         return outcome
 
     def chain_at(self, slot: Slot) -> bytes | None:
@@ -167,10 +167,10 @@ class Slots:
             raise RevisionInFuture(revision, self._space.revision)
         if revision <= self.base:
             raise RevisionCompacted(revision, Revision(self.base + 1))
-        lately = self._recent_slots
-        if revision > lately.base:
-            return lately.place_of(revision)
-        low, high = int(self.first), lately.first - 1
+        recent = self._recent_slots
+        if revision > recent.base:
+            return recent.place_of(revision)
+        low, high = int(self.first), recent.first - 1
         while low < high:
             middle = (low + high) // 2
             if self._after(middle) >= revision:
@@ -211,8 +211,8 @@ class Slots:
             (number_key(family, slot), None) for slot in range(first, last) for family in LOG_FAMILIES
         ]
         outcomes = self._space.reader.iterate(number_key(OUTCOME, first), number_key(OUTCOME, last))
-        for key, sealed in outcomes:
-            head = outcome_head(verify_checksum(key, sealed))
+        for key, raw in outcomes:
+            head = outcome_head(verify_checksum(key, raw))
             if head.after > head.before:
                 removed.append((number_key(ENDED, head.after), None))
             self.base = head.after

@@ -163,10 +163,10 @@ def read_unstored(view: Reader, state: State) -> tuple[list[UnsettledSlot], dict
     slots: list[UnsettledSlot] = []
     unstored: dict[bytes, Stored] = {}
     following = state.settled + 1
-    for key, sealed in view.iterate(number_key(OUTCOME, following), number_key(OUTCOME, state.applied + 1)):
+    for key, raw in view.iterate(number_key(OUTCOME, following), number_key(OUTCOME, state.applied + 1)):
         if number_of(key) != following:
             break
-        slots.append(_replay(view, Slot(following), verify_checksum(key, sealed), unstored))
+        slots.append(_replay(view, Slot(following), verify_checksum(key, raw), unstored))
         following += 1
     if following <= state.applied:
         raise RecordDamaged(number_key(OUTCOME, following), "it is missing, though its slot is not settled")
@@ -176,9 +176,9 @@ def read_unstored(view: Reader, state: State) -> tuple[list[UnsettledSlot], dict
 def missing_pages(view: Reader, state: State) -> Iterator[RecordDamaged]:
     """Yield an error if storage does not hold as many ``older.Page`` records as ``state.pages`` says."""
     key = number_key(OUTCOME, state.settled + 1)
-    sealed = view.get(key)
-    if sealed is not None:
-        first = number_key(ENDED, outcome_head(verify_checksum(key, sealed)).before + 1)
+    raw = view.get(key)
+    if raw is not None:
+        first = number_key(ENDED, outcome_head(verify_checksum(key, raw)).before + 1)
         pages = sum(1 for _page in view.iterate(first, family_end(ENDED)))
         if pages != state.pages:
             why = f"after slot {state.settled} there are {pages} pages, expected {state.pages}"
@@ -189,10 +189,10 @@ def _replay(view: Reader, slot: Slot, outcome: bytes, unstored: dict[bytes, Stor
     """Update ``unstored``, the deferred key versions, with the changes in the log entry of ``slot``."""
     head = outcome_head(outcome)
     page_key = number_key(ENDED, head.after)
-    sealed = view.get(page_key) if head.after > head.before else None
+    raw = view.get(page_key) if head.after > head.before else None
     heads: dict[tuple[bytes, int], bytes] = {}
-    if sealed is not None:
-        heads = unpack_page(page_key, sealed).by_end()
+    if raw is not None:
+        heads = unpack_page(page_key, raw).by_end()
     keys: dict[bytes, None] = {}
     try:
         entry = read_value(view, slot)
@@ -210,7 +210,7 @@ def _replay(view: Reader, slot: Slot, outcome: bytes, unstored: dict[bytes, Stor
         raise RecordDamaged(number_key(OUTCOME, slot), f"its log entry is unreadable: {error}") from error
     if heads:
         raise RecordDamaged(page_key, "it has versions that no commit of its slot ended")
-    return UnsettledSlot(slot, head.after, len(entry), list(keys), sealed is not None)
+    return UnsettledSlot(slot, head.after, len(entry), list(keys), raw is not None)
 
 
 def present(view: Reader, start: bytes = CURRENT) -> Iterator[tuple[bytes, bytes]]:
@@ -219,13 +219,13 @@ def present(view: Reader, start: bytes = CURRENT) -> Iterator[tuple[bytes, bytes
     state = read_state(view)
     unstored = {} if state is None else read_unstored(view, state)[1]
     left = {key for key in unstored if CURRENT + key >= start}
-    for stored_key, sealed in view.iterate(start, family_end(CURRENT)):
+    for stored_key, raw in view.iterate(start, family_end(CURRENT)):
         key = stored_key[1:]
         if key in left:
             left.discard(key)
             yield stored_key, with_checksum(stored_key, unstored[key][PAYLOAD])
         else:
-            yield stored_key, sealed
+            yield stored_key, raw
     for key in left:
         raise RecordDamaged(CURRENT + key, "it is missing, though a later version of the key is in the log")
 

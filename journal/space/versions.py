@@ -158,9 +158,9 @@ class Versions:
         """Restore the flushed revision, the deferred writes and the compaction cursor from storage."""
         self._flushed_revision = state.revision
         self.unstored.restore(self._reader, state)
-        sealed = self._reader.get(SWEPT)
-        if sealed is not None:
-            self._cursor = verify_checksum(SWEPT, sealed)
+        raw = self._reader.get(SWEPT)
+        if raw is not None:
+            self._cursor = verify_checksum(SWEPT, raw)
 
     def read_from(self, reader: Reader) -> None:
         """Switch to ``reader``, which must hold the same records."""
@@ -197,8 +197,8 @@ class Versions:
         record = self.unstored.records.get(key)
         if record is None:
             stored_key = CURRENT + key
-            sealed = self._reader.get(stored_key)
-            record = ABSENT if sealed is None else decode(stored_key, sealed)
+            raw = self._reader.get(stored_key)
+            record = ABSENT if raw is None else decode(stored_key, raw)
         return record
 
     def rows(
@@ -215,7 +215,7 @@ class Versions:
         overlay = merge(*(slot.keys_in(start, end, rows_max) for slot in self._unflushed), extra)
         stop = CURRENT + end if end else family_end(CURRENT)
         changed = next(overlay, None)
-        for stored_key, sealed in self._reader.iterate(CURRENT + start, stop):
+        for stored_key, raw in self._reader.iterate(CURRENT + start, stop):
             key = stored_key[1:]
             while changed is not None and changed < key:
                 yield changed, self.current(changed)
@@ -224,7 +224,7 @@ class Versions:
                 yield key, self.current(key)
                 changed = _next_after(overlay, key)
             else:
-                yield key, self.unstored.records.get(key) or decode(stored_key, sealed)
+                yield key, self.unstored.records.get(key) or decode(stored_key, raw)
         while changed is not None:
             yield changed, self.current(changed)
             changed = _next_after(overlay, changed)
@@ -248,20 +248,20 @@ class Versions:
         history from ``record`` if that is newer."""
         if record[MODIFIED] <= revision:
             return record
-        record, is_whole, _end = self._walk_back(key, record, revision)
-        if is_whole or not record[VERSION]:
+        record, has_value, _end = self._walk_back(key, record, revision)
+        if has_value or not record[VERSION]:
             return record
         return parse(record[PAYLOAD] + self._older.value(key, record[MODIFIED]))
 
     def changes_after(self, key: bytes, revision: int) -> tuple[int, int]:
         """Return how often ``key`` changed after ``revision``, and when first. Reads no log entry."""
         current = self.current(key)
-        record, _is_whole, end = self._walk_back(key, current, revision)
+        record, _has_value, end = self._walk_back(key, current, revision)
         return current[ORDINAL] - record[ORDINAL], end
 
     def _walk_back(self, key: bytes, record: Stored, revision: int) -> tuple[Stored, bool, int]:
         """Return (the record as of ``revision``, whether it has its value, the revision superseding it)."""
-        is_whole, end = True, 0
+        has_value, end = True, 0
         while record[MODIFIED] > revision:
             ordinal, payload = record[ORDINAL], record[PAYLOAD]
             bits = ordinal.bit_count()
@@ -273,13 +273,13 @@ class Versions:
             end = trail[index]
             if ordinal == 1:
                 return ABSENT, True, end
-            record, is_whole = self._ended(key, end)
+            record, has_value = self._ended(key, end)
             if record[ORDINAL] != ordinal - 1:
                 raise RecordDamaged(
                     HISTORY + NUMBER.pack(end) + key,
                     f"it is record {record[ORDINAL]} of its key, but the trail leads to record {ordinal - 1}",
                 )
-        return record, is_whole, end
+        return record, has_value, end
 
     def _ended(self, key: bytes, end: int) -> tuple[Stored, bool]:
         """Return the record of ``key`` superseded at revision ``end``, and whether it includes its value."""
@@ -288,9 +288,9 @@ class Versions:
                 if end <= slot.revision:
                     return slot.ended(key, end), True
         stored_key = HISTORY + NUMBER.pack(end) + key
-        sealed = self._reader.get(stored_key)
-        if sealed is not None:
-            return decode(stored_key, sealed), True
+        raw = self._reader.get(stored_key)
+        if raw is not None:
+            return decode(stored_key, raw), True
         head = self._older.head(key, end)
         if head is None:
             raise RecordDamaged(stored_key, "it is missing, though a later record leads to it")
@@ -317,7 +317,7 @@ class Versions:
         changed = changes.changed
         page = Page(floor, 0, [], [], [])
         unstored: dict[bytes, Stored] = {}
-        cached_bytes = yield from self._end(changes, page, unstored, writes)
+        cached_bytes = yield from self._store_superseded(changes, page, unstored, writes)
         if page.keys:
             changes.floor = floor
             writes.append(page.record(changes.revision))
@@ -342,7 +342,7 @@ class Versions:
         self._young_bytes += sum([len(record[PAYLOAD]) for record in changed.values()]) - cached_bytes
         self.trim()
 
-    def _end(
+    def _store_superseded(
         self, changes: SlotChanges, page: Page, unstored: dict[bytes, Stored], writes: list[Write]
     ) -> Steps[int]:
         """Add a slot's superseded versions to ``page`` without their values, or else whole to ``writes``. Add
@@ -464,7 +464,7 @@ class Versions:
             return []
         rows = list(islice(self._reader.iterate(self._cursor, stop), max_records))
         writes: list[Write] = []
-        for stored_key, _sealed in rows:
+        for stored_key, _raw in rows:
             writes.append((stored_key, None))
             end, key = NUMBER.unpack_from(stored_key, 1)[0], stored_key[9:]
             record = self._peek(key)
@@ -496,13 +496,13 @@ def without_history(writes: list[Write], compacted: int) -> tuple[list[Write], i
     versions. The stripped records are kept, because ``compact_step`` finds the tombstones through them."""
     kept: list[Write] = []
     left = 0
-    for key, sealed in writes:
-        if sealed is not None and key[:1] == HISTORY:
+    for key, raw in writes:
+        if raw is not None and key[:1] == HISTORY:
             if NUMBER.unpack_from(key, 1)[0] <= compacted:
-                sealed = with_checksum(key, head_of(decode(key, sealed)))
+                raw = with_checksum(key, head_of(decode(key, raw)))
             else:
-                left += len(sealed) - CHECKSUM.size
-        kept.append((key, sealed))
+                left += len(raw) - CHECKSUM.size
+        kept.append((key, raw))
     return kept, left
 
 

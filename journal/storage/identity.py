@@ -149,11 +149,11 @@ async def claim(
 
 def read_identity(storage: Storage, name: str) -> Identity | None:
     """Return the directory's identity, if any. Raises ``RecordDamaged`` or ``DataFolderError`` (format)."""
-    sealed = storage.get(IDENTITY)
-    if sealed is None:
+    raw = storage.get(IDENTITY)
+    if raw is None:
         return None
     try:
-        fields: dict[str, Any] = msgpack.unpackb(verify_checksum(IDENTITY, sealed))
+        fields: dict[str, Any] = msgpack.unpackb(verify_checksum(IDENTITY, raw))
         version = fields["format"]
         if version not in (FORMAT, FORMAT_MARKED):
             raise DataFolderError(f"{name} has format {version}; this version reads up to {FORMAT_MARKED}")

@@ -64,7 +64,7 @@ fifth of a node's CPU under load (docs/concepts/decisions.md), and a journal's s
 _FILE_CLOCK = getattr(time, "CLOCK_REALTIME_COARSE", time.CLOCK_REALTIME)
 """The clock that file systems use for modification times."""
 _AFTER_ALL_KEYS = b"\xff\xff\xff"
-_USED = b"leveldb.approximate-memory-usage"
+_MEMORY_USAGE = b"leveldb.approximate-memory-usage"
 _NO_SPACE = tuple(map(os.strerror, (errno.ENOSPC, errno.EDQUOT)))
 _TOP_LEVELS = re.compile(rb"^ +[01] +\d+ +(\d+) ", re.MULTILINE)
 """Extracts the sizes of levels 0 and 1, in MiB, from ``leveldb.stats``."""
@@ -114,7 +114,7 @@ class LevelDBStorage(_Reads):
         self._table_bytes = sizing.table_bytes(capacity_bytes(self._path))
         self._top_bytes_max = sizing.top_bytes_max(capacity_bytes(self._path))
         self._limiter = trio.CapacityLimiter(1)
-        self._aside = trio.CapacityLimiter(1)
+        self._read_limiter = trio.CapacityLimiter(1)
         self._mark: SyncMark | None = None
         is_new = not (self._path / "CURRENT").exists()
         try:
@@ -240,7 +240,7 @@ class LevelDBStorage(_Reads):
         """Return whether the next batch may go into a new log file, which LevelDB starts when its write
         buffer is over capacity. The reported usage includes other memory, so there are occasional false
         positives but no false negatives."""
-        used = self._db.get_property(_USED)
+        used = self._db.get_property(_MEMORY_USAGE)
         return used is None or int(used) > self._buffer_bytes
 
     def _sync_logs(self) -> None:
@@ -267,7 +267,7 @@ class LevelDBStorage(_Reads):
             self._synced_mtime_ns = changed_ns
 
     async def aside(self, job: Callable[[], T]) -> T:
-        return await trio.to_thread.run_sync(job, limiter=self._aside)
+        return await trio.to_thread.run_sync(job, limiter=self._read_limiter)
 
     def size_bytes(self) -> int:
         return self._bytes_of("*")

@@ -105,9 +105,9 @@ class LogStore:
         start = applied + 1
         values = self._storage.iterate(number_key(ACCEPTED, start), family_end(ACCEPTED))
         identifiers = self._storage.iterate(number_key(IDENTIFIER, start), family_end(IDENTIFIER))
-        for slot, sealed_value, sealed_identifier in _joined(values, identifiers):
-            value = _readable_value(slot, sealed_value)
-            identifier = _readable_identifier(slot, sealed_identifier)
+        for slot, raw_value, raw_identifier in _joined(values, identifiers):
+            value = _readable_value(slot, raw_value)
+            identifier = _readable_identifier(slot, raw_identifier)
             if value is not None and not _is_superseded(value, identifier):
                 accepted.append(value)
                 if identifier is None or identifier.ballot != value.ballot:
@@ -141,10 +141,10 @@ class LogStore:
         ballots: list[Ballot] = []
         damage: RecordDamaged | None = None
         for key in (PROMISED, PROMISED_COPY):
-            sealed = self._storage.get(key)
+            raw = self._storage.get(key)
             try:
-                if sealed is not None:
-                    ballots.append(_ballot(key, verify_checksum(key, sealed)))
+                if raw is not None:
+                    ballots.append(_ballot(key, verify_checksum(key, raw)))
             except RecordDamaged as error:
                 damage = error
         if not ballots:
@@ -161,10 +161,10 @@ class LogStore:
         memberships: list[tuple[Slot, Membership]] = []
         copies = self._storage.iterate(MEMBERSHIP_COPY, family_end(MEMBERSHIP_COPY))
         first = self._storage.iterate(MEMBERSHIP, family_end(MEMBERSHIP))
-        for chosen, *sealed in _joined(first, copies):
+        for chosen, *raw in _joined(first, copies):
             packed = None
             intact_copies = 0
-            for family, copy in zip((MEMBERSHIP, MEMBERSHIP_COPY), sealed, strict=True):
+            for family, copy in zip((MEMBERSHIP, MEMBERSHIP_COPY), raw, strict=True):
                 key = number_key(family, chosen)
                 try:
                     if copy is not None:
@@ -181,9 +181,9 @@ class LogStore:
 
     def _logged_membership(self, chosen: Slot) -> bytes:
         key = number_key(ACCEPTED, chosen)
-        sealed = self._storage.get(key)
-        if sealed is not None:
-            entry = _accepted(key, sealed).value
+        raw = self._storage.get(key)
+        if raw is not None:
+            entry = _accepted(key, raw).value
             if membership_of(entry) is not None:
                 return entry[1:]
         raise RecordDamaged(number_key(MEMBERSHIP, chosen), "in both copies, and it is not in the log")
@@ -212,12 +212,12 @@ class LogStore:
         records: list[AcceptedValue] = []
         size = 0
         expected = first
-        for key, sealed in self._storage.iterate(number_key(ACCEPTED, first), number_key(ACCEPTED, last + 1)):
-            size += len(sealed)
+        for key, raw in self._storage.iterate(number_key(ACCEPTED, first), number_key(ACCEPTED, last + 1)):
+            size += len(raw)
             if number_of(key) != expected or (records and size > bytes_max):
                 break
             try:
-                records.append(_accepted(key, sealed))
+                records.append(_accepted(key, raw))
             except RecordDamaged as error:
                 self.on_damage(error)
                 if not records:
@@ -236,11 +236,11 @@ class LogStore:
         """Return the intact values of slots ``first`` to ``last``, chosen or not (for ``repair``)."""
         records: list[AcceptedValue] = []
         size = 0
-        for key, sealed in self._storage.iterate(number_key(ACCEPTED, first), number_key(ACCEPTED, last + 1)):
-            record = _readable_value(number_of(key), sealed)
+        for key, raw in self._storage.iterate(number_key(ACCEPTED, first), number_key(ACCEPTED, last + 1)):
+            record = _readable_value(number_of(key), raw)
             if record is not None and size < bytes_max:
                 records.append(record)
-                size += len(sealed)
+                size += len(raw)
         return records
 
     def identifier(self, slot: Slot) -> Identifier | None:
@@ -251,10 +251,10 @@ class LogStore:
 def read_value(storage: Reader, slot: Slot) -> bytes:
     """Return the entry of ``slot``, which is folded and not trimmed. Raises ``RecordDamaged``."""
     key = number_key(ACCEPTED, slot)
-    sealed = storage.get(key)
-    if sealed is None:
+    raw = storage.get(key)
+    if raw is None:
         raise RecordDamaged(key, GONE)
-    return _accepted(key, sealed).value
+    return _accepted(key, raw).value
 
 
 def trimmed_write(slot: Slot) -> Write:
@@ -269,8 +269,8 @@ def trimmed_write(slot: Slot) -> Write:
 
 def trimmed_slot(storage: Reader) -> Slot:
     """Return the last trimmed slot, or 0 if none was trimmed. Raises ``RecordDamaged``."""
-    sealed = storage.get(TRIMMED)
-    return Slot(0) if sealed is None else Slot(NUMBER.unpack(verify_checksum(TRIMMED, sealed))[0])
+    raw = storage.get(TRIMMED)
+    return Slot(0) if raw is None else Slot(NUMBER.unpack(verify_checksum(TRIMMED, raw))[0])
 
 
 def membership_writes(chosen: Slot, packed: bytes) -> list[Write]:
@@ -301,24 +301,24 @@ def _ballot(key: bytes, payload: bytes) -> Ballot:
     return Ballot(round_, NodeId(node))
 
 
-def _accepted(key: bytes, sealed: bytes) -> AcceptedValue:
-    payload = verify_checksum(key, sealed)
+def _accepted(key: bytes, raw: bytes) -> AcceptedValue:
+    payload = verify_checksum(key, raw)
     return AcceptedValue(number_of(key), _ballot(key, payload), payload[_BALLOT.size :])
 
 
-def _readable_value(slot: Slot, sealed: bytes | None) -> AcceptedValue | None:
+def _readable_value(slot: Slot, raw: bytes | None) -> AcceptedValue | None:
     try:
-        return None if sealed is None else _accepted(number_key(ACCEPTED, slot), sealed)
+        return None if raw is None else _accepted(number_key(ACCEPTED, slot), raw)
     except RecordDamaged:
         return None
 
 
-def _readable_identifier(slot: Slot, sealed: bytes | None) -> Identifier | None:
-    if sealed is None:
+def _readable_identifier(slot: Slot, raw: bytes | None) -> Identifier | None:
+    if raw is None:
         return None
     key = number_key(IDENTIFIER, slot)
     try:
-        payload = verify_checksum(key, sealed)
+        payload = verify_checksum(key, raw)
     except RecordDamaged:
         return None
     if len(payload) != _IDENTIFIER.size:

@@ -27,8 +27,8 @@ INCARNATION_BYTES = 8
 def load_peers(storage: Storage) -> dict[NodeId, bytes]:
     """Return each peer's incarnation (its data directory's random id). Raises ``RecordDamaged``."""
     incarnations: dict[NodeId, bytes] = {}
-    for key, sealed in storage.iterate(PEER, family_end(PEER)):
-        incarnation = verify_checksum(key, sealed)
+    for key, raw in storage.iterate(PEER, family_end(PEER)):
+        incarnation = verify_checksum(key, raw)
         if len(key) != 1 + NUMBER.size or len(incarnation) != INCARNATION_BYTES:
             raise RecordDamaged(key, "it is not the incarnation of a peer")
         incarnations[NodeId(number_of(key))] = incarnation
@@ -43,8 +43,8 @@ def peer_write(peer: NodeId, incarnation: bytes) -> Write:
 
 def load_disowned(storage: Storage) -> str:
     """Return the reason why peers rejected this node's data directory; empty if they have not."""
-    sealed = storage.get(DISOWNED)
-    return "" if sealed is None else verify_checksum(DISOWNED, sealed).decode()
+    raw = storage.get(DISOWNED)
+    return "" if raw is None else verify_checksum(DISOWNED, raw).decode()
 
 
 def disowned_write(reason: str) -> Write:

@@ -31,8 +31,8 @@ Entries = tuple[tuple[int, int], ...]
 
 def load_starts(storage: Storage) -> Entries:
     """Return this node's recent process starts, each with the number of synced batches at that time."""
-    sealed = storage.get(STARTS)
-    return () if sealed is None else entries(STARTS, sealed)
+    raw = storage.get(STARTS)
+    return () if raw is None else entries(STARTS, raw)
 
 
 def starts_write(starts: Entries) -> Write:
@@ -56,7 +56,7 @@ def maintenance_writes(storage: Storage) -> list[Write]:
 def load_known(storage: Storage) -> dict[NodeId, Entries]:
     """Return how many batches each member is known to have synced, per start. Raises ``RecordDamaged``."""
     records = storage.iterate(KNOWN, family_end(KNOWN))
-    return {NodeId(number_of(key)): entries(key, sealed) for key, sealed in records}
+    return {NodeId(number_of(key)): entries(key, raw) for key, raw in records}
 
 
 def known_write(node: NodeId, known: Entries) -> Write:

@@ -56,5 +56,5 @@ def unpack_state(sealed: bytes) -> State:
 
 def read_state(reader: Reader) -> State | None:
     """Return the key space's state, or None if nothing has been folded yet."""
-    sealed = reader.get(STATE)
-    return None if sealed is None else unpack_state(sealed)
+    raw = reader.get(STATE)
+    return None if raw is None else unpack_state(raw)

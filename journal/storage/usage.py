@@ -89,10 +89,10 @@ def split(disk: Sized, start: bytes, stop: bytes, piece_bytes: int) -> Iterator[
 def revision_after(view: Reader, slot: int) -> int:
     """Return the journal's revision after ``slot``, which must be in the log. Raises ``RecordDamaged``."""
     key = number_key(OUTCOME, slot)
-    sealed = view.get(key)
-    if sealed is None:
+    raw = view.get(key)
+    if raw is None:
         raise RecordDamaged(key, "it is missing between others")
-    return outcome_head(verify_checksum(key, sealed)).after
+    return outcome_head(verify_checksum(key, raw)).after
 
 
 class Usage:

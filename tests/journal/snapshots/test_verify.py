@@ -114,14 +114,14 @@ async def test_flipped_bit_in_any_record_is_detected(reach: int) -> None:
     storage = MemoryStorage()
     await fill(storage, compact=True, reach=reach)
     records = list(storage.iterate(b"", None))
-    for index, (key, sealed) in enumerate(records):
+    for index, (key, raw) in enumerate(records):
         if index % 5 and key[:1] in (OUTCOME, ACCEPTED, SESSION, b"g", b"m"):
             continue  # these families are large, so test only a sample
-        flipped = bytearray(sealed)
+        flipped = bytearray(raw)
         flipped[index % len(flipped)] ^= 1 << (index % 8)
         storage.write_now([(key, bytes(flipped))], sync=True)
         assert (await looked(storage)).findings, key
-        storage.write_now([(key, sealed)], sync=True)
+        storage.write_now([(key, raw)], sync=True)
     assert (await looked(storage)).findings == []
 
 
@@ -132,23 +132,23 @@ async def test_flipped_bit_in_any_record_is_detected(reach: int) -> None:
 async def test_missing_record_is_detected(family: bytes, trim: bool) -> None:
     storage = MemoryStorage()
     await fill(storage, compact=True, trim=trim, reach=1_000 if family in (ENDED, ACCEPTED) else 1)
-    keys = [key for key, _sealed in storage.iterate(family, family_end(family))]
+    keys = [key for key, _raw in storage.iterate(family, family_end(family))]
     # Only a replay of the whole log detects the loss of a key that has no history.
     if trim and family == CURRENT:
         keys = [key for key in keys if key in (b"kkey1", b"kleased")]
     if family == ENDED:  # nothing references a compacted page
         keys = [key for key in keys if number_of(key) > 20]
     for key in keys[:: max(1, len(keys) // 4)]:
-        sealed = storage.get(key)
+        raw = storage.get(key)
         storage.write_now([(key, None)], sync=True)
         assert (await looked(storage)).findings, key
-        storage.write_now([(key, sealed)], sync=True)
+        storage.write_now([(key, raw)], sync=True)
 
 
 async def test_missing_session_is_detected_by_replaying_the_log() -> None:
     storage = MemoryStorage()
     await fill(storage)
-    keys = [key for key, _sealed in storage.iterate(SESSION, family_end(SESSION))]
+    keys = [key for key, _raw in storage.iterate(SESSION, family_end(SESSION))]
     storage.write_now([(keys[3], None)], sync=True)
     assert any("session" in text and "missing" in text for text in (await looked(storage)).findings)
 

@@ -387,7 +387,7 @@ class Play:
         quiet, rough = self.quiet.storage, self.rough.storage
         keys = seen(quiet, self.twin.compacted)
         assert seen(rough, self.twin.compacted) == keys
-        for key, _sealed in keys:
+        for key, _raw in keys:
             assert [name for name, _ in present(rough, key)] == [name for name, _ in keys if name >= key]
         begin = HISTORY + NUMBER.pack(self.twin.compacted + 1)
         records = [record for record in history(quiet, begin) if record[0] > begin]
@@ -439,8 +439,8 @@ def without_versions(writes: Sequence[Write]) -> list[Write]:
 
 def seen(storage: Storage, compacted: int) -> list[Write]:
     """Return the current records as a snapshot has them, without tombstones that compaction may remove."""
-    found = ((key, sealed, decode(key, sealed)) for key, sealed in present(storage))
-    return [(key, sealed) for key, sealed, record in found if record[2] or record[1] > compacted]
+    found = ((key, raw, decode(key, raw)) for key, raw in present(storage))
+    return [(key, raw) for key, raw, record in found if record[2] or record[1] > compacted]
 
 
 def paged(space: Space, start: bytes, end: bytes, at: int) -> list[bytes]:

@@ -42,9 +42,9 @@ def state_of(world: World) -> State:
 
 
 def stored_value(world: World, key: bytes) -> bytes:
-    sealed = world.storage.get(CURRENT + key)
-    assert sealed is not None
-    return value_of(decode(CURRENT + key, sealed))
+    raw = world.storage.get(CURRENT + key)
+    assert raw is not None
+    return value_of(decode(CURRENT + key, raw))
 
 
 def lagging() -> World:
@@ -64,8 +64,8 @@ def test_deferred_version_is_readable_without_a_stored_record() -> None:
         row = world.space.get(b"a")
         assert row is not None and (row.value, row.create, row.mod, row.version) == (b"3", 1, 3, 3)
         world.crash()
-    [(key, sealed)] = present(world.storage)
-    assert value_of(decode(key, sealed)) == b"3"
+    [(key, raw)] = present(world.storage)
+    assert value_of(decode(key, raw)) == b"3"
 
 
 def test_deferred_version_is_stored_after_late_bytes() -> None:

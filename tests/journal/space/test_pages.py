@@ -262,21 +262,21 @@ def test_scan_detects_every_bit_flip_and_truncation() -> None:
     assert len(whole[0]) == 6
     for number in (0, 2, 5):
         stored_key = b"kk%d" % number
-        sealed = world.storage.get(stored_key)
-        assert sealed is not None
-        for bit in range(8 * len(sealed)):
-            damaged = bytearray(sealed)
+        raw = world.storage.get(stored_key)
+        assert raw is not None
+        for bit in range(8 * len(raw)):
+            damaged = bytearray(raw)
             damaged[bit // 8] ^= 1 << bit % 8
             world.storage.write_now([(stored_key, bytes(damaged))], sync=True)
             with pytest.raises(RecordDamaged) as caught:
                 world.space.page(b"", b"", None, 10, 1 << 20)
             assert caught.value.key == stored_key
-        for size in range(len(sealed)):
-            world.storage.write_now([(stored_key, sealed[:size])], sync=True)
+        for size in range(len(raw)):
+            world.storage.write_now([(stored_key, raw[:size])], sync=True)
             with pytest.raises(RecordDamaged) as caught:
                 world.space.page(b"", b"", None, 10, 1 << 20)
             assert caught.value.key == stored_key
-        world.storage.write_now([(stored_key, sealed)], sync=True)
+        world.storage.write_now([(stored_key, raw)], sync=True)
     assert world.space.page(b"", b"", None, 10, 1 << 20) == whole
 
 
@@ -295,8 +295,8 @@ def test_scan_verifies_the_record_of_its_continuation_key() -> None:
     world = World()
     world.offer(Offer((Put(b"a", b""), Put(b"c", b""))))
     world.flush()
-    sealed = world.storage.get(b"kc") or b""
-    world.storage.write_now([(b"kb", sealed), (b"kc", None)], sync=True)  # corrupt the key
+    raw = world.storage.get(b"kc") or b""
+    world.storage.write_now([(b"kb", raw), (b"kc", None)], sync=True)  # corrupt the key
     with pytest.raises(RecordDamaged) as caught:
         world.space.page(b"", b"", None, 1, 1 << 20)
     assert caught.value.key == b"kb"

@@ -191,14 +191,14 @@ def test_load_detects_corruption_in_any_byte_of_a_record(family: int) -> None:
     while world.space.is_compacting:
         world.compact_step(100)
         world.flush()
-    key, sealed = next(iter(world.storage.iterate(bytes([family]), bytes([family + 1]))))
-    for index in range(len(sealed)):
-        damaged = bytearray(sealed)
+    key, raw = next(iter(world.storage.iterate(bytes([family]), bytes([family + 1]))))
+    for index in range(len(raw)):
+        damaged = bytearray(raw)
         damaged[index] ^= 0x10
         world.storage.write_now([(key, bytes(damaged))], sync=True)
         with pytest.raises(RecordDamaged):
             Space.load(world.storage)
-    world.storage.write_now([(key, sealed)], sync=True)
+    world.storage.write_now([(key, raw)], sync=True)
     assert Space.load(world.storage).chain == world.space.chain
 
 
@@ -213,9 +213,9 @@ def test_reads_detect_corrupt_key_version_and_outcome_records() -> None:
         b"o": lambda space: space.slots.chain_at(Slot(1)),
     }
     for family, read in reads.items():
-        key, sealed = next(iter(world.storage.iterate(family, bytes([family[0] + 1]))))
-        for index in range(len(sealed)):
-            damaged = bytearray(sealed)
+        key, raw = next(iter(world.storage.iterate(family, bytes([family[0] + 1]))))
+        for index in range(len(raw)):
+            damaged = bytearray(raw)
             damaged[index] ^= 0x01
             world.storage.write_now([(key, bytes(damaged))], sync=True)
             with pytest.raises(RecordDamaged):
@@ -223,5 +223,5 @@ def test_reads_detect_corrupt_key_version_and_outcome_records() -> None:
             if family == b"k":
                 with pytest.raises(RecordDamaged):
                     Space.load(world.storage).scan(b"", b"", None, 10, 1000)
-        world.storage.write_now([(key, sealed)], sync=True)
+        world.storage.write_now([(key, raw)], sync=True)
         assert read(Space.load(world.storage))

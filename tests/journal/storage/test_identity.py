@@ -84,10 +84,10 @@ async def test_unknown_format_is_rejected() -> None:
 async def test_corruption_of_any_identity_byte_is_detected() -> None:
     storage = MemoryStorage()
     await claim(storage, "memory", cluster="c", node=ONE, create=True)
-    sealed = storage.get(IDENTITY)
-    assert sealed is not None
-    for index in range(len(sealed)):
-        damaged = bytearray(sealed)
+    raw = storage.get(IDENTITY)
+    assert raw is not None
+    for index in range(len(raw)):
+        damaged = bytearray(raw)
         damaged[index] ^= 1
         await storage.write([(IDENTITY, bytes(damaged))], sync=True)
         with pytest.raises(RecordDamaged):

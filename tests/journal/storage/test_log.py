@@ -234,9 +234,9 @@ async def test_malformed_log_key_stops_recovery(storage: Storage) -> None:
 
 
 def every_byte_damaged(storage: Storage, key: bytes) -> Iterator[Write]:
-    sealed = storage.get(key)
-    assert sealed is not None
-    for index in range(len(sealed)):
-        damaged = bytearray(sealed)
+    raw = storage.get(key)
+    assert raw is not None
+    for index in range(len(raw)):
+        damaged = bytearray(raw)
         damaged[index] ^= 0x40
         yield key, bytes(damaged)

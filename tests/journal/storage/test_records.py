@@ -19,22 +19,22 @@ def test_checksummed_payload_round_trips(key: bytes, payload: bytes) -> None:
 
 
 def test_every_flipped_bit_is_detected() -> None:
-    sealed = with_checksum(b"key", b"some payload")
-    for index in range(len(sealed)):
+    raw = with_checksum(b"key", b"some payload")
+    for index in range(len(raw)):
         for bit in range(8):
-            damaged = bytearray(sealed)
+            damaged = bytearray(raw)
             damaged[index] ^= 1 << bit
             with pytest.raises(RecordDamaged, match="checksum"):
                 verify_checksum(b"key", bytes(damaged))
 
 
 def test_truncation_and_wrong_key_are_detected() -> None:
-    sealed = with_checksum(b"key", b"some payload")
-    for length in range(len(sealed)):
+    raw = with_checksum(b"key", b"some payload")
+    for length in range(len(raw)):
         with pytest.raises(RecordDamaged):
-            verify_checksum(b"key", sealed[:length])
+            verify_checksum(b"key", raw[:length])
     with pytest.raises(RecordDamaged):
-        verify_checksum(b"kez", sealed)
+        verify_checksum(b"kez", raw)
 
 
 def test_no_two_families_share_a_letter() -> None:
