@@ -70,7 +70,9 @@ async def fine(_request: Request) -> Reply:
         ("\x00\x01\x02\n\n", "HTTP/1.1 400 Bad Request", "The request is not valid HTTP/1.1.\n"),
     ],
 )
-async def test_replies(asked: str, first: str, last: str) -> None:
+async def test_each_kind_of_request_gets_the_expected_status_and_body(
+    asked: str, first: str, last: str
+) -> None:
     log = Log()
     async with serving(log=log) as (port, _):
         reply = await ask(port, asked)
@@ -107,7 +109,7 @@ async def test_oversized_head_gets_431_and_oversized_body_413() -> None:
             assert (await ask(port, "POST / HTTP/1.1\nhost: here\n" + body)).startswith("HTTP/1.1 413 ")
 
 
-async def test_a_request_past_the_limit_replaces_the_longest_idle_connection() -> None:
+async def test_request_on_a_connection_over_the_limit_evicts_the_longest_idle_connection() -> None:
     async with serving(fine, connections_max=2) as (port, _), await connected(port) as one:
         async with await connected(port) as two:
             for stream in (two, one):
@@ -118,7 +120,7 @@ async def test_a_request_past_the_limit_replaces_the_longest_idle_connection() -
         assert b"200 OK" in await said(one, GOOD)
 
 
-async def test_silent_connections_past_the_limit_displace_only_each_other(
+async def test_connections_over_the_limit_that_send_no_request_evict_only_each_other(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("journal.http.server.OVERFLOW_MAX", 1)
@@ -156,7 +158,7 @@ async def test_idle_connections_and_incomplete_requests_time_out() -> None:
             assert (await said(half, GOOD[:20])).startswith(b"HTTP/1.1 408 ")
 
 
-async def test_a_stop_ends_idle_connections_at_once() -> None:
+async def test_shutdown_closes_idle_connections_at_once() -> None:
     patient = serving(fine, keep_alive_s=3600.0, graceful_s=3600.0)
     async with patient as (port, stop), await connected(port) as stream:
         assert b"200 OK" in await said(stream, GOOD)
@@ -235,7 +237,7 @@ async def test_failing_stream_aborts_the_connection_and_is_logged() -> None:
     assert len(log.named("http.bug")) == 1
 
 
-async def test_stream_with_a_head_request_and_with_http_1_0() -> None:
+async def test_streaming_reply_has_no_body_for_head_and_is_not_chunked_for_http_1_0() -> None:
     lines = Lines()
     async with serving(lines.respond) as (port, _):
         head = await ask(port, request("/", "HEAD"))

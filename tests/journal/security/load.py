@@ -33,7 +33,7 @@ class Load:
                 self._acknowledged[key] = journal.put(key, b"")
 
     def goes_on(self) -> None:
-        """Wait for some more acknowledgements."""
+        """Wait until three more puts are acknowledged."""
         wanted = len(self._acknowledged) + 3
         until(lambda: len(self._acknowledged) >= wanted or (self._work.done() and self._work.result()))
 

@@ -36,7 +36,7 @@ def test_log_is_rotated_at_its_size_limit(tmp_path, monkeypatch):
     assert all((tmp_path / name).stat().st_size <= 1_000 for name in files)
 
 
-def test_write_errors_are_ignored(tmp_path):
+def test_audit_log_that_cannot_be_written_raises_no_error(tmp_path):
     (tmp_path / "file").write_text("")
     audit.Audit(tmp_path / "file" / "audit.log").write("refused", WHO)
     audit.Audit(None).write("refused", WHO)

@@ -60,7 +60,9 @@ def test_missing_or_invalid_identity_file_is_reported(tmp_path):
         Credentials(tmp_path)
 
 
-def test_a_renewal_between_reading_the_certificate_and_the_key_does_no_harm(tmp_path, monkeypatch):
+def test_tls_context_loads_even_if_a_renewal_occurs_between_reading_certificate_and_key(
+    tmp_path, monkeypatch
+):
     authority = Authority.new("prod")
     credentials, load = made(tmp_path, authority), ssl.SSLContext.load_cert_chain
 

@@ -19,7 +19,7 @@ from journal.security.records import (
 AGENT = identity("prod", "agent", "a1")
 
 
-def test_records_round_trip():
+def test_certificate_token_and_ca_records_round_trip():
     issued = Issued(new_serial(), "ab" * 32, 1_900_000_000)
     assert read_issued(issued.pack()) == issued
     token = Token("agent", "", ("10.0.0.7", "web.example"), 1_900_000_000)

@@ -13,12 +13,12 @@ def waiting(authorities, issued, revoked=None, nodes=(1, 2), now=50):
     return waits_for(authorities, "new", nodes, issued, revoked or {}, now)
 
 
-def test_first_step_waits_only_for_member_nodes():
+def test_new_ca_signs_for_all_roles_once_the_member_nodes_have_renewed():
     assert waiting(START, {"node/1": NEW, "agent/a": OLD}) == ["node/2"]  # it has no certificate record
     assert waiting(START, {"node/1": NEW, "node/2": NEW, "node/3": OLD, "agent/a": OLD}) == []
 
 
-def test_second_step_waits_for_all_identities_except_expired_and_revoked_ones():
+def test_old_ca_is_removed_once_all_unexpired_and_unrevoked_identities_have_renewed():
     second = following(START)
     assert second == Authorities(("old", "new"), signs=1)
     issued = {

@@ -16,7 +16,7 @@ NAME = b"secret/1/value"
 DATA = b"correct horse battery staple"
 
 
-def test_ciphertext_decrypts_only_for_its_record(tmp_path: Path) -> None:
+def test_secret_decrypts_only_under_the_journal_key_that_it_was_encrypted_for(tmp_path: Path) -> None:
     vault = Vault.make(tmp_path / "identity")
     sealed = vault.seal(NAME, DATA)
     assert DATA not in sealed
@@ -80,7 +80,7 @@ def test_invalid_key_file_error_names_the_line_but_not_its_content(
     assert "12ab" not in str(raised.value)
 
 
-def test_added_key_decrypts_at_once_but_encrypts_only_after_use(tmp_path: Path) -> None:
+def test_added_key_decrypts_at_once_but_encrypts_only_after_it_is_activated(tmp_path: Path) -> None:
     one = Vault.make(tmp_path / "1")
     other, [first], (key, secret) = Vault.install(tmp_path / "2", one.pack()), one.key_ids, new_key()
     for vault in (one, other, other):
@@ -106,7 +106,7 @@ def test_installing_keys_from_a_lagging_node_changes_nothing(tmp_path: Path) -> 
     assert Vault.install(tmp_path, behind).pack() == ahead
 
 
-def test_a_damaged_file_is_set_aside_for_another_nodes_keys(tmp_path: Path) -> None:
+def test_installing_another_nodes_keys_renames_and_replaces_a_corrupt_key_file(tmp_path: Path) -> None:
     good = Vault.make(tmp_path).pack()
     (tmp_path / SEALING).write_text("damaged")
     assert Vault.install(tmp_path, good).pack() == good

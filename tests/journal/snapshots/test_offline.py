@@ -49,19 +49,21 @@ def test_offline_snapshot_combines_entries_from_several_directories(tmp_path: Pa
     assert (salvage.header.revision, salvage.undecided, salvage.others, salvage.damaged) == (8, 3, (), None)
 
 
-def test_directories_restored_from_old_copies_do_not_count_towards_a_majority(tmp_path: Path) -> None:
+def test_outdated_copy_of_a_data_directory_does_not_count_towards_a_surviving_majority(
+    tmp_path: Path,
+) -> None:
     """Node 3 has recorded a later storage position for node 1 than node 1's directory holds."""
     one, two, three = (made(tmp_path / f"{node}", node, folded=5) for node in (1, 2, 3))
     assert not save(tmp_path / "whole", one, two, three).old_copies
 
-    async def went_on() -> None:
+    async def record_later_position() -> None:
         storage = LevelDBStorage(three, create=False)
-        course = StoragePositions(storage, NodeId(3), 30, get_logger())
+        recorded = StoragePositions(storage, NodeId(3), 30, get_logger())
         positions = [Reached(NodeId(1), 10, 99), Reached(NodeId(2), 20, 3)]
-        await storage.write(course.hear(positions, [NodeId(1), NodeId(2)]), sync=True)
+        await storage.write(recorded.hear(positions, [NodeId(1), NodeId(2)]), sync=True)
         storage.close()
 
-    trio.run(went_on)
+    trio.run(record_later_position)
     salvage = save(tmp_path / "file", one, two, three)
     assert (salvage.old_copies, salvage.others) == ({1: 3}, ())
     text = "\n".join(what_may_be_missing(salvage))
@@ -72,7 +74,7 @@ def test_directories_restored_from_old_copies_do_not_count_towards_a_majority(tm
     assert "nodes 1 and 2 could have committed more without node 3" in "\n".join(what_may_be_missing(salvage))
 
 
-def test_corrupt_key_space_is_rebuilt_from_the_log(tmp_path: Path) -> None:
+def test_offline_snapshot_rebuilds_a_corrupt_key_space_from_the_log(tmp_path: Path) -> None:
     folder = made(tmp_path / "one", 1, folded=5)
     storage = LevelDBStorage(folder, create=False)
     key, _value = next(storage.iterate(CURRENT, family_end(CURRENT)))

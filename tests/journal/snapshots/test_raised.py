@@ -37,7 +37,7 @@ def raised(world: World, at: int = 2) -> World:
     return restored
 
 
-def test_raised_restore_rejects_offers_and_reads_from_the_old_history() -> None:
+def test_restore_with_a_revision_bump_rejects_offers_and_reads_from_the_old_history() -> None:
     world = raised(old_world())
     space = world.space
     assert (space.revision, space.compacted) == (2 + BY, 2 + BY)

@@ -69,7 +69,7 @@ def test_no_acknowledged_entry_is_lost_if_the_missing_nodes_were_a_minority(seed
     storm(seed)
 
 
-def test_chosen_value_wins_over_an_old_leaders_proposal() -> None:
+def test_recovery_from_any_majority_prefers_the_chosen_value_to_an_old_leaders_proposal() -> None:
     cluster = Cluster(3, apply_probability=0.0)
     old = cluster.elect()
     others = [node for node in (1, 2, 3) if node != old]

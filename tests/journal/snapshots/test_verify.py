@@ -82,7 +82,7 @@ def names(folder: Path) -> list[str]:
     return sorted(path.name for path in folder.iterdir())
 
 
-async def looked(storage: Storage) -> Report:
+async def verified(storage: Storage) -> Report:
     report = Report("a node", "folder")
     await verify_folder(storage, report)
     return report
@@ -90,11 +90,11 @@ async def looked(storage: Storage) -> Report:
 
 @pytest.mark.parametrize("reach", [1, 100, 1_000])
 @pytest.mark.parametrize(("compact", "trim"), [(False, False), (True, False), (True, True)])
-async def test_intact_storage_has_no_findings(compact: bool, trim: bool, reach: int) -> None:
+async def test_verify_reports_no_problem_for_intact_storage(compact: bool, trim: bool, reach: int) -> None:
     storage = MemoryStorage()
     space = await fill(storage, compact=compact, trim=trim, reach=reach)
     assert bool(list(storage.iterate(ENDED, family_end(ENDED)))) is (reach > 100)
-    report = await looked(storage)
+    report = await verified(storage)
     assert report.findings == []
     assert report.facts["revision"] == space.revision and report.facts["cluster"] == "old"
     folded = any(text.startswith("the fold") for text in report.checked)
@@ -102,10 +102,10 @@ async def test_intact_storage_has_no_findings(compact: bool, trim: bool, reach: 
     assert bool(report.skipped) is trim
 
 
-async def test_empty_node_has_no_findings() -> None:
+async def test_verify_reports_no_problem_for_a_new_empty_node() -> None:
     storage = MemoryStorage()
     await claim(storage, "a node", cluster="old", node=NodeId(1), create=True, first=FIRST)
-    assert (await looked(storage)).findings == []
+    assert (await verified(storage)).findings == []
 
 
 @pytest.mark.slow
@@ -120,16 +120,16 @@ async def test_flipped_bit_in_any_record_is_detected(reach: int) -> None:
         flipped = bytearray(raw)
         flipped[index % len(flipped)] ^= 1 << (index % 8)
         storage.write_now([(key, bytes(flipped))], sync=True)
-        assert (await looked(storage)).findings, key
+        assert (await verified(storage)).findings, key
         storage.write_now([(key, raw)], sync=True)
-    assert (await looked(storage)).findings == []
+    assert (await verified(storage)).findings == []
 
 
 @pytest.mark.parametrize("trim", [False, True], ids=["whole log", "trimmed log"])
 @pytest.mark.parametrize(
     "family", [CURRENT, HISTORY, ENDED, LEASE, BINDING, OUTCOME, ACCEPTED, IDENTITY, STATE]
 )
-async def test_missing_record_is_detected(family: bytes, trim: bool) -> None:
+async def test_verify_reports_a_missing_record_of_any_type(family: bytes, trim: bool) -> None:
     storage = MemoryStorage()
     await fill(storage, compact=True, trim=trim, reach=1_000 if family in (ENDED, ACCEPTED) else 1)
     keys = [key for key, _raw in storage.iterate(family, family_end(family))]
@@ -141,7 +141,7 @@ async def test_missing_record_is_detected(family: bytes, trim: bool) -> None:
     for key in keys[:: max(1, len(keys) // 4)]:
         raw = storage.get(key)
         storage.write_now([(key, None)], sync=True)
-        assert (await looked(storage)).findings, key
+        assert (await verified(storage)).findings, key
         storage.write_now([(key, raw)], sync=True)
 
 
@@ -150,7 +150,7 @@ async def test_missing_session_is_detected_by_replaying_the_log() -> None:
     await fill(storage)
     keys = [key for key, _raw in storage.iterate(SESSION, family_end(SESSION))]
     storage.write_now([(keys[3], None)], sync=True)
-    assert any("session" in text and "missing" in text for text in (await looked(storage)).findings)
+    assert any("session" in text and "missing" in text for text in (await verified(storage)).findings)
 
 
 async def test_wrong_records_with_valid_checksums_are_detected() -> None:
@@ -190,14 +190,14 @@ async def test_wrong_records_with_valid_checksums_are_detected() -> None:
             key = number_key(OUTCOME, 900)
             value = verify_checksum(number_key(OUTCOME, 9), storage.get(number_key(OUTCOME, 9)) or b"")
         storage.write_now([(key, with_checksum(key, value))], sync=True)
-        assert (await looked(storage)).findings, forge
+        assert (await verified(storage)).findings, forge
 
 
-async def test_findings_beyond_the_limit_are_only_counted() -> None:
+async def test_verify_lists_the_first_100_problems_and_only_counts_the_rest() -> None:
     storage = MemoryStorage()
     await fill(storage)
     storage.write_now([(b"k%03d" % number, b"bad!x") for number in range(300)], sync=True)
-    report = await looked(storage)
+    report = await verified(storage)
     assert len(report.findings) == 100 and report.more >= 200
 
 
@@ -233,7 +233,7 @@ async def test_snapshot_file_and_restored_directories_pass_verification(tmp_path
         await open_folder(folders[1], cluster="old", node=NodeId(1), create=False)
 
 
-async def test_a_point_in_time_is_restored(tmp_path: Path) -> None:
+async def test_restore_at_an_older_revision_gives_the_keys_as_of_that_revision(tmp_path: Path) -> None:
     storage = MemoryStorage()
     space = await fill(storage, compact=True)
     file = tmp_path / "saved.synod"

@@ -70,15 +70,15 @@ def send(source: MemoryStorage, target: MemoryStorage) -> Trailer:
     return end
 
 
-def move_by_messages(playing: Play) -> None:
-    """Replace the state of the ``rough`` replica with a snapshot of the ``quiet`` reference replica."""
+def transfer_from_healthy_node(playing: Play) -> None:
+    """Replace the state of the crashing test node with a snapshot of the healthy one."""
     send(playing.quiet.storage, playing.rough.storage)
     playing.rough.pending = []
     playing.rough.space = playing.rough._load()
 
 
-def move_what_is_late(playing: Play) -> None:
-    """Replace the ``rough`` replica with its own snapshot, taken while some values are only in its log."""
+def transfer_own_snapshot(playing: Play) -> None:
+    """Replace the crashing test node with its own snapshot, taken while some values are only in its log."""
     rough = playing.rough
     rough.crash()
     rough.flush()
@@ -125,14 +125,14 @@ def test_transferred_key_space_behaves_like_the_original_in_scripted_cases(
 ) -> None:
     for cut in range(len(story) + 1):
         if (cut == (len(story) + 1) // 2) == midway:
-            play_with_a_move(story, cut, move_by_messages)
+            play_with_a_move(story, cut, transfer_from_healthy_node)
 
 
 @pytest.mark.slow
 @examples(10, 40)
 @given(stories, st.integers(0, 14))
 def test_transferred_key_space_behaves_like_the_original(story: list[tuple[str, Any]], cut: int) -> None:
-    play_with_a_move(story, cut, move_by_messages)
+    play_with_a_move(story, cut, transfer_from_healthy_node)
 
 
 @pytest.mark.slow
@@ -143,13 +143,13 @@ def test_snapshot_includes_values_stored_only_in_the_log_in_scripted_cases(
 ) -> None:
     for cut in range(len(story) + 1):
         if (cut == (len(story) + 1) // 2) == midway:
-            play_with_a_move(story, cut, move_what_is_late)
+            play_with_a_move(story, cut, transfer_own_snapshot)
 
 
 @examples(10, 40)
 @given(stories, st.integers(0, 14))
 def test_snapshot_includes_values_stored_only_in_the_log(story: list[tuple[str, Any]], cut: int) -> None:
-    play_with_a_move(story, cut, move_what_is_late)
+    play_with_a_move(story, cut, transfer_own_snapshot)
 
 
 @pytest.mark.parametrize("count", [12, long(40)])
@@ -161,15 +161,15 @@ def test_transferred_key_space_behaves_like_the_original_with_session_eviction(
 
     @settings(max_examples=count, deadline=None)
     @given(stories, st.integers(0, 14))
-    def goes_on(story: list[tuple[str, Any]], cut: int) -> None:
-        play_with_a_move(story, cut, move_by_messages, sessions_max=2, idle_max=3)
+    def agrees(story: list[tuple[str, Any]], cut: int) -> None:
+        play_with_a_move(story, cut, transfer_from_healthy_node, sessions_max=2, idle_max=3)
 
-    goes_on()
+    agrees()
 
 
 @examples(6, 25)
 @given(stories, st.integers(0, 14))
-def test_saved_key_space_behaves_like_the_original(
+def test_key_space_loaded_from_a_snapshot_file_behaves_like_the_original(
     tmp_path_factory: pytest.TempPathFactory, story: list[tuple[str, Any]], cut: int
 ) -> None:
     path = tmp_path_factory.getbasetemp() / "saved.synod"
@@ -187,8 +187,9 @@ def test_saved_key_space_behaves_like_the_original(
 
 
 @pytest.mark.parametrize("missing", [CURRENT, HISTORY, SESSION, LEASE, BINDING, RECENT, STATE])
-def test_snapshot_needs_every_key_family(missing: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bugs: omitting any family from the snapshot makes the later comparisons fail."""
+def test_omitting_any_record_type_from_a_snapshot_makes_the_receiver_diverge(
+    missing: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
     from journal.snapshots import records
 
     families = tuple(family for family in records.FAMILIES if family != missing)
@@ -198,12 +199,12 @@ def test_snapshot_needs_every_key_family(missing: bytes, monkeypatch: pytest.Mon
     with pytest.raises((AssertionError, ProtocolViolation, RecordDamaged, KeyError, ValueError)):
         cuts = [(cut, story) for story in DIRECTED.values() for cut in range(len(story) + 1)]
         for cut, story in sorted(cuts, key=lambda case: len(case[1]) - case[0] != 1):  # late cuts fail first
-            play_with_a_move(story, cut, move_by_messages)
+            play_with_a_move(story, cut, transfer_from_healthy_node)
 
         @settings(max_examples=300, deadline=None, database=None, derandomize=True)
         @given(stories, st.integers(0, 14))
         def search(story: list[tuple[str, Any]], cut: int) -> None:
-            play_with_a_move(story, cut, move_by_messages)
+            play_with_a_move(story, cut, transfer_from_healthy_node)
 
         search()
 
@@ -258,7 +259,7 @@ def some_world() -> World:
     return world
 
 
-def test_every_flipped_bit_of_a_chunk_is_detected() -> None:
+def test_flipped_bit_in_any_byte_of_a_snapshot_chunk_is_detected() -> None:
     world = some_world()
     server = Server(world.storage, LIMITS, FIRST, 32)
     chunk = server.answer(NodeId(2), SnapshotAsk(7, b""), 0.0)
@@ -274,7 +275,7 @@ def test_every_flipped_bit_of_a_chunk_is_detected() -> None:
 
 
 @pytest.mark.parametrize("stride", [5, long(1)])
-def test_flipped_bits_and_truncation_of_a_file_are_detected(stride: int, tmp_path: Path) -> None:
+def test_flipped_bits_and_truncation_of_a_snapshot_file_are_detected(stride: int, tmp_path: Path) -> None:
     path = tmp_path / "saved.synod"
     save(some_world().storage, path)
     data = path.read_bytes()
@@ -294,7 +295,7 @@ def test_flipped_bits_and_truncation_of_a_file_are_detected(stride: int, tmp_pat
         read_all(path)
 
 
-def test_missing_block_is_detected(tmp_path: Path) -> None:
+def test_block_missing_from_a_snapshot_file_is_detected(tmp_path: Path) -> None:
     """The remaining blocks are intact, so only the trailer's count and digest reveal the loss."""
     path = tmp_path / "saved.synod"
     save(some_world().storage, path)
@@ -314,7 +315,7 @@ def read_all(path: Path) -> int:
         return len(list(reader.records()))
 
 
-def test_an_interrupted_save_leaves_nothing(tmp_path: Path) -> None:
+def test_interrupted_snapshot_save_leaves_no_file(tmp_path: Path) -> None:
     path = tmp_path / "saved.synod"
     with pytest.raises(RuntimeError), SnapshotWriter(path) as writer:
         writer.header(Header(FORMAT, "c", 1, 1, 1, bytes(32), 0, 32, 0))  # type: ignore[arg-type]
@@ -322,7 +323,7 @@ def test_an_interrupted_save_leaves_nothing(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
     with SnapshotWriter(path) as writer:
         writer.header(Header(FORMAT, "c", 1, 1, 1, bytes(32), 0, 32, 0))  # type: ignore[arg-type]
-    assert list(tmp_path.iterdir()) == [], "without its end it is nothing"
+    assert list(tmp_path.iterdir()) == [], "a file without a trailer is discarded"
 
 
 def test_unreadable_record_fails_the_snapshot_instead_of_truncating_it() -> None:
@@ -347,19 +348,19 @@ def test_unreadable_record_fails_the_snapshot_instead_of_truncating_it() -> None
 # -- views ------------------------------------------------------------------------------------------------
 
 
-def test_finished_view_is_evicted_only_at_the_view_limit() -> None:
+def test_fully_sent_snapshot_stays_open_until_another_requester_needs_its_place() -> None:
     server = Server(some_world().storage, Limits(snapshot_views_max=2), FIRST, 32)
 
-    def is_given(asker: int) -> bool:
+    def is_served(asker: int) -> bool:
         return isinstance(server.answer(NodeId(asker), SnapshotAsk(1, b""), 0.0), SnapshotChunk)
 
-    assert is_given(1)
+    assert is_served(1)
     server.finished(NodeId(1))
-    assert is_given(2) and server.open == 2
-    assert is_given(3) and not is_given(4)
+    assert is_served(2) and server.open == 2
+    assert is_served(3) and not is_served(4)
 
 
-def test_views_are_limited_and_close_when_idle() -> None:
+def test_server_limits_its_open_snapshots_and_closes_idle_ones() -> None:
     world = some_world()
     limits = Limits(snapshot_views_max=2, snapshot_idle_s=10.0, snapshot_chunk_bytes_max=100)
     server = Server(world.storage, limits, FIRST, 32)
@@ -386,8 +387,8 @@ def test_views_are_limited_and_close_when_idle() -> None:
     assert server.open == 0 and server.oldest_slot is None
 
 
-def test_view_closes_once_its_requester_has_caught_up() -> None:
-    """Otherwise a third requester would have to wait for the first two views to time out."""
+def test_server_closes_a_snapshot_once_its_requester_has_caught_up() -> None:
+    """Otherwise a third requester would have to wait for the first two snapshots to time out."""
     world = some_world()
     server = Server(world.storage, LIMITS, FIRST, 32)
     for node in (2, 3):
@@ -397,7 +398,7 @@ def test_view_closes_once_its_requester_has_caught_up() -> None:
     server.caught_up({NodeId(2): slot, NodeId(3): slot}, slot + 1, 9.0)  # the log after it is still needed
     assert server.open == 2
     server.caught_up({NodeId(2): Slot(slot + 1), NodeId(3): Slot(slot - 1)}, slot + 1, 0.1)
-    assert server.open == 2, "it is still asked for: it is being installed"
+    assert server.open == 2, "its requester is still installing it"
     server.caught_up({NodeId(2): Slot(slot + 1), NodeId(3): Slot(slot - 1)}, slot + 1, 9.0)
     assert server.open == 1 and server.oldest_slot == slot
     server.close()

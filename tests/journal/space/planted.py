@@ -69,9 +69,9 @@ class Bug:
     short_memory: bool = False
     """Shrink the index of recent keys."""
     merging: bool = False
-    """Merge runs of recent keys eagerly."""
+    """Merge the index of recently changed keys eagerly."""
     in_steps: bool = False
-    """Fold slots in steps."""
+    """Fold with ``Space.fold_in_steps``."""
 
     def __str__(self) -> str:
         return self.plant.__name__
@@ -142,21 +142,21 @@ def with_version(record: Stored, version: int) -> Stored:
 
 
 @bug
-def a_read_may_have_changed_after_at(patch: pytest.MonkeyPatch) -> None:
+def read_check_misses_a_change_one_revision_after_the_read(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Conditions, "_check_reads")
     def check_reads(original: Any, self: Conditions, at: int, reads: Any) -> Any:
         return original(self, at + 1, reads)
 
 
 @bug
-def reads_may_be_compacted(patch: pytest.MonkeyPatch) -> None:
+def read_at_a_compacted_revision_is_accepted(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Conditions, "check")
     def check(original: Any, self: Conditions, offer: Any, compacted: int, revision: int) -> Any:
         return original(self, offer, compacted if offer[4] else 0, revision)
 
 
 @bug
-def reads_may_be_of_the_future(patch: pytest.MonkeyPatch) -> None:
+def read_at_a_future_revision_is_accepted(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Conditions, "check")
     def check(original: Any, self: Conditions, offer: Any, compacted: int, revision: int) -> Any:
         return original(self, offer, compacted, revision if offer[4] else EVER)
@@ -170,12 +170,12 @@ def ranges_are_not_checked(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def a_range_does_not_see_its_own_slot(patch: pytest.MonkeyPatch) -> None:
+def range_check_misses_changes_in_its_own_slot(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(ChangedKeys, "within", lambda self, start, end, keys_max=None: [])
 
 
 @bug
-def of_a_range_any_changed_key_is_named(patch: pytest.MonkeyPatch) -> None:
+def range_conflict_does_not_name_the_lowest_changed_key(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Conditions, "_changed_recently")
     def changed_lately(original: Any, self: Conditions, at: int, start: bytes, end: bytes) -> Any:
         lowest = yield from original(self, at, start, end)
@@ -189,7 +189,7 @@ def expectations_are_not_checked(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def a_deleted_key_is_at_a_revision(patch: pytest.MonkeyPatch) -> None:
+def expected_revision_is_compared_with_a_tombstones_revision(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Conditions, "_check_expected")
     def check_expected(_original: Any, self: Conditions, index: int, key: bytes, expected: int) -> Any:
         present = self._modified(key)
@@ -197,21 +197,21 @@ def a_deleted_key_is_at_a_revision(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug_with(short_memory=True)
-def the_scan_for_a_change_misses_it(patch: pytest.MonkeyPatch) -> None:
+def range_scan_misses_a_change_one_revision_after_the_read(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Conditions, "_scan_for_change")
     def scan(original: Any, self: Conditions, at: int, *args: Any) -> Any:
         return original(self, at + 1, *args)
 
 
 @bug
-def an_offer_is_doomed_by_what_may_pass(patch: pytest.MonkeyPatch) -> None:
+def leader_rejects_early_on_a_condition_that_may_hold_later(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Conditions, "doomed")
     def doomed(original: Any, self: Conditions, offer: Any, compacted: int, revision: int) -> Any:
         return original(self, offer, compacted, revision) or self.check_expect(offer[5])
 
 
 @bug
-def an_offer_is_doomed_by_the_future(patch: pytest.MonkeyPatch) -> None:
+def leader_rejects_early_a_read_at_a_future_revision(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Conditions, "doomed")
     def doomed(original: Any, self: Conditions, offer: Any, compacted: int, revision: int) -> Any:
         if (offer[3] or offer[4]) and offer[2] > revision:
@@ -223,14 +223,14 @@ def an_offer_is_doomed_by_the_future(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def recent_keys_do_not_reach_back_to_at(patch: pytest.MonkeyPatch) -> None:
+def change_index_misses_a_change_one_revision_after_the_read(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, RecentKeys, "changed_after")
     def changed_after(original: Any, self: RecentKeys, at: int, *args: Any) -> Any:
         return original(self, at + 1, *args)
 
 
 @bug
-def recent_keys_are_not_asked_for_their_revision(patch: pytest.MonkeyPatch) -> None:
+def change_index_reports_keys_changed_before_the_read(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, RecentKeys, "changed_after")
     def changed_after(
         original: Any, self: RecentKeys, at: int, start: bytes, end: bytes, _modified: Any
@@ -239,7 +239,7 @@ def recent_keys_are_not_asked_for_their_revision(patch: pytest.MonkeyPatch) -> N
 
 
 @bug
-def recent_keys_do_not_end_before_the_end(patch: pytest.MonkeyPatch) -> None:
+def change_index_ignores_the_end_of_the_range(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, RecentKeys, "changed_after")
     def changed_after(
         original: Any, self: RecentKeys, at: int, start: bytes, _end: bytes, modified: Any
@@ -248,7 +248,7 @@ def recent_keys_do_not_end_before_the_end(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug_with(merging=True)
-def merged_keys_are_not_sorted(patch: pytest.MonkeyPatch) -> None:
+def change_index_leaves_merged_keys_unsorted(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, RecentKeys, "_merge")
     def merge(original: Any, self: RecentKeys) -> None:
         original(self)
@@ -257,7 +257,7 @@ def merged_keys_are_not_sorted(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug_with(merging=True)
-def a_merged_run_ends_with_the_older(patch: pytest.MonkeyPatch) -> None:
+def change_index_gives_merged_keys_the_older_revision(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, RecentKeys, "_merge")
     def merge(original: Any, self: RecentKeys) -> None:
         ends = iter([run.last for run in self._runs])
@@ -270,7 +270,7 @@ def a_merged_run_ends_with_the_older(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug_with(short_memory=True)
-def a_short_memory_does_not_know_where_it_ends(patch: pytest.MonkeyPatch) -> None:
+def change_index_claims_to_cover_evicted_slots(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, RecentKeys, "add")
     def add(original: Any, self: RecentKeys, *args: Any) -> Any:
         floor = self.floor
@@ -285,8 +285,8 @@ def a_short_memory_does_not_know_where_it_ends(patch: pytest.MonkeyPatch) -> Non
 def tamper_with_offers(
     patch: pytest.MonkeyPatch, name: str, change: Callable[[list[Any], int, int], None]
 ) -> None:
-    """Tamper with the offers that a loop of ``plain`` sees. ``change`` gets each offer as a list, the
-    compaction revision and the current revision."""
+    """Tamper with the offers that the fast path function ``name`` sees. ``change`` gets each offer as a list,
+    the compaction revision and the current revision."""
 
     def other(offer: Any, compacted: int, revision: int) -> tuple[Any, ...]:
         fields = list(offer)
@@ -308,7 +308,7 @@ def tamper_with_offers(
 
 
 @bug
-def what_a_plain_offer_read_may_have_changed(patch: pytest.MonkeyPatch) -> None:
+def fast_path_misses_a_change_one_revision_after_the_read(patch: pytest.MonkeyPatch) -> None:
     def change(offer: list[Any], _compacted: int, revision: int) -> None:
         offer[2] = min(offer[2] + 1, max(offer[2], revision))
 
@@ -316,7 +316,7 @@ def what_a_plain_offer_read_may_have_changed(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def the_reads_of_a_plain_offer_may_be_compacted(patch: pytest.MonkeyPatch) -> None:
+def fast_path_accepts_a_read_at_a_compacted_revision(patch: pytest.MonkeyPatch) -> None:
     def change(offer: list[Any], compacted: int, _revision: int) -> None:
         offer[3] = offer[3] if offer[2] >= compacted else ()
 
@@ -324,7 +324,7 @@ def the_reads_of_a_plain_offer_may_be_compacted(patch: pytest.MonkeyPatch) -> No
 
 
 @bug
-def the_reads_of_a_plain_offer_may_be_of_the_future(patch: pytest.MonkeyPatch) -> None:
+def fast_path_accepts_a_read_at_a_future_revision(patch: pytest.MonkeyPatch) -> None:
     def change(offer: list[Any], _compacted: int, revision: int) -> None:
         offer[3] = offer[3] if offer[2] <= revision else ()
 
@@ -332,7 +332,7 @@ def the_reads_of_a_plain_offer_may_be_of_the_future(patch: pytest.MonkeyPatch) -
 
 
 @bug
-def a_plain_offer_may_have_ranges(patch: pytest.MonkeyPatch) -> None:
+def fast_path_ignores_range_conditions(patch: pytest.MonkeyPatch) -> None:
     def change(offer: list[Any], _compacted: int, _revision: int) -> None:
         offer[4] = ()
 
@@ -340,7 +340,7 @@ def a_plain_offer_may_have_ranges(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def a_plain_offer_may_have_expectations(patch: pytest.MonkeyPatch) -> None:
+def fast_path_ignores_expected_revisions(patch: pytest.MonkeyPatch) -> None:
     def change(offer: list[Any], _compacted: int, _revision: int) -> None:
         offer[5] = ()
 
@@ -348,7 +348,7 @@ def a_plain_offer_may_have_expectations(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def a_plain_offer_may_have_several_mutations(patch: pytest.MonkeyPatch) -> None:
+def fast_path_applies_only_the_first_mutation(patch: pytest.MonkeyPatch) -> None:
     def change(offer: list[Any], _compacted: int, _revision: int) -> None:
         offer[6] = offer[6][:1]
 
@@ -356,7 +356,7 @@ def a_plain_offer_may_have_several_mutations(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def a_plain_offer_may_have_a_lease(patch: pytest.MonkeyPatch) -> None:
+def fast_path_ignores_the_lease_of_a_put(patch: pytest.MonkeyPatch) -> None:
     def change(offer: list[Any], _compacted: int, _revision: int) -> None:
         offer[6] = tuple((*put[:3], 0) if put[0] == PUT else put for put in offer[6])
 
@@ -364,7 +364,7 @@ def a_plain_offer_may_have_a_lease(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def an_offer_of_which_something_is_to_be_said_is_proposed(patch: pytest.MonkeyPatch) -> None:
+def leaders_fast_path_proposes_an_offer_with_a_stale_read(patch: pytest.MonkeyPatch) -> None:
     def change(offer: list[Any], compacted: int, _revision: int) -> None:
         offer[3] = offer[3] if offer[2] < compacted else ()
 
@@ -372,14 +372,14 @@ def an_offer_of_which_something_is_to_be_said_is_proposed(patch: pytest.MonkeyPa
 
 
 @bug
-def also_one_with_compacted_reads(patch: pytest.MonkeyPatch) -> None:
+def leaders_fast_path_proposes_an_offer_with_a_compacted_read(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, plain, "may_propose")
     def may_propose(original: Any, offers: Any, _compacted: int, *args: Any) -> Any:
         return original(offers, 0, *args)
 
 
 @bug
-def an_offer_that_is_not_plain_is_proposed_unseen(patch: pytest.MonkeyPatch) -> None:
+def leaders_fast_path_takes_any_mutation_for_a_put(patch: pytest.MonkeyPatch) -> None:
     def change(offer: list[Any], _compacted: int, _revision: int) -> None:
         offer[6] = tuple((PUT, *mutation[1:]) for mutation in offer[6])
 
@@ -387,7 +387,7 @@ def an_offer_that_is_not_plain_is_proposed_unseen(patch: pytest.MonkeyPatch) -> 
 
 
 @bug
-def a_plain_put_does_not_unbind(patch: pytest.MonkeyPatch) -> None:
+def fast_path_put_leaves_the_key_bound_to_its_old_lease(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, plain, "accept")
     def accept(
         original: Any,
@@ -416,7 +416,7 @@ def a_plain_put_does_not_unbind(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def an_older_version_is_not_kept(patch: pytest.MonkeyPatch) -> None:
+def fast_path_drops_the_superseded_version(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, plain, "accept")
     def accept(original: Any, *args: Any) -> Any:
         *others, _superseded, verdicts = args
@@ -424,7 +424,7 @@ def an_older_version_is_not_kept(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def a_tombstone_that_may_be_gone_is_kept(patch: pytest.MonkeyPatch) -> None:
+def fast_path_keeps_a_compacted_tombstone_as_history(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, plain, "accept")
     def accept(original: Any, offers: Any, index: int, revision: int, compacted: int, *args: Any) -> Any:
         has_reads = any(offer[3] for offer in offers)
@@ -432,7 +432,7 @@ def a_tombstone_that_may_be_gone_is_kept(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def what_is_created_anew_is_stored_late(patch: pytest.MonkeyPatch) -> None:
+def write_of_a_recreated_key_is_deferred(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, plain, "end")
     def end(original: Any, superseded: Any, index: int, before: int, changed: Any, *args: Any) -> Any:
         seen = [
@@ -443,7 +443,7 @@ def what_is_created_anew_is_stored_late(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def also_a_key_that_is_new_in_the_slot(patch: pytest.MonkeyPatch) -> None:
+def write_of_a_key_created_in_the_same_slot_is_deferred(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, plain, "end")
     def end(original: Any, superseded: Any, index: int, _before: int, *args: Any) -> Any:
         return original(superseded, index, EVER, *args)
@@ -453,7 +453,7 @@ def also_a_key_that_is_new_in_the_slot(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def something_of_a_rejected_offer_remains(patch: pytest.MonkeyPatch) -> None:
+def rejected_offer_keeps_its_earlier_mutations(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Attempt, "apply")
     def apply(original: Any, self: Attempt, mutations: Any) -> Any:
         rejected = yield from original(self, mutations)
@@ -488,7 +488,7 @@ def a_new_key_is_at_version_2(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def deletions_are_no_modifications(patch: pytest.MonkeyPatch) -> None:
+def deletion_does_not_advance_the_modification_revision(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Attempt, "_stage_tombstone")
     def bury(original: Any, self: Attempt, key: bytes) -> None:
         original(self, key)
@@ -498,7 +498,7 @@ def deletions_are_no_modifications(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def what_came_and_went_within_an_offer_was_there(patch: pytest.MonkeyPatch) -> None:
+def key_created_and_deleted_in_one_offer_leaves_a_tombstone(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Attempt, "_stage_tombstone")
     def bury(_original: Any, self: Attempt, key: bytes) -> None:
         old, compacted = self._space.versions.current(key), self._space.compacted
@@ -514,7 +514,7 @@ def delete_range_does_not_see_the_puts_of_its_offer(patch: pytest.MonkeyPatch) -
 
 
 @bug
-def a_range_misses_what_was_put_behind_the_one_before(patch: pytest.MonkeyPatch) -> None:
+def range_deletion_misses_a_put_after_an_earlier_range_deletion(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, RangeIndex, "staged")
     def staged(original: Any, self: RangeIndex, key: bytes, record: Stored) -> None:
         if not record[VERSION]:
@@ -522,7 +522,7 @@ def a_range_misses_what_was_put_behind_the_one_before(patch: pytest.MonkeyPatch)
 
 
 @bug
-def a_range_reaches_what_the_one_before_deleted(patch: pytest.MonkeyPatch) -> None:
+def range_deletion_repeats_the_keys_of_an_earlier_range_deletion(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, RangeIndex, "deleted")
     def deleted(original: Any, self: RangeIndex, *args: Any) -> None:
         live = list(self._live)
@@ -531,7 +531,7 @@ def a_range_reaches_what_the_one_before_deleted(patch: pytest.MonkeyPatch) -> No
 
 
 @bug
-def also_what_was_deleted_alone(patch: pytest.MonkeyPatch) -> None:
+def range_deletion_repeats_a_key_that_was_deleted_singly(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, RangeIndex, "staged")
     def staged(original: Any, self: RangeIndex, key: bytes, record: Stored) -> None:
         if record[VERSION]:
@@ -539,31 +539,31 @@ def also_what_was_deleted_alone(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def a_range_misses_what_was_put_where_nobody_had_looked(patch: pytest.MonkeyPatch) -> None:
+def range_deletion_misses_a_put_outside_the_ranges_scanned_so_far(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(RangeIndex, "_merge_staged", lambda self: None)
 
 
 @bug
-def a_number_passes_its_minimum(patch: pytest.MonkeyPatch) -> None:
+def adjust_ignores_the_minimum(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, journal.space.attempt, "adjust")
     def adjust(original: Any, value: Any, deltas: Any, _minimum: Any, maximum: Any) -> Any:
         return original(value, deltas, {}, maximum)
 
 
 @bug
-def a_number_passes_its_maximum(patch: pytest.MonkeyPatch) -> None:
+def adjust_ignores_the_maximum(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, journal.space.attempt, "adjust")
     def adjust(original: Any, value: Any, deltas: Any, minimum: Any, _maximum: Any) -> Any:
         return original(value, deltas, minimum, {})
 
 
 @bug
-def a_number_passes_64_bits(patch: pytest.MonkeyPatch) -> None:
+def adjust_exceeds_64_bits(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(journal.space.mutations, "INT64_MAX", 2**70)
 
 
 @bug
-def a_flag_is_a_number(patch: pytest.MonkeyPatch) -> None:
+def adjust_treats_a_boolean_as_a_number(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, journal.space.attempt, "adjust")
     def adjust(original: Any, value: Any, deltas: Any, *args: Any) -> Any:
         for name in deltas:
@@ -573,7 +573,7 @@ def a_flag_is_a_number(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def a_member_is_added_twice(patch: pytest.MonkeyPatch) -> None:
+def set_add_accepts_a_duplicate(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, journal.space.attempt, "set_add")
     def set_add(original: Any, value: Any, field: str, members: Any) -> Any:
         value.members(field)[1].clear()
@@ -581,7 +581,7 @@ def a_member_is_added_twice(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def a_member_that_is_not_there_is_removed(patch: pytest.MonkeyPatch) -> None:
+def set_remove_accepts_an_absent_member(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, journal.space.attempt, "set_remove")
     def set_remove(original: Any, value: Any, field: str, members: Any) -> Any:
         value.members(field)[1].update(members)
@@ -592,7 +592,7 @@ def a_member_that_is_not_there_is_removed(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def a_put_names_any_lease(patch: pytest.MonkeyPatch) -> None:
+def put_accepts_an_unknown_lease(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Attempt, "_bind", lambda self, lease: None)
 
 
@@ -607,7 +607,7 @@ def a_revoked_lease_leaves_its_keys(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def a_revoked_lease_takes_keys_along_that_are_not_bound_any_more(patch: pytest.MonkeyPatch) -> None:
+def revocation_deletes_keys_that_are_no_longer_bound(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Attempt, "_revoke")
     def revoke(original: Any, self: Attempt, index: int, lease: int) -> Any:
         found = self._space.lease_table.leases.get(lease)
@@ -636,29 +636,29 @@ def leases_are_not_durable(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug_with(in_steps=True)
-def a_slot_does_not_see_what_it_has_changed(patch: pytest.MonkeyPatch) -> None:
+def incremental_fold_misses_its_own_changes_in_gets(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(_VersionsOverlay, "current", lambda self, key: self.load(key))
 
 
 @bug_with(in_steps=True)
-def also_not_in_order(patch: pytest.MonkeyPatch) -> None:
+def incremental_fold_misses_its_own_changes_in_scans(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(_VersionsOverlay, "rows", lambda self, *args: self._versions.rows(*args))
 
 
 @bug_with(in_steps=True)
-def others_see_what_a_slot_has_changed(patch: pytest.MonkeyPatch) -> None:
+def readers_see_the_keys_of_a_half_folded_slot(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, _VersionsOverlay, "__init__")
     def init(original: Any, self: _VersionsOverlay, versions: Versions, _young: Any) -> None:
         original(self, versions, versions.young)
 
 
 @bug_with(in_steps=True)
-def others_see_its_leases(patch: pytest.MonkeyPatch) -> None:
+def readers_see_the_leases_of_a_half_folded_slot(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(LeaseOverlay, "_begin", lambda self: None)
 
 
 @bug_with(in_steps=True)
-def others_see_what_is_bound_to_them(patch: pytest.MonkeyPatch) -> None:
+def readers_see_the_lease_bindings_of_a_half_folded_slot(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, LeaseOverlay, "rebind")
     def rebind(original: Any, self: LeaseOverlay, *args: Any) -> None:
         original(self, *args)
@@ -667,7 +667,7 @@ def others_see_what_is_bound_to_them(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug_with(in_steps=True)
-def others_never_see_its_leases(patch: pytest.MonkeyPatch) -> None:
+def incremental_fold_never_publishes_its_leases(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, LeaseOverlay, "finish")
     def finish(original: Any, self: LeaseOverlay) -> None:
         table = self._table
@@ -676,12 +676,12 @@ def others_never_see_its_leases(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug_with(in_steps=True)
-def an_accepted_offer_is_told_before_its_slot_is_folded(patch: pytest.MonkeyPatch) -> None:
+def acceptance_is_reported_before_its_slot_is_folded(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Space, "outcome", lambda self, client, sequence: self._sessions.find(client, sequence))
 
 
 @bug_with(in_steps=True)
-def an_older_version_hides_what_a_slot_has_made_in_steps(patch: pytest.MonkeyPatch) -> None:
+def incremental_fold_leaves_a_stale_version_in_the_cache(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Versions, "_add_to_cache")
     def take_in(original: Any, self: Versions, changed: Any) -> int:
         old = dict(self._old)
@@ -691,7 +691,7 @@ def an_older_version_hides_what_a_slot_has_made_in_steps(patch: pytest.MonkeyPat
 
 
 @bug_with(in_steps=True)
-def a_slot_that_was_never_cached_hides_later_ones_after_it_is_stored(patch: pytest.MonkeyPatch) -> None:
+def flushed_slot_that_bypassed_the_cache_hides_later_changes(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Versions, "flushed")
     def flushed(original: Any, self: Versions, slot: Any) -> None:
         uncached = self._uncached.copy()
@@ -703,7 +703,7 @@ def a_slot_that_was_never_cached_hides_later_ones_after_it_is_stored(patch: pyte
 
 
 @bug
-def a_repeated_id_is_not_noticed(patch: pytest.MonkeyPatch) -> None:
+def retried_offer_is_applied_again(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Sessions, "open")
     def open_session(original: Any, self: Sessions, *args: Any) -> Any:
         session = original(self, *args)
@@ -713,7 +713,7 @@ def a_repeated_id_is_not_noticed(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def ids_below_the_floor_are_not_expired(patch: pytest.MonkeyPatch) -> None:
+def acknowledged_offer_ids_do_not_expire(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Session, "find")
     def find(original: Any, self: Session, sequence: int) -> Any:
         with overridden(self, "floor", 0):
@@ -721,7 +721,7 @@ def ids_below_the_floor_are_not_expired(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def what_was_accepted_is_doomed_by_itself(patch: pytest.MonkeyPatch) -> None:
+def session_does_not_return_remembered_verdicts(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Session, "find")
     def find(original: Any, self: Session, sequence: int) -> Any:
         return EXPIRED if original(self, sequence) == EXPIRED else None
@@ -735,7 +735,7 @@ def verdicts_are_not_durable(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def the_floor_is_not_durable(patch: pytest.MonkeyPatch) -> None:
+def acknowledgements_are_not_durable(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Sessions, "restore")
     def restore(original: Any, self: Sessions, records: Any) -> None:
         original(self, records)
@@ -749,7 +749,7 @@ def a_repeated_offer_counts_as_a_new_one(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug_with(few_sessions=True)
-def anybody_is_forgotten_first(patch: pytest.MonkeyPatch) -> None:
+def eviction_ignores_which_session_is_longest_idle(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Sessions, "close")
     def close(original: Any, self: Sessions, *args: Any) -> None:
         order = list(self._sessions)
@@ -758,7 +758,7 @@ def anybody_is_forgotten_first(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug_with(few_sessions=True)
-def idleness_does_not_survive_a_restart(patch: pytest.MonkeyPatch) -> None:
+def eviction_order_does_not_survive_a_restart(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Sessions, "restore")
     def restore(original: Any, self: Sessions, records: Any) -> None:
         original(self, records)
@@ -766,7 +766,7 @@ def idleness_does_not_survive_a_restart(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug_with(few_sessions=True)
-def what_is_forgotten_is_taken_for_new(patch: pytest.MonkeyPatch) -> None:
+def offer_of_an_evicted_session_is_treated_as_new(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Sessions, "_forget")
     def forget(original: Any, self: Sessions, client: bytes, writes: Any) -> None:
         floor, session = self.forgotten_floor, self._sessions[client]
@@ -775,7 +775,7 @@ def what_is_forgotten_is_taken_for_new(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug_with(few_sessions=True)
-def the_forgotten_floor_is_not_durable(patch: pytest.MonkeyPatch) -> None:
+def expiry_of_evicted_sessions_offers_is_not_durable(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, journal.space.fold, "read_state")
     def read_state(original: Any, reader: Any) -> Any:
         state = original(reader)
@@ -783,7 +783,7 @@ def the_forgotten_floor_is_not_durable(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug_with(few_sessions=True)
-def records_of_forgotten_clients_stay(patch: pytest.MonkeyPatch) -> None:
+def records_of_evicted_sessions_are_not_deleted(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Sessions, "_forget")
     def forget(original: Any, self: Sessions, client: bytes, _writes: Any) -> None:
         original(self, client, [])
@@ -793,17 +793,17 @@ def records_of_forgotten_clients_stay(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def the_state_is_not_written_with_what_it_folds(patch: pytest.MonkeyPatch) -> None:
+def state_record_is_not_written_with_its_slot(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Space, "_state", lambda self: (b"\xff", None))
 
 
 @bug
-def the_log_is_not_kept_for_the_older_versions_in_it(patch: pytest.MonkeyPatch) -> None:
+def log_is_trimmed_although_history_needs_its_values(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Versions, "log_needed_after", lambda self, compacted: compacted)
 
 
 @bug
-def also_not_for_those_that_are_not_stored_yet(patch: pytest.MonkeyPatch) -> None:
+def log_is_trimmed_although_unflushed_history_needs_its_values(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Versions, "log_needed_after")
     def log_needed_after(original: Any, self: Versions, compacted: int) -> Any:
         with overridden(self, "_unflushed", deque()):
@@ -811,36 +811,36 @@ def also_not_for_those_that_are_not_stored_yet(patch: pytest.MonkeyPatch) -> Non
 
 
 @bug
-def the_log_is_kept_longer_than_it_is_to_reach(patch: pytest.MonkeyPatch) -> None:
+def history_depends_on_the_log_beyond_log_reach_bytes(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Slots, "floor")
     def floor(original: Any, self: Slots, _bytes_max: int) -> Any:
         return original(self, EVER)
 
 
 @bug
-def what_is_put_later_counts_on_a_log_that_is_gone(patch: pytest.MonkeyPatch) -> None:
+def history_depends_on_a_trimmed_part_of_the_log(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Slots, "floor", lambda self, bytes_max: self._recent_slots.floor(bytes_max))
 
 
 @bug
-def also_on_one_that_goes_in_steps(patch: pytest.MonkeyPatch) -> None:
+def history_depends_on_a_part_of_the_log_that_is_being_trimmed(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Slots, "floor", lambda self, bytes_max: max(self.base, self._recent_slots.floor(bytes_max)))
 
 
 @bug
-def a_version_that_a_deletion_ended_is_left_to_the_log(patch: pytest.MonkeyPatch) -> None:
+def value_of_a_deleted_key_is_kept_only_in_the_log(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(journal.space.versions, "_is_overwritten", lambda record, end, present: True)
 
 
 @bug
-def a_page_outlives_its_slot(patch: pytest.MonkeyPatch) -> None:
+def trimming_a_slot_leaves_its_record_of_superseded_versions(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Slots, "trim_step")
     def trim_step(original: Any, self: Slots, *args: Any) -> Any:
         return [write for write in original(self, *args) if write[0][:1] != ENDED]
 
 
 @bug
-def a_tombstone_has_a_value_in_the_log(patch: pytest.MonkeyPatch) -> None:
+def value_of_a_tombstone_is_looked_up_in_the_log(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Versions, "_ended")
     def ended(original: Any, self: Versions, key: bytes, end: int) -> Any:
         record, is_whole = original(self, key, end)
@@ -850,19 +850,19 @@ def a_tombstone_has_a_value_in_the_log(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def a_head_lacks_its_trail(patch: pytest.MonkeyPatch) -> None:
+def superseded_version_loses_its_history_pointers(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(journal.space.versions, "head_of", lambda record: record[PAYLOAD][:HEAD_BYTES])
 
 
 @bug
-def a_snapshot_has_what_was_compacted(patch: pytest.MonkeyPatch) -> None:
+def snapshot_includes_compacted_versions(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, journal.space.older, "_with_values")
     def completed(original: Any, pages: Any, start: bytes, _compacted: int, older: Any) -> Any:
         return original(pages, start, 0, older)
 
 
 @bug
-def a_snapshot_does_not_go_on_where_it_was(patch: pytest.MonkeyPatch) -> None:
+def snapshot_does_not_resume_at_the_requested_key(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, journal.space.older, "_with_values")
     def completed(original: Any, pages: Any, _start: bytes, compacted: int, older: Any) -> Any:
         return original(pages, b"", compacted, older)
@@ -876,7 +876,7 @@ def a_snapshot_is_not_in_the_order_of_keys(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def a_value_is_that_of_another_revision_of_its_slot(patch: pytest.MonkeyPatch) -> None:
+def old_value_is_read_from_another_revision_of_its_slot(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, OlderVersions, "value")
     def value(original: Any, self: OlderVersions, key: bytes, revision: int) -> Any:
         slot, _last = self._place_of(Revision(revision))
@@ -897,17 +897,17 @@ def a_version_is_not_valid_at_its_own_revision(patch: pytest.MonkeyPatch) -> Non
 
 
 @bug
-def a_trail_is_cut_before_the_revision_asked_for(patch: pytest.MonkeyPatch) -> None:
+def history_lookup_steps_back_past_the_requested_revision(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(journal.space.versions, "bisect_right", bisect_left)
 
 
 @bug
-def a_trail_does_not_know_its_ordinals(patch: pytest.MonkeyPatch) -> None:
+def history_lookup_miscounts_versions(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(journal.space.versions, "_without_low_bits", lambda ordinal, count: ordinal)
 
 
 @bug
-def a_trail_keeps_the_low_ones(patch: pytest.MonkeyPatch) -> None:
+def new_version_keeps_obsolete_history_pointers(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, journal.space.attempt, "succeed")
     def succeed(original: Any, old: Stored, create: int, *args: Any) -> Any:
         *numbers, payload, ordinal = original(old, create, *args)
@@ -920,7 +920,7 @@ def a_trail_keeps_the_low_ones(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def a_trail_names_another_record_than_the_one_before(patch: pytest.MonkeyPatch) -> None:
+def history_pointer_does_not_lead_to_the_previous_version(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, journal.space.attempt, "succeed")
     def succeed(original: Any, old: Stored, create: int, revision: int, *args: Any) -> Any:
         *numbers, payload, ordinal = original(old, create, revision, *args)
@@ -931,14 +931,14 @@ def a_trail_names_another_record_than_the_one_before(patch: pytest.MonkeyPatch) 
 
 
 @bug
-def a_tombstone_that_may_be_gone_counts(patch: pytest.MonkeyPatch) -> None:
+def recreated_key_counts_its_compacted_tombstone(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, journal.space.attempt, "succeed")
     def succeed(original: Any, *args: Any) -> Any:
         return original(*args[:-1], 0)
 
 
 @bug
-def there_is_a_version_where_there_was_no_key(patch: pytest.MonkeyPatch) -> None:
+def read_before_a_keys_creation_returns_a_version(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Versions, "at")
     def at(original: Any, self: Versions, key: bytes, record: Stored, revision: int) -> Any:
         found = original(self, key, record, revision)
@@ -946,7 +946,7 @@ def there_is_a_version_where_there_was_no_key(patch: pytest.MonkeyPatch) -> None
 
 
 @bug
-def what_is_not_stored_leaves_memory(patch: pytest.MonkeyPatch) -> None:
+def cache_evicts_unflushed_records(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Versions, "_evict")
     def evict(original: Any, self: Versions) -> Any:
         with overridden(self, "_flushed_revision", EVER):
@@ -954,7 +954,7 @@ def what_is_not_stored_leaves_memory(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def an_old_generation_hides_a_newer_record(patch: pytest.MonkeyPatch) -> None:
+def old_cache_generation_hides_a_newer_record(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Versions, "load")
     def load(original: Any, self: Versions, key: bytes) -> Any:
         old = self._old.get(key)
@@ -966,7 +966,7 @@ def an_old_generation_hides_a_newer_record(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def scans_miss_what_is_not_stored(patch: pytest.MonkeyPatch) -> None:
+def scan_misses_unflushed_changes(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Versions, "_rows")
     def rows(original: Any, self: Versions, start: bytes, end: bytes, rows_max: int, extra: Any) -> Any:
         with overridden(self, "_unflushed", deque()):
@@ -974,7 +974,7 @@ def scans_miss_what_is_not_stored(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def old_versions_that_are_not_stored_are_not_found(patch: pytest.MonkeyPatch) -> None:
+def history_lookup_misses_unflushed_versions(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Versions, "_ended")
     def ended(original: Any, self: Versions, key: bytes, end: int) -> Any:
         with overridden(self, "_flushed_revision", EVER):
@@ -982,14 +982,14 @@ def old_versions_that_are_not_stored_are_not_found(patch: pytest.MonkeyPatch) ->
 
 
 @bug
-def compaction_takes_what_can_be_read(patch: pytest.MonkeyPatch) -> None:
+def compaction_deletes_readable_versions(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Versions, "_sweep_end")
     def sweep_end(_original: Any, self: Versions, compacted: int) -> bytes:
         return HISTORY + NUMBER.pack(min(compacted, self._flushed_revision) + 2)
 
 
 @bug
-def compaction_does_not_wait_for_what_is_not_stored(patch: pytest.MonkeyPatch) -> None:
+def compaction_skips_unflushed_history(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Versions, "_sweep_end", lambda self, compacted: HISTORY + NUMBER.pack(compacted + 1))
 
 
@@ -1004,12 +1004,12 @@ def also_removed(patch: pytest.MonkeyPatch, goes: Callable[[Stored], bool]) -> N
 
 
 @bug
-def compaction_takes_tombstones_that_still_matter(patch: pytest.MonkeyPatch) -> None:
+def compaction_deletes_tombstones_newer_than_its_revision(patch: pytest.MonkeyPatch) -> None:
     also_removed(patch, lambda record: not record[VERSION])
 
 
 @bug
-def compaction_takes_live_keys(patch: pytest.MonkeyPatch) -> None:
+def compaction_deletes_live_keys(patch: pytest.MonkeyPatch) -> None:
     also_removed(patch, lambda record: True)
 
 
@@ -1034,7 +1034,7 @@ def compaction_goes_backwards(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def what_is_unstored_is_read_from_storage(patch: pytest.MonkeyPatch) -> None:
+def get_misses_deferred_writes(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Versions, "_stored")
     def stored(original: Any, self: Versions, key: bytes) -> Any:
         with overridden(self.unstored, "records", {}):
@@ -1042,7 +1042,7 @@ def what_is_unstored_is_read_from_storage(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug_with(short_memory=True)
-def a_scan_lacks_what_is_unstored(patch: pytest.MonkeyPatch) -> None:
+def folds_scan_misses_deferred_writes(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Versions, "_rows")
     def rows(original: Any, self: Versions, start: bytes, end: bytes, rows_max: int, extra: Any) -> Any:
         with overridden(self.unstored, "records", {}):
@@ -1050,7 +1050,7 @@ def a_scan_lacks_what_is_unstored(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def a_page_lacks_what_is_unstored(patch: pytest.MonkeyPatch) -> None:
+def clients_scan_misses_deferred_writes(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Versions, "outdated_keys")
     def outdated_keys(original: Any, self: Versions, *args: Any) -> Any:
         with overridden(self.unstored, "records", {}):
@@ -1058,7 +1058,7 @@ def a_page_lacks_what_is_unstored(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def what_is_stored_with_its_slot_stays_unstored(patch: pytest.MonkeyPatch) -> None:
+def deferred_version_hides_its_immediately_stored_successor(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, DeferredWrites, "folded")
     def folded(original: Any, self: DeferredWrites, slot: Any, unstored: Any, stored: Any) -> Any:
         before = {key: self.records[key] for key in stored if key in self.records}
@@ -1068,7 +1068,7 @@ def what_is_stored_with_its_slot_stays_unstored(patch: pytest.MonkeyPatch) -> No
 
 
 @bug
-def an_unstored_version_leaves_memory_before_it_is_stored(patch: pytest.MonkeyPatch) -> None:
+def deferred_version_leaves_memory_before_it_is_flushed(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, DeferredWrites, "folded")
     def folded(original: Any, self: DeferredWrites, *args: Any) -> Any:
         settled = original(self, *args)
@@ -1078,7 +1078,7 @@ def an_unstored_version_leaves_memory_before_it_is_stored(patch: pytest.MonkeyPa
 
 
 @bug
-def and_the_one_after_it_with_it(patch: pytest.MonkeyPatch) -> None:
+def flushing_a_deferred_version_also_drops_its_successor(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, DeferredWrites, "flushed")
     def flushed(original: Any, self: DeferredWrites, slot: int) -> None:
         for last, settled in self._unflushed:
@@ -1088,7 +1088,7 @@ def and_the_one_after_it_with_it(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def what_is_stored_takes_memory(patch: pytest.MonkeyPatch) -> None:
+def deferred_version_stays_in_memory_after_it_is_flushed(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, DeferredWrites, "flushed")
     def flushed(original: Any, self: DeferredWrites, slot: int) -> None:
         records = dict(self.records)
@@ -1097,14 +1097,14 @@ def what_is_stored_takes_memory(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def the_state_says_that_all_is_settled(patch: pytest.MonkeyPatch) -> None:
+def state_record_claims_that_no_write_is_deferred(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, journal.space.fold, "State")
     def state(original: Any, applied: int, *args: Any) -> Any:
         return original(applied, *args)._replace(settled=applied)
 
 
 @bug
-def slots_do_not_settle_in_their_order(patch: pytest.MonkeyPatch) -> None:
+def later_slot_marks_earlier_deferred_writes_as_stored(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, DeferredWrites, "folded")
     def folded(original: Any, self: DeferredWrites, slot: Any, unstored: Any, stored: Any) -> Any:
         if unstored:
@@ -1116,7 +1116,7 @@ def slots_do_not_settle_in_their_order(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def a_slot_leaves_unstored_what_it_stored_itself(patch: pytest.MonkeyPatch) -> None:
+def replay_keeps_a_deferred_version_that_a_stored_one_replaced(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, journal.space.unstored, "_replay")
     def replay(original: Any, view: Any, slot: Any, outcome: bytes, unstored: Any) -> Any:
         before = dict(unstored)
@@ -1127,14 +1127,14 @@ def a_slot_leaves_unstored_what_it_stored_itself(patch: pytest.MonkeyPatch) -> N
 
 
 @bug
-def an_unstored_version_does_not_follow_the_one_that_it_ended(patch: pytest.MonkeyPatch) -> None:
+def replay_does_not_increment_the_version_number(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, journal.space.unstored, "succeed")
     def succeed(original: Any, old: Stored, create: int, revision: int, version: int, *args: Any) -> Any:
         return original(old, create, revision, version - 1, *args)
 
 
 @bug
-def what_compaction_settled_counts_as_stored_at_once(patch: pytest.MonkeyPatch) -> None:
+def deferred_writes_issued_by_compaction_count_as_flushed_at_once(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, DeferredWrites, "settle")
     def settle(original: Any, self: DeferredWrites, *args: Any) -> Any:
         settled = original(self, *args)
@@ -1143,7 +1143,7 @@ def what_compaction_settled_counts_as_stored_at_once(patch: pytest.MonkeyPatch) 
 
 
 @bug
-def the_log_is_not_kept_for_what_is_unstored(patch: pytest.MonkeyPatch) -> None:
+def log_is_trimmed_although_deferred_writes_need_it(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Slots, "trim_step")
     def trim_step(original: Any, self: Slots, *args: Any) -> Any:
         with overridden(self._space.versions.unstored, "settled", EVER):
@@ -1151,14 +1151,14 @@ def the_log_is_not_kept_for_what_is_unstored(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def compaction_leaves_versions_unstored(patch: pytest.MonkeyPatch) -> None:
+def compaction_does_not_issue_deferred_writes(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Space, "compact_step")
     def compact_step(original: Any, self: Space, records_max: int) -> Any:
         return original(self, records_max, settles=False)
 
 
 @bug
-def a_snapshot_lacks_unstored_versions(patch: pytest.MonkeyPatch) -> None:
+def snapshot_misses_deferred_writes(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(
         tests.journal.space.stories,
         "present",
@@ -1185,14 +1185,14 @@ def rejected_offers_are_commits(patch: pytest.MonkeyPatch) -> None:
 
 
 @bug
-def a_delete_of_nothing_is_a_change(patch: pytest.MonkeyPatch) -> None:
+def deleting_an_absent_key_is_reported_as_a_change(patch: pytest.MonkeyPatch) -> None:
     tamper_with_outcome(
         patch, lambda skipped, computed: (skipped, [each for each in computed if each[3] is not None])
     )
 
 
 @bug
-def a_computed_value_is_not_committed(patch: pytest.MonkeyPatch) -> None:
+def commit_omits_the_result_of_a_read_modify_write(patch: pytest.MonkeyPatch) -> None:
     def emptied(result: Any) -> Any:
         is_value = type(result) is list and len(result) == 2 and type(result[1]) is int
         return [b"", 0] if is_value else result

@@ -66,7 +66,7 @@ REACHES = ((1, 1), (500, 1), (1_000_000, 3_500), (1_000_000, 1_000_000))
 keys = st.sampled_from(KEYS)
 
 
-def seldom(found: st.SearchStrategy[list[Any]]) -> st.SearchStrategy[list[Any]]:
+def mostly_empty(found: st.SearchStrategy[list[Any]]) -> st.SearchStrategy[list[Any]]:
     return st.one_of(st.just([]), st.just([]), found)
 
 
@@ -115,10 +115,10 @@ mutations: st.SearchStrategy[Mutation] = st.one_of(
 offers = st.fixed_dictionaries(
     {
         "back": st.sampled_from([0, 0, 0, 1, 2, 6, -1]),  # how many revisions ago it read
-        "reads": seldom(st.lists(keys, min_size=1, max_size=2)),
-        "ranges": seldom(st.lists(ranges(), min_size=1, max_size=1)),
+        "reads": mostly_empty(st.lists(keys, min_size=1, max_size=2)),
+        "ranges": mostly_empty(st.lists(ranges(), min_size=1, max_size=1)),
         # (key, whether the expected revision is correct)
-        "expect": seldom(
+        "expect": mostly_empty(
             st.lists(st.tuples(keys, st.sampled_from([True, True, False])), min_size=1, max_size=1)
         ),
         "mutations": st.one_of(
@@ -163,7 +163,7 @@ class Client:
 
 
 class Play:
-    """Runs a story on the model, a healthy node (``quiet``) and one that lags and crashes (``rough``)."""
+    """Runs a sequence of events on the model, a healthy node (``quiet``) and a crashing one (``rough``)."""
 
     def __init__(
         self, reach: tuple[int, int] = REACHES[2], /, *, in_steps: bool = False, **twin_options: Any
@@ -256,9 +256,9 @@ class Play:
         quiet, rough = self.quiet.fold(value), self.rough.fold(value)
         assert quiet.chain == rough.chain
         decided = [replace(folded, writes=[], older_bytes=0) for folded in (quiet, rough)]
-        assert decided[0] == decided[1], "all that is decided"
+        assert decided[0] == decided[1], "the nodes decided differently"
         written = without_versions(quiet.writes), without_versions(rough.writes)
-        assert written[0] == written[1], "and all that is written, but for versions"
+        assert written[0] == written[1], "the nodes' writes differ, apart from key versions"
         self.quiet.flush()
         self.slots.append((quiet.revision, len(value)))
         for verdicts in quiet.verdicts:
@@ -317,7 +317,7 @@ class Play:
             }
             keys: list[bytes] = []
             if space.may_propose(raw, {}, keys):
-                assert not batch_verdicts, "something is to be said of an offer that is let through"
+                assert not batch_verdicts, "the fast path passed an offer that has an early verdict"
                 assert keys == [offer[6][0][1] for offer in raw.offers if offer[6][0][0] == PUT]
         return verdicts
 
@@ -365,15 +365,15 @@ class Play:
             assert int.from_bytes(key[1:9], "big") > slots.base
         late = self.rough.space.versions.unstored
         settled = self.slots[late.settled - 1][0] if late.settled else 0
-        assert all(record[1] > settled for record in late.records.values()), "others are in storage"
+        assert all(record[1] > settled for record in late.records.values()), "stored versions are freed"
         assert not late.has_unsettled(twin.compacted)
         if 0 < twin.compacted < twin.revision:
             needed = min(self.floor_at(twin.compacted + 1), twin.compacted)
             outcome = slots.outcome(slots.first)
-            assert outcome is not None and outcome_head(outcome).after > needed, "no more of the log is left"
+            assert outcome is not None and outcome_head(outcome).after > needed, "the log is fully trimmed"
 
     def floor_at(self, revision: int) -> int:
-        """Return the lowest possible page floor at the time when ``revision`` was committed."""
+        """Return the revision from which history could rely on the log when ``revision`` was committed."""
         number = next(number for number, (after, _size) in enumerate(self.slots) if after >= revision)
         size = 0
         for after, entry_bytes in reversed(self.slots[: number + 1]):
@@ -396,7 +396,7 @@ class Play:
             assert list(history(rough, records[index][0])) == records[index:]
 
     def compare_commits(self) -> None:
-        """Check that the commits read slot by slot from the rough node equal those of the model."""
+        """Check that the commits read slot by slot from the crashing node equal those of the model."""
         space = self.rough.space
         found = []
         first, base = space.slots.first, space.slots.base
@@ -461,34 +461,32 @@ def play(
     ``reach``: one of ``REACHES``; by default it is derived from the story. Returns the count of each kind of
     verdict.
     """
-    playing = Play(reach or REACHES[len(story) % len(REACHES)], **twin_options)
-    playing.prelude()
+    run = Play(reach or REACHES[len(story) % len(REACHES)], **twin_options)
+    run.prelude()
     for kind, detail in story:
-        playing.event(kind, detail)
-    playing.compare_history()
-    playing.rough.crash()
-    playing.compare_states()
-    playing.rough.flush()
-    assert seen(playing.rough.storage, playing.twin.compacted) == seen(
-        playing.quiet.storage, playing.twin.compacted
-    )
-    playing.rough.compact_all(3)
+        run.event(kind, detail)
+    run.compare_history()
+    run.rough.crash()
+    run.compare_states()
+    run.rough.flush()
+    assert seen(run.rough.storage, run.twin.compacted) == seen(run.quiet.storage, run.twin.compacted)
+    run.rough.compact_all(3)
     first = None
-    while first != playing.rough.space.slots.first:
-        first = playing.rough.space.slots.first
-        playing.rough.trim_step(2)
-        playing.rough.flush()
-    playing.compare_states()
-    playing.compare_history()
-    playing.compare_snapshots()
-    playing.event("noop", None)  # flushing this slot releases the records that compaction settled
-    playing.rough.flush()
-    playing.compare_storage()
-    return playing.tally
+    while first != run.rough.space.slots.first:
+        first = run.rough.space.slots.first
+        run.rough.trim_step(2)
+        run.rough.flush()
+    run.compare_states()
+    run.compare_history()
+    run.compare_snapshots()
+    run.event("noop", None)  # flushing this slot releases the records that compaction settled
+    run.rough.flush()
+    run.compare_storage()
+    return run.tally
 
 
 def take_small_steps(patch: pytest.MonkeyPatch) -> None:
-    """Shrink the step sizes, so that a fold in steps yields as often as possible."""
+    """Shrink the step sizes, so that ``Space.fold_in_steps`` pauses as often as possible."""
     for place in ("conditions.ROWS_TOGETHER", "reached.ROWS_TOGETHER", "versions.ROWS_TOGETHER"):
         patch.setattr(f"journal.space.{place}", 2)
     patch.setattr("journal.space.attempt.KEYS_PER_STEP", 1)
@@ -522,71 +520,71 @@ CRASH = ("crash", None)
 A, B, C = Put(b"a", b"1"), Put(b"b", b"1"), Put(b"c", b"1")
 
 DIRECTED: dict[str, list[tuple[str, Any]]] = {
-    "an older version is read from a log that was trimmed as far as it may": [
+    "a superseded value is readable after the log is trimmed as far as allowed": [
         *(one(B), one(C), one(Put(b"b", b"2"))),
         *(FLUSH, ("compact", 2), FLUSH, SWEEP, FLUSH),
     ],
-    "an older version that is in memory only is read from the log afterwards": [
+    "trimming keeps the log entry that an unflushed superseded version needs": [
         *(one(B), one(C), FLUSH),
         *(one(Put(b"b", b"2")), ("compact", 2), SWEEP, FLUSH),
     ],
     "compaction in the middle of a slot": [
         *(one(B), one(C), slot_of(sent(offered(Put(b"b", b"2")), offered(Put(b"c", b"2")))), ("compact", 2)),
     ],
-    "an older version is not looked for in a log that has begun to go": [
+    "a value superseded while the log is being trimmed stays readable": [
         *(one(B), one(C), one(A), FLUSH, ("compact", 1), FLUSH, ("sweep", 1)),
         *(one(Put(b"b", b"2")), FLUSH, SWEEP, FLUSH),
     ],
-    "the log goes with the second compaction": [
+    "the second compaction lets the log be trimmed": [
         *(one(B), ("compact", 1), one(Put(b"b", b"2")), one(Put(b"b", b"3")), ("compact", 2)),
     ],
-    "a key is made anew in an offer that deletes it": [
+    "a key that is deleted and recreated survives a crash": [
         *(one(B), one(Delete(b"a"), A), FLUSH, CRASH),
         *(one(Delete(b"b")), one(B), FLUSH, CRASH),
     ],
-    "the log goes before a version is stored that is late": [
+    "a deferred write survives log trimming and a crash": [
         *(one(B), FLUSH, ("compact", 1), FLUSH, SWEEP, ("flush", 1), CRASH),
     ],
-    "a key is made and put again in one slot": [
+    "a key is created and overwritten in one slot": [
         slot_of(sent(offered(C), offered(Put(b"c", b"2")))),
         *(FLUSH, CRASH, slot_of(sent(offered(A), offered(Put(b"a", b"2"))))),
     ],
-    "a version is stored late while another takes its place": [
+    "a key is overwritten while its deferred write is being flushed": [
         *(one(B), ("compact", 1), SWEEP, one(Put(b"b", b"2")), FLUSH, one(A), FLUSH),
     ],
-    "a plain offer that read in the future": [one(A, back=-1, reads=[b"b"])],
-    "a plain offer that expects what is not": [one(A, expect=[(b"b", False)])],
-    "a single put that binds, the end of its lease, and one that names none": [
+    "a single put that read at a future revision is rejected": [one(A, back=-1, reads=[b"b"])],
+    "a single put that expects the wrong revision is rejected": [one(A, expect=[(b"b", False)])],
+    "a put with a lease, its revocation, and a put with an unknown lease": [
         *(one(Put(b"c", b"1", 1)), one(LeaseRevoke(1)), one(Put(b"c", b"1", 7))),
     ],
-    "a member is added once, and removed only where it is": [
+    "adding a present set member or removing an absent one is rejected": [
         *(one(SetAdd(b"a", "ports", (1,))), one(SetRemove(b"a", "ports", (7,)))),
     ],
-    "a range reaches what was put before it in its slot": [
+    "a range deletion includes a key put earlier in its slot": [
         slot_of(sent(offered(C), offered(DeleteRange(b"b\xff", b"")), client=b"x")),
     ],
-    "who offered again is not the longest idle": [
+    "a new offer moves its session to the end of the eviction order": [
         *(slot_of(sent(offered(A), client=client)) for client in (b"x", b"y", b"x", b"zz")),
         slot_of(sent(offered(A), client=b"x", again=1, back=0)),
     ],
-    "a version that is written, which nobody has reported yet, gets a follower": [
+    "a key is overwritten between its write to storage and the flush notification": [
         *(one(A, B), ("flush unreported", None), one(Put(b"a", b"2"))),
     ],
-    "slots that are too large for the cache follow others that are not stored": [
+    "slots that are too large for the cache follow unflushed slots": [
         *(one(A), FLUSH, one(Put(b"ab", b"3")), one(Put(b"a", b"2"), B, C, Put(b"a\x00", b"1"))),
         *(one(DeleteRange(b"a", b"")), one(A), FLUSH, one(B), one(C), one(Put(b"ab", b"2"))),
     ],
-    "a deletion of nothing changes nothing": [one(Delete(b"c"))],
-    "an offer that was rejected is refused once its client is forgotten": [
+    "deleting an absent key changes nothing": [one(Delete(b"c"))],
+    "the retry of a rejected offer expires once its session is evicted": [
         *(slot_of(sent(offered(C, expect=[(b"a", False)]), client=client)) for client in (b"x", b"y", b"zz")),
         slot_of(sent(offered(A), client=b"x", again=1, back=0)),
     ],
-    "a flag is not a number": [one(Adjust(b"a", {"x": 1}))],
+    "adjusting a boolean field is rejected": [one(Adjust(b"a", {"x": 1}))],
     "delete_range sees what its own offer put and deleted": [
         one(C, DeleteRange(b"b\xff\xff", b"")),
         one(Delete(b"a"), DeleteRange(b"a", b"b"), Put(b"a", b"2")),
     ],
-    "ranges of one offer lie over each other, and over what it puts and deletes between them": [
+    "overlapping range deletions in one offer, with puts and deletes between them": [
         one(DeleteRange(b"a", b"b"), A, DeleteRange(b"a", b"c"), DeleteRange(b"a", b"c"), B),
         one(A, Put(b"ab", b"1"), C),
         one(DeleteRange(b"ab", b"b"), A, B, Delete(b"a"), DeleteRange(b"a", b"b\xff"), DeleteRange(b"", b"")),
@@ -595,7 +593,7 @@ DIRECTED: dict[str, list[tuple[str, Any]]] = {
         one(A, B, C),
         one(DeleteRange(b"b", b"c"), Put(b"b", b"2"), Put(b"a\x00", b"2"), DeleteRange(b"a", b"")),
     ],
-    "conditions on ranges that lie over each other": [
+    "conditions on overlapping ranges": [
         *(one(A), one(B), one(C)),
         one(A, back=1, ranges=[(b"a", b"b"), (b"a", b"bb"), (b"a", b"c"), (b"a", b"")]),
         one(A, back=2, ranges=[(b"bb", b"c"), (b"a", b"b"), (b"a", b"bb"), (b"a", b"c"), (b"a", b"")]),
@@ -619,7 +617,7 @@ DIRECTED: dict[str, list[tuple[str, Any]]] = {
         CRASH,
         one(B, back=1, reads=[b"a"]),
     ],
-    "a key that was deleted and made again survives the sweep": [
+    "a key that was deleted and recreated survives compaction": [
         one(Delete(b"a")),
         one(A),
         ("compact", 1),
@@ -628,7 +626,7 @@ DIRECTED: dict[str, list[tuple[str, Any]]] = {
         FLUSH,
         CRASH,
     ],
-    "compaction forgets a key that nothing but its tombstone is left of": [
+    "compaction removes the tombstone of a deleted key": [
         one(Delete(b"a")),
         one(B),
         ("compact", 1),
@@ -639,7 +637,7 @@ DIRECTED: dict[str, list[tuple[str, Any]]] = {
         one(A, reads=[b"a"]),
         one(A, expect=[(b"a", True)]),
     ],
-    "what was read before the compaction revision proves nothing": [
+    "a condition on a read before the compaction revision is rejected": [
         one(A),
         one(A),
         ("compact", 1),
@@ -649,14 +647,18 @@ DIRECTED: dict[str, list[tuple[str, Any]]] = {
         one(B, back=2, expect=[(b"a", True)]),
     ],
     "compaction does not go backwards": [one(A), one(A), ("compact", 1), ("compact", 3)],
-    "of a range the lowest changed key is named, be it from this slot or an older one": [
+    "a range conflict names the lowest key changed in this slot or an earlier one": [
         one(B),
         slot_of(sent(offered(A), offered(C, back=1, ranges=[(b"a", b"d")]))),
         one(A),
         slot_of(sent(offered(B), offered(C, back=1, ranges=[(b"a", b"d")]))),
     ],
-    "a change is found among merged runs": [one(B), one(A), one(C, back=2, ranges=[(b"a", b"a\x00")])],
-    "a key that is there now may be gone when its turn comes": [
+    "a range conflict is found after the index of changed keys is merged": [
+        one(B),
+        one(A),
+        one(C, back=2, ranges=[(b"a", b"a\x00")]),
+    ],
+    "an offer that expects no key is accepted after a deletion in the same slot": [
         slot_of(sent(offered(Delete(b"a")), offered(C, expect=[(b"a", False)]))),
     ],
     "a number stays within 64 bits": [
@@ -665,17 +667,17 @@ DIRECTED: dict[str, list[tuple[str, Any]]] = {
         one(Adjust(b"b", {"cpu": -(2**63)})),
         one(Adjust(b"b", {"cpu": -1})),
     ],
-    "bounds hold on both sides": [
+    "adjust respects both the minimum and the maximum": [
         one(Adjust(b"a", {"cpu": -2}, {"cpu": 0}, {"cpu": 9})),
         one(Adjust(b"a", {"cpu": 9}, {"cpu": 0}, {"cpu": 9})),
         one(Adjust(b"a", {"cpu": -1}, {"cpu": 0}, {"cpu": 9})),
         one(Adjust(b"a", {"cpu": 9}, {"cpu": 0}, {"cpu": 9})),
     ],
-    "what its slot changed before at does not count against a range": [
+    "a change at the read revision is no range conflict, even if its slot has later ones": [
         slot_of(sent(offered(A), offered(B))),
         one(C, back=1, ranges=[(b"a", b"a\x00")]),
     ],
-    "a change right after an old read is found": [
+    "a range conflict is found one revision after an old read": [
         *(one(Put(b"ab", b"%d" % number)) for number in range(3)),
         one(A),
         *(one(Put(b"b", b"%d" % number)) for number in range(3)),
@@ -686,7 +688,7 @@ DIRECTED: dict[str, list[tuple[str, Any]]] = {
         one(C, back=6, ranges=[(b"a", b"a\x00")]),
     ],
     "several mutations of a key in one offer make one version": [one(A, A), one(Delete(b"a"), A, A), one(A)],
-    "a client that was forgotten is refused after a restart too": [
+    "retries of an evicted session expire after a restart too": [
         slot_of(sent(offered(A), client=b"x")),
         slot_of(sent(offered(A), client=b"y")),
         slot_of(sent(offered(A), client=b"zz")),
@@ -695,7 +697,7 @@ DIRECTED: dict[str, list[tuple[str, Any]]] = {
         slot_of(sent(offered(A), client=b"x", again=1, back=3)),
         slot_of(sent(offered(A), client=b"x", again=1, back=2)),
     ],
-    "who was idle longest is remembered over a restart": [
+    "the eviction order of sessions survives a restart": [
         slot_of(sent(offered(A), client=b"y")),
         slot_of(sent(offered(A), client=b"x")),
         FLUSH,
@@ -703,7 +705,7 @@ DIRECTED: dict[str, list[tuple[str, Any]]] = {
         slot_of(sent(offered(A), client=b"zz")),
         slot_of(sent(offered(A), client=b"x", again=1, back=0)),
     ],
-    "a repetition in the same slot gets the first verdict": [
+    "a retry in the same slot gets the original verdict": [
         slot_of(
             sent(offered(A, expect=[(b"c", True)]), offered(C), client=b"x"),
             sent(offered(B), client=b"x", again=2),
@@ -713,7 +715,7 @@ DIRECTED: dict[str, list[tuple[str, Any]]] = {
         CRASH,
         slot_of(sent(offered(B), client=b"x", again=4, ack=1)),
     ],
-    "every one of many versions is found again": [
+    "each of a key's many versions can be read": [
         slot_of(sent(*(offered(Put(b"a", b"%d" % number)) for number in range(11)))),
         FLUSH,
         slot_of(sent(*(offered(Adjust(b"b", {"cpu": 1}), A) for _ in range(11)))),
@@ -722,7 +724,7 @@ DIRECTED: dict[str, list[tuple[str, Any]]] = {
         slot_of(sent(*(offered(Put(b"a", b"%d" % number)) for number in range(6)))),
         FLUSH,
     ],
-    "a key made again on a tombstone is the same whether the tombstone is there or not": [
+    "a recreated key is the same whether or not compaction has removed its tombstone": [
         one(Delete(b"a"), Delete(b"b"), Delete(b"a\x00")),
         one(C),
         ("compact", 1),
@@ -734,7 +736,12 @@ DIRECTED: dict[str, list[tuple[str, Any]]] = {
         one(B, B),
         one(Put(b"a\x00", b"1"), DeleteRange(b"a\x00", b"ab")),
     ],
-    "a sweep that overtakes the disk leaves nothing behind": [one(A), ("compact", 1), SWEEP, FLUSH],
+    "compaction that starts before a flush still removes all old versions": [
+        one(A),
+        ("compact", 1),
+        SWEEP,
+        FLUSH,
+    ],
     "what was read at a revision stays readable while later slots wait for the disk": [
         one(A),
         FLUSH,

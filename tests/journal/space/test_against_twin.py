@@ -17,7 +17,9 @@ from tests.journal.space.stories import DIRECTED, play, stories, take_small_step
 @pytest.mark.slow
 @pytest.mark.parametrize("story", DIRECTED.values(), ids=DIRECTED)
 @pytest.mark.parametrize("memory", [long("roomy"), "short"])
-def test_directed_story(story: list[tuple[str, Any]], memory: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_key_space_agrees_with_the_reference_model_in_scripted_scenarios(
+    story: list[tuple[str, Any]], memory: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     if memory == "roomy":
         play(story)
         return
@@ -37,7 +39,7 @@ def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.usefixtures("small_steps")
 @pytest.mark.parametrize("recent_bytes", [200, 1 << 20])
 @pytest.mark.parametrize("examples", [10, long(75)])
-def test_fold_in_steps_gives_same_verdicts_and_hides_partial_changes(
+def test_incremental_fold_gives_the_same_verdicts_and_hides_partial_changes_from_reads(
     examples: int, recent_bytes: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("journal.space.recent.FOLD_RECENT_BYTES_MAX", recent_bytes)
@@ -54,7 +56,7 @@ def test_fold_in_steps_gives_same_verdicts_and_hides_partial_changes(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("examples", [20, long(150)])
-def test_fold_agrees_with_model_on_every_node(examples: int) -> None:
+def test_healthy_and_crashing_nodes_agree_with_the_reference_model_on_random_offers(examples: int) -> None:
     tally: Counter[str] = Counter()
 
     @settings(max_examples=examples, deadline=None)
@@ -93,7 +95,9 @@ def test_offers_of_evicted_sessions_expire_as_in_model(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("examples", [10, long(100)])
-def test_range_check_by_scan_is_exact(examples: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_range_conditions_match_the_model_when_checked_by_scanning_keys(
+    examples: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The index of recent keys holds only two or three slots, so most range checks fall back to a scan."""
     monkeypatch.setattr("journal.space.recent.FOLD_RECENT_BYTES_MAX", 200)
 
@@ -107,7 +111,7 @@ def test_range_check_by_scan_is_exact(examples: int, monkeypatch: pytest.MonkeyP
 
 @pytest.mark.slow
 @pytest.mark.parametrize("examples", [10, long(100)])
-def test_ranges_are_exact_when_runs_of_recent_keys_are_merged(
+def test_range_conditions_match_the_model_when_the_index_of_changed_keys_is_merged(
     examples: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("journal.space.recent.RUNS_UNMERGED", 1)

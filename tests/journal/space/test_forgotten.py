@@ -40,7 +40,7 @@ def test_delayed_duplicate_from_evicted_session_is_not_applied_again(
 
 
 def withdrawn_and_forgotten() -> World:
-    """Return a world at revision 1: x withdrew its offer 1 and was evicted by y, which was also rejected."""
+    """Return a key space at revision 1, where client x withdrew its offer and y's session evicted x's."""
     world = World()
     assert world.offer(put(b"a")) == [1]
     for client in (b"x", b"y"):
@@ -66,7 +66,9 @@ def test_delayed_copy_of_withdrawn_offer_is_not_applied_after_eviction(
     assert world.space.revision == 1
 
 
-def test_planted_floor_at_current_revision_applies_withdrawn_offer(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_withdrawn_offer_is_wrongly_applied_if_eviction_expires_one_revision_too_few(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Demonstrate the counterexample in the docstring of ``journal.space.sessions``."""
     forget = Sessions._forget
 
@@ -77,10 +79,12 @@ def test_planted_floor_at_current_revision_applies_withdrawn_offer(monkeypatch: 
     monkeypatch.setattr("journal.space.sessions.FOLD_SESSIONS_MAX", 1)
     monkeypatch.setattr(Sessions, "_forget", lower)
     world = withdrawn_and_forgotten()
-    assert world.offer(put(), client=b"x", first=1, acked=1, base=1) == [2], "and its caller was told: never"
+    assert world.offer(put(), client=b"x", first=1, acked=1, base=1) == [2], "applied despite the withdrawal"
 
 
-def test_new_client_is_admitted_at_the_forgotten_floor(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_new_client_is_admitted_once_the_revision_passes_that_of_the_evicted_sessions(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr("journal.space.sessions.FOLD_SESSIONS_MAX", 1)
     world = withdrawn_and_forgotten()
     assert world.space.forgotten_floor == 2

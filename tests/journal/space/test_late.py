@@ -48,7 +48,7 @@ def stored_value(world: World, key: bytes) -> bytes:
 
 
 def lagging() -> World:
-    """Return a world with one key put three times; the second and third writes are deferred."""
+    """Return a key space with one key put three times; the second and third storage writes are deferred."""
     world = World(log_reach_bytes=FAR, late_bytes=FAR)
     for value in (b"1", b"2", b"3"):
         put(world, b"a", value)
@@ -56,7 +56,7 @@ def lagging() -> World:
     return world
 
 
-def test_deferred_version_is_readable_without_a_stored_record() -> None:
+def test_value_whose_storage_write_is_deferred_is_readable_even_after_a_crash() -> None:
     world = lagging()
     assert stored_value(world, b"a") == b"1"
     assert (state_of(world).settled, state_of(world).pages) == (1, 2)
@@ -68,7 +68,7 @@ def test_deferred_version_is_readable_without_a_stored_record() -> None:
     assert value_of(decode(key, raw)) == b"3"
 
 
-def test_deferred_version_is_stored_after_late_bytes() -> None:
+def test_deferred_key_write_is_stored_once_enough_later_entries_are_folded() -> None:
     world = World(log_reach_bytes=FAR, late_bytes=2 * (SLOT_BYTES + 200))
     put(world, b"a", b"1")
     put(world, b"a", b"2")
@@ -84,7 +84,7 @@ def stored_value_after_flush(world: World, key: bytes) -> bytes:
     return stored_value(world, key)
 
 
-def test_version_overwritten_within_late_bytes_is_never_stored() -> None:
+def test_value_overwritten_while_its_write_is_deferred_is_never_stored() -> None:
     world = World(log_reach_bytes=FAR, late_bytes=2 * (SLOT_BYTES + 200))
     for number in range(20):
         put(world, b"a", b"%d" % number)
@@ -92,7 +92,7 @@ def test_version_overwritten_within_late_bytes_is_never_stored() -> None:
     assert stored_value(world, b"a") == b"0"
 
 
-def test_new_and_deleted_keys_are_stored_with_their_slot() -> None:
+def test_key_creations_and_deletions_are_stored_at_once_rather_than_deferred() -> None:
     world = lagging()
     put(world, b"b", b"1")
     world.offer(Offer((Delete(b"a"),)))
@@ -103,7 +103,7 @@ def test_new_and_deleted_keys_are_stored_with_their_slot() -> None:
     assert world.space.get(b"a") is None
 
 
-def test_deferred_writes_per_slot_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_backlog_of_deferred_key_writes_is_spread_over_several_slots(monkeypatch: pytest.MonkeyPatch) -> None:
     world = World(log_reach_bytes=FAR, late_bytes=FAR)
     for value in (b"1", b"2"):
         for number in range(10):
@@ -130,7 +130,7 @@ def garble(key: Callable[[World], bytes]) -> Callable[[World], None]:
 
 
 @pytest.mark.parametrize(
-    "harm",
+    "damage",
     [
         remove(lambda _: number_key(ENDED, 2)),
         remove(lambda _: number_key(ENDED, 3)),
@@ -141,24 +141,26 @@ def garble(key: Callable[[World], bytes]) -> Callable[[World], None]:
         garble(lambda _: number_key(ACCEPTED, 3)),
     ],
 )
-def test_corruption_is_detected_on_load(harm: Callable[[World], None]) -> None:
+def test_load_fails_if_a_record_needed_to_rebuild_deferred_writes_is_missing_or_corrupt(
+    damage: Callable[[World], None],
+) -> None:
     world = lagging()
-    harm(world)
+    damage(world)
     with pytest.raises(RecordDamaged) as caught:
         Space.load(world.storage)
-    assert is_key_space_damage(caught.value), "a node folds its space anew then"
+    assert is_key_space_damage(caught.value), "so the node rebuilds its key space from the log"
     with pytest.raises(RecordDamaged):
         list(present(world.storage))
 
 
-def test_snapshot_fails_if_base_record_of_deferred_key_is_missing() -> None:
+def test_snapshot_fails_if_a_key_with_a_deferred_write_has_lost_its_stored_record() -> None:
     world = lagging()
     world.storage.write_now([(CURRENT + b"a", None)], sync=True)
     with pytest.raises(RecordDamaged, match="it is missing"):
         list(present(world.storage))
 
 
-def test_fully_settled_state_uses_the_old_record_format() -> None:
+def test_state_record_uses_format_1_unless_key_writes_are_deferred() -> None:
     state = State(Slot(7), Revision(5), bytes(32), Revision(2), 1, 3, Slot(7), 0)
     packed = msgpack.unpackb(verify_checksum(STATE, state.with_checksum()))
     assert packed == [1, *state[:6]], "so an older program can read it"

@@ -41,7 +41,7 @@ def test_delete_range_over_key_limit_is_rejected(monkeypatch: pytest.MonkeyPatch
     assert world.offer(Offer((DeleteRange(b"", b""),))) == [3]
 
 
-def test_scan_limit_is_independent_of_compaction_progress(
+def test_scan_limit_gives_the_same_verdicts_whether_or_not_compacted_tombstones_are_removed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Tombstones that compaction may have removed do not count, so both nodes reach the same verdicts."""
@@ -92,7 +92,9 @@ def test_adjust_and_set_add_cannot_exceed_value_limit(monkeypatch: pytest.Monkey
     assert limit(verdict) == "FOLD_VALUE_BYTES_MAX"
 
 
-def test_leases_and_their_keys_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_offer_is_rejected_over_the_limits_on_leases_and_on_leased_keys(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr("journal.space.attempt.FOLD_LEASES_MAX", 2)
     monkeypatch.setattr("journal.space.attempt.FOLD_LEASE_KEYS_MAX", 2)
     monkeypatch.setattr("journal.space.attempt.FOLD_BINDINGS_MAX", 3)
@@ -118,7 +120,7 @@ def put(key: bytes = b"k") -> Offer:
     return Offer((Put(key, b""),))
 
 
-def test_acknowledged_verdicts_are_deleted() -> None:
+def test_session_deletes_the_verdicts_that_its_client_has_acknowledged() -> None:
     world = World()
     for first in range(0, 100, 2):
         world.offer(put(), put(), client=b"x", first=first, acked=max(0, first - 4), base=0)
@@ -129,8 +131,8 @@ def test_acknowledged_verdicts_are_deleted() -> None:
     assert outcomes == [EXPIRED, EXPIRED, 95, 100, None]
 
 
-def test_sequences_may_be_decided_out_of_order() -> None:
-    """An offer that the early check held back arrives later, with a sequence between decided ones."""
+def test_retries_get_their_original_verdicts_when_offers_were_decided_out_of_sequence() -> None:
+    """An offer that the leader held back arrives later, with a sequence number between decided ones."""
     world = World()
     world.offer(put(), client=b"x", first=1)
     world.offer(put(), put(), client=b"x", first=5)
@@ -143,7 +145,7 @@ def test_sequences_may_be_decided_out_of_order() -> None:
     assert verdicts == [5, 1, 6, 4, 7, 2, 3, 8, 9]
 
 
-def test_an_acknowledged_offer_is_never_applied_late() -> None:
+def test_delayed_duplicate_of_an_acknowledged_offer_expires_instead_of_being_applied() -> None:
     """A copy that was delayed in the network arrives after its client has moved on."""
     world = World()
     late = entry(batch(put(b"a"), client=b"x", first=0, acked=0))
@@ -171,7 +173,9 @@ def test_longest_idle_session_is_evicted_first(monkeypatch: pytest.MonkeyPatch) 
     assert world.offer(put(), client=b"y", first=1, base=4) == [5]
 
 
-def test_idle_session_is_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_session_is_evicted_after_too_many_revisions_without_an_offer(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr("journal.space.sessions.FOLD_SESSION_IDLE_REVISIONS_MAX", 3)
     world = World()
     world.offer(put(), client=b"x")  # 1
@@ -188,7 +192,9 @@ def test_idle_session_is_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
     assert world.offer(put(), client=b"x", base=1) == [EXPIRED]
 
 
-def test_verdicts_of_all_clients_are_bounded_together(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sessions_are_evicted_when_their_stored_verdicts_exceed_the_total_byte_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr("journal.space.sessions.FOLD_SESSION_BYTES_MAX", 3000)
     world, doomed = World(), Offer((Delete(b"k"),), expect=((b"k" * 1000, 7),))
     for client in (b"x", b"y", b"z"):  # rejections of 1000 bytes each
@@ -204,7 +210,9 @@ def test_verdicts_of_all_clients_are_bounded_together(monkeypatch: pytest.Monkey
     world.crash()
 
 
-def test_eviction_within_an_entry_expires_later_new_clients(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_session_eviction_expires_old_offers_of_new_clients_later_in_the_same_entry(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr("journal.space.sessions.FOLD_SESSIONS_MAX", 2)
     world = World()
     folded = world.fold(entry(*(batch(put(), client=b"%d" % number) for number in range(5))))
@@ -225,8 +233,8 @@ def test_of_revision_finds_the_slot_and_rejects_future_revisions() -> None:
 
 
 @pytest.mark.parametrize("is_flushed", [False, True])
-def test_a_slot_that_deletes_more_than_the_cache_holds_never_fills_it(is_flushed, monkeypatch):
-    """Any excess would be evicted in a single turn, and scanned again on every read until it is flushed."""
+def test_range_deletion_larger_than_the_record_cache_keeps_the_cache_bounded(is_flushed, monkeypatch):
+    """Excess records would stall the node when evicted, and be rescanned by every read until flushed."""
     monkeypatch.setattr("journal.space.versions.CACHED_PER_SLOT_MAX", 1_000)
     world, keys = World(cache_records_max=100), [b"k/%04d" % number for number in range(5_000)]
     for start in range(0, len(keys), 50):

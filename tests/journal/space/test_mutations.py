@@ -38,7 +38,9 @@ def made(act: Callable[..., bytes], fields: Fields, operands: tuple[Any, ...]) -
 
 @examples(25, 100)
 @given(values, st.lists(steps, min_size=2, max_size=12), st.sampled_from([2, 64]))
-def test_reusing_decoded_value_gives_same_bytes(value: bytes, found: Any, apart_max: int) -> None:
+def test_adjust_and_set_mutations_give_the_same_bytes_with_a_cached_or_freshly_decoded_value(
+    value: bytes, found: Any, apart_max: int
+) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("journal.space.mutations.SEPARATE_FIELDS_MAX", apart_max)
         fields = Fields(value)

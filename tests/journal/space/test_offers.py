@@ -52,7 +52,9 @@ SMALL = Limits(
 PLAIN = [0, "", 0, [], [], [], [[0, b"k", b"v", 0]]]
 
 
-def gate(*offers: Any, client: Any = b"c", acked: Any = 0, base: Any = 0, limits: Limits = LIMITS) -> None:
+def validate(
+    *offers: Any, client: Any = b"c", acked: Any = 0, base: Any = 0, limits: Limits = LIMITS
+) -> None:
     unpack_batch(msgpack.packb([client, acked, base, list(offers)]), limits)
 
 
@@ -63,7 +65,7 @@ def offer(**parts: Any) -> list[Any]:
 
 def refused(where: str, why: str, *offers: Any, **options: Any) -> None:
     with pytest.raises(OfferInvalid) as caught:
-        gate(*offers, **options)
+        validate(*offers, **options)
     assert caught.value.where == where
     assert why in caught.value.why
 
@@ -102,7 +104,7 @@ def test_offer_with_every_mutation_round_trips() -> None:
 
 
 def test_offer_needs_a_condition_or_a_mutation() -> None:
-    gate(offer(mutations=[], reads=[b"a"]))
+    validate(offer(mutations=[], reads=[b"a"]))
     refused("offers[0]", "neither conditions nor mutations", offer(mutations=[]))
 
 
@@ -110,7 +112,7 @@ def test_offer_needs_a_condition_or_a_mutation() -> None:
     ("prefix", "end"),
     [(b"", b""), (b"a", b"b"), (b"a\xff", b"b"), (b"a\xff\xff", b"b"), (b"\xff", b""), (b"a\x00", b"a\x01")],
 )
-def test_prefix_range(prefix: bytes, end: bytes) -> None:
+def test_prefix_range_ends_at_the_first_key_without_the_prefix(prefix: bytes, end: bytes) -> None:
     assert prefix_range(prefix) == (prefix, end)
 
 
@@ -143,23 +145,23 @@ def test_malformed_batch_is_rejected() -> None:
     refused("offers", "at least one")
     refused("offers", "4 offers is over batch_offers_max=3", *[PLAIN] * 4, client=b"", limits=SMALL)
     with pytest.raises(OfferInvalid) as long:
-        gate(offer(ranges=[[b"b" * 4000, b"a" * 4000]]))
+        validate(offer(ranges=[[b"b" * 4000, b"a" * 4000]]))
     assert len(str(long.value)) < 300
     refused("batch", "is over batch_bytes_max=500", offer(label="x" * 500), limits=SMALL)
 
 
-def test_sequences_must_increase_from_acked_within_the_window() -> None:
-    gate(offer(sequence=5), offer(sequence=6), offer(sequence=9), acked=5)
+def test_batch_is_rejected_unless_its_sequence_numbers_increase_within_the_session_window() -> None:
+    validate(offer(sequence=5), offer(sequence=6), offer(sequence=9), acked=5)
     refused("offers[0].sequence", "4 is below 5", offer(sequence=4), acked=5)
     refused("offers[1].sequence", "5 is below 6", offer(sequence=5), offer(sequence=5), acked=5)
     refused(
         "offers[1].sequence", "4 is below 6", offer(sequence=5, label="x" * 65), offer(sequence=4), acked=3
     )
     end = 5 + FOLD_SESSION_WINDOW_OFFERS_MAX
-    gate(offer(sequence=end - 1), acked=5)
+    validate(offer(sequence=end - 1), acked=5)
     refused("offers[0].sequence", "FOLD_SESSION_WINDOW_OFFERS_MAX=65536", offer(sequence=end), acked=5)
-    gate(*[offer(sequence=0)] * 2, client=b"")  # without a client id, sequences are ignored
-    gate(offer(sequence=9), offer(sequence=0), acked=5, client=b"")
+    validate(*[offer(sequence=0)] * 2, client=b"")  # without a client id, sequences are ignored
+    validate(offer(sequence=9), offer(sequence=0), acked=5, client=b"")
 
 
 REFUSED = [
@@ -236,7 +238,7 @@ def test_malformed_offer_is_rejected_with_the_path_of_the_error(where: str, why:
 
 def test_offer_over_a_node_limit_is_rejected_with_the_limit_name() -> None:
     read = offer(reads=[b"k"] * 4, mutations=[])
-    gate(read, limits=SMALL)
+    validate(read, limits=SMALL)
     refused("offers[0]", "5 operations is over offer_operations_max=4", offer(reads=[b"k"] * 4), limits=SMALL)
     refused(
         "offers[0]",
@@ -244,7 +246,7 @@ def test_offer_over_a_node_limit_is_rejected_with_the_limit_name() -> None:
         offer(mutations=[[4, b"k", "f", [1, 2, 3, 4]], [1, b"k"]]),
         limits=SMALL,
     )
-    gate(offer(mutations=[[0, b"k", bytes(100), 0]]), limits=SMALL)
+    validate(offer(mutations=[[0, b"k", bytes(100), 0]]), limits=SMALL)
     refused(
         "offers[0].mutations[0].value",
         "101 bytes is over value_bytes_max=100",
@@ -255,14 +257,16 @@ def test_offer_over_a_node_limit_is_rejected_with_the_limit_name() -> None:
     refused("offers[1]", "is over offer_bytes_max=200", PLAIN, large, limits=SMALL)
 
 
-def test_longest_key_and_its_range_are_accepted() -> None:
+def test_offer_with_a_key_of_maximum_length_and_a_range_over_it_is_valid() -> None:
     key = b"k" * KEY_BYTES_MAX
-    gate(offer(reads=[key], ranges=[[key, key + b"\x00"]], expect=[[key, 0]], mutations=[[0, key, b"", 0]]))
+    validate(
+        offer(reads=[key], ranges=[[key, key + b"\x00"]], expect=[[key, 0]], mutations=[[0, key, b"", 0]])
+    )
 
 
 @settings(max_examples=300, deadline=None)
 @given(st.binary(max_size=60))
-def test_random_bytes_raise_only_offer_invalid(data: bytes) -> None:
+def test_unpacking_random_bytes_as_a_batch_raises_nothing_but_offer_invalid(data: bytes) -> None:
     try:
         raw = unpack_batch(data, LIMITS)
     except OfferInvalid:

@@ -39,7 +39,7 @@ def page(count: int) -> Page:
 # -- a page ---------------------------------------------------------------------------------
 
 
-def test_a_page_is_a_sequence_of_keys_with_their_records() -> None:
+def test_scan_page_behaves_as_a_sequence_of_key_and_record_pairs() -> None:
     found = page(5)
     expected = [(b"k%d" % number, record(number, b"v%d" % number)) for number in range(5)]
     assert len(found) == 5 and list(found) == expected and found == expected and found == page(5)
@@ -57,7 +57,7 @@ def test_a_page_is_a_sequence_of_keys_with_their_records() -> None:
     assert dict(found) == dict(expected), "it is not taken for a mapping"
 
 
-def test_page_append_extend_and_cut() -> None:
+def test_scan_page_tracks_its_size_through_append_extend_and_cut() -> None:
     found = page(2)
     found.extend(Page([b"x", b"y"], pack(">8Q", *range(8)), [b"1", b"22"]))
     assert found[2:] == [
@@ -77,7 +77,7 @@ def test_page_append_extend_and_cut() -> None:
     assert found == [*page(2), (b"x", Record(Revision(0), Revision(1), 2, 3, b"1"))]
 
 
-def test_a_page_packs_and_unpacks() -> None:
+def test_scan_page_round_trips_with_and_without_values() -> None:
     for count in (0, 1, 300):
         assert Page.unpack(page(count).pack()) == page(count)
     assert Page.unpack(page(3).pack(keys_only=True)) == [
@@ -128,7 +128,7 @@ steps = st.lists(
 def test_paginated_scan_equals_individual_gets(
     story: list[tuple[str, bytes, bytes]], data: st.DataObject
 ) -> None:
-    """This holds for keys that are flushed, unflushed, deleted, or newer than the requested revision."""
+    """The keys may be flushed, unflushed, deleted, or newer than the requested revision."""
     world = World()
     for kind, key, value in story:
         if kind == "put":
@@ -163,7 +163,7 @@ def test_paginated_scan_equals_individual_gets(
     assert rows == expected
 
 
-def test_scan_omits_changed_key_without_a_record() -> None:
+def test_scan_omits_a_key_that_an_unflushed_slot_left_absent() -> None:
     def place_of(revision: Revision) -> tuple[Slot, Revision]:
         return Slot(revision), revision
 
@@ -179,7 +179,7 @@ def test_scan_omits_changed_key_without_a_record() -> None:
     assert ([key for key, _record in found], following) == ([b"a", b"c"], None)
 
 
-def test_tombstones_do_not_change_page_length() -> None:
+def test_scan_fills_each_page_with_live_keys_despite_tombstones() -> None:
     world = World()
     world.offer(*(Offer((Put(b"k%02d" % number, b""),)) for number in range(40)))
     world.offer(*(Offer((Delete(b"k%02d" % number),)) for number in range(40) if number % 10 < 5))
@@ -229,7 +229,7 @@ def read_from(world: World) -> list[bytes]:
     return read
 
 
-def test_large_records_are_not_read_ahead() -> None:
+def test_scan_of_large_values_reads_only_one_record_beyond_the_byte_limit() -> None:
     """A scan may request a thousand keys whose values are half a megabyte each."""
     world = World()
     for number in range(50):
@@ -291,7 +291,7 @@ def test_scan_detects_truncated_record_followed_by_a_longer_one() -> None:
     assert caught.value.key == b"kk0"
 
 
-def test_scan_verifies_the_record_of_its_continuation_key() -> None:
+def test_scan_detects_corruption_of_the_key_at_which_the_next_page_starts() -> None:
     world = World()
     world.offer(Offer((Put(b"a", b""), Put(b"c", b""))))
     world.flush()

@@ -1,4 +1,4 @@
-"""The fast path for plain offers behaves the same interpreted and compiled."""
+"""The fast path for single puts (``journal.space.plain``) behaves the same interpreted and compiled."""
 
 from __future__ import annotations
 
@@ -58,8 +58,10 @@ def test_stale_compiled_module_is_detected(interpreted: ModuleType, tmp_path: Pa
 @pytest.mark.slow
 @examples(100, 1_000)
 @given(st.data())
-def test_check_is_the_same_compiled_and_interpreted(interpreted: ModuleType, data: st.DataObject) -> None:
-    """Replace one part of a plain offer with an arbitrary value."""
+def test_fast_path_validates_offers_identically_compiled_and_interpreted(
+    interpreted: ModuleType, data: st.DataObject
+) -> None:
+    """One field of a valid single-put offer is replaced with an arbitrary value."""
     offer = offer_to_raw(data.draw(st.integers(0, 9)), Offer((Put(b"a", b"b"),), (b"a",), at=3, label="l"))
     raw: Any = msgpack.unpackb(msgpack.packb(offer))
     spot = raw
@@ -106,7 +108,7 @@ def history(length: int, *, deleted: bool, lease: int) -> Stored:
     ),
     st.integers(90, 110),
 )
-def test_accept_is_the_same_compiled_and_interpreted(
+def test_fast_path_applies_puts_identically_compiled_and_interpreted(
     interpreted: ModuleType, found: tuple[Any, ...], histories: list[Stored], compacted: int
 ) -> None:
     records = dict(zip(KEYS, histories, strict=False))
@@ -130,8 +132,8 @@ def test_accept_is_the_same_compiled_and_interpreted(
         )
 
 
-def test_record_with_truncated_trail_is_reported_as_damaged() -> None:
-    """The compiled code copies the trail without a bounds check."""
+def test_record_too_short_for_its_pointers_to_earlier_versions_is_reported_as_damaged() -> None:
+    """The compiled code copies these pointers without a bounds check."""
     key = CURRENT + b"a"
     for ordinal in (0, 3, 2**64 - 1):
         with pytest.raises(RecordDamaged, match="too short"):
@@ -141,7 +143,7 @@ def test_record_with_truncated_trail_is_reported_as_damaged() -> None:
 @pytest.mark.slow
 @examples(50, 500)
 @given(st.lists(offers(), min_size=1, max_size=8).map(tuple), st.sets(st.sampled_from(KEYS), max_size=1))
-def test_compiled_propose_agrees(
+def test_fast_path_clears_the_same_batches_for_proposal_compiled_and_interpreted(
     interpreted: ModuleType, found: tuple[Any, ...], written: set[bytes]
 ) -> None:
     records = {key: history(3, deleted=False, lease=0) for key in KEYS}
@@ -161,7 +163,7 @@ def test_compiled_propose_agrees(
     st.integers(98, 101),
     st.integers(98, 101),
 )
-def test_end_is_the_same_compiled_and_interpreted(
+def test_fast_path_records_superseded_versions_identically_compiled_and_interpreted(
     interpreted: ModuleType, found: list[tuple[bytes, int, int]], floor: int, before: int
 ) -> None:
     superseded, changed = [], {}

@@ -1,4 +1,4 @@
-"""Mutation test: the stories must catch every planted bug. A bug that survives shows an untested rule."""
+"""Mutation test: the comparison with the reference model must catch every bug planted in the fold."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from typing import Any
 import pytest
 from hypothesis import HealthCheck, Phase, given, settings
 
-from tests.journal.space import stories as telling
+from tests.journal.space import stories as scenarios
 from tests.journal.space.planted import BUGS, Bug
 
 pytestmark = pytest.mark.slow
 
 WITNESSES = Path(__file__).with_name("witnesses.json")
-"""For each bug, the story to try first. It only saves time. ``SYNOD_REWRITE=1`` updates it."""
+"""For each bug, the scenario to try first. It only saves time. ``SYNOD_REWRITE=1`` updates it."""
 DRAWN = "(drawn)"
 
 
@@ -25,7 +25,9 @@ def witnesses() -> dict[str, str]:
 
 
 @pytest.mark.parametrize("bug", BUGS, ids=str)
-def test_planted_bug_is_caught(bug: Bug, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_comparison_with_the_reference_model_catches_each_bug_planted_in_the_fold(
+    bug: Bug, monkeypatch: pytest.MonkeyPatch
+) -> None:
     options = bug.put(monkeypatch)
 
     @settings(
@@ -37,20 +39,20 @@ def test_planted_bug_is_caught(bug: Bug, monkeypatch: pytest.MonkeyPatch) -> Non
         report_multiple_bugs=False,
         suppress_health_check=list(HealthCheck),
     )
-    @given(telling.stories)
+    @given(scenarios.stories)
     def survives(story: list[tuple[str, Any]]) -> None:
-        telling.play(story, **options)
+        scenarios.play(story, **options)
 
     tried, witness = [], witnesses().get(str(bug))
 
     def all_survive() -> None:
-        for name in sorted([*telling.DIRECTED, DRAWN], key=lambda name: name != witness):
+        for name in sorted([*scenarios.DIRECTED, DRAWN], key=lambda name: name != witness):
             tried.append(name)
             if name == DRAWN:
                 survives()
             else:
-                for reach in telling.REACHES:
-                    telling.play(telling.DIRECTED[name], reach, **options)
+                for reach in scenarios.REACHES:
+                    scenarios.play(scenarios.DIRECTED[name], reach, **options)
 
     with pytest.raises(Exception) as caught:  # a wrong verdict, or a crash further on
         all_survive()
@@ -58,5 +60,5 @@ def test_planted_bug_is_caught(bug: Bug, monkeypatch: pytest.MonkeyPatch) -> Non
         WITNESSES.write_text(json.dumps(witnesses() | {str(bug): tried[-1]}, indent=1, sort_keys=True) + "\n")
     assert "values to unpack" not in str(caught.value)
     assert not isinstance(caught.value, NameError | AttributeError | TypeError), (
-        "the bug is not even a program"
+        "the planted bug itself is broken"
     )

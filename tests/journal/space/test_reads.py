@@ -28,7 +28,7 @@ def put(key: bytes, value: bytes = b"") -> Offer:
     return Offer((Put(key, value),))
 
 
-def test_record_has_revisions_version_and_lease_at_each_revision() -> None:
+def test_get_returns_a_keys_value_and_metadata_as_of_the_requested_revision() -> None:
     world = World()
     world.offer(Offer((LeaseGrant(5, 1000),)), put(b"k", b"1"), Offer((Put(b"k", b"2", 5),)))
     assert world.space.get(b"k") == Record(Revision(2), Revision(3), 2, 5, b"2")
@@ -130,7 +130,7 @@ def test_read_of_compacted_or_future_revision_raises() -> None:
         world.space.slots.of_revision(Revision(0))
 
 
-def test_compaction_deletes_unreadable_versions() -> None:
+def test_compaction_deletes_the_versions_superseded_up_to_its_revision() -> None:
     world = World()
     for number in range(20):
         world.offer(put(b"hot", b"%d" % number), put(b"gone%d" % number))
@@ -158,7 +158,7 @@ def test_compaction_deletes_unreadable_versions() -> None:
     ]
 
 
-def test_the_cache_is_bounded_by_records_and_by_bytes() -> None:
+def test_record_cache_stays_within_its_count_and_byte_limits() -> None:
     world = World(cache_records_max=10)
     versions = world.space.versions
     for number in range(100):
@@ -246,7 +246,7 @@ print(world.space.chain.hex(), world.space.revision)
 
 
 @pytest.mark.slow
-def test_chain_is_independent_of_hash_seed() -> None:
+def test_fold_gives_the_same_history_hash_for_any_pythonhashseed() -> None:
     """The iteration order of sets of bytes depends on the hash seed, and must not affect the fold."""
     chains = set()
     for seed in ("0", "1", "2"):
@@ -268,7 +268,9 @@ keys = st.sampled_from([b"a", b"b", b"bb", b"c", b"d"])
 
 @examples(50, 200)
 @given(st.lists(st.tuples(st.lists(keys, min_size=1, max_size=3), st.booleans()), max_size=60), st.data())
-def test_recent_keys_match_a_model(slots: list[tuple[list[bytes], bool]], data: st.DataObject) -> None:
+def test_index_of_recent_changes_finds_the_lowest_changed_key_of_a_range(
+    slots: list[tuple[list[bytes], bool]], data: st.DataObject
+) -> None:
     recent, modified = RecentKeys(), dict.fromkeys([b"a", b"b", b"bb", b"c", b"d"], 0)
     for number, (changed, ask) in enumerate(slots, 1):
         modified.update(dict.fromkeys(changed, number))
@@ -285,7 +287,9 @@ def test_recent_keys_match_a_model(slots: list[tuple[list[bytes], bool]], data: 
             assert found == (expected[0] if expected else None)
 
 
-def test_recent_keys_stay_within_byte_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_index_of_recent_changes_evicts_its_oldest_slots_at_the_byte_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr("journal.space.recent.FOLD_RECENT_BYTES_MAX", 1000)
     recent = RecentKeys()
     dropped: list[Slot] = []

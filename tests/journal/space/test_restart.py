@@ -75,8 +75,8 @@ def some_offer(rng: random.Random, revision: int) -> Offer:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("seed", "stride"), [(0, 10), *(long(seed, 1) for seed in range(4))])
-def test_restart_at_every_point(seed: int, stride: int) -> None:
-    """Fold some entries, flush a prefix of them, crash, reload and continue: the chain is the same."""
+def test_key_space_reaches_the_same_state_after_a_crash_at_any_slot(seed: int, stride: int) -> None:
+    """Fold some entries, flush a prefix of them, crash, reload and continue: the history hash is the same."""
     entries = history(seed, 30)
     reference = World()
     for value in entries:
@@ -97,7 +97,7 @@ def test_restart_at_every_point(seed: int, stride: int) -> None:
 
 
 @pytest.mark.parametrize("slots", [25, long(60)])
-def test_flush_timing_does_not_affect_results(slots: int) -> None:
+def test_verdicts_and_reads_do_not_depend_on_when_writes_are_flushed(slots: int) -> None:
     entries = history(7, slots)
     quiet, rough = World(), World(cache_records_max=1)
     rng = random.Random(3)
@@ -156,7 +156,7 @@ def test_space_refuses_to_fold_after_a_failed_fold() -> None:
         world.offer(Offer((Put(b"b", b"1"),)))
 
 
-def test_slots_are_folded_in_order() -> None:
+def test_fold_refuses_a_skipped_or_repeated_slot() -> None:
     space = Space(MemoryStorage())
     with pytest.raises(AssertionError):
         space.fold(Slot(2), NOOP)
@@ -165,7 +165,7 @@ def test_slots_are_folded_in_order() -> None:
         space.fold(Slot(1), NOOP)
 
 
-def test_membership_entry_is_stored_and_takes_effect_after_the_window() -> None:
+def test_folded_membership_is_stored_and_takes_effect_alpha_slots_later() -> None:
     first = Membership(voters=(Member(NodeId(1), "h:1"),), learners=())
     second = Membership(voters=first.voters, learners=(Member(NodeId(2), "h:2"),))
     world = World()

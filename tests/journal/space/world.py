@@ -32,14 +32,14 @@ def entry(*batches: bytes, time_ms: int = 1_700_000_000_000) -> bytes:
 
 @dataclass
 class World:
-    """One node's space. Its writes wait in ``pending`` until ``flush``."""
+    """One node's key space, for tests. Its writes wait in ``pending`` until ``flush``."""
 
     cache_records_max: int = 200_000
     cache_bytes_max: int = 1 << 28
     log_reach_bytes: int = 0
     late_bytes: int = 0
     in_steps: bool = False
-    """Fold every slot in steps, with reads and flushes between the steps."""
+    """Fold with ``Space.fold_in_steps``, reading and flushing during its pauses."""
     storage: MemoryStorage = field(default_factory=MemoryStorage)
     entries: list[bytes] = field(default_factory=list)
     pending: list[tuple[Slot, list[Write]]] = field(default_factory=list)
@@ -73,7 +73,7 @@ class World:
         return folded
 
     def _fold_in_steps(self, slot: Slot, value: bytes) -> Folded:
-        """Fold in steps, checking after each that reads still see the state before the slot."""
+        """Fold incrementally, checking at each pause that reads still see the state before the slot."""
         steps = self.space.fold_in_steps(slot, value)
         before = self._seen()
         while True:
@@ -84,7 +84,7 @@ class World:
                 return folded
             self.flush(1)
             assert self._seen() == before, f"slot {slot} is seen before it is folded"
-            assert not self._premature_verdicts(), f"slot {slot} is told before it is folded"
+            assert not self._premature_verdicts(), f"slot {slot} is reported before it is folded"
 
     def _premature_verdicts(self) -> list[Verdict | None]:
         """Return the verdicts that report acceptance at a revision that is not visible yet."""

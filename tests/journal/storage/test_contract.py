@@ -32,7 +32,7 @@ async def test_written_values_can_be_read_back(storage: Storage) -> None:
     assert list(storage.iterate(b"", None)) == [(b"\x00", b"\xff" * 100_000), (b"a", b"1"), (b"b", b"")]
 
 
-async def test_later_entries_of_a_batch_win(storage: Storage) -> None:
+async def test_last_write_of_a_key_in_a_batch_wins(storage: Storage) -> None:
     await storage.write([(b"a", b"0"), (b"c", b"0")], sync=False)
     await storage.write(
         [(b"a", None), (b"a", b"1"), (b"b", b"1"), (b"b", None), (b"c", b"1"), (b"c", b"2"), (b"d", None)],
@@ -41,7 +41,7 @@ async def test_later_entries_of_a_batch_win(storage: Storage) -> None:
     assert list(storage.iterate(b"", None)) == [(b"a", b"1"), (b"c", b"2")]
 
 
-async def test_ranges_are_half_open_in_both_directions(storage: Storage) -> None:
+async def test_iterate_includes_start_and_excludes_stop_forwards_and_in_reverse(storage: Storage) -> None:
     await storage.write([(key, key) for key in (b"a", b"b", b"b\x00", b"b\xff", b"c")], sync=False)
 
     def keys(start: bytes, stop: bytes | None, reverse: bool = False) -> list[bytes]:
@@ -103,13 +103,13 @@ async def test_closed_storage_refuses_new_views(storage: Storage) -> None:
     with_view.close()
 
 
-async def test_a_batch_may_come_from_an_iterator(storage: Storage) -> None:
+async def test_write_accepts_a_generator_or_an_empty_batch(storage: Storage) -> None:
     await storage.write((pair for pair in [(b"a", b"1"), (b"b", b"2")]), sync=True)
     await storage.write([], sync=True)
     assert [key for key, _value in storage.iterate(b"", None)] == [b"a", b"b"]
 
 
-async def test_size_grows(storage: Storage) -> None:
+async def test_reported_size_grows_with_the_data_written(storage: Storage) -> None:
     before = storage.size_bytes()
     await storage.write([(b"a%d" % number, bytes(1000)) for number in range(100)], sync=True)
     assert storage.size_bytes() >= before + 90_000

@@ -1,4 +1,4 @@
-"""The ballast on a real small disk, shared with a neighbour: a program that takes every free byte."""
+"""The space-reserving file (ballast) on a real small disk, where another program takes every free byte."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def disk(tmp_path):
 
 @pytest.fixture
 def neighbour(disk, monkeypatch):
-    """The neighbour fills the disk during each ballast probe. Clear ``side_effect`` to stop it."""
+    """A program that fills the disk whenever the node tests for one. Clear ``side_effect`` to stop it."""
     sleep = Mock(side_effect=lambda _seconds: use_up(disk))
     monkeypatch.setattr(ballast, "time", Mock(sleep=sleep))
     return sleep
@@ -41,14 +41,18 @@ def storage(disk, neighbour):
         yield storage
 
 
-def test_a_merge_gets_the_ballast_only_after_the_neighbour_has_stopped(disk, storage, neighbour):
+def test_compaction_uses_reserved_space_only_after_another_program_stops_filling_the_disk(
+    disk, storage, neighbour
+):
     assert not storage.reclaim(b"a", b"b", is_empty=False)
     assert ballast.Ballast(disk / "node").size == 4 * MIB - ballast.PROBE_BYTES
     neighbour.side_effect = None
     assert storage.reclaim(b"a", b"b", is_empty=False)
 
 
-def test_opening_gets_the_ballast_only_after_the_neighbour_has_stopped(disk, storage, neighbour):
+def test_opening_leveldb_uses_reserved_space_only_after_another_program_stops_filling_the_disk(
+    disk, storage, neighbour
+):
     storage.close()
     with pytest.raises(DiskFull):
         LevelDBStorage(disk / "node")
@@ -77,7 +81,7 @@ def test_own_writes_are_not_mistaken_for_another_program_filling_the_disk(disk, 
     assert storage.reclaim(b"a", b"b", is_empty=False)
 
 
-async def test_ballast_survives_an_hour_of_retries_on_a_disk_that_keeps_filling(
+async def test_reserved_space_survives_an_hour_of_restart_attempts_on_a_disk_that_keeps_filling(
     disk, neighbour, monkeypatch, autojump_clock
 ):
     async def open_folder(*_):

@@ -27,7 +27,9 @@ async def test_directory_is_created_once_and_can_be_reopened(tmp_path: Path) -> 
         storage.close()
 
 
-async def test_lost_directory_is_not_recreated_without_create(tmp_path: Path) -> None:
+async def test_missing_or_emptied_data_directory_is_rejected_unless_creation_is_requested(
+    tmp_path: Path,
+) -> None:
     path = tmp_path / "node-1"
     with pytest.raises(DataFolderError, match="lost its promises"):
         await open_folder(path, cluster="c", node=ONE, create=False)
@@ -73,7 +75,7 @@ async def test_an_interrupted_first_start_can_be_repeated(tmp_path: Path) -> Non
     (await open_folder(tmp_path / "db", cluster="c", node=ONE, create=True)).close()
 
 
-async def test_unknown_format_is_rejected() -> None:
+async def test_data_directory_with_an_unknown_format_version_is_rejected() -> None:
     storage = MemoryStorage()
     identity = msgpack.packb({"format": 99, "cluster": "c", "node": 1})
     await storage.write([(IDENTITY, with_checksum(IDENTITY, identity))], sync=True)
@@ -100,7 +102,9 @@ async def test_corruption_of_any_identity_byte_is_detected() -> None:
 FIRST = Membership((Member(ONE, "a:1"), Member(NodeId(2), "b:1")))
 
 
-async def test_incarnation_is_unique_per_directory_and_stable(tmp_path: Path) -> None:
+async def test_each_data_directory_gets_a_unique_incarnation_id_that_survives_reopening(
+    tmp_path: Path,
+) -> None:
     incarnations = []
     for name in ("one", "two"):
         for create in (True, False):
@@ -122,14 +126,14 @@ async def test_first_membership_is_not_changed_by_later_starts() -> None:
         assert again == made == read_identity(storage, "memory")
 
 
-async def test_identity_records_that_the_node_joined() -> None:
+async def test_data_directory_records_that_its_node_joined_a_running_cluster() -> None:
     storage = MemoryStorage()
     await claim(storage, "memory", cluster="c", node=NodeId(3), create=True, first=FIRST, joins=True)
     identity = read_identity(storage, "memory")
     assert identity is not None and identity.joined and identity.first == FIRST
 
 
-async def test_old_identity_gets_an_incarnation_and_first_membership_once() -> None:
+async def test_directory_of_an_older_release_gets_an_incarnation_id_and_initial_membership_once() -> None:
     storage = MemoryStorage()
     old = msgpack.packb({"format": 1, "cluster": "c", "node": 1})
     await storage.write([(IDENTITY, with_checksum(IDENTITY, old))], sync=True)

@@ -72,11 +72,11 @@ async def test_promise_and_values_are_recovered(storage: Storage) -> None:
     assert log.recover(Slot(5), FIRST, 32).accepted == ()
 
 
-async def test_nothing_to_persist_writes_nothing(storage: Storage) -> None:
+async def test_effects_without_a_promise_or_accepted_value_produce_no_writes(storage: Storage) -> None:
     assert LogStore(storage, Limits()).writes_for(Effects()) == []
 
 
-async def test_chosen_membership_takes_effect_one_window_later(storage: Storage) -> None:
+async def test_recovered_membership_takes_effect_alpha_slots_after_it_was_chosen(storage: Storage) -> None:
     await storage.write(membership_writes(Slot(7), SECOND.pack()), sync=True)
     recovery = LogStore(storage, Limits()).recover(Slot(9), FIRST, 32)
     assert recovery.memberships == ((Slot(1), FIRST), (Slot(39), SECOND))
@@ -111,7 +111,7 @@ async def test_value_with_any_corrupt_byte_is_reported_as_lost(storage: Storage)
             log.read(Slot(2), Slot(3), 1 << 20)
 
 
-async def test_missing_value_is_detected_by_its_identifier(storage: Storage) -> None:
+async def test_missing_accepted_value_is_detected_by_its_separately_stored_ballot(storage: Storage) -> None:
     log = LogStore(storage, Limits())
     await storage.write(
         log.writes_for(Effects(promised=Ballot(3, NodeId(2)), accepted=[value(1), value(2)])), sync=True
@@ -121,7 +121,9 @@ async def test_missing_value_is_detected_by_its_identifier(storage: Storage) -> 
     assert log.identifier(Slot(2)) == (Ballot(1, NodeId(2)), crc32(b"value 2"))
 
 
-async def test_stale_value_with_a_newer_identifier_is_reported_as_lost(storage: Storage) -> None:
+async def test_accepted_value_older_than_its_separately_stored_ballot_is_reported_as_lost(
+    storage: Storage,
+) -> None:
     log = LogStore(storage, Limits())
     old = log.writes_for(Effects(promised=Ballot(1, NodeId(2)), accepted=[value(1)]))
     new = log.writes_for(Effects(promised=Ballot(2, NodeId(2)), accepted=[value(1, 2)]))
@@ -131,7 +133,7 @@ async def test_stale_value_with_a_newer_identifier_is_reported_as_lost(storage: 
     assert log.recover(Slot(0), FIRST, 32).lost == (LostValue(Slot(1), Ballot(2, NodeId(2))),)
 
 
-async def test_slot_with_corrupt_value_and_identifier_is_bounded_by_the_promise_at_recovery(
+async def test_recovery_uses_the_promise_as_upper_bound_if_a_slots_value_and_ballot_are_corrupt(
     storage: Storage,
 ) -> None:
     log = LogStore(storage, Limits())
@@ -152,7 +154,9 @@ async def test_slot_with_corrupt_value_and_identifier_is_bounded_by_the_promise_
     assert log.recover(Slot(0), FIRST, 32).accepted == (value(1), value(2, 9))
 
 
-async def test_corrupt_identifier_is_rebuilt_from_the_value(storage: Storage) -> None:
+async def test_corrupt_ballot_and_checksum_record_is_rebuilt_from_the_accepted_value(
+    storage: Storage,
+) -> None:
     log = LogStore(storage, Limits())
     await storage.write(
         log.writes_for(Effects(promised=Ballot(3, NodeId(2)), accepted=[value(1), value(2)])), sync=True
@@ -167,7 +171,9 @@ async def test_corrupt_identifier_is_rebuilt_from_the_value(storage: Storage) ->
 
 
 @pytest.mark.parametrize("key", [PROMISED, PROMISED_COPY])
-async def test_one_copy_of_the_promise_is_enough(storage: Storage, key: bytes) -> None:
+async def test_promise_is_recovered_and_repaired_if_one_of_its_two_copies_is_bad(
+    storage: Storage, key: bytes
+) -> None:
     log = LogStore(storage, Limits())
     await storage.write(log.writes_for(Effects(promised=Ballot(2, NodeId(2)))), sync=True)
     older = storage.get(key)
@@ -193,7 +199,9 @@ async def test_without_either_copy_of_its_promise_a_node_does_not_vote(storage: 
 
 
 @pytest.mark.parametrize("family", [MEMBERSHIP, MEMBERSHIP_COPY])
-async def test_one_copy_of_a_membership_is_enough(storage: Storage, family: bytes) -> None:
+async def test_membership_is_recovered_and_repaired_if_one_of_its_two_copies_is_bad(
+    storage: Storage, family: bytes
+) -> None:
     log, key = LogStore(storage, Limits()), number_key(family, 7)
     await storage.write(membership_writes(Slot(7), SECOND.pack()), sync=True)
     for write in ((key, None), next(every_byte_damaged(storage, key))):

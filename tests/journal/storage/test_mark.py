@@ -50,14 +50,14 @@ def whole(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def cut(part: float) -> Callable[[Path], None]:
-    def harm(file: Path) -> None:
+    def damage(file: Path) -> None:
         content = file.read_bytes()
         file.write_bytes(content[: int(len(content) * part)])
 
-    return harm
+    return damage
 
 
-HARMS: dict[str, Callable[[Path], None]] = {
+DAMAGES: dict[str, Callable[[Path], None]] = {
     "gone": Path.unlink,
     "empty": cut(0.0),
     "half": cut(0.5),
@@ -65,14 +65,16 @@ HARMS: dict[str, Callable[[Path], None]] = {
 }
 
 
-@pytest.mark.parametrize("harm", HARMS)
-def test_missing_or_truncated_file_never_loses_data_silently(whole: Path, tmp_path: Path, harm: str) -> None:
+@pytest.mark.parametrize("damage", DAMAGES)
+def test_missing_or_truncated_file_never_loses_data_silently(
+    whole: Path, tmp_path: Path, damage: str
+) -> None:
     noticed = set()
     for name in sorted(file.name for file in whole.iterdir()):
         folder = shutil.copytree(whole, tmp_path / name)
-        HARMS[harm](folder / name)
+        DAMAGES[damage](folder / name)
         try:
-            assert read(folder) == WHOLE, f"{name} is {harm}, and what is left is believed"
+            assert read(folder) == WHOLE, f"{name} is {damage}, and what is left is believed"
         except StorageError:
             noticed.add(Path(name).suffix)
     assert ".log" in noticed
@@ -89,7 +91,7 @@ def lengths_in_the_last_block(log: bytes) -> Iterator[int]:
 
 
 def test_flipped_bit_in_the_log_never_loses_data_silently(whole: Path, tmp_path: Path) -> None:
-    """This includes a record length near the end, which LevelDB treats as truncation by a crash."""
+    """The flips include record lengths near the end, which LevelDB treats as truncation by a crash."""
     [log] = whole.glob("*.log")
     content = log.read_bytes()
     offsets = [*range(0, len(content), 997), *lengths_in_the_last_block(content)]
@@ -129,7 +131,9 @@ def test_zeroed_log_block_is_detected(tmp_path: Path) -> None:
         assert len(read(tmp_path / "db")) == 5, "LevelDB finds nothing wrong"
 
 
-def test_lost_log_is_reported_with_batch_numbers_on_every_open(whole: Path, tmp_path: Path) -> None:
+def test_deleted_leveldb_log_fails_every_open_with_the_found_and_expected_batch_counts(
+    whole: Path, tmp_path: Path
+) -> None:
     folder = shutil.copytree(whole, tmp_path / "db")
     [log] = folder.glob("*.log")
     log.unlink()
@@ -138,7 +142,7 @@ def test_lost_log_is_reported_with_batch_numbers_on_every_open(whole: Path, tmp_
             LevelDBStorage(folder, create=False)
 
 
-def test_planted_without_the_sync_mark_a_truncated_log_goes_undetected(
+def test_truncated_leveldb_log_goes_undetected_without_the_file_that_counts_synced_batches(
     whole: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(SyncMark, "check", lambda self, synced: None)
@@ -159,7 +163,7 @@ def test_process_crash_between_writes_is_not_reported_as_damage(tmp_path: Path) 
     storage.close()
 
 
-def test_crash_between_fsync_and_mark_update_is_not_reported_as_damage(
+def test_crash_between_an_fsync_and_updating_the_batch_count_file_is_not_reported_as_damage(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     storage = LevelDBStorage(tmp_path / "db")
@@ -171,7 +175,9 @@ def test_crash_between_fsync_and_mark_update_is_not_reported_as_damage(
 
 
 @pytest.mark.parametrize("content", [None, b"", b"short", bytes(12), b"\xff" * 12])
-def test_missing_or_corrupt_sync_mark_is_ignored(whole: Path, tmp_path: Path, content: bytes | None) -> None:
+def test_database_opens_if_the_file_that_counts_synced_batches_is_missing_or_corrupt(
+    whole: Path, tmp_path: Path, content: bytes | None
+) -> None:
     folder = shutil.copytree(whole, tmp_path / "db")
     (folder / NAME).unlink()
     if content is not None:
@@ -182,8 +188,10 @@ def test_missing_or_corrupt_sync_mark_is_ignored(whole: Path, tmp_path: Path, co
     assert read(folder) == WHOLE, "opening put what was in the log into a table"
 
 
-def test_new_database_ignores_a_leftover_sync_mark(whole: Path, tmp_path: Path) -> None:
-    """A rejoining node moves its old files aside. A mark left behind does not describe the new data."""
+def test_new_database_ignores_a_synced_batch_count_left_by_an_earlier_one(
+    whole: Path, tmp_path: Path
+) -> None:
+    """A rejoining node moves its old files aside. A count left behind does not describe the new data."""
     shutil.copy(whole / NAME, tmp_path / NAME)
     storage = LevelDBStorage(tmp_path)
     assert list(storage.iterate(b"", None)) == []

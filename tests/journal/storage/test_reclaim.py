@@ -1,4 +1,4 @@
-"""Disk usage, space reclamation and the ballast, on a real LevelDB."""
+"""Disk usage, space reclamation and the space-reserving file (ballast), on a real LevelDB."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def storage(tmp_path):
         yield storage
 
 
-def test_a_range_is_split_into_pieces_that_cover_it(storage):
+def test_split_divides_a_key_range_into_contiguous_pieces_of_bounded_size(storage):
     pieces = list(split(storage, b"a", b"b", 2 * MIB))
     assert (pieces[0][0], pieces[-1][1]) == (b"a", b"b")
     assert all(one[1] == following[0] for one, following in pairwise(pieces))
@@ -71,7 +71,7 @@ async def test_tables_pinned_by_an_iterator_are_deleted_without_further_writes(s
     await reclaim_until(storage, lambda: storage.size_bytes() < MIB, is_quiet=True)
 
 
-async def test_busy_leader_reclaims_garbage_that_inflates_the_snapshot_size_for_a_full_peer(storage):
+async def test_busy_leader_reclaims_deleted_keys_while_a_peer_lacks_disk_space_for_a_snapshot(storage):
     for value in (os.urandom(100_000), None):
         storage.write_now([(CURRENT + key, value) for key in KEYS], sync=False)
         if value:
@@ -91,7 +91,9 @@ async def reclaim_until(storage, holds, *, is_quiet, replaced_bytes=0):
         nursery.cancel_scope.cancel()
 
 
-def test_batches_around_a_merge_are_synced(storage, monkeypatch):
+def test_leveldb_log_is_fsynced_before_a_manual_compaction_and_after_each_write_during_it(
+    storage, monkeypatch
+):
     """Otherwise a power loss could keep a later batch, in the new log file, and lose an earlier one."""
     steps, sync_logs, merge = [], storage._sync_logs, storage._merge
 
@@ -107,7 +109,7 @@ def test_batches_around_a_merge_are_synced(storage, monkeypatch):
     assert steps == ["sync", "write", "sync", "merge"]
 
 
-def test_a_program_that_takes_all_free_space_never_gets_the_last_half_of_the_ballast():
+def test_space_reserving_file_shrinks_only_to_half_when_another_program_fills_the_disk():
     sizes = [100]
     for _ in range(10):
         sizes.append(next_ballast_bytes(sizes[-1], wanted=100, free=0, reserve=60))
@@ -117,12 +119,12 @@ def test_a_program_that_takes_all_free_space_never_gets_the_last_half_of_the_bal
 
 
 @pytest.mark.parametrize("capacity_mib", [80, 96, 256, 400, 1023, 1024, 100_000])
-def test_the_reserve_has_room_for_any_one_merge(capacity_mib):
+def test_free_space_reserve_exceeds_what_any_one_leveldb_compaction_writes(capacity_mib):
     capacity = capacity_mib * MIB
     assert merge_bytes(capacity) > max(step_bytes(capacity), top_bytes_max(capacity))
 
 
-def test_write_waits_while_a_merge_leaves_levels_0_and_1_oversized(storage, monkeypatch):
+def test_write_waits_while_a_manual_compaction_leaves_levels_0_and_1_oversized(storage, monkeypatch):
     sizes, was_written = [0, 1 << 40, 1 << 40], []
 
     def top_bytes():
@@ -140,13 +142,13 @@ def test_write_waits_while_a_merge_leaves_levels_0_and_1_oversized(storage, monk
 
 
 @pytest.mark.parametrize("mib", [96, 100, 112, 128, 256, 1_024, 100_000])
-def test_ballast_and_last_reserve_suffice_to_merge_levels_0_and_1(mib: int) -> None:
+def test_space_kept_for_a_full_disk_suffices_to_compact_leveldb_levels_0_and_1(mib: int) -> None:
     capacity = mib * MIB
     left = ballast_bytes(capacity, capacity // 2) + merge_bytes(capacity) * EMERGENCY_FRACTION
     assert left >= top_bytes_max(capacity) + 2 * table_bytes(capacity)
 
 
-def test_the_ballast_does_not_grow_after_a_failed_sync(tmp_path, monkeypatch):
+def test_space_reserving_file_does_not_grow_after_a_failed_fsync(tmp_path, monkeypatch):
     with closing(LevelDBStorage(tmp_path)) as storage:
         monkeypatch.setattr(os, "fsync", Mock(side_effect=OSError("Input/output error")))
         for _ in range(2):
@@ -156,7 +158,9 @@ def test_the_ballast_does_not_grow_after_a_failed_sync(tmp_path, monkeypatch):
     assert Ballast(tmp_path).size == 0
 
 
-def test_free_space_is_measured_during_a_sync_and_later_writes_grow_the_ballast(tmp_path, monkeypatch):
+def test_fsync_does_not_block_measuring_free_space_and_later_writes_grow_the_reserve_file(
+    tmp_path, monkeypatch
+):
     free, sizes = [], []
     with closing(LevelDBStorage(tmp_path)) as storage:
         monkeypatch.setattr(os, "fsync", lambda _directory: free.append(storage.adjust_ballast(0)))
@@ -167,7 +171,7 @@ def test_free_space_is_measured_during_a_sync_and_later_writes_grow_the_ballast(
     assert sizes == [0, MIB, 2 * MIB]
 
 
-def test_ballast_growth_yields_to_a_waiting_writer(tmp_path, monkeypatch):
+def test_space_reserving_file_stops_growing_while_a_write_is_waiting(tmp_path, monkeypatch):
     def allocate_while_a_write_waits(*piece):
         monkeypatch.undo()
         writes.append(threads.submit(storage.write_now, [(b"key", b"")], sync=True))
@@ -184,7 +188,7 @@ def test_ballast_growth_yields_to_a_waiting_writer(tmp_path, monkeypatch):
         assert Ballast(tmp_path).size == ballast_bytes(storage.capacity_bytes(), 0)
 
 
-def test_shrink_never_grows_the_ballast(tmp_path):
+def test_shrinking_the_space_reserving_file_to_a_larger_size_changes_nothing(tmp_path):
     ballast = Ballast(tmp_path)
     ballast.resize(3 * MIB)
     ballast.shrink(MIB)
@@ -192,7 +196,7 @@ def test_shrink_never_grows_the_ballast(tmp_path):
     assert ballast.size == MIB
 
 
-def test_a_ballast_that_cannot_grow_stops_trying(tmp_path, monkeypatch):
+def test_growing_the_space_reserving_file_is_not_retried_on_a_full_disk(tmp_path, monkeypatch):
     monkeypatch.setattr(os, "posix_fallocate", Mock(side_effect=[OSError("No space left on device")]))
     with closing(LevelDBStorage(tmp_path)) as storage:
         storage.adjust_ballast(0)

@@ -18,7 +18,7 @@ def test_checksummed_payload_round_trips(key: bytes, payload: bytes) -> None:
     assert verify_checksum(key, with_checksum(key, payload)) == payload
 
 
-def test_every_flipped_bit_is_detected() -> None:
+def test_record_checksum_detects_every_flipped_bit() -> None:
     raw = with_checksum(b"key", b"some payload")
     for index in range(len(raw)):
         for bit in range(8):
@@ -28,7 +28,7 @@ def test_every_flipped_bit_is_detected() -> None:
                 verify_checksum(b"key", bytes(damaged))
 
 
-def test_truncation_and_wrong_key_are_detected() -> None:
+def test_record_checksum_detects_truncation_and_a_value_under_the_wrong_key() -> None:
     raw = with_checksum(b"key", b"some payload")
     for length in range(len(raw)):
         with pytest.raises(RecordDamaged):
@@ -37,7 +37,7 @@ def test_truncation_and_wrong_key_are_detected() -> None:
         verify_checksum(b"kez", raw)
 
 
-def test_no_two_families_share_a_letter() -> None:
+def test_each_record_type_has_its_own_one_byte_key_prefix() -> None:
     families = {
         name: value for name, value in vars(records).items() if name.isupper() and type(value) is bytes
     }
