@@ -574,6 +574,10 @@ DIRECTED: dict[str, list[tuple[str, Any]]] = {
         *(one(A), FLUSH, one(Put(b"ab", b"3")), one(Put(b"a", b"2"), B, C, Put(b"a\x00", b"1"))),
         *(one(DeleteRange(b"a", b"")), one(A), FLUSH, one(B), one(C), one(Put(b"ab", b"2"))),
     ],
+    "a range deletion replaces unflushed records that are in the cache's old generation": [
+        *(one(A, C), CRASH, ("compact", 1), one(A, B)),
+        *(("flush unreported", None), one(DeleteRange(b"a", b"ab"))),
+    ],
     "deleting an absent key changes nothing": [one(Delete(b"c"))],
     "the retry of a rejected offer expires once its session is evicted": [
         *(slot_of(sent(offered(C, expect=[(b"a", False)]), client=client)) for client in (b"x", b"y", b"zz")),
