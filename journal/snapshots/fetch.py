@@ -88,8 +88,8 @@ class Fetch:
         return SnapshotAsk(self.view, self.after)
 
     def take(self, chunk: SnapshotChunk, now: float) -> tuple[list[Write], Trailer | None] | None:
-        """Return (the writes that store a chunk, the trailer if it is the last); None if it does not answer
-        the current request. A corrupt chunk raises ``ProtocolViolation``, and counts as lost."""
+        """Return (the writes that store a snapshot chunk, the trailer if it is the last); None if it does not
+        answer the current request. A corrupt chunk raises ``ProtocolViolation``, and counts as lost."""
         if chunk.view != self.view or chunk.after != self.after or self.ask_at == float("inf"):
             return None
         records = check_chunk(chunk)

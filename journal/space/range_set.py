@@ -23,7 +23,7 @@ class RangeSet:
         self._bounds: list[bytes] = []  # start, end, start, end, ...: strictly increasing
 
     def parts(self, start: bytes, end: bytes) -> list[tuple[bytes, bytes, bool]]:
-        """Split the range into ordered parts: (start, end, whether the part is in the set)."""
+        """Split a key range at this set's bounds into (start, end, whether that part is in the set)."""
         end = end or _TOP
         bounds = self._bounds
         index = bisect_right(bounds, start)

@@ -34,7 +34,7 @@ LOOKUPS_PER_STEP = 1_024
 
 
 class _Run:
-    """Keys changed in some consecutive slots. ``last``: the revision after the last of them."""
+    """The keys that some consecutive slots changed. ``last`` is the journal's revision after those slots."""
 
     __slots__ = ("is_sorted", "keys", "last")
 
@@ -82,7 +82,7 @@ class RecentKeys:
         return dropped
 
     def free_up_to(self, revision: int) -> None:
-        """Free the keys of changes up to ``revision``. No later query has an ``at`` below it."""
+        """Free the keys that changed up to ``revision``. No later query may ask about an older revision."""
         runs = self._runs
         while runs and runs[0].last <= revision:
             runs.popleft()

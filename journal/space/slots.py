@@ -226,7 +226,8 @@ class Slots:
 
 
 def packed(not_applied: Sequence[Any], computed: Sequence[Any]) -> Steps[bytes]:
-    """Pack the body of a slot's outcome record, pausing often, since ``computed`` can be very large."""
+    """Pack the fold's decisions for a slot: the offers not applied, and the mutation results that depend on
+    the state (``computed``). Pauses often, since those can be very large."""
     packer = msgpack.Packer()
     parts = [packer.pack_array_header(2), packer.pack(not_applied), packer.pack_array_header(len(computed))]
     for result in computed:

@@ -307,12 +307,11 @@ class Versions:
         entry_bytes: int,
         is_overlay: bool = False,
     ) -> Steps[None]:
-        """Publish a slot's key changes, and append their storage records to ``writes``.
+        """Make a folded slot's key changes visible to reads, and append their storage records to ``writes``.
 
-        The fold has already replaced the changed records in ``young``, unless ``is_overlay``: then the
-        changes become visible only after the last step.
-        ``floor``: the log has, and will retain, the values written after this revision (``older``).
-        ``entry_bytes``: the size of the slot's entry.
+        The fold has already put the changed records in the cache, unless ``is_overlay``: then they become
+        visible only after the last step. ``floor``: the log will retain the values written after this
+        revision, so history need not copy them (``older``). ``entry_bytes``: the size of the slot's entry.
         """
         changed = changes.changed
         page = Page(floor, 0, [], [], [])

@@ -153,7 +153,7 @@ async def test_missing_session_is_detected_by_replaying_the_log() -> None:
     assert any("session" in text and "missing" in text for text in (await verified(storage)).findings)
 
 
-async def test_wrong_records_with_valid_checksums_are_detected() -> None:
+async def test_verify_reports_forged_records_that_have_valid_checksums() -> None:
     for forge in ("value", "entry", "outcome", "state", "history", "junk", "unknown", "old outcome"):
         storage = MemoryStorage()
         await fill(storage)

@@ -104,7 +104,7 @@ def test_scan_page_round_trips_with_and_without_values() -> None:
         page(1).pack() + b"\0",
     ],
 )
-def test_malformed_page_raises_protocol_violation(data: bytes) -> None:
+def test_unpacking_a_malformed_scan_page_raises_protocol_violation(data: bytes) -> None:
     with pytest.raises(ProtocolViolation, match="does not decode"):
         Page.unpack(data)
 
