@@ -562,7 +562,8 @@ class connect(AbstractAsyncContextManager[Journal]):
     this machine only) or "off"; None: SYNOD_TLS, else "require" if there is an identity. Without an identity,
     connections are plaintext. If either side rejects the other's certificate, calls raise
     ``journal.connection.NotTrusted``.
-    ``connector``: a custom transport; None: the default one, configured by ``identity`` and ``tls``.
+    ``connector``: a custom transport; None: the default one, configured by ``identity``, ``tls`` and
+    SYNOD_TRANSPORT ("builtin" or "grpcio").
     ``rng``: the source of the client id, lease ids and jitter. Two clients must not use generators with
     the same seed. None: seeded by the operating system.
     """

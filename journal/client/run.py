@@ -11,10 +11,9 @@ T = TypeVar("T")
 def run(async_main: Callable[..., Awaitable[T]], *arguments: Any) -> T:
     """Run ``async_main`` like ``trio.run``, with gRPC in the same thread; return or raise what it does.
 
-    A client without an identity uses grpcio. Under a plain ``trio.run`` its asyncio loop has a second thread,
-    and each call passes from one to the other and back. Here trio is the guest of that loop
-    (``trio.lowlevel.start_guest_run``): a single offer returns about 10% sooner. Ctrl-C cancels
-    ``async_main`` and raises KeyboardInterrupt, as under trio.
+    This matters only with ``SYNOD_TRANSPORT=grpcio``. Under a plain ``trio.run``, grpcio's asyncio loop has a
+    second thread, and each call passes from one to the other and back. Here trio is the guest of that loop
+    (``trio.lowlevel.start_guest_run``). Ctrl-C cancels ``async_main`` and raises KeyboardInterrupt.
     """
     from journal.rpc.bridge import run_guest
 
