@@ -63,18 +63,16 @@ from journal.util.lazy import dataclass
 Reply = Callable[[list[Verdict] | JournalError], None]
 
 RETRY_AFTER_MS = 50
-"""The retry delay in ``Overloaded`` errors: about ten times as long as a full queue takes to advance."""
+"""The retry delay in ``Overloaded`` errors: about ten times as long as a full offer queue takes to move."""
 
 LARGE_BATCH_BYTES = 64 * 1024
 """A retry of a batch this large is parked while the original is in flight, to avoid replicating it twice."""
 
 MEASURED_WORK = 256
-"""A batch with this much more work than plain offers may replace large values, so it is measured."""
-
+"""A batch whose estimated cost exceeds its offer count by this much has its ``Footprint`` measured."""
 
 _KEYED = frozenset((PUT, DELETE, ADJUST, SET_ADD, SET_REMOVE))
 """Mutations whose first operand is the one key that they write."""
-
 
 _NO_WINNER_REASONS = frozenset((Reason.COMPACTED, Reason.FUTURE))
 """Rejection reasons whose revision describes the journal's position, not a conflicting write."""
@@ -101,39 +99,37 @@ class _Part:
     submission: Submission
     indexes: Sequence[int] | None
     work: int
-    """Their cost (``journal.space.work``). At most ``entry_work_max`` after ``Admission._divide``."""
+    """Their estimated CPU cost (``space.work``). At most ``entry_work_max`` after ``Admission._divide``."""
     waited: bool = False
     footprint_bytes: int = 0
     measuring: Steps[Footprint] | None = None
-    """The unfinished footprint measurement of its first offer, if that takes more than one turn."""
+    """The suspended ``Footprint`` measurement of the first offer, if it spans event-loop iterations."""
     replaced_bytes: int | None = None
-    """Size of the values that it overwrites or deletes, unless counted in ``work``. None until computed."""
+    """Size of the values that the offers replace, unless counted in ``work``. None until computed."""
 
 
 @dataclass(slots=True)
 class Proposal:
-    """An entry ready to be proposed, and the submission parts that will receive its verdicts."""
+    """A log entry ready to be proposed, and the client offers that wait for its verdicts."""
 
     value: bytes
     parts: list[_Part]
     batches: list[list[Any]] = field(default_factory=list)
     """The decoded batches of ``value``, kept to avoid calling ``unpack_offers`` again."""
     keys: list[bytes] = field(default_factory=list)
-    """Keys that the entry writes, for the check of later offers."""
+    """Keys that the entry writes. A later offer that read one of them waits until it is folded."""
     offers: int = 0
-    """The number of offers in the entry."""
     work: int = 0
-    """The cost of folding them."""
+    """The estimated CPU cost of folding the entry (``journal.space.work``)."""
     is_cost_unknown: bool = False
-    """True if that cost depends on the contents of the key space."""
+    """True if the cost of folding the entry depends on the stored data, as for a range delete."""
     proposed_at: float = 0.0
     growth: Growth | None = None
-    """Created lazily, when the footprint of a later offer is measured."""
+    """How much the entry may enlarge the values it writes. Computed when a later offer is measured."""
 
 
 class Admission:
-    """The leader's offers: queued, in flight, parked. Bounded by ``offers_inflight_max`` and
-    ``inflight_bytes_max``."""
+    """The leader's unanswered offers, bounded by ``offers_inflight_max`` and ``inflight_bytes_max``."""
 
     def __init__(self, space: Space, limits: Limits, label_of: Callable[[Revision], str]) -> None:
         """``label_of`` returns the label of the offer that created a revision, to name it in conflicts."""
@@ -146,7 +142,7 @@ class Admission:
         self._writers: dict[bytes, Slot] = {}  # key -> the last slot in flight that writes it
         self._parked: dict[Slot, list[_Part]] = {}
         self._is_held = False
-        """True while the writes of in-flight entries block the queue, until the next one is folded."""
+        """True while the first queued offer must wait for an in-flight entry to be folded."""
         self.failed: deque[tuple[Submission, JournalError]] = deque()
         """Failed submissions that ``answer_failed`` has yet to answer."""
         self.revoking = Counter[int]()
@@ -156,7 +152,7 @@ class Admission:
         self.waiting_bytes = 0
         """Packed size of the undivided batches in the queue. Shows whether they would fill an entry."""
         self.rejected_early: dict[str, int] = {}
-        """The number of offers rejected by the early check, per reason."""
+        """The number of offers that the leader rejected without proposing them, per reason."""
         self._rejections: deque[tuple[Revision, bytes, str, Rejected]] = deque(maxlen=CONFLICTS_KEPT)
 
     def conflicts(self) -> list[Conflict]:
@@ -186,10 +182,8 @@ class Admission:
         return self.offers == 0
 
     def submit(self, raw: RawBatch, reply: Reply, *, is_from_client: bool = False) -> None:
-        """Queue a batch. Either raises ``Overloaded``, or calls ``reply`` exactly once.
-
-        The leader's own batches skip the backlog: no later grant may overtake the expiry of a lease.
-        """
+        """Queue a batch. Either raises ``Overloaded``, or calls ``reply`` exactly once. The leader's own
+        batches bypass the fair queue, so that no later grant overtakes the expiry of a lease."""
         limits, size = self._limits, len(raw.data)
         must_wait = is_from_client and self._backlog.must_wait(raw.client, size)
         offers_max, bytes_max = limits.offers_inflight_max, limits.inflight_bytes_max
@@ -220,11 +214,9 @@ class Admission:
             self._queue.append(part)
 
     def next_entry(self, time_ms: int) -> Proposal | None:
-        """Run the early check on the head of the queue, and return an entry of the offers that pass.
-
-        The caller proposes the entry and calls ``proposed``. Return None if there is nothing to propose now;
-        more may still be ``waiting`` if the work limit was spent on offers that were answered early.
-        """
+        """Build the next log entry from the queued offers. Duplicates and certain rejections are answered at
+        once instead. The caller proposes the entry and calls ``proposed``. Return None if there is nothing to
+        propose now; more may still be ``waiting`` if the work limit was spent on those answers."""
         limits = self._limits
         blobs: list[bytes] = []
         proposal = Proposal(b"", [])
@@ -287,7 +279,7 @@ class Admission:
         return proposal
 
     def _park_repeat(self, part: _Part) -> bool:
-        """Park the head of the queue if a duplicate is in flight. The early check can answer it later."""
+        """If the first queued batch is a retry of one in flight, set it aside until that one is folded."""
         for slot, proposal in self._inflight.items():
             if _repeats(part, proposal):
                 self._narrow(part, part.indexes or range(len(part.submission.raw.offers)))
@@ -296,7 +288,7 @@ class Admission:
         return False
 
     def _replaces(self, part: _Part, bytes_max: int) -> int:
-        """Return the bytes that ``part`` overwrites. Above ``bytes_max``, mark it for division instead."""
+        """Return the bytes that ``part`` overwrites; above ``bytes_max``, mark it to be split instead."""
         if part.replaced_bytes is None:
             part.replaced_bytes = 0
             if part.work <= self._limits.entry_work_max:
@@ -310,10 +302,9 @@ class Admission:
         return part.replaced_bytes
 
     def _divide(self, proposal: Proposal) -> bool:
-        """Split the head of the queue into a part that fits in one entry and a remainder queued after it.
-
-        A single offer is never split, whatever its cost. Return False if nothing can be proposed yet.
-        """
+        """Split the first queued batch into the offers that fit in one entry and a remainder queued after
+        them. A single offer is never split, whatever its cost. Return False if nothing can be proposed
+        yet."""
         part, limits = self._queue[0], self._limits
         in_flight = sum(each.footprint_bytes for other in self._inflight.values() for each in other.parts)
         if in_flight >= limits.offer_result_bytes_max:
@@ -358,7 +349,7 @@ class Admission:
         return True
 
     def _pending(self, proposal: Proposal, key: bytes) -> Iterator[Growth]:
-        """Yield the possible growth of ``key`` from in-flight entries and the unfinished ``proposal``."""
+        """Yield how much each in-flight entry, and ``proposal``, may enlarge the value of ``key``."""
         for entry in (*self._inflight.values(), proposal) if key in self._writers else (proposal,):
             entry.growth = entry.growth or Growth()
             yield entry.growth.follow(entry.batches)
@@ -378,11 +369,9 @@ class Admission:
         part.indexes = indexes
 
     def _check(self, part: _Part, keys: list[bytes]) -> Sequence[int] | None:
-        """Answer or park the offers of ``part`` that need not be proposed now.
-
-        Returns the indexes of the rest (None: the whole batch, so its bytes can be used
-        as they are) and notes the keys they write in ``keys``.
-        """
+        """Answer the offers of ``part`` whose verdict is certain, and postpone those that read a key which an
+        in-flight entry writes. Return the indexes of the rest, and add the keys they write to ``keys``. None
+        stands for the whole batch, whose packed bytes can then be proposed as they are."""
         submission, writers = part.submission, self._writers
         raw = submission.raw
         if part.indexes is None and self._space.may_propose(raw, writers, keys):
@@ -414,7 +403,6 @@ class Admission:
         return part.indexes if len(passed) == len(indexes) else passed
 
     def proposed(self, slot: Slot, proposal: Proposal, now: float) -> None:
-        """Note that ``proposal`` is in flight in ``slot``."""
         assert slot not in self._inflight, slot
         proposal.proposed_at = now
         self._inflight[slot] = proposal
@@ -433,7 +421,7 @@ class Admission:
         return proposal.batches, proposal.is_cost_unknown
 
     def folded(self, folded: Folded, value: bytes, now: float, sync_s: float) -> None:
-        """Reply with the verdicts of ``folded.slot``, and requeue the offers parked on it."""
+        """Reply with the verdicts of ``folded.slot``, and requeue the offers that waited for that slot."""
         slot = folded.slot
         proposal = self._inflight.pop(slot, None)
         if proposal is not None:
@@ -504,7 +492,7 @@ class Admission:
             submission.reply(list(verdicts))
 
     def _receipt(self, raw: RawBatch, index: int, verdict: Verdict) -> Verdict:
-        """Return a verdict as sent to the client. A rejection gets the winner's label and is recorded."""
+        """Return the verdict to send. A rejection is recorded, and gets the conflicting offer's label."""
         if not isinstance(verdict, Rejected):
             return verdict
         verdict = explained(verdict)

@@ -1,8 +1,8 @@
-"""The validation queue for client messages. Keeps their order, and keeps the node's loop responsive. PURE.
+"""Queue of client batches awaiting validation. Keeps their order, and keeps the event loop responsive. PURE.
 
-Normally a message is validated on arrival, in under a millisecond. But one may hold two megabytes of tiny
-mutations, and many may arrive at once. So large messages, those over the turn's work budget, and all that
-arrive after them are queued here and validated incrementally in later turns.
+Normally a batch is validated on arrival, in under a millisecond. But one may hold two megabytes of tiny
+mutations, and many may arrive at once. So large batches, those over the work budget of the current loop
+iteration, and all that arrive after them are queued here and validated incrementally in later iterations.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from journal.security.policy import Caller
 from journal.space.work import Steps
 
 LARGE_BYTES: Final = 64 * 1024
-"""Messages larger than this are validated incrementally."""
+"""Client batches larger than this are validated over several event-loop iterations."""
 AUTHORIZE_STEP_OFFERS: Final = 32
 """Offers authorized per step of an incremental validation."""
 
@@ -33,17 +33,16 @@ class Arrivals:
 
     def __init__(self, limits: Limits, take: Callable[[RawBatch, Reply], None]) -> None:
         self.judge: Authorizer | None = None
-        """The authorization check. If None, all offers are allowed."""
+        """Checks that a caller may submit its offers. If None, all offers are allowed."""
         self._limits = limits
         self._take = take
         self._waiting: deque[tuple[bytes, Reply, Caller | None]] = deque()
         self._bytes = 0
         self._steps: Steps[RawBatch] | None = None  # the validation of the first queued message
         self.work_done = 0
-        """Validation work since the last turn. 0 means that the next turn has nothing to do here."""
+        """Validation work since the last call of ``work``. 0 means that ``work`` need not be called."""
 
     def __len__(self) -> int:
-        """Return the number of queued messages."""
         return len(self._waiting)
 
     def add(self, data: bytes, reply: Reply, caller: Caller | None = None) -> None:
@@ -63,7 +62,7 @@ class Arrivals:
         self._take(batch, reply)
 
     def work(self) -> None:
-        """Validate queued messages, up to one turn's work budget."""
+        """Validate queued batches until ``arrivals_work_max``, the budget of one loop iteration, is spent."""
         self.work_done = 0
         while self._waiting and self.work_done < self._limits.arrivals_work_max:
             data, reply, caller = self._waiting[0]

@@ -28,7 +28,7 @@ from journal.types import Revision
 DEFERRED_AT: Final = INT64_MAX
 COMPARES_MAX: Final = 16
 RANGE_KEYS_MAX, RANGE_BYTES_MAX = 64, 64 * 1024
-"""Limits per compared range, because the leader evaluates all of an offer's compares in one turn."""
+"""Limits per compared key range: the leader evaluates all of an offer's compares without yielding."""
 
 _RELATIONS: Final[tuple[Callable[[Any, Any], bool], ...]] = (
     operator.eq,
@@ -40,7 +40,7 @@ _ABSENT: Final = Record(Revision(0), Revision(0), 0, 0, b"")
 
 
 class Test(NamedTuple):
-    """A relation between a field of ``Record`` and a constant."""
+    """A comparison of one field of a key's ``Record`` with a constant, such as "version > 0"."""
 
     field: str
     relation: int
@@ -48,14 +48,14 @@ class Test(NamedTuple):
     operand: int | bytes
 
     def passes(self, record: Record | None) -> bool:
-        """An absent key has no value, and its numbers are 0."""
+        """Evaluate the comparison. For an absent key (None), numeric fields are 0 and value tests fail."""
         if record is None and self.field == "value":
             return False
         return _RELATIONS[self.relation](getattr(record or _ABSENT, self.field), self.operand)
 
 
 class Compare(NamedTuple):
-    """Holds if "every key in ``span`` passes ``test``" is ``result``. An empty range is one absent key."""
+    """Holds if "all keys in ``span`` pass ``test``" is ``result``. An empty range counts as an absent key."""
 
     span: tuple[bytes, bytes]
     test: Test
@@ -63,7 +63,7 @@ class Compare(NamedTuple):
 
 
 def deferred(offer: Offer, compares: Sequence[Compare]) -> Offer | None:
-    """Return ``offer`` with ``compares`` in place of its reads and ranges; None if they do not fit.
+    """Return ``offer`` with ``compares`` as its conditions, for the leader to evaluate; None if over a limit.
 
     It must be submitted in a batch of its own. Each test is encoded as a key in ``reads``, prefixed with the
     start of its range so that it needs no extra permission.
@@ -76,12 +76,13 @@ def deferred(offer: Offer, compares: Sequence[Compare]) -> Offer | None:
 
 
 def is_written(offer: Sequence[Any], keys: Collection[bytes]) -> bool:
-    """Return whether a deferred offer, in packed form, compares any of ``keys``."""
+    """Return whether any of ``keys`` lies in a range that the raw ``offer`` compares (see ``deferred``)."""
     return any(start <= key < end for start, end in offer[4][:COMPARES_MAX] for key in keys)
 
 
 def resolved(offer: tuple[Any, ...], space: Space) -> tuple[Any, ...]:
-    """Evaluate a deferred offer's compares. Return it with the current revision if they hold, else as is."""
+    """Evaluate the compares of a raw offer from ``deferred``. If they hold, return it conditional on the
+    current revision; otherwise unchanged, so that the fold rejects it."""
     sequence, label, _at, reads, ranges, expect, mutations = offer
     if 0 < len(reads) == len(ranges) <= COMPARES_MAX and all(
         _holds(key, start, end, space) for key, (start, end) in zip(reads, ranges, strict=True)

@@ -40,10 +40,8 @@ Decoded = tuple[Sequence[Any], bool]
 
 
 def check_entry(entry: bytes) -> tuple[Sequence[Any] | None, int]:
-    """Return the decoded batches of ``entry`` (None if it has no offers), and the cost of their offers.
-
-    Raises ``ProtocolViolation`` if the entry cannot be folded.
-    """
+    """Return the decoded batches of ``entry`` (None if it has no offers), and their estimated CPU cost.
+    Raises ``ProtocolViolation`` if the entry cannot be folded."""
     kind = kind_of(entry)
     if kind == KIND_OFFERS:
         time_ms, batches = unpack_offers(entry)
@@ -64,7 +62,7 @@ def check_entry(entry: bytes) -> tuple[Sequence[Any] | None, int]:
 
 
 class EntryValidator:
-    """Validates entries and caches their decoded form."""
+    """Validates log entries before the acceptor accepts them, and caches their decoded form for the fold."""
 
     def __init__(self) -> None:
         self._decoded: OrderedDict[bytes, Decoded] = OrderedDict()
@@ -86,8 +84,7 @@ class EntryValidator:
                 self._bytes -= len(dropped)
 
     def prepare(self, entries: Sequence[AcceptedValue], work_max: int) -> bool:
-        """Validate ``entries`` in advance until ``work`` reaches ``work_max``. Return False if some remain.
-
+        """Validate ``entries`` in advance until ``work`` reaches ``work_max``; return False if some remain.
         Errors are left for ``check`` to raise. Does nothing if the entries would not fit in the cache."""
         if sum(len(entry.value) for entry in entries) > DECODED_BYTES_MAX:
             return True

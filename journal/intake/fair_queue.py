@@ -21,20 +21,20 @@ from typing import Final, Generic, NamedTuple, TypeVar
 T = TypeVar("T")
 
 WINDOW_S: Final = 2.5
-"""Must exceed the commit latency with 1 s fsyncs, or the window could not grow on such disks."""
+"""As many bytes may be unanswered as were committed in this time. It must exceed the commit latency with 1 s
+fsyncs, or that window could not grow on such disks."""
 WINDOW_BYTES_MIN: Final = 2 * 1024 * 1024
 DISK_BOUND_WINDOW_BYTES: Final = 16 * 1024 * 1024
-"""The minimum window while only disks delay commits. On slow disks it would otherwise grow too slowly."""
+"""Unanswered bytes allowed while only fsyncs delay commits; on slow disks the window grows too slowly."""
 SYNC_S_MAX: Final = 1.05
-"""Cap on the fsync time in ``is_disk_bound_commit``. Longer ones could mask a window's transfer time on a
-slow link."""
+"""Cap on the fsync time in ``is_disk_bound_commit``: a longer one could hide the delay of a slow link."""
 SMALL_BYTES: Final = 64 * 1024
 OVERTAKING_BYTES_MAX: Final = 256 * 1024
-"""Bytes of small batches that may bypass a full window before the backlog is served again."""
+"""Bytes of small batches that may bypass the fair queue before a queued batch is admitted again."""
 
 
 def backlog_share(limit: int) -> int:
-    """Return how much of a node's ``limit`` a backlog may fill. The rest is for batches that overtake it."""
+    """Return the part of ``limit`` that fair-queued batches may use; the rest is for small ones."""
     return limit - limit // 16
 
 
@@ -45,7 +45,7 @@ def is_disk_bound_commit(commit_s: float, sync_s: float, syncs: int = 2) -> bool
 
 class _Waiting(NamedTuple, Generic[T]):
     finish: float
-    """The virtual time at which it would have been sent, if all clients sent byte by byte in turn."""
+    """The batch's virtual finish time, as in weighted fair queueing."""
     number: int
     client: bytes
     size: int
@@ -53,7 +53,7 @@ class _Waiting(NamedTuple, Generic[T]):
 
 
 class FairQueue(Generic[T]):
-    """Batches that wait for room in the window."""
+    """Client batches held back while too many bytes are unanswered, and released fairly among clients."""
 
     def __init__(self) -> None:
         self.unanswered_bytes = 0
@@ -66,7 +66,7 @@ class FairQueue(Generic[T]):
         self._numbers = itertools.count()
         self._virtual_time = 0.0
         self._last: dict[bytes, _Waiting[T]] = {}
-        """The last queued batch of each client with a backlog."""
+        """The last queued batch of each client that has any queued."""
         self._overtaking_bytes = 0
 
     def note_commit(self, size: int, now: float, *, was_disk_bound: bool = False) -> None:
@@ -94,7 +94,7 @@ class FairQueue(Generic[T]):
         )
 
     def note_bypass(self, size: int) -> None:
-        """Count a batch that does not wait."""
+        """Count a batch that is admitted without being queued."""
         self._overtaking_bytes = self._overtaking_bytes + size if self._is_congested else 0
         self.unanswered_bytes += size
 
@@ -104,7 +104,7 @@ class FairQueue(Generic[T]):
         heapq.heappush(self._heap, waiting)
 
     def take(self) -> list[T]:
-        """Return the batches for which the window has room now."""
+        """Dequeue batches in fair order while the unanswered bytes are below the congestion window."""
         batches = []
         while self._heap and self._has_room:
             waiting = heapq.heappop(self._heap)
@@ -116,7 +116,7 @@ class FairQueue(Generic[T]):
         return batches
 
     def take_all(self, is_wanted: Callable[[T], bool] = lambda _batch: True) -> list[T]:
-        """Dequeue matching batches, ignoring the window. A client's matches must be its oldest batches."""
+        """Dequeue matching batches despite congestion. A client's matches must be its oldest batches."""
         selected = sorted(waiting for waiting in self._heap if is_wanted(waiting.batch))
         if selected:
             self._heap = sorted(waiting for waiting in self._heap if not is_wanted(waiting.batch))

@@ -39,13 +39,13 @@ from journal.space.work import Steps
 from journal.util.lazy import dataclass
 
 ROW_WORK: Final = 6
-"""Reading one record of a range costs as much as validating this many plain offers."""
+"""Reading one record of a range costs as much as validating this many single-put offers."""
 BYTES_PER_WORK: Final = 2_048
-"""This many footprint bytes count as one plain offer (``journal.space.work``), so 8 MiB fill an entry."""
+"""This many bytes computed or replaced count as one unit of ``journal.space.work``: 8 MiB fill an entry."""
 RECORD_BYTES: Final = 128
 """Added for each record that a range deletes: an empty one costs memory too."""
 ROWS_TOGETHER: Final = 32
-"""Records read at once. Each may hold a megabyte."""
+"""Records read at once when measuring a range delete. Few, because each may hold a megabyte."""
 
 _COMPUTING: Final = frozenset((ADJUST, SET_ADD, SET_REMOVE))
 _MUTATIONS: Final[Callable[[Any], Any]] = itemgetter(6)
@@ -59,7 +59,7 @@ _STAND_IN: Final = b"the leader refused this offer: "
 @dataclass(slots=True)
 class Footprint:
     result_bytes: int = 0
-    """Size of the computed values and deleted keys, which the outcome record stores."""
+    """Size of the values that the offer computes and the keys it deletes, which are stored with its slot."""
     replaced_bytes: int = 0
     """Size of the existing values that are overwritten or deleted."""
     exceeds: str = ""
@@ -70,7 +70,7 @@ class Footprint:
         return self.result_bytes + self.replaced_bytes
 
     def check(self, limits: Limits) -> bool:
-        """Return whether it is within the limits."""
+        """Return whether the offer's byte counts are within ``limits``; if not, set ``exceeds``."""
         if self.result_bytes > limits.offer_result_bytes_max:
             self.exceeds = "offer_result_bytes_max"
         elif self.replaced_bytes > limits.offer_replaced_bytes_max:
@@ -120,7 +120,7 @@ def measure(
     own: Growth,
     limits: Limits,
 ) -> Steps[Footprint]:
-    """Return the footprint of an offer in packed form, against the current key space.
+    """Return the bytes that a raw offer would compute and replace in the current key space.
 
     ``pending`` yields the growth of a key from earlier proposals. ``own`` covers the earlier offers of this
     batch, and is updated with this one. Lease revocations are not counted: a lease must always be revocable.
@@ -155,9 +155,7 @@ def measure(
 
 def replaced(offers: Sequence[Sequence[Any]], space: Space, bytes_max: int) -> int:
     """Return the total size of the current values of the keys that ``offers`` write, up to ``bytes_max``.
-
-    This cheap check runs on every batch, and warms the cache for the fold, which reads the same records.
-    """
+    This cheap check runs on every batch, and warms the cache for the fold, which reads the same records."""
     cached, load = space.versions.young.get, space.versions.load
     records = list(map(cached, map(_KEY, chain.from_iterable(map(_MUTATIONS, offers)))))
     if None not in records:  # the usual case, without a Python instruction for each offer
@@ -199,7 +197,7 @@ def stand_in(offer: Sequence[Any], limit: str) -> tuple[Any, ...]:
 
 
 def explained(verdict: Rejected) -> Rejected:
-    """Convert the rejection of a stand-in into one that names the exceeded limit. Others are unchanged."""
+    """If ``verdict`` rejects a ``stand_in`` offer, return a rejection that names the exceeded limit."""
     if verdict.reason is Reason.EXPECT and verdict.key.startswith(_STAND_IN):
         limit = verdict.key.removeprefix(_STAND_IN).decode(errors="replace")
         return Rejected(Reason.LIMIT, "mutations", field=limit)

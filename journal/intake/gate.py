@@ -43,7 +43,7 @@ from journal.space.work import PLAIN, Steps, run_to_completion, work_of
 NOT_MSGPACK: Final = (ValueError, TypeError, msgpack.UnpackException, RecursionError)
 """The exceptions that msgpack raises for undecodable input."""
 DECODED_BYTES: Final = 64
-"""Decoding this many bytes of small fields costs about as much as validating one plain offer."""
+"""Decoding this many bytes of small fields costs about as much as validating one single-put offer."""
 
 
 def unpack_batch(data: bytes, limits: Limits) -> RawBatch:
@@ -95,11 +95,8 @@ def _check_length(data: bytes, limits: Limits) -> None:
 
 
 def _unpack_options(limits: Limits) -> dict[str, Any]:
-    """Return msgpack options for decoding untrusted input.
-
-    Container sizes are limited, so that a header that announces millions of elements cannot make the decoder
-    allocate memory for them.
-    """
+    """Return msgpack options for untrusted input. They limit container sizes, so that a header that announces
+    millions of elements cannot make the decoder allocate memory for them."""
     containers_max = max(limits.batch_offers_max, limits.offer_operations_max, 1024)
     return {
         "use_list": False,  # tuples are immutable, and the garbage collector stops tracking them
@@ -115,10 +112,7 @@ def _undecodable(error: Exception) -> OfferInvalid:
 
 
 def check_batch(raw: Any, limits: Limits) -> int:
-    """Validate a decoded batch, except for byte sizes, and return the cost of its offers (``space.work``).
-
-    Raises ``OfferInvalid``.
-    """
+    """Validate a decoded batch, except byte sizes; return its estimated CPU cost. Raises ``OfferInvalid``."""
     if type(raw) is not tuple or len(raw) != 4:
         raise OfferInvalid("batch", "must be a list of client, acked, base and offers")
     client, acked, base, offers = raw
@@ -219,10 +213,8 @@ def _check_offer(where: str, offer: Any, sequence_min: int, sequence_end: int, l
 
 
 def _passes_fast_check(offer: Any, sequence_min: int, sequence_end: int, limits: Limits) -> bool:
-    """Return True if an offer of puts, deletes, lease grants and lease revocations is certainly valid.
-
-    This is a fast path. ``_check_offer`` is much slower, but applies every rule and names the invalid field.
-    """
+    """Return True if an offer of puts, deletes, lease grants and lease revocations is certainly valid. If
+    not, the much slower ``_check_offer`` applies every rule and names the invalid field."""
     if type(offer) is not tuple or len(offer) != 7:
         return False
     sequence, label, at, reads, ranges, expect, mutations = offer
@@ -377,7 +369,7 @@ def _check_pair(where: str, pair: Any, of: str) -> None:
 
 
 def _check_range(where: str, start: Any, end: Any) -> None:
-    """A bound may be one byte longer than a key, as ``key + b"\\0"`` is the key's own end."""
+    """Validate a key range. A bound may be one byte longer than a key: ``key + b"\\0"`` ends at ``key``."""
     for name, bound in (("start", start), ("end", end)):
         if type(bound) is not bytes:
             raise OfferInvalid(f"{where}.{name}", f"must be bytes, not {type(bound).__name__}")

@@ -1,7 +1,7 @@
 """The leader's batching policy: propose the next slot now, or wait for more offers. PURE.
 
-A slot has a nearly fixed cost: one fsync per node, four messages and three turns. So under load offers should
-share slots, while a lone offer should not wait. There are three rules:
+A slot has a nearly fixed cost: one fsync per node, four messages and three loop iterations. So under load
+offers should share slots, while a lone offer should not wait. There are three rules:
 
 * *Natural batching.* Offers accumulate while enough slots are in flight, or a disk write is in progress. The
   wait for a write is short, because a quorum can commit without this disk and it might be stalled.
@@ -18,14 +18,14 @@ from math import inf
 from typing import Final
 
 GATHER_S_MAX: Final = 0.02
-"""The longest that offers wait for a disk write to finish."""
+"""The longest that the leader delays a proposal to batch more offers while its disk write is in progress."""
 
 DELAY_PER_CALL_S: Final = 0.0005
-"""Delay per request in recent slots. It slightly exceeds a node's time to handle one request, so that batches
-grow with the load."""
+"""Batching delay per concurrent request. It slightly exceeds a node's time to handle one request, so that
+batches grow with the load."""
 DELAY_S_MAX: Final = 0.005
 CONCURRENCY_MIN: Final = 1.5
-"""With fewer requests per slot than this, there is no delay."""
+"""With fewer requests per slot than this, the leader does not delay proposals to batch more."""
 CONCURRENCY_DECAY: Final = 0.9
 """Decay factor, per slot, of the estimated number of concurrent requests."""
 
@@ -34,7 +34,7 @@ class BatchingPolicy:
     """Computes the batching delay from the number of requests in recent slots."""
 
     def __init__(self, *, slots_max: int, full_bytes: int) -> None:
-        """Wait while ``slots_max`` slots are in flight, unless ``full_bytes`` are queued."""
+        """Offers wait while ``slots_max`` slots are in flight, unless ``full_bytes`` of them are queued."""
         self._slots_max = slots_max
         self._full_bytes = full_bytes
         self._concurrency = 0.0

@@ -31,7 +31,7 @@ class _Waiting:
     at_least: Revision
     may_skip: Callable[[Slot], bool] | None
     slot: Slot | None = None
-    """The read index, which must be folded first. None until the core has confirmed it."""
+    """The read index: the slot that must be folded first. None until a leader has confirmed it."""
 
 
 class ReadBarriers:
@@ -46,7 +46,7 @@ class ReadBarriers:
         self._asked: dict[int, list[_Waiting]] = {}
         self._confirmed: list[_Waiting] = []
         self.ready: deque[_Waiting] = deque()
-        """Reads that can be served, but exceeded ``answers_max`` in the last call of ``answer``."""
+        """Reads that can be served, but were left over because ``answer`` sends at most ``answers_max``."""
         self._rounds = 0
         self.waiting = 0
 
@@ -59,10 +59,8 @@ class ReadBarriers:
         linearizable: bool,
         may_skip: Callable[[Slot], bool] | None = None,
     ) -> None:
-        """Queue a read. Raises ``Overloaded``.
-
-        ``may_skip`` returns whether the unfolded slots up to a given one cannot change the read's result.
-        """
+        """Queue a read. Raises ``Overloaded``. ``may_skip(slot)`` returns whether the read may be served
+        before ``slot`` is folded, because the entries up to it cannot change the result."""
         if self.waiting >= self._reads_max:
             raise Overloaded("reads_inflight_max", self._reads_max, RETRY_AFTER_MS)
         self.waiting += 1
@@ -75,7 +73,7 @@ class ReadBarriers:
 
     @property
     def is_due(self) -> bool:
-        """True if ``next_round`` would start a round."""
+        """True if reads are waiting for a read-index round, and one may start now."""
         return bool(self._new) and len(self._asked) < ROUNDS_INFLIGHT_MAX
 
     def next_round(self) -> int | None:
@@ -119,7 +117,6 @@ class ReadBarriers:
         self._finish(late, lambda read: self._why_late(read, revision))
 
     def fail(self, error: JournalError) -> None:
-        """Fail all reads with ``error``."""
         ready, self.ready = self.ready, deque()
         self._finish([*ready, *self._all()], lambda _read: error)
 

@@ -16,9 +16,9 @@ from journal.offers import GROWING, LEASE_GRANT, PUT, RawBatch
 from journal.space import Space
 
 ALLOWANCE_PARTS: Final = 16
-"""The allowance is the reserve divided by this. Write amplification is about four."""
+"""Urgent writes on a full disk may use 1/N of ``disk_reserve_bytes``. Write amplification is about four."""
 MUTATION_BYTES: Final = 256
-"""The overhead charged per mutation, in addition to its key and value."""
+"""Disk space charged per mutation of an urgent write on a full disk, in addition to its key and value."""
 
 
 class Allowance:
@@ -33,10 +33,8 @@ class Allowance:
         self._spent, self._compacted = 0, self._space.compacted
 
     def admits(self, batch: RawBatch, *, deletes: bool) -> bool:
-        """Return whether the whole ``batch`` is admitted, and if so charge it to the allowance.
-
-        ``deletes`` is true if there is space for the history that deletes add.
-        """
+        """Return whether ``batch`` may be written to a full disk, and if so charge it to the budget for
+        urgent writes. ``deletes``: there is space for the history that deletes add."""
         if self._space.compacted != self._compacted:
             self.renew()
         cost = 0

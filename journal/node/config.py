@@ -25,7 +25,7 @@ class NodeConfig:
     cluster: str
     """The cluster's id: peers and clients of another cluster are refused."""
     mark: str = ""
-    """History mark from the data directory; identifies a restore from backup (``journal.model.witness``)."""
+    """Random id that a restore from backup gives its new history; empty otherwise (``journal.witness``)."""
     endpoint: str
     """This node's address for clients and peers, ``host:port``."""
     paxos: PaxosConfig
@@ -37,18 +37,18 @@ class NodeConfig:
     stop_timeout_s: float = 3.0
     """Time limit of a graceful stop, which waits for the leadership transfer and in-flight offers."""
     flush_interval_s: float = 0.1
-    """Maximum time that key-space records wait to be batched with a log write."""
+    """Maximum time that the fold's writes to the key space wait to share a disk write with the log."""
     retain_revisions: int = 0
     """The leader compacts all but this many recent revisions. 0: no limit by count."""
     retain_s: float = 0.0
     """The leader compacts revisions older than this. 0: no limit by age."""
     bounds_history: bool = False
-    """If true, record the default retention as leader of an empty journal (``journal.model.retention``)."""
+    """If true, the leader of an empty journal writes the default history limits (``journal.retention``)."""
     workload: Workload = field(default_factory=Workload)
     pipeline_slots_max: int = 2
     """With this many slots in flight, a partly filled entry waits for more offers."""
     disk_free_bytes_min: int = DISK_FREE_BYTES_MIN
-    """``health`` raises an alarm if the data directory's file system has less free space than this."""
+    """The node raises an alarm if the data directory's file system has less free space than this."""
     http_port: int = 0
     """Port of the HTTP monitoring listener, reported in the status. 0: none."""
     relocation: Relocation | None = None

@@ -1,7 +1,4 @@
-"""Queue of peer messages, and their dispatch to the Paxos core and other components.
-
-Each turn processes a bounded number in arrival order; the rest wait for the next turn.
-"""
+"""Queue of peer messages, dispatched in arrival order, a bounded number per event-loop iteration."""
 
 from __future__ import annotations
 
@@ -30,10 +27,10 @@ from journal.paxos.messages import (
 from journal.types import NodeId
 
 IDLE_MESSAGES = frozenset({Heartbeat, HeartbeatReply, ReadIndex, ReadIndexReply})
-"""Messages that create no work for ticks, so an idle node stays at its slow tick rate."""
+"""Message types that do not count as work, so an idle node that receives them keeps its slow tick rate."""
 
 DEFERRED_REPLIES_MAX = 64
-"""Limit on heartbeat replies that are queued without waking the loop, while the core awaits none."""
+"""Limit on heartbeat replies queued without waking the event loop, while the Paxos core waits for none."""
 
 INBOX_MESSAGES_MAX = 20_000
 """Limit on queued messages. Further ones are dropped, which the protocol tolerates."""
@@ -43,17 +40,15 @@ DISPATCHED_MESSAGES = (Heartbeat, HeartbeatReply, Forward, Forwarded, *SNAPSHOT_
 
 
 class Host(Protocol):
-    """The node's interface to its inbox."""
+    """The node's methods that ``Inbox`` calls."""
 
     def wake(self) -> None:
-        """Schedule a turn."""
-        ...
+        """Schedule an iteration of the node's event loop."""
 
     def send(self, envelopes: Sequence[Envelope]) -> None: ...
 
     def hear(self, sender: NodeId, told: Sequence[Reached], now: float) -> None:
-        """Handle the members' storage positions, including this node's, as ``sender`` knows them."""
-        ...
+        """Handle ``sender``'s record of each member's fsync count, which reveals a rolled-back disk."""
 
 
 class Inbox:
@@ -119,7 +114,7 @@ class Inbox:
             self._logger.warning("peer.violation", peer=envelope.sender, reason=str(violation))
 
     def step(self, now: float) -> None:
-        """Process messages in order, up to the turn's budget; the rest stay queued."""
+        """Process queued messages in order, up to one loop iteration's budget; the rest stay queued."""
         messages_max = self.limits.turn_answers_max - self._step_answers()
         inbox = self.messages
         if not inbox:
@@ -176,15 +171,13 @@ class Inbox:
                 self._core.step(envelope, now)
 
     def _leave(self, inbox: list[Envelope], index: int) -> None:
-        """Defer ``inbox[index:]`` to the next turn."""
+        """Put ``inbox[index:]`` back at the front of the queue, for the next loop iteration."""
         if index < len(inbox):
             self.messages[:0] = inbox[index:]
             del inbox[index:]
             self._node.wake()
 
     def _is_write_queue_full(self, taken: int) -> bool:
-        """Return whether the write queue is full, so a value must be dropped. It is resent or requested.
-
-        ``taken``: bytes of the values already processed in this turn, which are not in the write queue yet.
-        """
+        """Return whether the disk's queue is full, so that an entry must be dropped; it is resent or
+        requested later. ``taken``: bytes of the entries just processed, which are not in that queue yet."""
         return self._writer.log_bytes + taken >= self.limits.write_queue_bytes_max

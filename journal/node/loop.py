@@ -41,11 +41,11 @@ from journal.types import NodeId, Revision, Slot
 IDLE_TICK_S = 0.25
 """Housekeeping interval of an idle node."""
 WORK_S = 0.5
-"""Time for which a node keeps its normal tick rate after its last work; longer than any wait for a tick."""
+"""How long a node keeps its normal tick rate after its last work. It outlasts any wait for a tick."""
 TICK_SLACK_S = 0.001
 """Added to the timer, so that a tick fires slightly after its deadline by any clock, never before it."""
 LATE_TURNS_MAX = 4
-"""Turns by which a tick may be delayed to empty the inbox, so that queued heartbeats prevent a timeout."""
+"""Loop iterations by which a tick may wait for the inbox, so that queued heartbeats prevent an election."""
 
 
 class NodeLoop:
@@ -103,13 +103,13 @@ class NodeLoop:
         self._ticked_at = self._busy_until = self._clock.now()
         self._tick_at = -inf
         self._has_new_work = True
-        """True if work other than idle peer traffic has arrived since the last turn."""
+        """True if work other than heartbeats and reads has arrived since a tick was last scheduled."""
         self._tended_at = -inf
         self._tick_due = False
         self._late_turns = 0
-        """Turns by which the due tick has been delayed."""
+        """Loop iterations by which the due tick has been delayed."""
         self._tick_late_at = inf
-        """Time after which any turn runs the tick itself; under load the timer task lags by several turns."""
+        """Time after which any loop iteration runs the tick itself, because the timer lags under load."""
         self._stopping = False
         self._stop_deadline: float | None = None
         self._stopped = stopped
@@ -119,7 +119,7 @@ class NodeLoop:
         self._membership: tuple[Slot, Membership] | None = None
 
     def wake(self) -> None:
-        """Schedule a turn, and keep the normal tick rate for ``WORK_S``."""
+        """Schedule an iteration of the event loop, and keep the normal tick rate for ``WORK_S``."""
         self._has_new_work = True
         self._driver.wake()
 
@@ -128,8 +128,8 @@ class NodeLoop:
         self._driver.wake()
 
     def _schedule_tick(self, now: float) -> None:
-        """Schedule the next tick: at a fixed rate while busy, otherwise when the core or housekeeping is due.
-        On an idle node, forty ticks a second would cost more than everything else."""
+        """Schedule the next tick: at a fixed rate while busy, otherwise when a Paxos timeout or housekeeping
+        is due. On an idle node, forty ticks a second would cost more than everything else."""
         if self._has_new_work:
             self._has_new_work, self._busy_until = False, now + WORK_S
         interval = self.config.tick_interval_s
@@ -145,8 +145,8 @@ class NodeLoop:
     def _turn(self) -> None:
         """Run one iteration of the loop, without blocking.
 
-        Network input and timers are handled only between turns. So each step does at most the work that
-        ``Limits`` allows per turn, however long its queue, and requests another turn for the rest.
+        Network input and timers are handled only between iterations. So each step does at most the work that
+        ``Limits`` allows, however long its queue, and requests another iteration for the rest.
         """
         now = self._clock.now()
         self._receive(now)
@@ -171,11 +171,11 @@ class NodeLoop:
     # -- the phases of a turn -----------------------------------------------------------
 
     def _receive(self, now: float) -> None:
-        """Give the core the local storage's progress, the peers' messages, and then their disconnections."""
+        """Give the Paxos core the storage's progress, the peers' messages, and then their disconnections."""
         self._record_identities()
         self._course.advance()
         is_backlogged = self._folding.bytes >= self.config.limits.learned_bytes_max and (
-            bool(self._folding) or not self._writer.is_holding_back  # else keep learning, up to a compaction
+            bool(self._folding) or not self._writer.is_holding_back  # a full disk must learn the compaction
         )
         self._core.note_applied(self._writer.durable, is_backlogged=is_backlogged)
         self._inbox.step(now)
@@ -193,7 +193,7 @@ class NodeLoop:
                 self._tick(now)
 
     def _admit_requests(self, now: float) -> None:
-        """Take in the clients' lease renewals, reads and offers."""
+        """Send batched lease renewals, start a read-index round, and validate queued offers, as due."""
         if now >= self._renewals.due_at:
             self._renewals.send_batches(self._serve if self._leader_state.leads else self._forwarder.add)
         if (number := self._reads.next_round()) is not None:
@@ -220,7 +220,7 @@ class NodeLoop:
             self.wake()
 
     def _forward(self, now: float) -> None:
-        """Send this turn's forwarded calls and responses together."""
+        """Send the queued calls to the leader, and the queued responses to forwarding nodes, together."""
         forwarder, receiver = self._forwarder, self._receiver
         forwarder.work(now, self._serve)
         envelopes, forwarder.outbox, receiver.outbox = forwarder.outbox + receiver.outbox, [], []
@@ -237,7 +237,7 @@ class NodeLoop:
         if done or self._identities.disowned or now >= self._stop_deadline:
             self._stopped()
 
-    # -- their steps --------------------------------------------------------------------
+    # -- helpers ------------------------------------------------------------------------
 
     def _peer_hung_up(self, peer: NodeId) -> None:
         """Record that a peer's connection has closed. Its queued messages are processed first."""
@@ -352,7 +352,7 @@ class NodeLoop:
         return first > 1 and self._core.chosen + self._core.slots_in_flight + 1 < first
 
     def drain(self, now: float) -> None:
-        """Carry out the core's effects, under the contract in ``journal.paxos.effects``."""
+        """Carry out the Paxos core's pending writes and sends, under the contract in ``paxos.effects``."""
         effects = self._core.drain()
         if effects:
             if effects.send_now:
@@ -381,9 +381,9 @@ class NodeLoop:
         self._writer.make_durable(Slot(self._membership[0] - 1))
 
     def _send_entries(self, requests: list[SendEntries]) -> None:
-        """Serve Learn requests from the log. Call it only after the records drained with them are written:
-        until then a chosen slot may hold an older value that was never chosen. So may slots covered by a
-        snapshot being installed; requests for those are ignored, and the peer tries another node."""
+        """Serve Learn requests from the log. Call it only after the log records queued before them are
+        written: until then a chosen slot may hold an older value that was never chosen. So may slots covered
+        by a snapshot being installed; requests for those are ignored, and the peer tries another node."""
         for to, first, last in requests:
             if first <= self._catch_up.replaces:
                 continue
@@ -447,18 +447,18 @@ class NodeLoop:
         self.send([Envelope(self.config.node, to, message)])
 
     def send(self, envelopes: Sequence[Envelope]) -> None:
-        """Send messages to peers, unless this node is disowned. All outgoing messages pass through here."""
+        """Send messages to peers, unless this node has lost its promises. All outgoing messages pass here."""
         if not self._identities.disowned:
             self._transport.send(envelopes)
 
     def hear(self, sender: NodeId, told: Sequence[Reached], now: float) -> None:
-        """Handle the members' storage positions, including this node's, as ``sender`` knows them."""
+        """Handle ``sender``'s record of each member's fsync count, which reveals a rolled-back disk."""
         self.told_of_itself(sender, told)
         self._writer.space(self._course.hear(told, self._core.endpoints), now)
 
     def told_of_itself(self, by: NodeId, told: Sequence[Reached]) -> None:
-        """Check this node's storage against the positions that peer ``by`` has seen. If it is behind, it was
-        restored from an old copy and has lost promises, so the node permanently stops participating."""
+        """Compare this node's fsync count with those that peer ``by`` has recorded for it. If it is behind,
+        it was restored from an old copy and has lost promises, so it permanently stops participating."""
         lacking = self._course.rollback_evidence(told)
         if lacking is not None:
             self._stop_participating(self._course.describe(lacking, by))

@@ -1,10 +1,8 @@
-"""A journal node's API for clients, peers and monitoring.
-
-The event loop is the base class, ``NodeLoop``; the components are in ``parts``.
+"""A journal node's API for clients, peers and monitoring. The event loop is its base class, ``NodeLoop``.
 
 Storage, transport, driver, clock and randomness are injected, so the simulator can replace them all. Methods
 are synchronous and take a callback if the result comes later. Call them from the node's own OS thread, inside
-or outside trio (grpc.aio's handlers run there in guest mode). Callbacks run inside a turn, and must not
+or outside trio (grpc.aio's handlers run there in guest mode). Callbacks run in the event loop, and must not
 block or raise.
 
 Leader-only methods take ``forward``. If it is set, a non-leader forwards the call and its ``caller`` to the
@@ -89,7 +87,7 @@ class Node(NodeLoop):
         ``links``, ``disk_free`` and ``certificate`` report the state of the peer streams, the free disk
         space and the certificate's validity period, if known, for monitoring. Timeouts also adapt to the
         links' round-trip times.
-        ``driver``: schedules the turns; the default is a ``TrioDriver``.
+        ``driver``: schedules the event loop's iterations; the default is a ``TrioDriver``.
         ``disk``: the same object as ``storage``, if its disk usage can be measured and reclaimed.
         """
         config.validate()
@@ -97,12 +95,7 @@ class Node(NodeLoop):
             config=config, storage=storage, clock=clock, rng=rng, log=log, counters=Counters(), disk=disk
         )
         parts = build(
-            env,
-            self,
-            membership=membership,
-            incarnation=incarnation,
-            disk_free=disk_free,
-            driver=driver,
+            env, self, membership=membership, incarnation=incarnation, disk_free=disk_free, driver=driver
         )
         self._has_stopped = trio.Event()
         arrivals = Arrivals(config.limits, self._admit)
@@ -112,10 +105,8 @@ class Node(NodeLoop):
     # -- running --------------------------------------------------------------------
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Run until ``stop`` has finished, or raise ``StorageError``: a failed write, a damaged record.
-
-        On exit, all pending callbacks get ``Unavailable``.
-        """
+        """Run until ``stop`` has finished, or raise ``StorageError`` for a failed write or a damaged record.
+        On exit, all pending callbacks get ``Unavailable``."""
         self._follow_membership()
         self._writer.batch([self._course.start_write()], sync=True, written=self._course.begun)
         self._catch_up.resume(self._clock.now())
@@ -152,7 +143,7 @@ class Node(NodeLoop):
 
     @property
     def disowned(self) -> str:
-        """Reason why this node stopped participating after losing its promises; empty if it has not."""
+        """Why this node has stopped voting: its data directory was replaced or rolled back. Empty if not."""
         return self._identities.disowned
 
     @property
@@ -161,9 +152,9 @@ class Node(NodeLoop):
 
     @property
     def history(self) -> str:
-        """Id of the history that its revisions belong to (``journal.model.witness``). Empty while peers may
-        still disown it: it has seen no leader since startup, and has no revision, or neither a peer nor a
-        mark."""
+        """Id that tells this cluster's revisions from those of a recreated or restored one (``witness``).
+        Empty while the node's own data directory may yet prove to be a replacement: it has seen no leader
+        since startup, and has no revision, or neither a known peer nor the id of a restore."""
         witness = self._identities.witness(self.config.cluster, self.config.mark)
         is_known = self.space.revision and (witness.mark or len(witness.folders) > 1)
         if not (self.counters.leader_changes or is_known) or not self.incarnation or self.disowned:
@@ -171,7 +162,7 @@ class Node(NodeLoop):
         return str(witness)
 
     def check_history(self, witness: Witness) -> None:
-        """Raise ``WrongCluster`` if ``witness`` identifies a different history from this node's."""
+        """Raise ``WrongCluster`` if a client's history id is of another, recreated or restored cluster."""
         cluster, mark = self.config.cluster, self.config.mark
         if self.disowned:  # its incarnation proves nothing, but the history may still be the same
             check_mark(cluster, mark, witness.mark)
@@ -184,21 +175,17 @@ class Node(NodeLoop):
         return self._core.endpoints.get(self.config.node, "")
 
     def admit_peer(self, peer: NodeId, incarnation: bytes, reply: PeerReply) -> None:
-        """Call ``reply`` once ``peer``'s ``incarnation`` is durably recorded.
-
-        Raises ``Disowned`` if another incarnation is on record, ``WrongCluster`` if the peer was removed.
-        """
+        """Call ``reply`` once ``incarnation``, the id of ``peer``'s data directory, is durably recorded.
+        Raises ``Disowned`` if another id is on record, ``WrongCluster`` if the peer was removed."""
         core = self._core
         self._identities.admit(peer, incarnation, frozenset(core.endpoints), core.newest_membership[1], reply)
         if self._identities.has_writes:
             self.wake()
 
     def peer_refused(self, peer: NodeId, error: JournalError | None) -> None:
-        """Record that ``peer`` refuses this node's stream, or accepts it again (``error`` is None).
-
-        If the peer has another incarnation of this node on record, this node has lost its promises, and it
-        permanently stops sending to all peers.
-        """
+        """Record that ``peer`` refuses this node's stream, or accepts it again (``error`` is None). On
+        ``Disowned``, the peer knows this node by another data directory: it has lost its promises, and
+        permanently stops sending."""
         if error is None:
             self._identities.refused.pop(peer, None)
             return
@@ -207,7 +194,7 @@ class Node(NodeLoop):
             self._stop_participating(str(error))
 
     def known_of(self, peer: NodeId) -> tuple[Reached, ...]:
-        """Return the known storage positions of ``peer``."""
+        """Return the fsync counts recorded for ``peer``, by which it can detect a rollback of its disk."""
         return self._course.known_of(peer)
 
     # -- calls that only a leader serves ----------------------------------------------
@@ -224,7 +211,7 @@ class Node(NodeLoop):
         self.wake()
 
     def _serve_call(self, call: Call) -> None:
-        """Serve a call at this node. It is never forwarded again."""
+        """Serve a leader-only call at this node, or raise ``NotLeader``. It is never forwarded again."""
         kind, argument, reply, caller = call
         match kind:
             case Kind.SUBMIT | Kind.SUBMIT_COMPARED:
@@ -297,7 +284,7 @@ class Node(NodeLoop):
             self._enqueue(batch, reply)
 
     def _submit_after_barrier(self, batch: RawBatch, reply: Reply) -> None:
-        """Admit a batch whose base is ahead of this node's revision, after a read barrier.
+        """Admit a batch after a read barrier, because its client has seen a later revision (``base``).
 
         If the base is still ahead then, it comes from another history, and an offer made there must not be
         decided a second time here. This cannot be detected later: the revision grows past any base.
@@ -327,11 +314,8 @@ class Node(NodeLoop):
             self._driver.wake_in(wait_s)
 
     def outcome(self, client: bytes, sequence: int, base: int = 0) -> Verdict | None:
-        """Return the verdict for an offer id, as far as this node has folded. None: not seen.
-
-        ``Expired`` means that it may have been forgotten. ``base``, a revision from before the offer, can
-        rule that out.
-        """
+        """Return the verdict for an offer id, as far as this node has folded. None: not seen. ``Expired``: it
+        may have been forgotten; ``base``, a revision from before the offer, can rule that out."""
         self.check_readable()
         verdict = self.space.outcome(client, sequence, base)
         return explained(verdict) if isinstance(verdict, Rejected) else verdict
@@ -371,8 +355,8 @@ class Node(NodeLoop):
         self._snapshots.check_readable()
 
     def check_following(self) -> None:
-        """Raise ``NotLeader`` if a full disk has made this node miss entries. One of them may revoke the
-        caller, so it serves no data. The error names the leader, for clients that know no other node."""
+        """Raise ``NotLeader`` if a full disk has made this node miss entries. One may revoke the caller's
+        certificate, so it serves no data. The error names the leader, for clients that know no other node."""
         if self._core.disk_state.rests and self._report.lag:
             why = f"the disk of node {self.config.node} is full, so it has fallen behind"
             raise NotLeader(*self.leader_endpoint, why)
@@ -392,10 +376,8 @@ class Node(NodeLoop):
         caller: Caller | None = None,
         forward: bool = False,
     ) -> None:
-        """Restart the TTL of ``lease``; ``reply`` gets the TTL in ms.
-
-        Fails with ``NotLeader``, ``Overloaded``, or ``LeaseNotFound`` (checked after a read barrier).
-        """
+        """Restart the TTL of ``lease``; ``reply`` gets the TTL in ms. Fails with ``NotLeader``,
+        ``Overloaded``, or ``LeaseNotFound`` (checked after a read barrier)."""
         self._at_leader(Call(Kind.KEEP_ALIVE, lease, reply, caller), forward)
 
     def renew(
@@ -433,7 +415,7 @@ class Node(NodeLoop):
     ) -> None:
         """Discard history below ``revision`` on all nodes. Raises ``NotLeader``, ``RevisionInFuture``.
 
-        Revisions that the workload has not read are kept, except with ``force`` or if full disks stop writes.
+        Revisions that a known consumer (``Workload``) has not read stay, unless ``force`` or disks are full.
         """
         if self._leader_state.leads:
             self._compact(revision, reply, force=force)
@@ -450,11 +432,8 @@ class Node(NodeLoop):
         caller: Caller | None = None,
         forward: bool = False,
     ) -> None:
-        """Transfer leadership to ``to`` (None: to the most up-to-date voter).
-
-        ``reply`` gets the new leader, or ``Unavailable`` on timeout.
-        Raises ``NotLeader``, or ``Unavailable`` with the reason if ``to`` cannot lead.
-        """
+        """Transfer leadership to ``to`` (None: the most up-to-date voter). ``reply`` gets the new leader, or
+        ``Unavailable`` on timeout. Raises ``NotLeader``, or ``Unavailable`` if ``to`` cannot lead."""
         if not self._leader_state.leads:
             self._forward_call(Call(Kind.TRANSFER, to, reply, caller), forward)
             return
@@ -490,8 +469,8 @@ class Node(NodeLoop):
     def read_snapshot(
         self, view: int, after: bytes, reply: Callable[[SnapshotPart | JournalError], None]
     ) -> None:
-        """Read the snapshot records after key ``after`` from ``view``, an id chosen by the client. An empty
-        ``after`` opens the view on everything folded so far. ``reply`` may get ``Unavailable``."""
+        """Read the records after key ``after`` of the snapshot with the client-chosen id ``view``. An empty
+        ``after`` opens a snapshot of everything folded so far. ``reply`` may get ``Unavailable``."""
         self._snapshots.read(view, after, reply)
 
     # -- status -----------------------------------------------------------------------
@@ -507,7 +486,7 @@ class Node(NodeLoop):
 
     @property
     def newest_members(self) -> tuple[NodeMember, ...]:
-        """The members of the membership that was chosen last."""
+        """The members of the membership that was chosen last, which may not be in effect yet."""
         return members_of(self._core.newest_membership[1])
 
     @property

@@ -51,12 +51,12 @@ class Parts:
     checked: EntryValidator
     identities: Identities
     course: StoragePositions
-    """The members' storage positions, to detect a directory restored from an old copy."""
+    """The members' fsync counts, to detect a data directory that was restored from an old copy."""
     leader_state: LeaderState
     commands: CommandQueue
     reads: ReadBarriers
     driver: Driver
-    """Schedules the node's turns."""
+    """Schedules the iterations of the node's event loop, and performs its disk writes."""
     writer: Writer
     tails: TailHub
     admission: Admission
@@ -70,6 +70,7 @@ class Parts:
     receiver: ForwardReceiver
     """Serves the calls that other nodes forward."""
     care: DiskRepair
+    """Finds and repairs corrupt records."""
     snapshots: SnapshotHost
     history: AutoCompactor
     disk_space: DiskSpace
@@ -82,11 +83,10 @@ class Parts:
 
 
 class Host(writer.Host, snapshots.Host, Protocol):
-    """The node's interface to its components."""
+    """The node's methods that its components call."""
 
     def command(self, value: bytes, reply: CommandReply) -> None:
-        """Propose a control entry, and pass its outcome to ``reply``."""
-        ...
+        """Propose a membership, compaction or no-op entry; ``reply`` gets the revision or an error."""
 
 
 def build(
@@ -98,10 +98,7 @@ def build(
     disk_free: Callable[[], int | None],
     driver: Driver | None,
 ) -> Parts:
-    """Recover the state from storage and build the components of ``node``. Arguments are as for ``Node``.
-
-    Raises ``StorageError``.
-    """
+    """Recover from storage and build the components; arguments as for ``Node``. Raises ``StorageError``."""
     config, storage, clock = env.config, env.storage, env.clock
     limits = config.limits
     checked = EntryValidator()
@@ -120,13 +117,7 @@ def build(
     commands = CommandQueue()
     folding = Folding(env, space, checked, writes, tails, admission, commands)
     care = DiskRepair(
-        config.node,
-        storage,
-        log,
-        limits,
-        retry_s=config.paxos.retry_interval_s,
-        now=clock.now(),
-        log=env.log,
+        config.node, storage, log, limits, retry_s=config.paxos.retry_interval_s, now=clock.now(), log=env.log
     )
     host = SnapshotHost(env, start, membership, tails, writes, folding, node)
     history = AutoCompactor(env, space, admission)

@@ -1,7 +1,4 @@
-"""A node's status and alarms, for monitoring.
-
-This module only collects facts; the rules are in ``journal.status``.
-"""
+"""Collects the facts for a node's status and alarms. The rules for alarms are in ``journal.status``."""
 
 from __future__ import annotations
 
@@ -18,7 +15,7 @@ RESTS = "disk full: no entries are stored here until there is room, so fault tol
 
 
 class Report:
-    """A read-only view across a node's components."""
+    """Builds a node's status and alarms from the state of its components."""
 
     def __init__(
         self,

@@ -1,12 +1,12 @@
-"""The trio driver: schedules a node's turns and performs its disk writes.
+"""The trio driver: runs a node's event loop and performs its disk writes.
 
-A node runs in *turns* (``NodeLoop``), synchronous functions that never block. Any event may request a turn,
-and requests that arrive before it starts share it. The node keeps running while a batch is being written;
-when the write completes, the driver runs its callback and schedules another turn.
+A *turn* is one iteration of ``NodeLoop``, and never blocks. Any event may request one, and requests that
+arrive before it starts share it. Turns continue during a write; when that completes, the driver runs its
+callback and schedules another turn.
 
-``TrioDriver`` uses trio tasks and works with any storage and clock; the simulator and tests use it. When
-asyncio hosts trio, ``rpc.driver.HostDriver`` does the same, but bypasses trio's scheduler between a message
-and its turn, and needs no task between the turn and the disk thread.
+``TrioDriver`` works with any storage and clock; the simulator and tests use it. Under asyncio,
+``rpc.driver.HostDriver`` does the same without trio's scheduler between a message, its turn and the disk
+thread.
 """
 
 from __future__ import annotations
@@ -36,10 +36,9 @@ class TrioClock:
 
 
 class TrioDriver:
-    """Implements ``Driver`` with trio tasks."""
+    """Schedules a node's event-loop iterations, its timer and its disk writes with trio tasks."""
 
     def __init__(self, clock: Clock) -> None:
-        """``clock``: the node's."""
         self._clock = clock
         self._alarm: tuple[float, Callable[[], None]] | None = None
         self._waiting_to_ring = trio.CancelScope()

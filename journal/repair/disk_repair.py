@@ -4,10 +4,10 @@ Corruption is detected at startup, by any reader of a record (the fold, a read, 
 by ``Scrub``, which slowly rereads everything. The response depends on the record:
 
 * A folded log value: ``LogRepair`` fetches it from a peer. Until then it is not served.
-* An unfolded log value, an identifier, or one copy of the promise or a membership: rewritten locally.
+* An unfolded log value, a slot's ballot and checksum, or one copy of a duplicated record: rewritten locally.
 * A key space record: the whole key space is distrusted. ``failure`` stops the node, which restarts and
   rebuilds the key space from its log (``rebuild``) or fetches a snapshot.
-* The identity, or both records of a vote: the node stops and must be replaced.
+* The node's identity, or both records of an accepted value: the node stops and must be replaced.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ class Space(Protocol):
 
 
 class DiskRepair:
-    """Coordinates scrubbing and repair. The node executes the writes and sends that it returns."""
+    """Coordinates scrubbing and repair. Its methods return writes and messages for the node to carry out."""
 
     def __init__(
         self,
@@ -115,7 +115,7 @@ class DiskRepair:
         return now >= self._scrub_at
 
     def scrub_step(self, view: View) -> list[RecordDamaged]:
-        """Verify the next records of ``view``, in any thread. Pass the result to ``scrubbed``."""
+        """Check the next stored records for corruption, in any thread. Pass the result to ``scrubbed``."""
         return self.scrub.verify_next(view, self._limits.scrub_records_per_step)
 
     def scrubbed(self, found: list[RecordDamaged], now: float) -> None:
@@ -176,13 +176,13 @@ class DiskRepair:
     # -- repair ------------------------------------------------------------------------------
 
     def ask(self, now: float, peers: Iterable[NodeId]) -> list[Envelope]:
-        """Return the repair request that is due, if any."""
+        """Return the request to a peer for intact copies of corrupt log entries, if one is due."""
         return self.repair.ask(now, peers)
 
     def step(
         self, sender: NodeId, message: RepairMessage, space: Space
     ) -> tuple[list[Envelope], list[Write]]:
-        """Answer a peer's ``Show``, or apply its ``Shown``. Return the messages to send and the writes."""
+        """Serve a peer's request for log entries, or repair from its reply; return (messages, writes)."""
         if isinstance(message, Show):
             held = self._log_store.held(message.first, message.last, self._limits.learn_bytes_max)
             return [Envelope(self._node, sender, Shown(tuple(held)))] if held else [], []

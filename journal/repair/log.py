@@ -22,10 +22,10 @@ from journal.storage.log import LogStore
 from journal.types import Ballot, NodeId, Slot
 
 REPAIR_SLOTS_MAX = 64
-"""The limit on slots per request."""
+"""The most corrupt slots that one repair request asks a peer for."""
 
 VerifyEntry = Callable[[Slot, bytes], bool | None]
-"""Returns whether an entry is the one that was folded in a slot, or None if unknown
+"""Returns whether an entry is the one that was folded in a slot; None if unknown
 (``Slots.matches_chain``)."""
 
 
@@ -35,7 +35,7 @@ class LogRepair:
     def __init__(self, node: NodeId, log: LogStore, retry_s: float) -> None:
         self.damaged: set[Slot] = set()
         self.repaired = 0
-        """The number of slots repaired since startup."""
+        """The number of corrupt log slots repaired since startup."""
         self._node = node
         self._log = log
         self._retry_s = retry_s
@@ -73,7 +73,7 @@ class LogRepair:
         return [Envelope(self._node, to, Show(first, last))]
 
     def take(self, shown: Shown, vouch: VerifyEntry) -> list[Write]:
-        """Verify the values in ``shown``, and return the writes that repair their slots."""
+        """Verify the entries that a peer sent, and return the writes that repair their corrupt slots."""
         records = []
         for slot, ballot, value in shown.entries:
             if slot not in self.damaged:

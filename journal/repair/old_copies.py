@@ -39,18 +39,16 @@ from journal.storage.positions import (
 from journal.types import NodeId
 
 STARTS_KEPT = 64
-"""The number of this node's starts that are kept. Older positions are checked by batch count alone."""
+"""The number of its own process starts that a node records. Earlier runs are checked by fsync count alone."""
 OLD_COPY = "runs on an old copy of its data"
-"""The health status text of such a node."""
+"""The health status text of a node whose data directory was restored from an old copy."""
 STARTS_KNOWN = 3
-"""The number of starts kept for each other member: those with the highest positions."""
+"""For each other member, the number of process starts whose fsync counts are kept: the highest ones."""
 
 
 def holds(starts: Entries, synced: int, start: int, batches: int) -> bool:
-    """Return whether the position (``start``, ``batches``) is in the history of a storage.
-
-    The storage has ``synced`` batches. ``starts`` lists its recent (start id, batches then), oldest first.
-    """
+    """Return whether a storage, now at ``synced`` fsyncs, made fsync number ``batches`` in the run ``start``.
+    ``starts`` lists its recent runs as (start id, fsync count at that start), oldest first."""
     if batches > synced:
         return False
     for start_id, batches_at_start in reversed(starts):
@@ -60,10 +58,8 @@ def holds(starts: Entries, synced: int, start: int, batches: int) -> bool:
 
 
 def old_copies(folders: Mapping[NodeId, tuple[Storage, int]]) -> dict[NodeId, NodeId]:
-    """Map each node whose directory is an old copy to a node that recorded a later position for it.
-
-    ``folders`` maps each node to its storage and its synced batch count. Raises ``RecordDamaged``.
-    """
+    """Map each node whose directory is an old copy to a peer that has recorded a later fsync of it.
+    ``folders`` maps each node to its storage and its fsync count. Raises ``RecordDamaged``."""
     stale: dict[NodeId, NodeId] = {}
     for witness_node, (witness, _synced) in sorted(folders.items()):
         for node, entries in load_known(witness).items():
@@ -76,15 +72,13 @@ def old_copies(folders: Mapping[NodeId, tuple[Storage, int]]) -> dict[NodeId, No
 
 
 class StoragePositions:
-    """One node's record of storage positions: its own, and those of the other members.
-
-    It returns writes instead of applying them, because the node has a single writer.
-    """
+    """One node's record of each member's *position* (process start id, fsync count), to detect rolled-back
+    disks. It returns writes instead of applying them, because the node has a single writer."""
 
     def __init__(self, storage: Storage, node: NodeId, start: int, log: Log) -> None:
-        """``start``: a random number below 2**64."""
+        """``start``: a random number below 2**64 that identifies this run of the process."""
         self.reached: dict[NodeId, Reached] = {}
-        """The known position of each member. Includes this node once its start record is durable."""
+        """Each member's last known start id and fsync count; this node's own once its start is durable."""
         self._storage = storage
         self._node = node
         self._start = start
@@ -102,7 +96,7 @@ class StoragePositions:
     # -- this node ---------------------------------------------------------------------
 
     def start_write(self) -> Write:
-        """Return the write that records this start. Call ``begun`` once it is durable."""
+        """Return the write that records this process start. Call ``begun`` once it is durable."""
         return starts_write(self._starts)
 
     def begun(self) -> None:
@@ -110,14 +104,14 @@ class StoragePositions:
         self.advance()
 
     def advance(self) -> None:
-        """Refresh this node's own position. Call before reporting positions."""
+        """Update this node's own fsync count in ``reached``. Call it before sending that to peers."""
         synced = self._storage.synced
         own = self.reached.get(self._node)
         if self._is_begun and (own is None or own.batches != synced):
             self.reached[self._node] = Reached(self._node, self._start, synced)
 
     def rollback_evidence(self, told: Iterable[Reached]) -> Reached | None:
-        """Return a position in ``told`` that proves this storage to be an old copy, or None."""
+        """Return an fsync in ``told`` that this node reported but its storage lacks, proving a rollback."""
         synced = self._storage.synced
         for reached in told:
             is_own = reached.node == self._node
@@ -126,7 +120,7 @@ class StoragePositions:
         return None
 
     def describe(self, lacking: Reached, by: NodeId) -> str:
-        """Return the operator's error message for node ``by`` having recorded the position ``lacking``."""
+        """Return the operator's error message: node ``by`` has recorded an fsync that this storage lacks."""
         node, synced = self._node, self._storage.synced
         return (
             f"node {node} {OLD_COPY}: node {by} has seen it further ahead (at batch {lacking.batches}, but"
@@ -138,13 +132,12 @@ class StoragePositions:
     # -- other members -----------------------------------------------------------------
 
     def known_of(self, node: NodeId) -> tuple[Reached, ...]:
-        """Return the recorded positions of ``node``, to send to it."""
+        """Return the start ids and fsync counts recorded for ``node``, to send to it."""
         return tuple(Reached(node, start, batches) for start, batches in self._known.get(node, ()))
 
     def hear(self, told: Iterable[Reached], members: Collection[NodeId]) -> list[Write]:
-        """Record newer positions of other members, and return the writes that store them.
-
-        Non-members are ignored, because a joining node may lose its directory and try again."""
+        """Record other members' newer fsync counts, and return the writes that store them. Non-members are
+        ignored, because a joining node may lose its directory and try again."""
         writes: list[Write] = []
         for node, start, batches in told:
             if node == self._node or node not in members:

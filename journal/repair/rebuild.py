@@ -47,10 +47,8 @@ def is_key_space_damage(error: RecordDamaged) -> bool:
 
 
 def check_space(storage: Storage) -> None:
-    """Raise ``RecordDamaged`` if key space records exist but the state record is missing.
-
-    Otherwise the key space would be mistaken for an empty one, and the log applied to it a second time.
-    """
+    """Raise ``RecordDamaged`` if key space records exist but the record of the applied slot is missing.
+    Otherwise the key space would be mistaken for an empty one, and the log applied to it a second time."""
     if storage.get(STATE) is not None:
         return
     for family in (OUTCOME, CURRENT):  # always written in the same batch as a state record
@@ -89,10 +87,8 @@ def _folded(storage: Storage) -> Slot:
 
 
 async def rebuild(storage: Storage, limits: Limits) -> tuple[Slot, Slot]:
-    """Perform the rebuild requested by ``mark``. Return (the new applied slot, the previous applied slot).
-
-    Raises ``StorageFailed``, or ``RecordDamaged`` if the marker itself is corrupt.
-    """
+    """Delete the key space and replay the log, as ``mark`` requested; return the (new, previous) applied
+    slot. Raises ``StorageFailed``, or ``RecordDamaged`` if the marker itself is corrupt."""
     sealed = storage.get(REBUILD)
     assert sealed is not None
     [folded] = msgpack.unpackb(verify_checksum(REBUILD, sealed))
@@ -104,9 +100,7 @@ async def rebuild(storage: Storage, limits: Limits) -> tuple[Slot, Slot]:
         ]:
             await storage.write([(key, None) for key in keys], sync=False)
     space = Space.load(
-        storage,
-        cache_records_max=limits.space_cache_records_max,
-        log_reach_bytes=limits.log_reach_bytes,
+        storage, cache_records_max=limits.space_cache_records_max, log_reach_bytes=limits.log_reach_bytes
     )
     log = LogStore(storage, limits)
     writes: list[Write] = []

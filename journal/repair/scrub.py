@@ -16,6 +16,9 @@ a lease binding      its key
 a recent slot        the keys that it changed
 ===================  ==========================================================================
 
+An *identifier* is a slot's ballot and checksum, an *outcome* its fold results, and its *page* the list of the
+versions that it superseded.
+
 Two losses go undetected. One is the current version of a key that has no lease and has not changed since the
 last compaction or in the last ``FOLD_RECENT_BYTES_MAX`` of changes. The other is both records of a slot that
 is accepted but not yet folded. ``docs/concepts/safety.md`` describes what detects these.
@@ -56,15 +59,15 @@ from journal.types import Slot
 
 SCRUB_BYTES_PER_STEP = 1024 * 1024
 ENDED_BYTES = 64
-"""Approximate bytes per version in a slot's page. Checking a version costs as much as checking a record."""
+"""Approximate bytes per entry in a slot's list of superseded versions. Each costs as much as one record."""
 
 
 class Scrub:
-    """Reads all records in key order, some at a time."""
+    """Checks all stored records for corruption in key order, some at a time."""
 
     def __init__(self, storage: Storage) -> None:
         self.passes = 0
-        """The number of completed passes."""
+        """The number of completed scans of all records."""
         self._storage = storage
         self._cursor = b"\0"
 
@@ -77,7 +80,7 @@ class Scrub:
             view.close()
 
     def verify_next(self, view: View, records_max: int) -> list[RecordDamaged]:
-        """Like ``step``, on the caller's view. May run in another thread."""
+        """Verify the next records in the storage snapshot ``view``. May run in another thread."""
         errors: list[RecordDamaged] = []
         size = count = 0
         for key, value in islice(view.iterate(self._cursor, None), records_max):
@@ -104,10 +107,8 @@ class Scrub:
 
 
 def missing_records(view: View, key: bytes, sealed: bytes, payload: bytes) -> Iterator[RecordDamaged]:
-    """Yield an error for each record that the intact record ``key`` implies, but that is missing.
-
-    Raises ``RecordDamaged`` if a record cannot be decoded.
-    """
+    """Yield an error for each record that the intact record ``key`` implies, but that is missing. Raises
+    ``RecordDamaged`` if a record cannot be decoded."""
     family = key[:1]
     if family == IDENTIFIER:
         yield from _missing(view, ACCEPTED + key[1:], "its identifier exists")
@@ -145,7 +146,7 @@ def missing_records(view: View, key: bytes, sealed: bytes, payload: bytes) -> It
 
 
 def _is_in_page(view: View, key: bytes, end: int) -> bool:
-    """Return whether the version of ``key`` replaced at revision ``end`` is listed in a slot's page."""
+    """Return whether some slot's list of superseded versions has ``key``, replaced at revision ``end``."""
     page = first_page(view, end - 1)
     return page is not None and (key, end) in zip(page.keys, page.ends, strict=True)
 

@@ -2,11 +2,11 @@
 
 As free space shrinks, a node
 
-1. asks the leader to compact when the history exceeds its share of the disk;
+1. asks the leader to compact when the history exceeds its permitted percentage of the disk;
 2. below ``low_bytes``: keeps almost no log for lagging peers, reclaims all garbage at once, and asks for as
    much compaction as the retention allows. The leader grants that if no quorum has free space;
-3. below the reserve: is *full*. The others continue without it if they can (``full_disks``); otherwise the
-   leader admits only offers that free space (``intake.when_full``);
+3. below ``disk_reserve_bytes``: is *full*. The other nodes continue without it if they can (``full_disks``);
+   otherwise the leader admits only offers that free space (``intake.when_full``);
 4. keeps in memory the old versions that a deletion adds to the history, if they do not fit (``Writer``).
 
 Measuring may block, so it runs outside the node's loop.
@@ -44,17 +44,17 @@ from journal.storage.usage import Disk, Range, Usage
 from journal.types import NodeId
 
 LOGGED_PARTS: Final = 16
-"""Free space is measured whenever 1/N of the reserve has been logged. Each value is written about four
-times: to the log, to the key space, and again when LevelDB builds tables and merges them."""
+"""Free space is measured whenever 1/N of ``disk_reserve_bytes`` has been logged. Each value is written about
+four times: to the log, to the key space, and again when LevelDB builds tables and merges them."""
 KEPT_FRACTION: Final = 0.875
 """An oversized history is cut to this fraction of its limit, so that the next compaction is not due soon."""
 RETRYABLE_FOR_S: Final = 6.0
 """For this long after a disk fills, clients get a retryable error if the history is bounded (space is being
 freed) or a quorum has space. It is below the CLI's timeout, so a command fails with the real cause."""
 ABSENCE_S: Final = 600.0
-"""Time that a node with free space may be down, as for a reboot, before a low disk costs history."""
+"""How long a node with free space may be down (to reboot) before a peer's low disk forces a compaction."""
 ABSENCE_WHEN_FULL_S: Final = 15.0
-"""The same, while offers are being refused for lack of that node: enough for a restart."""
+"""Replaces ``ABSENCE_S`` while full disks make the leader refuse offers: enough for a process restart."""
 RETRY_AFTER_MS: Final = 200
 HELD_BYTES_MAX: Final = 256 * 1024 * 1024
 """If a node holds more deleted values than this in memory, deletes are refused too, until a compaction."""
@@ -68,19 +68,18 @@ class DiskUsage(NamedTuple):
     removed: tuple[Range, ...] = ()
     """Key ranges in which every record has been deleted."""
     garbage_bytes: int = 0
-    """Space that those ranges still occupy."""
+    """Disk space that the deleted ranges in ``removed`` occupy until LevelDB compacts them."""
     compact_to: int = 0
     """Revision to compact to, to bring the history within its limit; 0: no compaction is needed."""
     log_from: int = 0
     """First slot to keep for lagging peers; earlier ones exceed the log's retention limits."""
     snapshot_bytes: int = 0
     for_room: int = 0
-    """The last N revisions up to ``compact_to`` could stay if the disk were not low."""
+    """How many of the revisions up to ``compact_to`` must go only because free space is low."""
 
 
 class DiskSpace:
-    """A node's disk space. ``measure`` and ``survey`` may run in another thread; the rest runs in the
-    loop."""
+    """Tracks a node's free disk space. Only ``measure`` and ``survey`` may run outside the event loop."""
 
     def __init__(
         self,
@@ -122,8 +121,8 @@ class DiskSpace:
     # -- measuring --------------------------------------------------------------------
 
     def is_measurement_due(self, now: float) -> bool:
-        """Return whether to measure: periodically, and after heavy writing, because a fast journal writes
-        more in a second than the reserve holds."""
+        """Return whether to measure free space: periodically, and after heavy writing, because a fast journal
+        writes more than ``disk_reserve_bytes`` in a second."""
         logged = self._taken_bytes - self._logged_at_measurement
         return self._care.is_space_due(now) or logged * LOGGED_PARTS > self._reserve
 
@@ -148,7 +147,7 @@ class DiskSpace:
         writer, compacted = self._writer, self._space.compacted
         if not self._care.is_full or compacted != self._moved_at_renewal[0]:
             self._moved_at_renewal = compacted, writer.moved_bytes
-        # Always allow a little, because removals queue behind the writes that are held back.
+        # Always allow a few old versions: the deletions that free space are queued behind them.
         least = self._reserve // 8 - (writer.moved_bytes - self._moved_at_renewal[1])
         writer.set_space_left(
             inf if free_bytes is None else max((free_bytes - self._reserve // 2) // 2, least, 0)
@@ -189,7 +188,7 @@ class DiskSpace:
 
     @property
     def snapshots_cleared(self) -> int:
-        """Number of times that a snapshot's staged records have become garbage."""
+        """Number of times that a fetched snapshot's temporary copy was deleted, leaving garbage."""
         return self._catch_up.cleared
 
     @property
@@ -234,11 +233,11 @@ class DiskSpace:
         return compaction(members, core.membership.voter_ids, compacted, self._plan_with(members))
 
     def needs_space(self, now: float) -> bool:
-        """Return whether offers need a compaction, and not merely the return of a briefly absent node."""
+        """Return whether full disks block offers until a compaction, even if briefly absent nodes return."""
         return self.plan(now).needs_space and self._plan_with(self._expected(now)).needs_space
 
     def _expected(self, now: float) -> dict[NodeId, PeerProgress]:
-        """Return live and recently seen members. Compaction is irreversible, and most nodes return."""
+        """Return live and recently seen members. Compaction is irreversible, and most absent nodes return."""
         absence_s = ABSENCE_WHEN_FULL_S if self.plan(now).needs_space else ABSENCE_S
         peers = self._core.peers_progress.items()
         return {node: peer for node, peer in peers if now - peer.last_heard < absence_s} | self._alive(now)
@@ -251,7 +250,7 @@ class DiskSpace:
         return {**{peer: progress[peer] for peer in self._leader_state.alive(now)}, self._config.node: own}
 
     def plan(self, now: float) -> Plan:
-        """Return the current plan for full disks. A non-leader knows only about its own disk."""
+        """Return the leader's response to full disks. A non-leader knows only about its own disk."""
         core = self._core
         progress = core.peers_progress
         if not core.disk_state.full and not any(peer.full for peer in progress.values()):
@@ -265,7 +264,7 @@ class DiskSpace:
         )
 
     def full(self, now: float) -> SpaceFull | None:
-        """Return the error for offers that add data if a needed node is full; None if they are admitted."""
+        """Return the error for offers that add data if a full disk makes the leader refuse them, or None."""
         node = self.plan(now).refuses_for
         if node is None:
             return None
@@ -297,7 +296,7 @@ class DiskSpace:
     # -- monitoring -------------------------------------------------------------------
 
     def unbounded_text(self) -> str:
-        """Return the alarm for a history that is unbounded by accident; empty if there is none."""
+        """Return the alarm if all history is kept because the retention is malformed or unset; else empty."""
         retention, survey = self._history.retention, self.surveyed
         if self._history.error:
             return f"all history is kept, because {self._history.error}: {SET_COMMAND} replaces it"

@@ -19,14 +19,15 @@ from journal.storage.sizing import low_bytes
 from journal.types import NodeId
 
 EXCUSE_TIMEOUTS: Final = 3
-"""Lifetime of an excuse, in election timeouts: it outlasts an election, until the new leader knows which
-disks are full. It must expire, because a resting node may be the only one that can be elected."""
+"""Election timeouts for which a full node may skip entries after the leader last allowed it. That outlasts an
+election, but must expire, because the full node may be the only one that can be elected."""
 REST_BELOW_FRACTION: Final = 0.5
-"""Fraction of the reserve. The rest is kept for when the node is needed, or for a snapshot to free space."""
+"""A node that the quorum does not need stops storing entries when less than this fraction of its disk reserve
+is free. The remainder is for when it is needed, or for a snapshot that frees space."""
 RESUME_AT_FRACTION: Final = 0.75
 EMERGENCY_FRACTION: Final = 0.125
-"""Fraction of the reserve that is never spent on catching up, even if the node is needed. A node without any
-space stops responding, and the leader, its reads and its leases may depend on those responses."""
+"""Fraction of the disk reserve that is never spent on catching up, even if the quorum needs the node. With no
+space at all it stops responding, and the leader, its reads and its leases may depend on those responses."""
 
 
 class Plan(NamedTuple):
@@ -36,9 +37,9 @@ class Plan(NamedTuple):
     """The node whose full disk causes offers that add data to be refused. None: they are admitted."""
     excused: tuple[NodeId, ...] = ()
     hands_over: bool = False
-    """The leader's own disk is full, and the other voters can form a quorum without it."""
+    """True if the leader should transfer leadership: its disk is full, and the other voters form a quorum."""
     is_temporary: bool = False
-    """The refusal is temporary: a quorum has free space, and only has to catch up or take over."""
+    """True if offers are refused only until a quorum with free space has caught up or taken over."""
 
     @property
     def needs_space(self) -> bool:
@@ -49,7 +50,8 @@ class Plan(NamedTuple):
 def plan(
     leader: NodeId, alive: Mapping[NodeId, PeerProgress], voters: frozenset[NodeId], lag_slots_max: int
 ) -> Plan:
-    """Return the plan of ``leader``. ``alive``: the reachable members, including the leader."""
+    """Decide whether ``leader`` refuses offers, and which full nodes may skip entries. ``alive``: the
+    reachable members, including the leader."""
     full = sorted(node for node, peer in alive.items() if peer.full)
     full_voters = [node for node in full if node in voters]
     others = tuple(node for node in full if node != leader)
@@ -63,7 +65,7 @@ def plan(
         node for node in roomy if not alive[node].chosen or alive[node].chosen + lag_slots_max >= front
     }
     if is_quorum(working, voters):
-        # A node of an older version cannot rest: it would store entries until its disk ran out.
+        # A node of an older version cannot stop storing entries, so its disk would run out.
         older = next((node for node in full_voters if not alive[node].can_rest), None)
         if leader in full:
             return Plan(leader, others, hands_over=older is None, is_temporary=older is None)
@@ -81,11 +83,9 @@ def plan(
 def compaction(
     alive: Mapping[NodeId, PeerProgress], voters: frozenset[NodeId], compacted: int, planned: Plan
 ) -> int:
-    """Return the revision to compact to, given the members' disk usage.
-
-    Every member's size limit for history is enforced. But history within those limits is not discarded for a
-    low disk that the quorum does not need, just as it would not be for a dead node.
-    """
+    """Return the revision to compact to. Every member's size limit for history is enforced. But history
+    within those limits is not discarded for a low disk that the quorum does not need, as it would not be for
+    a dead node."""
     roomy = {
         node
         for node, peer in alive.items()
@@ -97,7 +97,7 @@ def compaction(
 
 
 def is_spent(free_bytes: int | None, reserve_bytes: int, *, was_spent: bool) -> bool:
-    """Return whether a node has used as much of its reserve as it may while excused, with hysteresis."""
+    """Return whether free space is so low that a node should stop storing entries, with hysteresis."""
     return free_bytes is not None and free_bytes < reserve_bytes * (
         RESUME_AT_FRACTION if was_spent else REST_BELOW_FRACTION
     )
@@ -106,8 +106,8 @@ def is_spent(free_bytes: int | None, reserve_bytes: int, *, was_spent: bool) -> 
 def snapshot_makes_room(snapshot_bytes: int, *, free_bytes: int, size_bytes: int, reserve_bytes: int) -> bool:
     """Return whether a snapshot fits on a full disk, and frees enough by replacing ``size_bytes`` of data.
 
-    This lets a resting node recover when it is full of data that the others have since deleted or compacted:
-    it has no space to store the log up to that deletion.
+    This recovers a node that is full of data which its peers have since deleted or compacted: it has no space
+    to store the log up to that deletion.
     """
     fits = 0 < snapshot_bytes < free_bytes - reserve_bytes * EMERGENCY_FRACTION
     return fits and free_bytes + size_bytes - snapshot_bytes >= low_bytes(reserve_bytes)

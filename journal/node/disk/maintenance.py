@@ -1,8 +1,6 @@
-"""Background maintenance: disk scrubbing, space measurement, and deletion of compacted data.
+"""Background maintenance: scrubbing (``DiskRepair``), space measurement (``DiskSpace``) and compaction.
 
-``DiskRepair`` finds and repairs damage, ``DiskSpace`` tracks free space, and ``AutoCompactor`` decides what
-the leader compacts. Compacted records are deleted in small steps between other work; ``reclaim`` then returns
-their space to the file system.
+Compacted records are deleted in small steps between other work; ``reclaim`` then frees their disk space.
 """
 
 from __future__ import annotations
@@ -31,17 +29,17 @@ from journal.types import Revision, Slot
 COMPACT_RECORDS_PER_STEP = 200
 COMPACT_STEPS_PER_TURN = 5
 SURVEY_QUIET_BYTES = 1024 * 1024
-"""If no more than this is logged between two disk measurements, even a little garbage is reclaimed."""
+"""If no more than this is logged between two disk measurements, even a little deleted data is reclaimed."""
 QUIET_BYTES = 16 * 1024
-"""If no more than this is logged between two ticks, deferred current versions are stored, so that the
-compacted log can be trimmed. Under load they wait: most are overwritten before they must be stored."""
+"""If no more than this is logged between two ticks, values that exist only in the log are copied to the key
+space, so that the log can be trimmed. Under load they wait: most are overwritten before that is necessary."""
 COMPACT_TURN_S = 0.001
 """Time budget per tick for deleting compacted records. Deletion thus takes at most 4% of the loop's time, and
 removes up to 40,000 records a second on an otherwise idle machine."""
 
 
 class Maintenance:
-    """A node's maintenance work, driven by its ticks."""
+    """Scrubs a node's disk, measures its free space, and deletes compacted data."""
 
     def __init__(
         self,
@@ -78,10 +76,8 @@ class Maintenance:
     # -- the disk ---------------------------------------------------------------------
 
     def check_disk(self, now: float, *, is_silent: bool) -> list[Envelope]:
-        """Repair damage and schedule scrubs and space measurements; return the repair requests for peers.
-
-        ``is_silent``: this node is disowned and sends nothing. Raises ``RecordDamaged`` if it must stop.
-        """
+        """Repair damage, schedule scrubs and space measurements, and return repair requests for peers, unless
+        ``is_silent`` (the node may no longer send). Raises ``RecordDamaged`` if the node must stop."""
         care, core = self._care, self._core
         installing = self._snapshots.catch_up.is_installing
         self._writer.log(care.tick(now, core, self._space))

@@ -27,17 +27,17 @@ MIB: Final = 1024 * 1024
 PIECE_BYTES: Final = 64 * MIB
 QUIET_GARBAGE_BYTES: Final = 8 * MIB
 BUSY_GARBAGE_BYTES_MAX: Final = 256 * MIB
-"""Merging slows writes, so a busy node tolerates more garbage: a 64th of its disk, up to this."""
+"""LevelDB compactions slow writes, so a busy node tolerates deleted data on 1/64 of its disk, up to this."""
 RETRY_S: Final = 5.0
-"""Delay after a merge that freed little; an open snapshot pins the records that it sees."""
+"""Delay after a LevelDB compaction that freed little; an open snapshot pins the records that it sees."""
 
 OVERWRITTEN: Final = tuple((family, family_end(family)) for family in (CURRENT, RECENT, SESSION, STAGED))
-"""Record families whose garbage lies between live records, so it cannot be measured."""
+"""Key ranges in which obsolete records lie between live ones, so that their size cannot be measured."""
 
 
 def is_garbage_due(survey: DiskUsage, *, is_quiet: bool, is_low: bool, has_removed: bool) -> bool:
-    """Return whether to merge the deleted ranges. ``has_removed``: records were deleted since the last merge,
-    so the write buffer may hold uncounted garbage."""
+    """Return whether LevelDB should compact the deleted ranges. ``has_removed``: records were deleted since
+    it last did, so its write buffer may hold uncounted garbage."""
     if is_low:
         return has_removed or survey.garbage_bytes >= MIB
     busy = max(MIB, min(survey.capacity_bytes // 64, BUSY_GARBAGE_BYTES_MAX))
@@ -45,7 +45,7 @@ def is_garbage_due(survey: DiskUsage, *, is_quiet: bool, is_low: bool, has_remov
 
 
 def is_overwritten_due(moved_bytes: int, current_bytes: int, *, is_quiet: bool, is_low: bool) -> bool:
-    """Return whether to merge the current versions. ``moved_bytes``: overwritten since the last merge."""
+    """Return whether LevelDB should compact the current values, after ``moved_bytes`` were overwritten."""
     if is_low:
         return moved_bytes >= max(MIB, current_bytes // 64)
     return is_quiet and moved_bytes >= max(QUIET_GARBAGE_BYTES, current_bytes // 2)
@@ -63,9 +63,9 @@ class Reclaimer:
         self._removed: tuple[Range, ...] = ()
         self._replaced_bytes = 0
         self._has_merged_all = False
-        """True once all of ``OVERWRITTEN`` was merged in this run. Garbage from earlier runs is unknown."""
+        """True once LevelDB has compacted ``OVERWRITTEN`` since startup. Older garbage there is unknown."""
         self._cleared = 0
-        """Snapshots cleaned up after. Each leaves garbage: its staged copy, and any key space it replaced."""
+        """Snapshots whose garbage is reclaimed. Each leaves its temporary copy and the old key space."""
         self._lacks_room = False
 
     def surveyed(self, *, is_quiet: bool) -> None:
@@ -73,7 +73,7 @@ class Reclaimer:
         self._surveyed.set()
 
     async def run(self) -> None:
-        """Raises ``StorageFailed``."""
+        """Reclaim space as needed after each measurement of the disk. Raises ``StorageFailed``."""
         while True:
             await self._surveyed.wait()
             self._surveyed = trio.Event()
@@ -83,7 +83,7 @@ class Reclaimer:
                 await self._clock.sleep_until(self._clock.now() + RETRY_S)
 
     async def _merge_removed(self) -> bool:
-        """Merge the deleted ranges if that is due. Return False if an immediate retry would not help."""
+        """Have LevelDB compact the deleted ranges if due. Return False if a prompt retry would not help."""
         survey, is_low = self._disk_space.surveyed, self._disk_space.is_low
         has_removed = survey.removed != self._removed
         if not is_garbage_due(survey, is_quiet=self._is_quiet, is_low=is_low, has_removed=has_removed):
@@ -103,7 +103,7 @@ class Reclaimer:
             if since < MIB:
                 return True
             current = await trio.to_thread.run_sync(self._bytes_in, OVERWRITTEN[:1])
-            # This garbage counts in the size of a snapshot, which a resting peer fetches only if it fits.
+            # This garbage counts in the size of a snapshot, which a full peer fetches only if it fits.
             is_timely = self._is_quiet or self._disk_space.has_resting_peer
             if not is_overwritten_due(since, current, is_quiet=is_timely, is_low=is_low):
                 return True
@@ -124,7 +124,7 @@ class Reclaimer:
 
 
 async def merge(disk: Disk, ranges: Iterable[Range], *, is_empty: bool) -> bool:
-    """Merge the tables of ``ranges``; return False if disk space is short. Raises ``StorageFailed``."""
+    """Have LevelDB compact ``ranges``; return False if disk space is short. Raises ``StorageFailed``."""
     for start, stop in ranges:
         pieces = split(disk, start, stop, PIECE_BYTES)
         while (piece := await trio.to_thread.run_sync(next, pieces, None)) is not None:

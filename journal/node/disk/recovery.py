@@ -19,7 +19,7 @@ from journal.util.lazy import dataclass
 
 @dataclass(frozen=True, slots=True)
 class RecoveredState:
-    """A node's recovered state."""
+    """The log, key space and Paxos core that a node loads from storage at startup."""
 
     log: LogStore
     space: Space

@@ -14,14 +14,14 @@ from journal.paxos.quorum import is_blocking
 from journal.snapshots.catchup import CatchUp
 
 UNSTORED_BYTES_MAX: Final = 256 * 1024 * 1024
-"""While the writer holds a deletion back (``Writer``), all fold results stay in memory. The node rests once
-this many bytes have accumulated after the deletion."""
+"""While a deletion does not fit on disk, all later fold results stay in memory (``Writer``). After this many
+bytes of them, the node stops storing entries if the quorum can do without it."""
 SNAPSHOT_RETRY_TIMEOUTS: Final = 10
 """Election timeouts between attempts to fetch a snapshot onto a full disk."""
 
 
 class RestPolicy:
-    """Sets the core's ``rests`` flag and pauses snapshot fetching. Owned by ``DiskSpace``."""
+    """Decides when a node with a full disk *rests*: stops storing entries and fetching snapshots."""
 
     def __init__(self, env: Environment, core: Paxos, writer: Writer, catch_up: CatchUp) -> None:
         self._config = env.config
@@ -35,8 +35,8 @@ class RestPolicy:
         self._is_making_room = False
         self._snapshot_at = -inf
         self.lacks_room_for_snapshot = False
-        """True after abandoning a needed snapshot. That freed space, but the node counts as full until the
-        snapshot fits; otherwise it would fill its disk repeatedly."""
+        """True after abandoning a snapshot fetch for lack of space. That freed space, but the node counts as
+        full until the snapshot fits; otherwise it would fill its disk repeatedly."""
 
     def is_excused(self, now: float) -> bool:
         """Return whether the leader has recently announced that this node need not store entries."""

@@ -1,8 +1,4 @@
-"""Snapshots at a node: serves them to peers and clients, and installs one when the node lags too far.
-
-The protocol is in ``journal.snapshots`` (``serve``, ``fetch``, ``catchup``). This module connects it to the
-node's Paxos core, key space and writer.
-"""
+"""Connects ``journal.snapshots`` to a node: serves snapshots, and installs one if the node lags too far."""
 
 from __future__ import annotations
 
@@ -31,26 +27,23 @@ from journal.storage.state import State
 from journal.types import NodeId, Slot
 
 _Request = tuple[SnapshotAsk, Callable[[SnapshotChunk | SnapshotRefused, State | None], None]]
-"""A request, and the callback for its response and the view's state. Each requester has one pending request;
-a later one replaces it."""
+"""A request for a snapshot chunk, and its callback. A requester's later request replaces its earlier one."""
 
 
 class Host(Protocol):
-    """The node's interface to ``SnapshotHost``."""
+    """The node's methods that ``SnapshotHost`` calls."""
 
     def send_to(self, to: NodeId, message: Message) -> None: ...
 
     def drain(self, now: float) -> None:
-        """Carry out the core's pending effects."""
-        ...
+        """Carry out the Paxos core's pending writes and sends."""
 
     def wake(self) -> None:
-        """Schedule a turn."""
-        ...
+        """Schedule an iteration of the node's event loop."""
 
 
 class SnapshotHost:
-    """Implements ``snapshots.catchup.Host``."""
+    """Serves snapshots to peers and clients, and installs fetched ones (``snapshots.catchup.Host``)."""
 
     def __init__(
         self,
@@ -103,7 +96,7 @@ class SnapshotHost:
         self.clients_views.tick(now)
 
     def close(self) -> None:
-        """Refuse pending requests and release all views, because the node has stopped."""
+        """Refuse pending requests and release all open snapshots, because the node has stopped."""
         asked, self._asked = self._asked, {}
         for ask, reply in asked.values():
             reply(SnapshotRefused(ask.view, True, "the node is stopping"), None)
@@ -136,7 +129,7 @@ class SnapshotHost:
     # -- reading ----------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Serve requests one at a time, in a separate task so that their reads do not block the loop."""
+        """Serve snapshot requests one at a time, in a separate task so that reads do not block the loop."""
         while True:
             await self._is_asked.wait()
             self._is_asked = trio.Event()
@@ -162,16 +155,15 @@ class SnapshotHost:
             self._logger.error("snapshot.damaged", asker=asker, reason=str(damage))
             answer = SnapshotRefused(ask.view, True, "a record is damaged here")
         if server is self.clients_views and isinstance(answer, SnapshotChunk) and answer.end:
-            server.finished(asker)  # a peer still needs the log after its view
+            server.finished(asker)  # a peer still needs the log after its snapshot
         reply(answer, view.state)
 
     # -- clients ----------------------------------------------------------------------
 
     def read(self, view: int, after: bytes, reply: Callable[[SnapshotPart | JournalError], None]) -> None:
-        """See ``Node.read_snapshot``."""
+        """Read the next chunk of a snapshot for a client. See ``Node.read_snapshot``."""
         if self.catch_up.is_installing:
             raise Unavailable(f"no snapshot can be read here: {self.catch_up.described}")
-
         if self._writer.is_holding_back and not after:
             raise Unavailable("no snapshot can be read here: the disk is full; `synod compact` makes room")
 
@@ -185,7 +177,7 @@ class SnapshotHost:
 
         if after:
             ask()
-        else:  # flush first: the view includes only fold results that are in storage
+        else:  # flush first: a snapshot includes only fold results that are in storage
             self._writer.batch([], sync=False, written=ask)
             self._node.wake()
 

@@ -33,42 +33,31 @@ from journal.types import Slot
 from journal.util.lazy import dataclass
 
 SPACE_RECORDS_ALONE = 64
-"""This many key-space records trigger a write of their own."""
+"""With this many key-space records queued, they are written without waiting for the next log write."""
 
 
 class Host(Protocol):
-    """The node's interface to its writer."""
+    """The node's methods that ``Writer`` calls."""
 
     def folded(self) -> Slot:
-        """Return the last slot whose records have been queued."""
-        ...
+        """Return the last folded slot, whose key-space records have all been queued."""
 
     def flushed(self, slot: Slot) -> None:
         """Record that the fold results of all slots up to ``slot`` are in storage."""
-        ...
 
     def is_durable(self, envelopes: Sequence[Envelope]) -> None:
         """Send these messages: the records that they depend on are now synced."""
-        ...
 
     def answer_learners(self, requests: list[SendEntries]) -> None: ...
 
     def wake(self) -> None:
-        """Schedule a turn."""
-        ...
+        """Schedule an iteration of the node's event loop."""
 
 
 class Writer:
-    """A node's write queue. The loop calls ``begin_write`` at the end of each turn to start the next
-    write."""
+    """A node's disk write queue (group commit). Each event-loop iteration ends by calling ``begin_write``."""
 
-    def __init__(
-        self,
-        env: Environment,
-        driver: Driver,
-        host: Host,
-        folded: Slot,
-    ) -> None:
+    def __init__(self, env: Environment, driver: Driver, host: Host, folded: Slot) -> None:
         """``folded``: the last slot whose fold results are in storage."""
         self.storage = env.storage
         self.log_writes: list[Write] = []
@@ -76,19 +65,19 @@ class Writer:
         self.log_bytes = 0
         """Size of the values in ``log_writes``."""
         self.logged_bytes = 0
-        """Total size of the log values and old versions submitted for writing since startup."""
+        """Total size of the log entries and superseded values submitted for writing since startup."""
         self.space_writes: list[Write] = []
         self.held_bytes = 0
-        """Size of the old versions in ``space_writes``."""
+        """Size of the superseded values (history) among the queued key-space records, ``space_writes``."""
         self.is_holding_back = False
         self.moved_bytes = 0
-        """Total size of the old versions submitted for writing since startup."""
+        """Total size of the superseded values (history) submitted for writing since startup."""
         self.replaced_bytes = 0
-        """The same, plus old versions that a compaction made obsolete before they were written."""
+        """``moved_bytes``, plus superseded values that were compacted away before they were written."""
         self._needless_bytes = 0
         self._room_bytes: float = inf
         self.learners: list[SendEntries] = []
-        """Learn requests to serve from the log, once the records drained with them are written."""
+        """Lagging peers' requests for chosen entries (``Learn``), served once the queued log is written."""
         self.is_writing = False
         self.batches = 0
         """Number of batches submitted since startup."""
@@ -120,7 +109,7 @@ class Writer:
     # -- queueing ---------------------------------------------------------------------
 
     def log(self, writes: Iterable[Write]) -> None:
-        """Queue log records, which are written with an fsync. Call it within a turn."""
+        """Queue log records, which are written with an fsync. Call it only within the event loop."""
         queued = len(self.log_writes)
         self.log_writes.extend(writes)
         self.log_bytes += sum(len(value) for _key, value in self.log_writes[queued:] if value is not None)
@@ -128,25 +117,25 @@ class Writer:
             self._is_ready = True
 
     def space(self, writes: Iterable[Write], now: float) -> None:
-        """Queue key-space records, after those of all earlier slots."""
+        """Queue the fold's writes to the key space, in slot order. They need no fsync of their own."""
         if not self.space_writes:
             self._space_writes_since = now
         self.space_writes.extend(writes)
 
     def add_old_versions(self, older_bytes: int) -> None:
-        """Account for ``older_bytes`` of old versions in the key-space records just queued."""
+        """Count ``older_bytes`` of superseded values just queued. If they do not fit, they stay in memory."""
         self.held_bytes += older_bytes
         self.is_holding_back = self.held_bytes > self._room_bytes
 
     def set_space_left(self, room_bytes: float) -> None:
-        """Set how many bytes of old versions still fit on disk."""
+        """Set how many bytes of superseded values (history) still fit on disk."""
         was_holding_back, self._room_bytes = self.is_holding_back, room_bytes
         self.add_old_versions(0)
         if was_holding_back and not self.is_holding_back:
             self.flush()
 
     def compacted(self, revision: int) -> None:
-        """Drop held-back values that the compaction just queued has made obsolete."""
+        """Drop the superseded values that wait in memory for disk space and are compacted at ``revision``."""
         if self.is_holding_back:
             self.space_writes, left = without_history(self.space_writes, revision)
             self._needless_bytes += self.held_bytes - left
@@ -154,7 +143,8 @@ class Writer:
             self.set_space_left(self._room_bytes)
 
     def when_durable(self, envelopes: Sequence[Envelope], learners: Sequence[SendEntries]) -> None:
-        """Hold these messages and Learn requests until all queued log records are synced. Within a turn."""
+        """Delay ``envelopes``, and the replies to the Learn requests ``learners``, until the queued log
+        records are synced. Call it only from the event loop's iteration."""
         self._after_write.extend(envelopes)
         for request in learners:
             self.learners = [earlier for earlier in self.learners if earlier.to != request.to]
@@ -165,7 +155,7 @@ class Writer:
         self._is_ready = True
 
     def batch(self, writes: list[Write], *, sync: bool, written: Callable[[], None]) -> None:
-        """Write records soon, along with any that are held back, then call ``written``."""
+        """Write ``writes`` and all queued records, even those waiting for space; then call ``written``."""
         (self.log_writes if sync else self.space_writes).extend(writes)
         self._when_written.append(written)
         self.flush()
@@ -177,7 +167,7 @@ class Writer:
         self._host.wake()
 
     def make_durable(self, slot: Slot) -> None:
-        """Request an fsync of the fold results up to ``slot``, once it is folded. Call it in each turn."""
+        """Request an fsync of the fold results up to ``slot``. Call it repeatedly until that is folded."""
         if self.durable < slot <= self._host.folded() and not (self.is_writing or self.is_holding_back):
             self._sync_wanted = True
             self.flush()
@@ -267,7 +257,7 @@ class _Batch:
     """One atomic write, and the messages and callbacks that wait for it."""
 
     writes: list[Write] | None
-    """None: nothing to write; the waiters only had to follow the previous batch."""
+    """The records to write. None if the waiting messages and callbacks only had to follow the last batch."""
     sync: bool
     folded: Slot
     """The last slot whose fold results are in storage after this batch."""

@@ -23,14 +23,13 @@ class Backlog:
         self._slots: deque[tuple[Slot, int]] = deque()
 
     def chosen(self, entries: Iterable[AcceptedValue]) -> None:
-        """Add newly chosen entries, in slot order."""
         for slot, _ballot, value in entries:
             size = len(value)
             self.bytes += size
             self._slots.append((slot, size))
 
     def stored(self, slot: Slot) -> None:
-        """Remove every slot up to ``slot``."""
+        """Stop counting the slots up to ``slot``, whose fold results are now in storage."""
         slots = self._slots
         while slots and slots[0][0] <= slot:
             self.bytes -= slots.popleft()[1]

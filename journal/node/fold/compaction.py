@@ -28,7 +28,7 @@ DEFAULTS_LABEL: Final = "bound the history"
 
 
 class AutoCompactor:
-    """The retention policy in force and the ages of revisions. The node's loop calls ``tick``."""
+    """Tracks the retention policy and the ages of revisions, and proposes compactions as leader."""
 
     def __init__(self, env: Environment, space: Space, admission: Admission) -> None:
         self._config = env.config
@@ -109,7 +109,7 @@ class AutoCompactor:
     # -- compaction -------------------------------------------------------------------
 
     def unread_after(self) -> int:
-        """Return the revision up to which all of the workload's known readers have read."""
+        """Return the last revision that the known consumers of history (``Workload``) have all read."""
         unread = self._config.workload.unread_after(self._space)
         return self._space.revision if unread is None else unread
 
@@ -119,10 +119,8 @@ class AutoCompactor:
     def propose(
         self, now: float, compact: Callable[[Revision, CommandReply], None], *, asked: int, is_full: bool
     ) -> None:
-        """As leader, propose a compaction if one is due. ``asked``: the revision that the disks require.
-
-        Lagging readers delay compaction by age or count, unless a disk is full.
-        """
+        """As leader, propose a compaction if one is due. ``asked``: the revision that the members' disks
+        require. Lagging readers delay compaction by age or count, unless a disk is full."""
         space = self._space
         if self._is_proposing:
             return
@@ -141,4 +139,4 @@ class AutoCompactor:
 
 
 def _ignore(_result: object) -> None:
-    """Ignore the result: if leadership changes first, the next leader submits the offer again."""
+    """Discard the verdict on the default retention: after a leader change it is offered again."""

@@ -1,8 +1,8 @@
-"""The apply loop: folds chosen entries into the key space in slot order, a bounded amount per turn.
+"""The apply loop: folds chosen entries into the key space in slot order, a bounded amount at a time.
 
 A single offer may take seconds: it may delete a million keys, or compute on a large value a thousand times.
 So a slot whose cost depends on the key space is folded in steps (``Space.fold_in_steps``), over several
-turns. Meanwhile clients see the state as of the previous slot, and the node keeps responding to its peers.
+loop iterations. Meanwhile clients see the previous slot's state, and the node keeps answering its peers.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ from journal.types import Slot
 WAKEUPS_PER_OFFER: Final = 8
 """Waking this many tails costs as much as folding one simple offer."""
 STEPS_DIVISOR: Final = 4
-"""A slot folded in steps gets 1/N of a turn's work budget. It uses its full share in every turn, and other
-work must still make progress between turns, even on a busy machine."""
+"""A slot that is folded incrementally gets 1/N of each loop iteration's work budget. It uses all of that
+every time, and other work must still make progress between iterations, even on a busy machine."""
 LONG_S: Final = 0.1
-"""After this time a fold is *long*: keep-alives bypass its slot, and reads wait for it past their timeout."""
+"""Once one slot has been folding this long, keep-alives do not wait for it, and reads do not time out."""
 
 UNREADABLE = (ProtocolViolation, ValueError, TypeError, LookupError, OverflowError)
 """Exceptions that the fold may raise for an entry that was never validated (``EntryValidator``)."""
@@ -52,7 +52,7 @@ class Folding:
         commands: CommandQueue,
     ) -> None:
         self.work_max = env.config.limits.turn_work_max
-        """Work budget of a turn; no further slot is started once it is spent (``journal.space.work``)."""
+        """Work budget per call of ``fold``; no further slot is started once it is spent (``space.work``)."""
         self._space = space
         self._checked = checked
         self._writer = writer
@@ -66,12 +66,11 @@ class Folding:
         self._steps: Steps[Folded] | None = None
         """Remaining steps of the first waiting slot, if it is partly folded."""
         self._spent_s = 0.0
-        """Time spent on that slot's earlier steps."""
+        """Time spent so far on the partly folded slot."""
         self._revoked: dict[Slot, set[int] | None] = {}
         """Cache for ``lease_survives``: the leases that each waiting slot may revoke."""
 
     def __len__(self) -> int:
-        """Slots that wait to be folded."""
         return len(self._waiting)
 
     @property
@@ -90,7 +89,7 @@ class Folding:
         return self.is_mid_slot and self._spent_s >= LONG_S
 
     def lease_survives(self, lease: int, slot: Slot) -> bool:
-        """Return whether a long fold is running and ``lease`` is certain to exist after ``slot``."""
+        """Return whether a fold has run for ``LONG_S``, and ``lease`` is certain to exist after ``slot``."""
         if not self.is_long or slot > self._waiting[-1].slot or lease not in self._space.leases:
             return False
         cached = self._revoked
@@ -117,7 +116,7 @@ class Folding:
         self._backlog.stored(slot)
 
     def fold(self, now: float) -> int:
-        """Fold up to one turn's work budget; return the number of offers. Raises ``EntryUnreadable``."""
+        """Fold up to ``work_max`` of queued entries; return the offer count. Raises ``EntryUnreadable``."""
         offers = work = 0
         counters, clock = self._counters, self._clock
         while self._waiting and work < self.work_max:

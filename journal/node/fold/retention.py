@@ -22,7 +22,7 @@ from journal.types import Slot
 NOTE_INTERVAL_S: Final = 0.25
 NOTES_MAX: Final = 2_048
 PRECISION: Final = 32
-"""History is cut at a recorded sample, so it may be kept up to 1/N longer than configured."""
+"""Revision ages are sampled, so history may be kept up to 1/N longer than the configured age."""
 SAMPLES: Final = 64
 """Number of log entries read to date the revisions from before startup."""
 SLACK: Final = 16
@@ -30,13 +30,13 @@ SLACK: Final = 16
 
 
 class RevisionAges:
-    """Samples of (time, revision), thinned out as they age."""
+    """Maps past times to revisions, for retention by age. Its samples are thinned out as they age."""
 
     def __init__(self) -> None:
         self._notes: list[tuple[float, int]] = []
 
     def note(self, now: float, revision: int) -> None:
-        """Record the current revision. Call it often."""
+        """Record that the journal is at ``revision`` at time ``now``. Call it on every tick."""
         notes = self._notes
         if not notes or (revision > notes[-1][1] and now - notes[-1][0] >= NOTE_INTERVAL_S):
             notes.append((now, revision))
@@ -68,10 +68,7 @@ class RevisionAges:
 
 
 def sample_times(view: Reader, last: Slot) -> list[tuple[int, int]]:
-    """Return (wall clock in ms, revision) of entries spread across the log, up to the stored slot ``last``.
-
-    Raises ``RecordDamaged``.
-    """
+    """Return (wall clock in ms, revision) of entries spread up to slot ``last``. Raises ``RecordDamaged``."""
     slots = range(trimmed_slot(view) + 1, last + 1)
     step = max(1, len(slots) // SAMPLES)
     samples = []
@@ -100,11 +97,9 @@ def share_bytes(retention: Retention, capacity: int) -> int:
 
 
 def history_bytes_max(retention: Retention, *, capacity: int, available: int, reserve: int) -> int | None:
-    """Return the size limit of the history; None if there is none.
-
-    ``available``: the space that would be free without any history. If other data leaves less than the
-    history's share of the disk, history is discarded before writes are refused.
-    """
+    """Return the size limit of the history, or None. ``available``: the space that would be free without any
+    history. If other data leaves less than ``disk_percent``, history is discarded before writes are
+    refused."""
     if not retention.disk_percent:
         return None
     return min(share_bytes(retention, capacity), max(available - low_bytes(reserve), reserve // 16))

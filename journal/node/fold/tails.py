@@ -29,13 +29,13 @@ LABELS_MAX = 50_000
 """Size of the cache of offer labels by revision, which rejections use to name the conflicting offer."""
 
 LABEL_WORK = 10
-"""Fixed work units for reading a slot to find a label; its commits add more (``journal.space.work``)."""
+"""Cost of reading a slot to find an offer's label, plus 1 per commit (``journal.space.work``)."""
 
 OFFERS_READ_BYTES_MAX, SLOT_READ_BYTES = 16 * 1024 * 1024, 4096
-"""Limit on entry bytes decoded to compare one batch with the log, and the overhead charged per entry."""
+"""Limit on log bytes decoded to check one batch for reused offer ids, and the overhead charged per entry."""
 
 SKIP_CHANGES_MAX = 64
-"""A reader skips to its own next change if it has missed no more than about this many."""
+"""A filtered tail jumps to the next change of its keys, unless it has missed more than about this many."""
 
 
 class TailChunk(NamedTuple):
@@ -48,7 +48,7 @@ class TailChunk(NamedTuple):
 
 @dataclass(slots=True)
 class _Recent:
-    """A buffered folded slot. Its commits are built on first use."""
+    """A recently folded slot, kept in memory for tails. Its commits are built on first use."""
 
     slot: Slot
     first: Revision
@@ -56,7 +56,7 @@ class _Recent:
     entry: bytes
     outcome: bytes
     size: int
-    """Size of the entry plus the outcome: a small entry may compute large values."""
+    """Size of the entry plus its recorded results (``outcome``): a small entry may compute large values."""
     offset: int
     """The sizes of all slots published so far, including this one."""
     commits: list[Commit] | None = None
@@ -76,7 +76,7 @@ class TailHub:
         self._offers: tuple[int, list[Any]] = 0, []
         """Cache for ``offers_at``: the revision before the slot read last, and its accepted offers."""
         self.label_work = 0
-        """Work spent on reading labels since the last tick (``journal.space.work``)."""
+        """Work spent since the last tick on reading offers' labels from the log (``journal.space.work``)."""
         self._waiters: dict[object, Callable[[], None]] = {}
         self._published = space.revision
         """Revision up to which the watches have been notified."""
@@ -85,7 +85,7 @@ class TailHub:
         """Callbacks to run when an entry contains the given bytes anywhere, or a snapshot is installed. For
         rarely written keys: unlike a watch, this adds no per-key cost to other offers."""
         self.open = self.quiet = 0
-        """Numbers of open and of quiet tails. The RPC layer counts them with ``opened`` and ``closed``."""
+        """Numbers of open tails, and of those in low-traffic mode (``ClientConfig.is_quiet``)."""
 
     @property
     def revision(self) -> Revision:
@@ -93,7 +93,7 @@ class TailHub:
 
     @property
     def lag(self) -> int:
-        """Number of revisions not yet sent to the slowest tail that has a watch."""
+        """Number of revisions not yet sent to the slowest tail that is registered with ``watch``."""
         unsent = self.watches.unsent
         return 0 if unsent is None else max(0, self._space.revision + 1 - unsent)
 
@@ -128,12 +128,12 @@ class TailHub:
         return notified
 
     def flushed(self, slot: Slot) -> None:
-        """Slots up to ``slot`` can be read from storage now, so they may leave the buffer."""
+        """Record that slots up to ``slot`` are in storage, so they may leave the buffer of recent slots."""
         self._flushed = slot
         self._trim()
 
     def read_from(self, log: LogStore) -> None:
-        """Use ``log`` from now on for slots that are not in the buffer."""
+        """Read from ``log`` from now on, for slots that are not in the buffer of recent slots."""
         self._log = log
 
     def reload(self, log: LogStore) -> None:
@@ -166,10 +166,8 @@ class TailHub:
             self._recent_bytes -= recent.popleft().size
 
     def label_of(self, revision: Revision) -> str:
-        """Return the label of the offer that created ``revision``.
-
-        Empty if the log no longer has it, or if this tick's budget for reading labels is spent.
-        """
+        """Return the label of the offer that created ``revision``. Empty if the log no longer has it, or if
+        this tick's budget for reading labels is spent."""
         label = self._labels.get(revision)
         if label is None:
             if self.label_work >= self._limits.turn_work_max:
@@ -189,10 +187,8 @@ class TailHub:
         return label
 
     def offers_at(self, revisions: Iterable[int]) -> dict[int, Any]:
-        """Return the raw offers that created the given revisions, if the log still has them.
-
-        Raises ``InvalidRequest`` if reading them would block the node for too long.
-        """
+        """Return the raw offers that created the given revisions, if the log still has them. Raises
+        ``InvalidRequest`` if reading them would block the node for too long."""
         by_revision, budget = {}, OFFERS_READ_BYTES_MAX
         for revision in sorted(revisions):
             before, offers = self._offers
@@ -208,7 +204,7 @@ class TailHub:
         return by_revision
 
     def _slot_of(self, revision: Revision) -> tuple[bytes, bytes] | None:
-        """Return the entry and the outcome of the slot that created ``revision``; None if unavailable."""
+        """Return the log entry that created ``revision`` and its recorded results; None if unavailable."""
         if self._recent and self._recent[0].first <= revision:
             recent = self._recent[self._position_of(revision)]
             return recent.entry, recent.outcome
@@ -236,9 +232,8 @@ class TailHub:
         self.quiet -= is_quiet
 
     def read(self, after: Revision, bytes_max: int) -> TailChunk:
-        """Return commits from ``after + 1`` on: whole slots, about ``bytes_max`` of entries and outcomes
-        or one slot, whichever is more. Raises ``RevisionCompacted``, ``RevisionInFuture`` or
-        ``RecordDamaged``."""
+        """Return commits from ``after + 1`` on: about ``bytes_max``, in whole slots and at least one. Raises
+        ``RevisionCompacted``, ``RevisionInFuture`` or ``RecordDamaged``."""
         current = self._space.revision
         if after > current:
             raise RevisionInFuture(after, current)
@@ -251,18 +246,16 @@ class TailHub:
         return self._from_log(after, bytes_max)
 
     def is_within(self, first: int, bytes_max: int) -> bool:
-        """Return whether revision ``first`` needs no log read, and at most ``bytes_max`` follow its slot."""
+        """Return whether revision ``first`` is in memory, with at most ``bytes_max`` in later slots."""
         recent = self._recent
         if not recent or first < recent[0].first:
             return first > self._space.revision
         return recent[-1].offset - recent[self._position_of(first)].offset <= bytes_max
 
     def take(self, watch: Watch, bytes_max: int, only: Sequence[tuple[bytes, bytes]] = ()) -> TailChunk:
-        """Return the next chunk for a watch with pending commits, and move the watch past it.
-
-        With ``only``, revisions that are known to leave these ranges unchanged are skipped unread.
-        Raises as ``read`` does.
-        """
+        """Return the next commits for ``watch``, which must have some pending, and move it past them.
+        Revisions known to leave the key ranges ``only`` unchanged are skipped unread. Raises as ``read``
+        does."""
         assert watch.first is not None
         after = Revision(watch.first - 1)
         if only:
@@ -274,16 +267,13 @@ class TailHub:
         return chunk
 
     def advance(self, watch: Watch, last: Revision) -> None:
-        """Move a watch past revision ``last``."""
+        """Record that the tail of ``watch`` has read up to revision ``last``."""
         watch.take()
         if last < self._space.revision:
             watch.note(Revision(last + 1))
 
     def wait(self, after: Revision, wake: Callable[[], None]) -> Callable[[], None]:
-        """Call ``wake`` once, as soon as a revision later than ``after`` exists.
-
-        Returns a function that cancels it.
-        """
+        """Call ``wake`` once, when a revision later than ``after`` exists. Return a function that cancels."""
         if self._space.revision > after:
             wake()
             return lambda: None
@@ -292,10 +282,8 @@ class TailHub:
         return lambda: self._waiters.pop(token, None) and None
 
     def watch(self, interest: Interest, wake: Callable[[], None], after: Revision) -> Watch:
-        """Register a watch for a tail that has read up to ``after``. Remove it with ``unwatch``.
-
-        ``wake`` is called whenever the watch has new pending commits.
-        """
+        """Register the keys of interest to a tail that has read up to ``after``, until ``unwatch``. ``wake``
+        is called whenever new commits may affect them."""
         watch = Watch(interest, wake, Revision(after + 1))
         self.watches.add(watch)
         return watch

@@ -29,7 +29,6 @@ class Watch:
 
     def __init__(self, interest: Interest, wake: Callable[[], None], first: Revision) -> None:
         self.interest = interest
-        """The watched keys and prefixes."""
         self.first: Revision | None = first
         """First revision that may affect the tail and has not been taken; None if there is none."""
         self._wake = wake
@@ -72,7 +71,7 @@ class Watches:
 
     @property
     def unsent(self) -> Revision | None:
-        """The first revision that some reader may lack."""
+        """The first revision that may affect some tail and has not been delivered to it."""
         return min((watch.unsent for watch in self._all if watch.unsent is not None), default=None)
 
     def add(self, watch: Watch) -> None:
@@ -126,11 +125,8 @@ class Watches:
 
 
 def _keys(batches: Sequence[Any], changed: Iterable[bytes]) -> set[bytes]:
-    """Return a superset of the keys that a slot's commits mention.
-
-    A commit also mentions a key that its offer put and then deleted. The fold reports no change for such a
-    key, so it is taken from the offer.
-    """
+    """Return a superset of the keys that a slot's commits mention. That includes a key which one offer put
+    and then deleted: the fold reports no change for it, so it is taken from the offer."""
     keys = set(changed)
     for batch in batches:
         for offer in batch[3]:

@@ -34,7 +34,7 @@ from journal.node.lease.grace import GracePeriod
 STALL_S = 0.5
 """A gap between ticks longer than this means that the process was paused."""
 ROUND_S, CHECKS_MIN = 1.0, 100
-"""Target duration of a full scan of many leases, whatever the tick rate, and the least checked per tick."""
+"""Target duration of an expiry scan of all leases, at any tick rate, and the least checked per tick."""
 
 
 class LeaseRecord(Protocol):
@@ -51,13 +51,13 @@ class LeaseClock:
     """The deadlines of all leases, while this node leads; empty otherwise."""
 
     def __init__(self, checks_max: int) -> None:
-        """``checks_max``: maximum number of leases checked per tick."""
+        """``checks_max``: maximum number of leases checked for expiry per tick."""
         self._checks_max = checks_max
         self._deadlines: dict[int, tuple[LeaseRecord, float]] = {}
         """Grant and deadline by lease id; an id may be granted again. Deadlines exclude process pauses:
         compare them with ``now`` minus ``_paused_s``."""
         self._overdue: dict[int, LeaseRecord] = {}
-        """Overdue grants that have not been renewed since, in order of detection."""
+        """Leases that are past their deadline and have not been renewed since, in order of detection."""
         self._expiring: set[int] = set()
         self._round: Iterator[int] = iter(())
         self._ticked: float | None = None
@@ -86,7 +86,7 @@ class LeaseClock:
         return lease in self._expiring
 
     def renew(self, lease: int, term: LeaseRecord, since: float) -> None:
-        """Give ``lease`` a full TTL from ``since``. Never moves a deadline earlier."""
+        """Give ``lease`` a full TTL from ``since``, never less than it had. ``term`` is its grant record."""
         if lease in self._expiring:
             return
         self._grace.note_renewal(lease, term.ttl_ms / 1000, since - self._paused_s)
@@ -97,7 +97,7 @@ class LeaseClock:
         self._overdue.pop(lease, None)
 
     def left_ms(self, lease: int, term: LeaseRecord, now: float) -> int:
-        """Return the remaining TTL; the full TTL if no tick has scanned the lease yet."""
+        """Return the remaining TTL of ``lease``; all of it if not yet scanned. ``term``: its grant record."""
         tracked = self._deadlines.get(lease)
         if tracked is None or tracked[0] is not term:
             return term.ttl_ms
@@ -105,7 +105,7 @@ class LeaseClock:
         return max(0, round((deadline - (now - self._paused_s)) * 1000))
 
     def settled(self, lease: int) -> None:
-        """Clear the expiring state: the revocation was folded, or it failed and a later scan retries it."""
+        """Record that the expiry of ``lease`` was folded, or failed and is left to a later scan."""
         self._expiring.discard(lease)
 
     def tick(self, leases: Mapping[int, LeaseRecord], now: float) -> None:

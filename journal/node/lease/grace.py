@@ -12,13 +12,13 @@ from collections.abc import Iterable
 from math import inf
 
 LATE_SHARE = 0.5
-"""Fraction of the TTL after which a first renewal is late. A connected holder renews after a third."""
+"""A first renewal after an election is late after this fraction of the TTL. Holders normally renew at 1/3."""
 TTLS_MAX, EXTRA_S_MAX = 10, 600.0
-"""The grace ends at most this many TTLs after the election, and at most this long after the first TTL."""
+"""A new leader delays expiry to at most this many TTLs after its election, and this long after the first."""
 
 
 class GracePeriod:
-    """The grace period of one leadership. Times are on its lease clock, which excludes process pauses."""
+    """The time for which a new leader delays lease expiry. Its clock excludes process pauses."""
 
     def __init__(self, began_at: float = -inf, inherited: Iterable[int] = ()) -> None:
         self._began_at = began_at

@@ -20,7 +20,7 @@ from journal.types import Revision, Slot
 
 
 class LeaseKeeper:
-    """Serves renewals and proposes expiries. ``LeaseClock``'s module explains why none comes early."""
+    """Serves lease renewals and proposes expiries. ``lease.clock`` explains why no lease expires early."""
 
     def __init__(
         self,
@@ -36,7 +36,7 @@ class LeaseKeeper:
         self._is_taking_over = False
         """True if this node leads but has not started the lease clock yet."""
         self._inherited_slot: Slot | None = None
-        """No later slot holds an entry of an earlier leader. None: not known yet."""
+        """The last slot that may hold an entry proposed by an earlier leader. None: not known yet."""
         self._core = core
         self._space = space
         self._leader_state = leader_state
@@ -64,17 +64,17 @@ class LeaseKeeper:
         self._expire_batch()
 
     def note_deferred(self) -> None:
-        """Record that this node has asked a client to connect later."""
+        """Record that this node asked a client to connect later, which may extend a new leader's grace."""
         self._leases.note_client_delayed(self._clock.now())
 
     def take_over(self, now: float) -> None:
-        """Start the clock once all inherited entries are folded: later grants are this leader's own."""
+        """Start timing leases once earlier leaders' entries are folded: later grants are this leader's."""
         if self._is_taking_over and self._has_folded_inherited():
             self._is_taking_over = False
             self._leases.lead(now, self._space.leases)
 
     def _has_folded_inherited(self) -> bool:
-        """Return whether all entries of earlier leaders are folded. Any of them may grant an id again."""
+        """Return whether all earlier leaders' entries are folded. Any of them may reuse a lease id."""
         if self._inherited_slot is None and self._core.is_recovered:
             self._inherited_slot = self._core.chosen
         return self._inherited_slot is not None and self._space.applied >= self._inherited_slot
@@ -153,8 +153,8 @@ class LeaseKeeper:
     def _spared(self) -> Container[int]:
         """Return the leases that must not expire now, because a renewal or revocation is in progress.
 
-        An expiry names only an id, in every release. Queued behind a revocation, it could end a later grant
-        of that id. Offers that arrive after it are folded after it, so they need no such care.
+        An expiry names only a lease id, in every release. Queued behind a revocation, it could end a later
+        grant of that id. Offers that arrive after the expiry are folded after it, so they are safe.
         """
         return ChainMap(self._renewing, self._admission.revoking)
 

@@ -22,9 +22,9 @@ from journal.space import Space
 from journal.types import Slot
 
 BATCH_INTERVAL_S = 1.0
-"""Interval between batches. With few clients, a renewal seldom waits."""
+"""Minimum interval between batches of lease renewals. With few clients, a renewal seldom waits."""
 GATHERED_TTL_MS_MIN = 9_000
-"""Renewals of leases with a shorter TTL are sent at once."""
+"""Renewals of leases with a shorter TTL than this are sent to the leader at once, not batched."""
 LEADER_WAIT_S = 2.0
 """Time that a renewal waits for a leader. Failing fast would make all clients switch nodes in an election."""
 RETRY_S = 0.1
@@ -41,7 +41,7 @@ class _Renewal(NamedTuple):
 
 
 class Renewals:
-    """One node's pending renewals. Every reply is called exactly once."""
+    """Lease renewals that a node sends to the leader in batches. Every reply is called exactly once."""
 
     def __init__(self, core: Paxos, space: Space, folding: Folding, now: Callable[[], float]) -> None:
         self.due_at = inf
@@ -53,7 +53,7 @@ class Renewals:
         """A chosen slot that is not folded yet, and the time when that was noticed."""
 
     def add(self, lease: int, reply: Reply) -> None:
-        """Raises ``Overloaded``, or ``Unavailable`` if this node's tails would miss commits."""
+        """Queue a renewal. Raises ``Overloaded``, or ``Unavailable`` if this node's fold is stuck."""
         now = self._now()
         if self._unanswered >= WAITING_MAX:
             raise Overloaded("renewals_max", WAITING_MAX, 1_000)

@@ -18,9 +18,7 @@ SILENT_S = 3.0
 
 def diagnose_connectivity(node: NodeId, endpoints: Mapping[NodeId, str], peers: Sequence[PeerStatus]) -> str:
     """Describe ``node``'s connectivity to and from ``peers`` if it may explain the lack of a leader.
-
-    ``endpoints``: the members' addresses, as far as the node knows.
-    """
+    ``endpoints``: the members' addresses, as far as the node knows."""
     heard = [peer for peer in peers if peer.heard_ago_s is not None and peer.heard_ago_s <= SILENT_S]
     connected = [peer.node for peer in peers if peer.connected]
     address = endpoints.get(node)

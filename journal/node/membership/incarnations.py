@@ -32,13 +32,13 @@ PeerReply = Callable[[NodeId | JournalError], None]
 
 
 class Identities:
-    """The incarnations known to one node. It only queues writes; the node's single writer stores them."""
+    """The data directory ids (*incarnations*) of a node and its peers. The node's ``Writer`` stores them."""
 
     def __init__(self, storage: Storage, node: NodeId, incarnation: bytes, log: Log) -> None:
         """Raises ``RecordDamaged``."""
         self.incarnation = incarnation
         self.disowned = load_disowned(storage)
-        """Reason why this node has stopped participating; empty if it has not."""
+        """Why this node has stopped voting for good, having lost its promises; empty if it has not."""
         self.refused: dict[NodeId, str] = {}
         """Peers that refuse this node's stream, with their reasons, for the status."""
         self._node = node
@@ -46,7 +46,7 @@ class Identities:
         self._known = load_peers(storage)
         self._witness: Witness | None = None
         self._waiting: dict[NodeId, list[PeerReply]] = {}
-        """Callbacks that wait for a peer's incarnation to become durable."""
+        """Callbacks that wait until the id of a peer's data directory is durably recorded."""
         self._writes: list[Write] = []
         self._told: set[NodeId] = set()
         if self.disowned:
@@ -61,9 +61,8 @@ class Identities:
         reply: PeerReply,
     ) -> None:
         """Call ``reply`` once ``peer``'s messages may be processed. ``members``: current and pending ones.
-
-        Raises ``Disowned``, or ``WrongCluster`` if the peer was removed or this node is disowned.
-        """
+        Raises ``Disowned`` if its data directory has changed, ``WrongCluster`` if it was removed or this node
+        has lost its promises."""
         if self.disowned:
             why, _dot, _advice = self.disowned.partition(". ")
             raise WrongCluster(f"node {self._node} no longer participates: {why}")
@@ -96,7 +95,7 @@ class Identities:
             reply(peer)
 
     def witness(self, cluster: str, mark: str) -> Witness:
-        """Return the identity of this node's history: its own incarnation and those of its known peers."""
+        """Return the id of this node's history: the cluster id and all data directory ids that it knows."""
         if self._witness is None:
             self._witness = witness_of(cluster, [*self._known.items(), (self._node, self.incarnation)], mark)
         return self._witness

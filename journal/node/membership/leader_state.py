@@ -1,4 +1,4 @@
-"""Queries about leadership: the current leader, live peers, the best successor. PURE over the core."""
+"""Read-only queries of the Paxos core: the current leader, live peers, the best successor. PURE."""
 
 from __future__ import annotations
 
@@ -50,8 +50,8 @@ class LeaderState:
         }
 
     def best_successor(self, now: float) -> NodeId | None:
-        """Return the best successor: the most up-to-date live voter, preferring those with free disk space.
-        Never one whose disk hangs."""
+        """Return the most up-to-date live voter whose disk does not hang, preferring those with free
+        space."""
         progress = self._core.peers_progress
         voters = self.alive(now) & self._core.membership.voter_ids
         alive = {node for node in voters if not progress[node].disk_hangs}

@@ -1,8 +1,5 @@
-"""Leadership transfers and membership changes, at the leader.
-
-Both are asynchronous. A transfer waits until another node leads. A change waits until the leader knows
-whether a majority of the resulting voters is alive (``PendingChange``).
-"""
+"""Leadership transfers and membership changes at the leader, both asynchronous. A transfer waits until
+another node leads; a change, until a majority of the resulting voters is known alive (``PendingChange``)."""
 
 from __future__ import annotations
 
@@ -21,12 +18,13 @@ from journal.paxos.timeouts import STALL_TIMEOUTS
 from journal.types import NodeId, Revision
 
 TRANSFER_RETRY_TIMEOUTS = 3
-"""Election timeouts between transfer attempts by a leader with a bad disk. Proposals pause during each."""
+"""Election timeouts between transfer attempts by a leader whose disk is full or hangs. Each pauses writes."""
 STORING_TIMEOUTS = 4
-"""Election timeouts that a test entry may take beyond the transfer timeout. More, and clients time out."""
+"""Election timeouts, beyond the transfer timeout, in which the new voters must store a no-op before a
+membership change. Any longer, and clients would time out."""
 
 Command = Callable[[bytes, CommandReply], None]
-"""Proposes a control entry, and passes its outcome to the callback."""
+"""Proposes an entry that holds no offers (a membership or a no-op), and passes the result to the callback."""
 
 
 class MembershipManager:
@@ -57,7 +55,7 @@ class MembershipManager:
     # -- the leadership ---------------------------------------------------------------
 
     def transfer(self, to: NodeId | None, reply: Callable[[NodeId | JournalError], None]) -> None:
-        """See ``Node.transfer_leadership``."""
+        """Start a leadership transfer. See ``Node.transfer_leadership``."""
         if not self._leader_state.leads:
             raise self._leader_state.leader_error()
         now = self._clock.now()
@@ -92,7 +90,7 @@ class MembershipManager:
             reply(Unavailable("the leadership transfer timed out"))
 
     def hand_over(self, now: float) -> None:
-        """Transfer leadership to stop. Queued offers are refused; in-flight ones get until the deadline."""
+        """Transfer leadership for a graceful stop. Queued offers are refused; in-flight ones may finish."""
         target = self._leader_state.best_successor(now) if self._leader_state.leads else None
         if target is not None:
             try:
@@ -116,7 +114,7 @@ class MembershipManager:
     # -- the members ------------------------------------------------------------------
 
     def change_members(self, change: MemberChange, reply: CommandReply) -> None:
-        """See ``Node.change_members``."""
+        """Start a membership change. See ``Node.change_members``."""
         now = self._clock.now()
         if not self._core.is_recovered:
             # A change proposed by the previous leader may yet be chosen, and this one would undo it.
@@ -156,8 +154,8 @@ class MembershipManager:
         return is_settled(self._config.node, core.chosen_for_good, core.peers_progress, first, newest)
 
     def _advance_change(self, now: float) -> None:
-        """Propose the pending change once it is safe, or refuse it at its deadline. Reply to a committed
-        change once it is settled."""
+        """Propose the pending membership change once it is safe, or refuse it at its deadline. Reply to a
+        committed change once the nodes that it removed are no longer needed."""
         if self._settling is not None and self._is_settled:
             (reply, revision), self._settling = self._settling, None
             reply(revision)
@@ -232,7 +230,7 @@ class MembershipManager:
     # -- failure ----------------------------------------------------------------------
 
     def drop_change(self, error: JournalError) -> None:
-        """Fail the pending or settling change because this node is no longer leader."""
+        """Fail the unanswered membership change, if any, because this node is no longer leader."""
         pending, self._change = self._change, None
         if pending is not None:
             pending.reply(error)
@@ -245,7 +243,7 @@ class MembershipManager:
             )
 
     def fail(self, error: JournalError) -> None:
-        """Fail the pending change and the pending transfer."""
+        """Fail the pending membership change and the pending leadership transfer."""
         self.drop_change(error)
         if self._transfer_reply is not None:
             _deadline, _to, reply = self._transfer_reply

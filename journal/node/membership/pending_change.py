@@ -60,7 +60,7 @@ class PendingChange:
         return ""
 
     def objection_to_disks(self, stored: set[NodeId]) -> str:
-        """Like ``objection``, for disks. ``stored``: the nodes that stored an entry since ``first_slot``."""
+        """Return why the change is unsafe, unless the nodes that just ``stored`` an entry are a quorum."""
         if is_quorum(stored, self.after.voter_ids):
             return ""
         nodes = ", ".join(map(str, sorted(self.after.voter_ids - stored)))
@@ -73,9 +73,9 @@ def is_settled(
     """Return whether a quorum of ``newest``, which applies from slot ``first``, durably knows that all
     earlier slots are chosen (``Paxos.chosen_for_good``).
 
-    Only then are removed nodes no longer needed. Until then a slot in which *their* votes count may be open,
-    or known as chosen by only a few nodes. With a removed node shut down and one other node lost, that slot
-    could never be learned or chosen again.
+    Only then are removed nodes no longer needed. Until then a slot in which *their* votes count may be
+    undecided, or known as chosen by only a few nodes. With a removed node shut down and one other node lost,
+    that slot could never be learned or chosen again.
     """
     caught_up = {node for node, peer in progress.items() if peer.chosen >= first - 1}
     if chosen >= first - 1:

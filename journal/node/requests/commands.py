@@ -19,7 +19,7 @@ class Command:
 
 
 class CommandQueue:
-    """Proposed ahead of offers, one per slot. They are rare: only operators and the leader create them."""
+    """The leader's membership, compaction and no-op entries. They are rare, and proposed ahead of offers."""
 
     def __init__(self) -> None:
         self._waiting: deque[Command] = deque()

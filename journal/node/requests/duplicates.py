@@ -18,7 +18,7 @@ OffersAt = Callable[[Iterable[int]], Mapping[int, Any]]
 
 
 def compared(data: bytes, verdicts: list[Verdict], offers_at: OffersAt) -> list[Verdict] | JournalError:
-    """Return the verdicts of a validated batch, or an error if one of them belongs to a different offer."""
+    """Return a batch's verdicts, or an error if the log shows that an id was used for a different offer."""
     try:
         firsts = offers_at(verdict for verdict in verdicts if isinstance(verdict, int))
     except InvalidRequest as error:

@@ -1,10 +1,10 @@
-"""Keeps the revision at or above the forgotten floor, so that new clients can commit.
+"""Advances the revision when forgetting a client's session would otherwise lock out all new clients.
 
-The forgotten floor (``space.sessions``) is one above the revision at which a forgotten client's last offer
-was decided. If that is the current revision (the offer was rejected), the floor is ahead of the journal. No
-client can then have a high enough base, so every new client gets ``Expired``, which uses no slot and advances
-nothing. That lasts until a known client commits, which may be never. So whenever the floor gets ahead, the
-leader advances the revision by one with an offer that changes nothing.
+To apply offers only once, the fold answers ``Expired`` if an unknown client's base (the last revision it saw)
+is below the *forgotten floor*: one above the revision at which a forgotten client's last offer was decided
+(``space.sessions``). If that offer was rejected at the current revision, no base can be high enough, and
+``Expired`` advances nothing. That lasts until a known client commits, which may be never. So the leader then
+advances the revision by one with an offer that changes nothing.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from journal.offers import Offer, Verdict, pack_nameless
 from journal.space import Space
 
 FLOOR_LABEL: Final = "above the forgotten clients"
-"""Label of the leader's offer, as tails show it."""
+"""Label of the empty offer with which the leader advances the revision, as tails show it."""
 
 _KEY: Final = b"synod/floor"
 
 
 class FloorKeeper:
-    """Advances the revision when the forgotten floor is ahead of it."""
+    """Advances the revision when it is too low to tell new clients from those whose sessions were dropped."""
 
     def __init__(self, space: Space, leader_state: LeaderState, admission: Admission, limits: Limits) -> None:
         self._space = space
@@ -36,7 +36,7 @@ class FloorKeeper:
         self._is_offered = False
 
     def advance_if_needed(self) -> None:
-        """As leader, submit the empty offer if it is needed and not in flight. Normally one comparison."""
+        """As leader, submit an empty offer if new clients need a higher revision. Cheap if they do not."""
         space = self._space
         if space.forgotten_floor <= space.revision or self._is_offered or not self._leader_state.leads:
             return

@@ -12,7 +12,7 @@ A result is delayed until this node has folded as far as the leader had, so the 
 here. A node that lags for longer than the read timeout responds anyway.
 
 Calls travel as peer messages, not by gRPC, so the simulator covers them and they share the peer connection.
-Under congestion, offers wait in a ``FairQueue``, and other clients' small batches use an *express* lane.
+Under congestion, offers wait in a ``FairQueue``, and other clients' small batches overtake them (*express*).
 An overdue large batch may just be on a slow link, so a small *probe* is sent first. If the leader replies
 that it is not serving the batch, the batch is resent.
 """
@@ -56,19 +56,20 @@ CALLS_MAX, BYTES_MAX = 16_384, 16 * 1024 * 1024
 LEADER_WAIT_S = 5.0
 """Time that a call waits for a leader. Lease calls do not wait, and only offers are queued without one."""
 RESPONSE_TIMEOUT_S, MEMBER_CHANGE_TIMEOUT_S = 10.0, 120.0
-"""Timeout in the backlog, and again for the response. Longer for a membership change: it has many steps."""
+"""Timeout of a forwarded call in the fair queue, and again for its response. A membership change has many
+steps, so it gets longer."""
 RESEND_S = 2.0
-"""First retry interval. It doubles with each retry, because the leader may only be slow."""
+"""First retry interval of a forwarded call. It doubles with each retry: the leader may only be slow."""
 CHEAP_BYTES = 4096
 """A batch up to this size can be resent without burdening a congested link."""
 EXPRESS_BYTES_MAX, ENVELOPE_BYTES = 48 * 1024, 256
-"""Limit on unanswered express calls, envelopes included. Votes and renewals share their lane."""
+"""Limit on unanswered small calls sent at high priority, which votes and lease renewals also use."""
 PROBE = 0
-"""Sequence number that marks a probe. A 1.0.0 leader ignores it, and the batch is resent later."""
+"""Sequence number of a query whether a call was lost. A 1.0.0 leader ignores it; the call is resent later."""
 DEPOSED_LEADER_WAIT_S = 1.0
 """Time to wait for a deposed leader's response to a call that cannot be retried."""
 STARTS_MAX = 1_000
-"""Maximum number of (sender, start) pairs whose sequence numbers a leader tracks."""
+"""Maximum number of sender processes whose sequence numbers a leader tracks, to drop duplicate calls."""
 _UINT_BYTES = {0xCC: 2, 0xCD: 3, 0xCE: 5, 0xCF: 9}
 """The lengths of msgpack's larger integers, by their first byte."""
 
@@ -84,16 +85,16 @@ class _Pending:
     is_repeatable: bool
     client: bytes
     express_bytes: int = 0
-    """Its share of ``EXPRESS_BYTES_MAX``, if it uses the express lane."""
+    """Bytes charged to ``EXPRESS_BYTES_MAX`` if this call is sent at high priority; otherwise 0."""
     first_sent_at: float = inf
     resend_at: float = inf
     probe_at: float = inf
     probes: int = 0
     stuck_since: float = inf
-    """Time since which no leader has been available for it."""
+    """Time since which no leader has been available for this call."""
     number: int = 0
     earlier: list[int] = field(default_factory=list)
-    """Sequence numbers of its unanswered earlier attempts."""
+    """Sequence numbers of this call's unanswered earlier attempts."""
     refused_by: Ballot | None = None
     is_in_doubt: bool = False
     """True if an earlier attempt may have been served."""
@@ -104,7 +105,7 @@ class _Pending:
 
 
 class Forwarder:
-    """The sending side, at the node that the client called. Outgoing messages collect in ``outbox``."""
+    """Forwards clients' calls from a non-leader to the leader. Outgoing messages collect in ``outbox``."""
 
     def __init__(
         self, env: Environment, core: Paxos, space: Space, leader_state: LeaderState, start: int
@@ -117,12 +118,12 @@ class Forwarder:
         self._heard = Ballot.ZERO
         """Highest ballot seen in a heartbeat."""
         self._leader_is_legacy = False
-        """True if that ballot's leader runs a version without forwarding."""
+        """True if the sender of the highest-ballot heartbeat runs a version without forwarding."""
         self._target: Ballot | None = None
         """Ballot of the leader to which the calls in ``_sent`` were sent."""
         self._number = self._bytes = self._count = self._express_bytes = 0
         self._ordinary_calls = Counter[bytes]()
-        """Unanswered non-express calls per client. A client's express calls must not overtake them."""
+        """Unanswered normal-priority calls per client. Its high-priority calls must not overtake them."""
         self._unsent: deque[_Pending] = deque()
         self._backlog = FairQueue[_Pending]()
         self._by_content: dict[Hashable, _Pending] = {}
@@ -130,7 +131,7 @@ class Forwarder:
         self._earlier: dict[int, _Pending] = {}
         """Calls by superseded sequence number. Late results count, or a slow leader would never succeed."""
         self._answered: deque[tuple[Slot, float, _Pending, Any]] = deque()
-        """Delayed results, each with the slot to fold first and the deadline for that."""
+        """The leader's results, each delayed until this node has folded a given slot or a deadline passes."""
 
     def __len__(self) -> int:
         return self._count
@@ -204,7 +205,7 @@ class Forwarder:
 
     @property
     def _leader(self) -> Ballot | None:
-        """Return the ballot to send calls to."""
+        """The ballot of the leader to send calls to; None if no leader that accepts them is known."""
         return self._heard if self._core.leader == self._heard.node and not self._leader_is_legacy else None
 
     def work(self, now: float, serve: Serve) -> None:
@@ -274,14 +275,14 @@ class Forwarder:
         self.outbox.append(Envelope(self._node, leader.node, message))
 
     def _probe(self, pending: _Pending, leader: Ballot, now: float) -> None:
-        """Send a probe. It has the call's kind, so it stays behind the call in the send queue."""
+        """Ask the leader whether it has a call. The query has the call's kind, so it cannot overtake it."""
         pending.probe_at = now + RESEND_S * 2**pending.probes
         pending.probes += 1
         probe = Forward(leader, self._start, PROBE, pending.call.kind, pending.number.to_bytes(8), b"")
         self.outbox.append(Envelope(self._node, leader.node, probe))
 
     def _start_for(self, pending: _Pending) -> int:
-        """Renewals and express calls overtake others, so the leader must track their numbers separately."""
+        """Return the sender id for a call: one per priority, because the leader drops overtaken calls."""
         return self._start ^ (2 if pending.express_bytes else pending.call.kind in LEASE_CALLS)
 
     def _serve_here(self, pending: _Pending, serve: Serve) -> None:
@@ -381,7 +382,7 @@ def _client_of(batch: bytes) -> bytes:
 
 
 def _content_of(call: Call, client: bytes) -> Hashable:
-    """Return a key of all that determines a batch's result. It omits ``acked``, which a retry may raise."""
+    """Return a key that matches retries of a batch. It omits ``acked``, which a retry may raise."""
     rest = memoryview(call.argument)[3 + len(client) :]
     acked_bytes = _UINT_BYTES.get(rest[0], 1)
     certificate = call.caller and (call.caller.identity, call.caller.serial, call.caller.is_tls)
@@ -403,12 +404,12 @@ class ForwardReceiver:
         self.judge: Callable[[Call], None] = lambda _call: None
         """Authorization hook; raises ``PermissionDenied``. The forwarding node may not enforce roles."""
         self._ballot: Ballot | None = None
-        """Last ballot in which this run received calls as leader. It can still safely refuse calls for it."""
+        """Last ballot in which this process led and received calls. It can still safely refuse those."""
         self._numbers: dict[tuple[NodeId, int], int] = {}
         self._serving: set[tuple[NodeId, int, int]] = set()
 
     def step(self, sender: NodeId, message: Forward, serve: Serve) -> None:
-        """Serve a forwarded call at most once, or answer a probe. Raises ``ProtocolViolation``."""
+        """Serve a forwarded call at most once, or report a queried one lost. Raises ``ProtocolViolation``."""
         leads = self._leader_state.leads
         if leads and self._ballot != self._core.ballot:
             self._ballot, self._numbers = self._core.ballot, {}

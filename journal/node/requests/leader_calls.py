@@ -83,7 +83,7 @@ def pack_result(kind: Kind, result: Any) -> bytes:
 
 
 def unpack_result(kind: Kind, packed: bytes) -> Any:
-    """Raises ``ProtocolViolation``."""
+    """Decode the leader's result for a forwarded call. Raises ``ProtocolViolation``."""
     if kind in SUBMITS:
         return unpack_verdicts(packed)
     try:
