@@ -24,7 +24,7 @@ class Reads:
         self.barriers.add(reply, now, at_least=Revision(0), linearizable=linearizable)
 
 
-def test_lone_read_starts_a_round_immediately() -> None:
+def test_lone_read_starts_a_read_index_round_immediately() -> None:
     reads = Reads()
     assert not reads.barriers.is_due and reads.barriers.next_round() is None
     reads.add("a")
@@ -38,8 +38,9 @@ def test_lone_read_starts_a_round_immediately() -> None:
     assert reads.answers == {"a": 8} and reads.barriers.waiting == 0
 
 
-def test_reads_arriving_during_a_round_share_the_next_round() -> None:
-    """A round's read index predates them, so it could miss writes acknowledged in between."""
+def test_reads_arriving_during_a_read_index_round_share_the_next_round() -> None:
+    """The running round's read index predates these reads, so it could miss writes acknowledged in
+    between."""
     reads = Reads()
     reads.add("a")
     first = reads.barriers.next_round()
@@ -61,14 +62,14 @@ def test_reads_arriving_during_a_round_share_the_next_round() -> None:
     assert set(reads.answers) == {"a", "b", "c"}
 
 
-def test_failed_or_expired_round_does_not_block_later_reads() -> None:
+def test_failed_or_expired_read_index_round_does_not_block_later_reads() -> None:
     reads = Reads()
     reads.add("a")
     first = reads.barriers.next_round()
     assert first is not None
     reads.add("b", now=1.0)
     reads.barriers.confirmed(first, None)
-    assert reads.barriers.is_due, "no leader proved itself: both ask again"
+    assert reads.barriers.is_due, "no leader confirmed the round, so both reads retry"
     second = reads.barriers.next_round()
     assert second is not None
     reads.add("c", now=4.0)

@@ -40,16 +40,16 @@ def offers(value: Any) -> bytes:
 
 BAD = {
     "a kind of a later version": b"\x2anew",
-    "offers that are no msgpack": bytes([KIND_OFFERS]) + b"\xc1",
+    "offers that are not msgpack": bytes([KIND_OFFERS]) + b"\xc1",
     "offers that end too early": GOOD[:-1],
-    "offers and something behind": GOOD + b"\x00",
-    "offers that are no batches": offers([1, 2]),
+    "offers with trailing data": GOOD + b"\x00",
+    "offers that are not batches": offers([1, 2]),
     "an offer without mutations": offers([1, [[b"me", 0, 0, [[0, "", 0, [], [], []]]]]]),
     "an unknown mutation": offers([1, [[b"me", 0, 0, [[0, "", 0, [], [], [], [[99, b"k"]]]]]]]),
     "a key that is text": offers([1, [[b"me", 0, 0, [[0, "", 0, [], [], [], [[0, "k", b"", 0]]]]]]]),
-    "a membership that is none": bytes([KIND_MEMBERSHIP]) + b"\x01",
-    "a compaction to nowhere": bytes([KIND_COMPACTION]) + msgpack.packb("x"),
-    "a compaction that is no msgpack": bytes([KIND_COMPACTION]) + b"\xc1",
+    "an invalid membership": bytes([KIND_MEMBERSHIP]) + b"\x01",
+    "a compaction without a revision": bytes([KIND_COMPACTION]) + msgpack.packb("x"),
+    "a compaction that is not msgpack": bytes([KIND_COMPACTION]) + b"\xc1",
 }
 
 
@@ -91,7 +91,7 @@ def test_decoded_entries_are_cached_for_one_use_within_a_size_limit() -> None:
     decoded = checked.take(GOOD)
     assert decoded is not None and checked.take(GOOD) is None
     batches, is_cost_unknown = decoded
-    assert is_cost_unknown, "among them are ranges"
+    assert is_cost_unknown, "the entry has range operations"
     with_cache, without_cache = Space(MemoryStorage()), Space(MemoryStorage())
     assert with_cache.fold(Slot(1), GOOD, batches).chain == without_cache.fold(Slot(1), GOOD).chain
     big = [
@@ -139,10 +139,10 @@ async def test_invalid_entry_proposed_by_a_leader_is_not_chosen(autojump_clock: 
         await submit(await cluster.leader(), put("b"))
 
 
-async def test_planted_without_the_check_every_node_stops_with_a_clear_error(
+async def test_chosen_invalid_entry_stops_every_node_with_a_clear_error(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """This also covers an invalid entry that was chosen despite the check."""
+    """With validation disabled, an invalid entry is chosen, and each node must stop when it folds it."""
     original = Acceptor.__init__
 
     def init(self: Acceptor, *rest: Any) -> None:

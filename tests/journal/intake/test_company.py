@@ -42,7 +42,9 @@ async def test_lone_client_has_no_batching_delay(autojump_clock: MockClock) -> N
         assert seconds < DELAY_S_MAX / 5
 
 
-async def test_staggered_clients_share_slots(autojump_clock: MockClock) -> None:
+async def test_offers_of_clients_that_arrive_one_by_one_are_batched_into_shared_slots(
+    autojump_clock: MockClock,
+) -> None:
     """Without the batching delay, this zero-latency disk would give each request its own slot."""
     async with running(1) as cluster:
         leader = await leader_at_rest(cluster)
@@ -66,8 +68,10 @@ async def test_batching_delay_decays_when_the_load_drops(autojump_clock: MockClo
         assert seconds < DELAY_S_MAX / 5
 
 
-async def test_batching_delay_expires_without_another_event(autojump_clock: MockClock) -> None:
-    """Only the delay's own timer can wake the node before its next tick."""
+async def test_delayed_offer_is_proposed_on_time_if_nothing_else_wakes_the_leader(
+    autojump_clock: MockClock,
+) -> None:
+    """Ticks are 5 s apart here, so only the batching delay's own timer can wake the node in time."""
     async with running(1, tick_interval_s=5.0) as cluster:
         leader = await leader_at_rest(cluster)
         await rounds(leader, 8, 5)

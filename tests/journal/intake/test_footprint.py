@@ -58,7 +58,7 @@ class Leader:
         self.turns = 0
 
     def propose(self, *offers, client=b""):
-        """Return the list that gets the offers' verdicts."""
+        """Submit and propose ``offers``; return a list that receives their verdicts after ``fold``."""
         verdicts = []
         packed = [pack_offer(number, offer) for number, offer in enumerate(offers, 1)]
         self.admission.submit(unpack_batch(pack_batch(client, 0, 0, packed), self.limits), verdicts.extend)
@@ -101,14 +101,14 @@ class Leader:
     ],
     ids=["add", "remove", "adjust"],
 )
-def test_offer_over_the_result_limit_is_rejected_without_affecting_its_batch(mutation):
+def test_offer_that_computes_too_many_bytes_is_rejected_without_affecting_its_batch(mutation):
     leader = Leader()
     leader.decide(Offer((large(),)))
     within, over = (Offer(tuple(map(mutation, numbers))) for numbers in (range(9), range(9, 20)))
     assert leader.decide(within, over, Offer((Put(b"next", b""),))) == [2, RESULT, 3]
 
 
-def test_footprint_counts_values_put_by_the_same_offer_batch_or_in_flight_entry():
+def test_size_limit_counts_values_put_by_the_same_offer_batch_or_in_flight_entry():
     assert Leader().decide(Offer((large(), *adding(11).mutations))) == [RESULT]
     assert Leader().decide(Offer((large(),)), adding(11)) == [1, RESULT]
     leader = Leader()
@@ -116,7 +116,7 @@ def test_footprint_counts_values_put_by_the_same_offer_batch_or_in_flight_entry(
     assert leader.decide(adding(11)) == [RESULT]
 
 
-def test_footprint_follows_a_value_as_it_grows_or_is_replaced():
+def test_size_limit_tracks_a_value_that_grows_or_is_replaced_within_an_offer():
     leader = Leader()
     leader.decide(Offer((large(),)))
     assert leader.decide(Offer((large(size=0), *adding(500).mutations))) == [2]
@@ -134,14 +134,14 @@ def test_footprint_follows_a_value_as_it_grows_or_is_replaced():
     ],
     ids=["range", "ranges", "deletes", "puts"],
 )
-def test_replacing_many_large_values_is_limited(mutations):
+def test_offer_that_overwrites_or_deletes_too_many_bytes_is_rejected(mutations):
     leader = Leader()
     leader.fill(25)
     assert leader.decide(Offer(tuple(mutations))) == [REPLACED]
     assert leader.decide(*[Offer((Delete(b"k/%03d" % number),)) for number in range(25)]) == [*range(26, 51)]
 
 
-def test_overlapping_ranges_count_once_and_lease_revocation_is_exempt():
+def test_deleted_bytes_limit_counts_overlapping_ranges_once_and_exempts_lease_revocation():
     leader = Leader()
     leader.decide(Offer((LeaseGrant(7, 1_000),)))
     leader.fill(40, lease=7)
@@ -149,7 +149,7 @@ def test_overlapping_ranges_count_once_and_lease_revocation_is_exempt():
     assert leader.decide(Offer((LeaseRevoke(7),))) == [43]
 
 
-def test_a_long_range_is_measured_over_several_turns():
+def test_leader_measures_a_large_range_delete_over_several_loop_iterations():
     leader = Leader(Limits(entry_work_max=40))
     leader.decide(Offer(tuple(Put(b"k/%03d" % number, b"") for number in range(1_000))))
     leader.turns = 0
@@ -166,7 +166,7 @@ def test_range_measurement_yields_often_enough_not_to_block_keep_alives():
     assert leader.turns > 6
 
 
-def test_an_offer_that_was_decided_is_not_measured_again():
+def test_leader_does_not_measure_the_size_of_a_retried_decided_offer_again():
     leader, deletion = Leader(Limits(entry_work_max=40)), Offer((DeleteRange(b"k/", b"k0"),))
     leader.decide(Offer(tuple(Put(b"k/%03d" % number, b"") for number in range(1_000))))
     assert leader.decide(deletion, client=b"impatient") == [2]
@@ -175,7 +175,7 @@ def test_an_offer_that_was_decided_is_not_measured_again():
     assert leader.turns == 1
 
 
-def test_large_offers_are_spread_over_entries_with_few_in_flight():
+def test_offers_that_compute_large_values_are_spread_over_entries_with_few_in_flight():
     leader = Leader()
     verdicts = leader.propose(Offer((large(),)), *[Offer((Adjust(b"big", {"n": 1}),))] * 400)
     assert len(leader.in_flight) <= 2
@@ -192,7 +192,7 @@ def emptying(key):
     ("mutation", "together"),
     in_ci(2, [(Delete, 300), (emptying, 1), (Delete, 1), (Delete, 10), (emptying, 10), (emptying, 300)]),
 )
-def test_small_offers_over_large_values_are_spread_over_entries(mutation, together):
+def test_small_offers_that_replace_large_values_are_spread_over_log_entries(mutation, together):
     leader = Leader()
     leader.fill(300)
     offers = [pack_offer(number, Offer((mutation(b"k/%03d" % number),))) for number in range(300)]
@@ -218,7 +218,7 @@ def test_retried_offer_keeps_its_verdict_after_the_value_changes_size():
 
 
 @pytest.mark.parametrize("seed", in_ci(5, range(20)))
-def test_no_accepted_offer_records_more_than_the_limit(seed):
+def test_no_accepted_offer_stores_more_computed_bytes_than_the_limit(seed):
     rng, most = random.Random(seed), 20 * KB
     leader = Leader(Limits(offer_result_bytes_max=most, entry_work_max=1))  # an entry for each offer
 
@@ -240,7 +240,7 @@ def test_no_accepted_offer_records_more_than_the_limit(seed):
     assert max(leader.outcomes) < most + KB
 
 
-async def test_all_nodes_record_the_same_limit_rejection(autojump_clock):
+async def test_all_nodes_record_the_same_rejection_of_an_offer_over_the_size_limit(autojump_clock):
     async with running(3) as cluster:
         leader = await cluster.leader()
         await submit(leader, Offer((large(size=500 * KB),)))

@@ -23,11 +23,11 @@ def wait(
     return found.wait_s(now, bytes=size, slots_in_flight=slots, write_s=write_s)
 
 
-def test_first_offer_is_not_delayed() -> None:
+def test_first_offer_is_proposed_without_a_batching_delay() -> None:
     assert wait(pace(), 0.0) == 0
 
 
-def test_lone_client_is_never_delayed() -> None:
+def test_lone_clients_offers_get_no_batching_delay() -> None:
     assert wait(pace(*((1, now / 1e4) for now in range(100))), 0.01) == 0
 
 
@@ -45,20 +45,20 @@ def test_full_slot_is_proposed_immediately() -> None:
     assert wait(pace((50, 1.0)), 1.0, size=1_000, slots=2, write_s=0.001) == 0
 
 
-def test_delay_grows_with_concurrent_requests_up_to_a_limit() -> None:
+def test_batching_delay_grows_with_concurrent_requests_up_to_a_limit() -> None:
     assert wait(pace((4, 1.0)), 1.0) == approx(4 * DELAY_PER_CALL_S)
     assert wait(pace((4, 1.0)), 1.0 + 3 * DELAY_PER_CALL_S) == approx(DELAY_PER_CALL_S)
     assert wait(pace((4, 1.0)), 2.0) == 0
     assert wait(pace((10_000, 1.0)), 1.0) == approx(DELAY_S_MAX)
 
 
-def test_no_delay_once_the_expected_requests_are_queued() -> None:
+def test_batching_delay_ends_once_as_many_requests_are_queued_as_in_recent_slots() -> None:
     terms = {"bytes": 10, "slots_in_flight": 0, "write_s": None}
     assert pace((4, 1.0)).wait_s(1.0, calls=3, **terms) > 0
     assert pace((4, 1.0)).wait_s(1.0, calls=4, **terms) == 0
 
 
-def test_concurrency_estimate_decays() -> None:
+def test_batching_delay_shrinks_after_slots_with_a_single_request() -> None:
     after = pace((4, 1.0), (1, 1.0))
     assert wait(after, 1.0) == approx(4 * CONCURRENCY_DECAY * DELAY_PER_CALL_S)
     assert wait(pace((4, 1.0), *[(1, 1.0)] * 20), 1.0) == 0

@@ -69,10 +69,10 @@ class Network:
         self._deliver: dict[int, Callable[[Envelope], None]] = {}
         self._alarm = Alarm()
         self.woken: dict[AlarmDriver, None] | None = None
-        """During an event, the drivers that it has woken."""
+        """While ``run_event`` runs, the drivers of the nodes that the event has woken; otherwise None."""
 
     def run_event(self, event: Callable[[], None]) -> None:
-        """Call ``event``, and give a turn to each node that it wakes."""
+        """Call ``event``, then run one event-loop iteration of each node that it woke."""
         woken = self.woken = {}
         event()
         self.woken = None
@@ -102,7 +102,7 @@ class Network:
 
 
 class AlarmDriver(TrioDriver):
-    """Runs the turn for a tick or message outside any task, as in a real node. That is also cheaper."""
+    """Runs a node's event loop directly from timers, outside any trio task: like a real node, and cheaper."""
 
     def __init__(self, clock: TrioClock, network: Network) -> None:
         super().__init__(clock)
@@ -139,7 +139,7 @@ class AlarmDriver(TrioDriver):
         await super().run(self._take_turn_or_raise)
 
     async def _ring(self) -> None:
-        """End the turns when the node is cancelled: ``run`` may wait long for a slow disk."""
+        """Stop running the node's loop as soon as it is cancelled: ``run`` may wait long for a slow disk."""
         try:
             await trio.sleep_forever()
         finally:
@@ -186,7 +186,7 @@ class Cluster:
     node_defaults: Mapping[str, Any] = {}
     paxos_defaults: Mapping[str, Any] = {}
     has_links = False
-    """If true, statuses show a stream to each running peer."""
+    """If true, each node's status reports a connection to every running peer."""
 
     def __init__(
         self,
@@ -198,8 +198,8 @@ class Cluster:
         made: int = 1,
         **settings: Any,
     ) -> None:
-        """``name``: the cluster's id. ``made``: gives clusters with the same id different incarnations.
-        ``settings``: further ``NodeConfig`` fields, for all nodes."""
+        """``name``: the cluster's id. ``made``: distinguishes the data directory ids of clusters with the
+        same name. ``settings``: further ``NodeConfig`` fields, for all nodes."""
         self.name, self.made = name, made
         self.settings = {**self.node_defaults, **settings}
         self.nursery = nursery
@@ -313,7 +313,7 @@ class Cluster:
         return node
 
     async def converge(self) -> None:
-        """Wait until all running nodes have folded the same slots, and compare their chains."""
+        """Wait until all running nodes have folded the same slots, with the same hash chain."""
         await self.until(
             lambda: len({(node.space.applied, node.space.chain) for node in self.nodes.values()}) == 1
         )

@@ -66,7 +66,7 @@ async def test_learned_but_unfolded_bytes_are_bounded(
     assert LEARNING.learned_bytes_max <= peak <= LEARNING.learned_bytes_max + 3 * LEARNING.learn_bytes_max
 
 
-async def test_planted_without_backpressure_the_backlog_is_unbounded(
+async def test_unfolded_bytes_exceed_the_limit_if_backpressure_is_disabled(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
@@ -88,7 +88,7 @@ class SlowReads(MemoryStorage):
 
 
 async def test_commits_continue_while_a_snapshot_is_read(autojump_clock: MockClock) -> None:
-    """Also while records are scrubbed and free space is measured."""
+    """Background reads take 5 s here: for the snapshot, the scrubber and the free-space measurement."""
     async with one_behind() as (cluster, _revisions):
         for number in (1, 2):
             cluster.storages[number].__class__ = SlowReads
@@ -138,10 +138,11 @@ async def test_compaction_progresses_under_load(
         await cluster.until(lambda: not node.is_compacting)
 
 
-async def test_deferred_current_versions_are_stored_only_when_the_node_is_idle(
+async def test_values_held_only_in_the_log_are_copied_to_the_key_space_only_when_idle(
     autojump_clock: MockClock,
 ) -> None:
-    """Compaction stores them and trims their log, but not under load: most are overwritten soon."""
+    """Values that exist only in the log must be copied out before it is trimmed. Under load that waits,
+    because most are overwritten soon."""
     async with running(3, SMALL) as cluster:
         revisions = await load(cluster, 90)
         node = await cluster.leader()
@@ -173,7 +174,7 @@ class Starts:
         return self._storage.iterate(start, stop, reverse=reverse)
 
 
-async def test_iterations_start_after_deleted_ranges(autojump_clock: MockClock) -> None:
+async def test_storage_scans_start_after_compacted_and_trimmed_key_ranges(autojump_clock: MockClock) -> None:
     """LevelDB visits every tombstone in an iteration's path, and a million of them take seconds."""
     async with running(3, SMALL) as cluster:
         revisions = await load(cluster, 60)

@@ -94,7 +94,7 @@ async def test_small_etcd_write_overtakes_an_import_under_the_same_certificate(a
 
 
 @pytest.mark.parametrize("where", [long("leader"), "follower"])
-async def test_client_batches_keep_their_order_and_are_sent_once(autojump_clock, where):
+async def test_clients_batches_keep_their_order_and_are_sent_once_on_slow_links(autojump_clock, where):
     async with thin_links() as world:
         offers = enumerate([LARGE, put("small")] * 12, 1)
         results = [
@@ -105,7 +105,7 @@ async def test_client_batches_keep_their_order_and_are_sent_once(autojump_clock,
 
 
 @ANYWHERE
-async def test_backlog_fails_when_its_node_is_partitioned(autojump_clock, where):
+async def test_queued_batches_fail_when_their_node_is_partitioned(autojump_clock, where):
     async with thin_links() as world:
         node = getattr(world, where)
         results = [world.begin(LARGE, client=b"c", first=n, node=node) for n in range(1, 25)]
@@ -156,7 +156,7 @@ async def through_a_send_queue(world, batches):
     return [revision for [[revision]] in results]
 
 
-async def test_forwarded_small_write_overtakes_only_other_clients(autojump_clock):
+async def test_forwarded_small_write_overtakes_only_other_clients_batches(autojump_clock):
     async with forwarded() as world:
         batches = [(b"a", LARGE), (b"a", put("k")), (b"b", put("k")), (b"b", put("k"))]
         assert await through_a_send_queue(world, batches) == [3, 4, 1, 2]
@@ -166,7 +166,9 @@ async def test_forwarded_small_write_overtakes_only_other_clients(autojump_clock
 @pytest.mark.parametrize(
     ("ahead", "client", "size"), [(500_000, b"", 1), (500_000, b"b", 5000), (5000, b"b", 1)]
 )
-async def test_only_small_writes_with_ids_go_express_and_only_past_bulk(autojump_clock, ahead, client, size):
+async def test_write_gets_no_forwarding_priority_if_large_anonymous_or_not_behind_bulk_data(
+    autojump_clock, ahead, client, size
+):
     async with forwarded() as world:
         world.begin(put("k", "v" * ahead), client=b"a")
         await world.offer(put("k", "v" * size), client=client)
@@ -184,7 +186,7 @@ async def test_response_to_an_earlier_run_of_the_follower_is_ignored(autojump_cl
         assert await world.result(results) == [1]
 
 
-async def test_express_lane_is_bounded(autojump_clock):
+async def test_bytes_of_small_forwarded_writes_that_overtake_a_large_one_are_bounded(autojump_clock):
     async with forwarded() as world:
         for _ in range(2):
             batches = [(b"a", LARGE), *[(b"b", put("k", "v" * 4000))] * 20]
@@ -193,7 +195,7 @@ async def test_express_lane_is_bounded(autojump_clock):
             assert 0 < sum(revision < large for revision in small) <= EXPRESS_BYTES_MAX // 4000
 
 
-async def test_probes_back_off_while_all_are_lost(autojump_clock):
+async def test_followers_queries_about_unanswered_batches_back_off_while_all_are_lost(autojump_clock):
     async with forwarded() as world:
         world.lose(Forward)
         results = [world.begin(put("k", "v" * 1_000_000), client=b"c", first=n) for n in (1, 2, 3)]
@@ -203,7 +205,9 @@ async def test_probes_back_off_while_all_are_lost(autojump_clock):
         await world.cluster.until(lambda: results == [[[1]], [[2]], [[3]]])
 
 
-async def test_lost_batch_is_resent_to_a_leader_that_ignores_probes(autojump_clock, monkeypatch):
+async def test_lost_batch_is_resent_to_an_older_leader_that_ignores_queries_about_it(
+    autojump_clock, monkeypatch
+):
     def step_as_released(receiver, sender, message, serve, step=ForwardReceiver.step):
         if message.number != PROBE:
             step(receiver, sender, message, serve)
@@ -228,7 +232,7 @@ async def test_large_batch_is_resent_soon_if_a_message_was_lost(autojump_clock, 
         await world.cluster.until(lambda: results == [[[n]] for n in range(1, 5)], within_s=2.5)
 
 
-async def test_batch_delayed_by_the_link_still_waits_for_an_election(autojump_clock):
+async def test_forwarded_batch_already_delayed_by_loss_still_waits_out_an_election(autojump_clock):
     async with forwarded() as world:
         world.lose(Forward)
         results = world.begin(LARGE, client=b"c")
@@ -240,7 +244,7 @@ async def test_batch_delayed_by_the_link_still_waits_for_an_election(autojump_cl
         assert await world.result(results) == [1]
 
 
-async def test_follower_refuses_a_batch_that_waited_too_long_in_its_backlog(autojump_clock):
+async def test_follower_refuses_a_batch_that_waited_too_long_to_be_forwarded(autojump_clock):
     async with thin_links() as world:
         world.lose(Forward)
         results = [world.begin(LARGE, client=b"c", first=n) for n in range(1, 25)]
@@ -248,7 +252,7 @@ async def test_follower_refuses_a_batch_that_waited_too_long_in_its_backlog(auto
         assert "forwarded_wait_s" in str(results[-1][0])
 
 
-async def test_a_new_grant_does_not_overtake_an_expiry(autojump_clock):
+async def test_lease_grant_does_not_overtake_a_queued_expiry_of_the_same_id(autojump_clock):
     async with thin_links() as world:
         leader = world.leader
         await world.offer(Offer((LeaseGrant(7, 1_000),)))
@@ -260,7 +264,7 @@ async def test_a_new_grant_does_not_overtake_an_expiry(autojump_clock):
         assert 7 in leader.space.leases
 
 
-def test_clients_take_turns_and_small_batches_cannot_starve_them():
+def test_fair_queue_alternates_clients_and_limits_the_small_batches_that_bypass_it():
     queue = FairQueue()
     queue.note_bypass(WINDOW_BYTES_MIN)
     for batch in (b"a1", b"a2", b"b1"):
@@ -273,7 +277,7 @@ def test_clients_take_turns_and_small_batches_cannot_starve_them():
     assert queue.take() == [b"a1", b"b1", b"a2"]
 
 
-def test_a_client_with_many_small_batches_gets_as_many_bytes_as_an_importer():
+def test_fair_queue_gives_a_client_with_small_batches_as_many_bytes_as_one_with_large():
     queue = FairQueue()
     for importer in (b"a", b"b", b"c") * 2:
         queue.add(importer, WINDOW_BYTES_MIN, importer)
@@ -294,7 +298,7 @@ def test_stream_of_new_clients_does_not_starve_a_larger_batch():
     assert "old" in taken
 
 
-def test_window_equals_recently_committed_bytes():
+def test_congestion_window_equals_recently_committed_bytes():
     queue = FairQueue()
     queue.note_bypass(3 * WINDOW_BYTES_MIN)
     queue.note_commit(4 * WINDOW_BYTES_MIN, 0)
@@ -303,5 +307,5 @@ def test_window_equals_recently_committed_bytes():
     assert queue.must_wait(b"c", WINDOW_BYTES_MIN)
 
 
-def test_commit_on_a_very_slow_disk_does_not_count_as_prompt():
+def test_commit_latency_is_attributed_to_the_disk_only_up_to_a_maximum_fsync_time():
     assert is_disk_bound_commit(2, sync_s=1) and not is_disk_bound_commit(3, sync_s=1.5)

@@ -1,4 +1,5 @@
-"""Storage positions distinguish a data directory restored from an old copy from one that only crashed."""
+"""A node's *position* (process start id, fsync count), as its peers record it, distinguishes a data directory
+restored from an old copy from one that only crashed."""
 
 from __future__ import annotations
 
@@ -41,7 +42,7 @@ class Folder:
         return self.course
 
     def write(self, times: int = 1) -> Reached:
-        """Write ``times`` batches; return the position that the node then announces."""
+        """Sync ``times`` batches; return the start id and fsync count that the node then reports to peers."""
         for _ in range(times):
             self.storage.write_now(NOTE, sync=True)
         self.course.advance()
@@ -63,11 +64,13 @@ class Folder:
         ((6, 3), True),  # before the oldest recorded start
     ],
 )
-def test_storage_holds_only_positions_from_its_own_past(told: tuple[int, int], held: bool) -> None:
+def test_storage_recognizes_only_the_runs_and_fsync_counts_of_its_own_past(
+    told: tuple[int, int], held: bool
+) -> None:
     assert holds(((7, 5), (8, 10)), 20, *told) is held
 
 
-def test_restored_copy_lacks_positions_announced_after_it_was_taken() -> None:
+def test_restored_copy_is_detected_by_an_fsync_reported_after_the_copy_was_taken() -> None:
     folder = Folder()
     folder.start()
     folder.write(3)
@@ -84,7 +87,7 @@ def test_restored_copy_lacks_positions_announced_after_it_was_taken() -> None:
     assert "synod member replace 1 NEW=HOST:PORT" in text
 
 
-def test_process_rolled_back_with_its_memory_lacks_announced_positions() -> None:
+def test_rollback_of_a_running_vm_is_detected_by_its_reported_fsync_count() -> None:
     folder = Folder()
     folder.start()
     told = folder.write(9)
@@ -105,8 +108,8 @@ def test_second_of_two_concurrently_running_copies_is_detected() -> None:
     assert second.course.rollback_evidence([told]) == told
 
 
-def test_crashes_never_look_like_an_old_copy() -> None:
-    """Every announced position was durable, so it survives a power loss."""
+def test_crash_is_never_mistaken_for_a_restore_from_an_old_copy() -> None:
+    """A node reports only fsyncs that have completed, so a power loss cannot undo one."""
     rng = random.Random(4)
     folder, told = Folder(), []
     folder.start()
@@ -129,7 +132,7 @@ def test_crashes_never_look_like_an_old_copy() -> None:
     assert folder.starts > STARTS_KEPT  # positions older than the recorded starts are assumed valid
 
 
-def test_members_positions_are_persisted_and_reported_back() -> None:
+def test_peers_fsync_counts_are_persisted_and_reported_back_to_them() -> None:
     folder = Folder()
     folder.start()
     course = folder.course
@@ -154,8 +157,8 @@ def test_members_positions_are_persisted_and_reported_back() -> None:
 
 
 @pytest.mark.parametrize("key", [STARTS, number_key(KNOWN, TWO)])
-def test_damaged_position_record_is_discarded(key: bytes) -> None:
-    """The check is a second line of defence, so the node continues without the record."""
+def test_damaged_record_of_fsync_counts_is_discarded_at_startup(key: bytes) -> None:
+    """Rollback detection is a second line of defence, so the node continues without the record."""
     folder = Folder()
     folder.start()
     folder.storage.write_now(folder.course.hear([Reached(TWO, 5, 10)], MEMBERS), sync=True)
@@ -167,7 +170,7 @@ def test_damaged_position_record_is_discarded(key: bytes) -> None:
 async def test_node_restored_from_an_old_copy_stops_participating_and_the_others_continue(
     autojump_clock: MockClock,
 ) -> None:
-    """It finds out from the leader's heartbeat, since this transport has no handshake."""
+    """The node learns of its rollback from the leader's heartbeat, since this transport has no handshake."""
     async with running(3) as cluster:
         leader = await cluster.leader()
         number = next(number for number in cluster.nodes if number != leader.config.node)
@@ -189,7 +192,7 @@ async def test_node_restored_from_an_old_copy_stops_participating_and_the_others
         assert cluster.nodes[number].disowned == old.disowned
 
 
-async def test_leader_rolled_back_with_its_memory_is_disowned_by_its_followers(
+async def test_leader_whose_vm_was_rolled_back_stops_participating_and_is_replaced(
     autojump_clock: MockClock,
 ) -> None:
     async with running(3) as cluster:
@@ -202,8 +205,8 @@ async def test_leader_rolled_back_with_its_memory_is_disowned_by_its_followers(
         await submit(await cluster.leader(other_than=leader.config.node), put("b"))
 
 
-async def test_every_member_persists_the_positions_of_all_others(autojump_clock: MockClock) -> None:
-    """Positions of unreachable peers arrive in the leader's heartbeats."""
+async def test_every_member_persists_the_fsync_counts_of_all_others(autojump_clock: MockClock) -> None:
+    """The fsync counts of peers that a node cannot reach arrive in the leader's heartbeats."""
     async with running(3) as cluster:
         leader = await cluster.leader()
         one, other = (node for node in cluster.nodes.values() if node is not leader)
@@ -225,7 +228,7 @@ async def test_every_member_persists_the_positions_of_all_others(autojump_clock:
 
 
 async def test_an_idle_cluster_writes_nothing(autojump_clock: MockClock) -> None:
-    """Storing a peer's position must not create a new position that peers store in turn."""
+    """Storing a peer's fsync count must not cause an fsync, which the peers would then store in turn."""
     async with running(3) as cluster:
         await submit(await cluster.leader(), put("a"))
         await trio.sleep(2)
@@ -242,7 +245,7 @@ def memory(cluster: Cluster, number: int) -> MemoryStorage:
     return storage
 
 
-async def test_a_repair_does_not_disguise_an_old_copy():
+async def test_fsyncs_of_a_key_space_rebuild_do_not_hide_a_rollback():
     storage = MemoryStorage()
     await storage.write([StoragePositions(storage, 1, 77, Mock()).start_write()], sync=True)
     await mark(storage)
@@ -256,7 +259,7 @@ async def test_a_repair_does_not_disguise_an_old_copy():
     ]
 
 
-async def test_finishing_the_repair_of_an_earlier_version_does_not_count_as_part_of_the_last_run():
+async def test_finishing_a_rebuild_begun_by_an_older_version_does_not_hide_a_rollback():
     storage = MemoryStorage()
     await mark(storage)
     await storage.write([StoragePositions(storage, 1, 77, Mock()).start_write()], sync=True)

@@ -120,7 +120,7 @@ async def test_damaged_entry_is_not_served_and_raises_an_alarm_until_repaired(au
 async def test_tail_over_a_missing_entry_fails_and_the_entry_is_repaired(
     autojump_clock: object,
 ) -> None:
-    """Found by the simulator: the node searched for the entry in an endless loop."""
+    """Regression: the node searched its log for the missing entry in an endless loop."""
     async with running(3) as cluster:
         await fill(cluster)
         node = cluster.nodes[2]
@@ -140,7 +140,7 @@ async def test_tail_over_a_missing_entry_fails_and_the_entry_is_repaired(
 
 
 @pytest.mark.parametrize("is_lost", [False, True])
-async def test_damaged_entry_read_for_a_label_does_not_stop_the_leader(
+async def test_leader_keeps_running_if_it_reads_a_damaged_entry_to_name_a_conflicting_offer(
     autojump_clock: object, is_lost: bool
 ) -> None:
     async with running(3) as cluster:
@@ -191,7 +191,9 @@ async def test_a_lagging_peer_gets_past_a_damaged_entry_of_the_leader(autojump_c
 
 
 @pytest.mark.parametrize("family", [IDENTIFIER, PROMISED, PROMISED_COPY])
-async def test_scrub_restores_redundant_copies(autojump_clock: object, family: bytes) -> None:
+async def test_scrub_rewrites_a_damaged_promise_or_slot_checksum_record(
+    autojump_clock: object, family: bytes
+) -> None:
     async with running(3, OFTEN) as cluster:
         await fill(cluster)
         storage = storage_of(cluster, 2)
@@ -318,7 +320,9 @@ async def test_rebuild_restarts_after_a_crash(
         assert writes > 5
 
 
-async def test_a_restart_with_damaged_open_slots_recovers_from_the_others(autojump_clock: object) -> None:
+async def test_node_restarted_with_damaged_unfolded_entries_recovers_them_from_peers(
+    autojump_clock: object,
+) -> None:
     async with running(3) as cluster:
         leader = await fill(cluster)
         other = next(number for number in cluster.storages if number != leader.config.node)
@@ -356,7 +360,7 @@ SMALL = Limits(disk_reserve_bytes=RESERVE)
 
 
 def leave(storage: MemoryStorage, free: int) -> None:
-    """Make the disk so small that ``free`` bytes are left."""
+    """Shrink the disk so that ``free`` bytes are left."""
     storage.capacity_bytes = storage.size_bytes() + free
 
 
@@ -433,7 +437,9 @@ class Stops(Workload):
         return exists and key.startswith(b"task")
 
 
-async def test_urgent_keys_are_written_on_a_full_disk_within_an_allowance(autojump_clock: object) -> None:
+async def test_full_disk_accepts_a_bounded_amount_of_writes_to_keys_declared_urgent(
+    autojump_clock: object,
+) -> None:
     async with running(1, SMALL, workload=Stops()) as cluster:
         leader = await cluster.leader()
         await submit(leader, put("task 1"), put("other"))
@@ -514,7 +520,7 @@ async def test_a_deletion_that_does_not_fit_waits_in_memory_and_survives_a_crash
         assert len(keys_of(storage, CURRENT)) <= 2 or way_out == "space", "the tombstones are swept"
 
 
-async def test_a_follower_that_holds_back_still_learns_the_compaction_that_frees_it(
+async def test_follower_without_space_for_a_deletion_still_learns_the_compaction_that_frees_space(
     autojump_clock: object,
 ) -> None:
     async with running(3, replace(SMALL, learned_bytes_max=2_000, learn_bytes_max=1_000)) as cluster:
@@ -535,7 +541,7 @@ async def test_a_follower_that_holds_back_still_learns_the_compaction_that_frees
         await cluster.until(lambda: follower.space.compacted and not follower.parts.writer.is_holding_back)
 
 
-async def test_deletes_are_refused_when_a_needed_follower_holds_back_too_much(
+async def test_deletes_are_refused_when_a_needed_full_follower_has_too_many_unwritten_ones(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(capacity, "HELD_BYTES_MAX", 500_000)

@@ -1,7 +1,8 @@
-"""The leader advances the revision when the forgotten floor gets ahead of it, so new clients can commit.
+"""After the fold drops old client sessions, it refuses unknown clients whose last seen revision is below the
+*forgotten floor*. If that is ahead of the journal, the leader advances the revision with an empty offer.
 
-Found by the simulator (seeds 767 and 875, with ``sessions=3``): every new client got ``Expired``, which
-uses no slot, so the revision that it waited for never came.
+Found by the simulator (seeds 767 and 875, with ``sessions=3``): every new client got ``Expired``, which uses
+no slot, so the revision that it waited for never came.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ def few_sessions(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("journal.space.sessions.FOLD_SESSIONS_MAX", 2)
 
 
-async def test_new_client_commits_after_rejected_clients_were_forgotten(
+async def test_new_client_commits_after_the_sessions_of_rejected_clients_were_dropped(
     autojump_clock: MockClock,
 ) -> None:
     async with running(3) as cluster:
@@ -62,14 +63,14 @@ async def test_new_client_commits_after_rejected_clients_were_forgotten(
         await cluster.converge()
         for node in cluster.nodes.values():
             made = [commit for commit in commits(node) if commit.label == FLOOR_LABEL]
-            assert made, "the leader made the revision"
+            assert made, "the leader advanced the revision"
             assert not any(commit.client or commit.changes for commit in made)
-            assert len(made) <= 5, "one for each time that somebody was forgotten at the present revision"
+            assert len(made) <= 5, "at most one per session dropped at the current revision"
             assert node.space.forgotten_floor <= node.space.revision
             assert node.parts.admission.idle, "a follower offers nothing"
 
 
-async def test_no_floor_offer_is_made_if_the_forgotten_clients_had_committed(
+async def test_leader_does_not_advance_the_revision_if_the_dropped_sessions_had_committed(
     autojump_clock: MockClock,
 ) -> None:
     async with running(3) as cluster:
@@ -82,7 +83,7 @@ async def test_no_floor_offer_is_made_if_the_forgotten_clients_had_committed(
         assert FLOOR_LABEL not in {commit.label for commit in commits(leader)}
 
 
-async def test_new_leader_advances_the_revision_if_its_predecessor_did_not(
+async def test_new_leader_advances_the_revision_past_dropped_sessions_if_its_predecessor_did_not(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with running(3) as cluster:
@@ -99,7 +100,7 @@ async def test_new_leader_advances_the_revision_if_its_predecessor_did_not(
         await cluster.until(lambda: new.space.forgotten_floor <= new.space.revision)
 
 
-async def test_floor_offer_is_retried_after_overload(
+async def test_leader_retries_advancing_the_revision_past_dropped_sessions_after_overload(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     submit = Admission.submit
@@ -122,7 +123,7 @@ async def test_floor_offer_is_retried_after_overload(
     assert refused
 
 
-async def test_planted_without_the_floor_offer_new_clients_are_refused_forever(
+async def test_new_clients_are_refused_forever_if_the_revision_stays_behind_dropped_sessions(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(FloorKeeper, "advance_if_needed", lambda self: None)

@@ -172,7 +172,7 @@ async def test_response_to_an_earlier_run_of_the_node_is_ignored(autojump_clock)
 
 @pytest.mark.parametrize("lost", [Forward, Forwarded])
 @pytest.mark.parametrize("kills", [False, True])
-async def test_only_offers_with_ids_are_sent_again(autojump_clock, lost, kills):
+async def test_follower_resends_only_offers_that_have_a_client_id(autojump_clock, lost, kills):
     async with forwarded() as world:
         world.lose(lost)
         named, nameless = world.begin(put("named"), client=b"me"), world.begin(put("nameless"))
@@ -185,7 +185,7 @@ async def test_only_offers_with_ids_are_sent_again(autojump_clock, lost, kills):
         assert world.follower.space.revision == 1 + (lost is Forwarded)
 
 
-async def test_offers_wait_for_an_election_and_through_a_handover(autojump_clock):
+async def test_forwarded_offers_wait_out_an_election_and_a_leadership_transfer(autojump_clock):
     async with running(3) as cluster:
         before = [[], [], []]
         for node, results in zip(cluster.nodes.values(), before, strict=True):
@@ -200,7 +200,7 @@ async def test_offers_wait_for_an_election_and_through_a_handover(autojump_clock
 
 
 @pytest.mark.parametrize(("was_sent", "error"), [(False, NotLeader), (True, Unavailable)])
-async def test_without_a_leader_the_error_is_definite_only_if_nothing_was_sent(
+async def test_isolated_follower_reports_an_unknown_outcome_only_if_it_had_sent_the_offer(
     autojump_clock, was_sent, error
 ):
     async with forwarded() as world:
@@ -291,7 +291,9 @@ ADD = Offer((Adjust(b"n", {"x": 1, "y": 2}),))
     ],
     ids=["repeat", "withdrawal", "other mutation", "other condition"],
 )
-async def test_another_offer_under_a_used_id_is_an_error(autojump_clock, second, is_same, is_concurrent):
+async def test_different_offer_under_an_already_used_id_is_an_error(
+    autojump_clock, second, is_same, is_concurrent
+):
     async with forwarded() as world:
         await submit(world.leader, Offer((Put(b"n", msgpack.packb({})),)))
         first = world.begin(put("never", expect=((b"n", 0),)), ADD, client=b"me", compare=True)
@@ -324,7 +326,7 @@ async def test_reused_id_is_checked_against_the_log_and_expires_after_compaction
         assert await world.offer(put("b"), **again) == [EXPIRED]
 
 
-async def test_leader_restored_from_a_snapshot_cannot_compare_and_returns_expired(autojump_clock):
+async def test_retry_gets_expired_from_a_leader_whose_snapshot_replaced_the_original_entry(autojump_clock):
     async with running(3, SMALL) as cluster:
         leader = await cluster.leader()
         await cluster.kill(late := leader.config.node % 3 + 1)
@@ -343,7 +345,7 @@ async def test_leader_restored_from_a_snapshot_cannot_compare_and_returns_expire
         assert results == [[121], [EXPIRED]]
 
 
-async def test_comparison_reads_each_slot_once_and_is_bounded(autojump_clock, monkeypatch):
+async def test_check_for_reused_offer_ids_reads_each_slot_once_and_is_bounded(autojump_clock, monkeypatch):
     monkeypatch.setattr("journal.node.fold.tails.OFFERS_READ_BYTES_MAX", 5000)
     async with forwarded() as world:
         for numbers in ((1, 3, 5), (2, 4, 6), (7,)):

@@ -63,7 +63,7 @@ RESTS_LONGER = RESTS._replace(chosen=Slot(100))
         (5, [ROOM, ROOM, None, RESTS_LONGER, RESTS], Plan(4, (4,))),
     ],
 )
-def test_leaders_plan_for_each_combination_of_disk_states(
+def test_leader_refuses_offers_or_skips_full_nodes_depending_on_the_quorum_with_free_space(
     voters: int, members: list[PeerProgress | None], expected: Plan
 ) -> None:
     alive = {NodeId(number): peer for number, peer in enumerate(members, 1) if peer is not None}
@@ -73,7 +73,9 @@ def test_leaders_plan_for_each_combination_of_disk_states(
 @pytest.mark.parametrize(
     ("snapshot", "size", "expected"), [(20, 500, True), (35, 500, False), (20, 100, False), (0, 500, False)]
 )
-def test_a_snapshot_is_fetched_only_if_it_fits_and_helps(snapshot: int, size: int, expected: bool) -> None:
+def test_full_node_fetches_a_snapshot_only_if_it_fits_and_frees_enough_space(
+    snapshot: int, size: int, expected: bool
+) -> None:
     assert snapshot_makes_room(snapshot, free_bytes=45, size_bytes=size, reserve_bytes=100) == expected
 
 
@@ -120,6 +122,7 @@ def followers(cluster: Cluster, leader: Node) -> list[int]:
 
 
 async def rest(cluster: Cluster, number: int, *, free: int = RESERVE // 3) -> Node:
+    """Fill the disk of node ``number``, and wait until it stops storing entries."""
     node = cluster.nodes[number]
     leave(storage_of(cluster, number), free)
     await cluster.until(lambda: node.parts.core.rests)
@@ -164,7 +167,7 @@ async def test_cluster_continues_without_a_full_node_which_catches_up_later(
         assert node.counters.snapshots_installed == by_snapshot and not cluster.failures
 
 
-async def test_resting_node_refuses_reads_at_once(autojump_clock: object) -> None:
+async def test_full_node_that_stopped_storing_entries_refuses_reads_at_once(autojump_clock: object) -> None:
     async with running(3, SMALL) as cluster:
         leader = await fill(cluster)
         node = await rest(cluster, followers(cluster, leader)[0])
@@ -179,7 +182,9 @@ async def test_resting_node_refuses_reads_at_once(autojump_clock: object) -> Non
                     pass
 
 
-async def test_client_that_knows_only_a_resting_node_finds_the_others(autojump_clock: object) -> None:
+async def test_client_that_knows_only_a_full_lagging_node_is_redirected_to_the_others(
+    autojump_clock: object,
+) -> None:
     async with running(3, SMALL) as cluster:
         leader = await fill(cluster)
         number = followers(cluster, leader)[0]
@@ -196,7 +201,9 @@ async def test_client_that_knows_only_a_resting_node_finds_the_others(autojump_c
                     await anext(tail)
 
 
-async def test_one_low_disk_compacts_nothing_and_two_do(autojump_clock: object) -> None:
+async def test_low_disk_space_triggers_compaction_on_two_of_three_nodes_but_not_on_one(
+    autojump_clock: object,
+) -> None:
     async with running(3, SMALL) as cluster:
         leader = await fill(cluster)
         await submit(leader, Offer((Put(KEY, Retention(disk_percent=10).pack()),)))
@@ -245,7 +252,9 @@ async def test_brief_outage_while_another_disk_is_low_keeps_expired_history_for_
         assert leader.space.compacted > 1
 
 
-async def test_a_full_leader_hands_over_and_clients_only_retry(autojump_clock: object) -> None:
+async def test_leader_with_a_full_disk_transfers_leadership_and_returns_a_retryable_error(
+    autojump_clock: object,
+) -> None:
     async with running(3, SMALL) as cluster:
         first = await fill(cluster)
         cluster.network.cut |= {(first.config.node, number) for number in followers(cluster, first)}
@@ -259,7 +268,7 @@ async def test_a_full_leader_hands_over_and_clients_only_retry(autojump_clock: o
         await submit(second, put("more"))
 
 
-async def test_resting_node_resumes_when_another_dies(autojump_clock: object) -> None:
+async def test_full_node_resumes_storing_entries_when_the_quorum_needs_it(autojump_clock: object) -> None:
     async with running(3, SMALL) as cluster:
         leader = await fill(cluster)
         number, other = followers(cluster, leader)
@@ -275,7 +284,7 @@ async def test_resting_node_resumes_when_another_dies(autojump_clock: object) ->
             await submit(leader, Offer((Delete(b"key 1"),)))
 
 
-async def test_a_node_that_cannot_catch_up_keeps_the_leader_and_its_reads_alive(
+async def test_follower_too_full_to_catch_up_still_confirms_the_leader_and_its_reads(
     autojump_clock: object,
 ) -> None:
     async with running(3, SMALL) as cluster:
@@ -290,7 +299,7 @@ async def test_a_node_that_cannot_catch_up_keeps_the_leader_and_its_reads_alive(
             await submit(leader, put("more"))
 
 
-async def test_nodes_that_all_rest_still_elect_a_leader(autojump_clock: object) -> None:
+async def test_nodes_elect_a_leader_even_if_all_are_too_full_to_store_entries(autojump_clock: object) -> None:
     async with running(3, SMALL) as cluster:
         await fill(cluster)
         for number in (1, 2, 3):
@@ -347,7 +356,7 @@ async def test_snapshot_that_does_not_fit_is_abandoned_and_pins_no_log(
         assert not cluster.failures
 
 
-async def test_node_that_holds_back_writes_rests_before_it_runs_out_of_memory(
+async def test_node_stops_storing_entries_before_writes_waiting_for_disk_space_exhaust_memory(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(resting, "UNSTORED_BYTES_MAX", 20_000)
@@ -360,7 +369,9 @@ async def test_node_that_holds_back_writes_rests_before_it_runs_out_of_memory(
         assert node.parts.core.rests and not node.parts.care.is_full
 
 
-async def test_membership_change_and_transfer_do_not_rely_on_a_resting_node(autojump_clock: object) -> None:
+async def test_membership_change_and_transfer_do_not_rely_on_a_node_too_full_to_store_entries(
+    autojump_clock: object,
+) -> None:
     async with running(3, SMALL) as cluster:
         leader = await fill(cluster)
         number, other = followers(cluster, leader)

@@ -31,7 +31,9 @@ HERE = "prod/1.01020304"
 ANEW = "prod/1.11121314,2.11121314"
 
 
-async def test_history_is_identified_by_the_incarnations_of_its_nodes(autojump_clock: MockClock) -> None:
+async def test_recreated_cluster_is_told_apart_by_the_data_directory_ids_of_its_nodes(
+    autojump_clock: MockClock,
+) -> None:
     async with running(3) as cluster:
         node = cluster.nodes[1]
         before = read_witness(await cluster.until(lambda: node.history))
@@ -50,8 +52,10 @@ async def test_history_is_identified_by_the_incarnations_of_its_nodes(autojump_c
             node.check_history(here._replace(cluster="prod"))
 
 
-async def test_offer_with_a_base_in_the_future_is_refused(autojump_clock: MockClock) -> None:
-    """The offer may have been decided in another history, and must not be decided again here."""
+async def test_offer_from_a_client_that_has_seen_a_future_revision_is_refused(
+    autojump_clock: MockClock,
+) -> None:
+    """The offer may have been decided in a recreated or restored cluster, and must not be decided again."""
     async with running(3) as cluster:
         leader = await cluster.leader()
 
@@ -73,7 +77,7 @@ MARKS = (
 )
 
 
-def test_restore_mark_distinguishes_histories_whatever_their_incarnations() -> None:
+def test_restored_cluster_is_told_apart_by_its_restore_id_whatever_its_nodes() -> None:
     assert sorted(MARKS) == list(MARKS)
     for here, there in permutations(MARKS, 2):
         for node in (1, 101):
@@ -83,7 +87,7 @@ def test_restore_mark_distinguishes_histories_whatever_their_incarnations() -> N
     Pin(f"prod/{MARKS[1]}").observe("prod", str(witness_of("prod", [(NodeId(101), TWO)], MARKS[1])))
 
 
-def test_a_client_of_45a87bd_keeps_the_mark_and_sends_it_back() -> None:
+def test_history_id_of_a_restored_cluster_has_the_format_that_release_45a87bd_accepts() -> None:
     folder = r"[1-9][0-9]{0,9}\.[0-9a-f]{8}"  # it ignores a text of any other form, and is then not pinned
     for count in (1, 8, 12):
         witness = witness_of("prod", [(NodeId(node + 1), TWO) for node in range(count)], MARKS[1])
@@ -91,8 +95,8 @@ def test_a_client_of_45a87bd_keeps_the_mark_and_sends_it_back() -> None:
         assert read_witness(str(witness)) == witness and count in witness.folders
 
 
-async def test_node_without_a_leader_still_reports_its_history(autojump_clock: MockClock) -> None:
-    """It may be the only node left of a cluster that was restored elsewhere."""
+async def test_node_without_a_leader_still_reports_its_history_id(autojump_clock: MockClock) -> None:
+    """A leaderless node may be the only one left of a cluster that was restored elsewhere."""
     async with running(3) as cluster:
         leader = await cluster.leader()
         await call(leader.submit, pack_batch(b"client", 1, 0, [pack_offer(1, Offer((Put(b"k", b""),)))]))
@@ -106,8 +110,9 @@ async def test_node_without_a_leader_still_reports_its_history(autojump_clock: M
             leader.check_history(read_witness(f"test/{MARKS[1]}"))
 
 
-async def test_node_that_no_peer_has_seen_reports_no_history(autojump_clock: MockClock) -> None:
-    """Its directory may have been restored twice; the cluster would then refuse clients pinned to it."""
+async def test_node_that_no_peer_has_seen_reports_no_history_id(autojump_clock: MockClock) -> None:
+    """The node's directory may have been restored twice; the cluster would refuse clients that kept its
+    id."""
     async with running(3) as cluster:
         leader = await cluster.leader()
         await call(leader.submit, pack_batch(b"client", 1, 0, [pack_offer(1, Offer((Put(b"k", b""),)))]))
@@ -115,7 +120,7 @@ async def test_node_that_no_peer_has_seen_reports_no_history(autojump_clock: Moc
         assert leader.history == ""
 
 
-def test_client_pins_the_first_history_that_it_sees() -> None:
+def test_client_refuses_any_cluster_history_other_than_the_first_that_it_saw() -> None:
     pin = Pin()
     assert (pin.cluster, pin.history, pin.metadata) == (None, "", ())
     pin.observe("prod", "")
@@ -135,22 +140,22 @@ def test_client_pins_the_first_history_that_it_sees() -> None:
     ):
         with pytest.raises(WrongCluster, match=why):
             pin.observe(cluster, history)
-    assert pin.history == HERE, "what was refused changes nothing"
+    assert pin.history == HERE, "a refused history does not change the pin"
 
 
-def test_saved_pin_applies_from_the_start() -> None:
+def test_client_with_a_saved_history_id_refuses_another_cluster_on_first_contact() -> None:
     assert Pin("prod").metadata == ((MD_CLUSTER, "prod"),)
     kept = Pin(HERE)
     assert (kept.cluster, kept.history) == ("prod", HERE)
     with pytest.raises(WrongCluster):
         kept.observe("prod", ANEW)
     strange = Pin("größe")
-    assert strange.metadata == (), "metadata is ASCII: what the node says is looked at"
+    assert strange.metadata == (), "metadata must be ASCII, so the client checks the node's reply instead"
     with pytest.raises(WrongCluster):
         strange.observe("prod", "")
 
 
-def test_witness_round_trips_through_text() -> None:
+def test_history_id_round_trips_through_text() -> None:
     folders = [(NodeId(node), bytes([node]) * 8) for node in range(1, 12)]
     for cluster in ("prod", "a/b", "a/2.01020304", ""):
         for known in (folders[:1], folders[:3], folders):
@@ -180,5 +185,5 @@ def test_witness_round_trips_through_text() -> None:
         ("", False),
     ],
 )
-def test_a_history_stays_the_same_when_members_are_replaced(other, is_same):
+def test_history_ids_still_match_after_some_members_are_replaced(other, is_same):
     assert is_same_history("c/1.0000000a,2.0000000b", other) == is_same

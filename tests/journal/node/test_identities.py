@@ -1,4 +1,5 @@
-"""Peers are identified by their incarnation, and a disowned node stops sending to all peers."""
+"""Peers are identified by the id of their data directory (*incarnation*). A node that comes back with another
+one is *disowned*: it has lost its promises, and stops sending to all peers."""
 
 from __future__ import annotations
 
@@ -20,7 +21,7 @@ from .test_node import call
 ONE, TWO = b"11111111", b"22222222"
 
 
-async def test_incarnation_is_durable_before_the_peer_is_admitted(
+async def test_peers_data_directory_id_is_durable_before_its_messages_are_accepted(
     autojump_clock: MockClock,
 ) -> None:
     async with running(3) as cluster:
@@ -43,7 +44,9 @@ async def test_incarnation_is_durable_before_the_peer_is_admitted(
                 await admit(cluster.nodes[1], 2, ONE)
 
 
-async def test_only_members_are_recorded(autojump_clock: MockClock) -> None:
+async def test_node_may_change_its_data_directory_only_before_it_becomes_a_member(
+    autojump_clock: MockClock,
+) -> None:
     """A node may lose its directory and retry before it becomes a member, but not afterwards."""
     async with running(3) as cluster:
         leader = await cluster.leader()
@@ -60,7 +63,9 @@ async def test_only_members_are_recorded(autojump_clock: MockClock) -> None:
         assert leader.status().health == "ok"
 
 
-async def test_disowned_node_sends_nothing_even_after_a_restart(autojump_clock: MockClock) -> None:
+async def test_node_told_that_it_lost_its_data_directory_sends_nothing_even_after_a_restart(
+    autojump_clock: MockClock,
+) -> None:
     async with running(3) as cluster:
         old = await cluster.leader()
         number = int(old.config.node)
@@ -103,7 +108,9 @@ async def silent(cluster: Cluster, number: int) -> None:
     assert heard == set(cluster.nodes) - {number}
 
 
-async def test_refusal_for_another_reason_is_only_reported(autojump_clock: MockClock) -> None:
+async def test_node_refused_by_a_peer_of_another_cluster_reports_it_and_keeps_participating(
+    autojump_clock: MockClock,
+) -> None:
     async with running(3) as cluster:
         leader = await cluster.leader()
         node = next(node for node in cluster.nodes.values() if node is not leader)
@@ -121,7 +128,8 @@ async def test_refusal_for_another_reason_is_only_reported(autojump_clock: MockC
 async def test_node_refused_by_a_leader_that_still_sends_to_it_raises_an_alarm(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """This happens if it was revoked and the leader's release still sends to revoked peers."""
+    """This happens if the node's certificate is revoked, and the leader's version still sends to such
+    peers."""
     async with running(3) as cluster:
         leader = await cluster.leader()
         node = next(node for node in cluster.nodes.values() if node is not leader)
@@ -131,7 +139,7 @@ async def test_node_refused_by_a_leader_that_still_sends_to_it_raises_an_alarm(
         assert node.alarms() == (("refused", "the leader refuses it, so it has no vote: revoked"),)
 
 
-async def test_pending_peer_admissions_fail_when_the_node_stops(autojump_clock: MockClock) -> None:
+async def test_pending_peer_handshakes_fail_when_the_node_stops(autojump_clock: MockClock) -> None:
     async with running(1) as cluster:
         node = await cluster.leader()
         answers: list[NodeId | JournalError] = []

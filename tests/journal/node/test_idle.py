@@ -1,4 +1,4 @@
-"""An idle node takes few turns and ticks, and returns to its normal tick rate when work arrives."""
+"""An idle node runs its event loop and ticks rarely, and returns to its normal rate when work arrives."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ MINUTE_S = 60.0
 
 @pytest.fixture
 def turns(monkeypatch: pytest.MonkeyPatch) -> Counter[AlarmDriver]:
-    """Count the turns of each node, by driver."""
+    """Count the event-loop iterations of each node, by driver."""
     counts: Counter[AlarmDriver] = Counter()
     run = AlarmDriver.run
 
@@ -34,7 +34,7 @@ def turns(monkeypatch: pytest.MonkeyPatch) -> Counter[AlarmDriver]:
     return counts
 
 
-async def test_idle_node_takes_about_one_turn_per_heartbeat(
+async def test_idle_node_runs_about_one_loop_iteration_per_heartbeat(
     turns: Counter[AlarmDriver], autojump_clock: trio.testing.MockClock
 ) -> None:
     async with running(3) as cluster:
@@ -47,8 +47,8 @@ async def test_idle_node_takes_about_one_turn_per_heartbeat(
         assert cluster.leader_now() is leader
         heartbeats = MINUTE_S / leader.config.paxos.heartbeat_interval_s
         followers = sorted(turns.values())[:2]
-        assert max(followers) <= heartbeats + 10, "housekeeping has its turn together with a heartbeat"
-        assert turns[leader.parts.driver] <= heartbeats + 10, "what is answered waits for the next one"  # type: ignore[index]
+        assert max(followers) <= heartbeats + 10, "housekeeping runs when a heartbeat arrives"
+        assert turns[leader.parts.driver] <= heartbeats + 10, "replies wait for the next heartbeat"  # type: ignore[index]
 
 
 def ticks_of(node: Node) -> list[float]:
@@ -64,8 +64,10 @@ def ticks_of(node: Node) -> list[float]:
     return ticks
 
 
-async def test_reads_and_keep_alives_need_no_ticks(autojump_clock: trio.testing.MockClock) -> None:
-    """In an idle cluster, agents, schedulers and the API send little else, but send these constantly."""
+async def test_reads_and_keep_alives_do_not_raise_an_idle_nodes_tick_rate(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    """Agents, schedulers and the API send reads and keep-alives constantly, even in an idle cluster."""
     async with running(3) as cluster:
         leader = await cluster.leader()
         await submit(leader, Offer((LeaseGrant(7, 10_000),)))

@@ -14,7 +14,7 @@ names = st.text("ab/", max_size=4).map(str.encode)
 keys = names.filter(bool)
 
 
-def test_prefixes_that_are_covered_are_left_out() -> None:
+def test_prefixes_covered_by_a_shorter_prefix_are_dropped() -> None:
     assert outermost([]) == ()
     assert outermost([b"a", b""]) == ()
     assert outermost([b"b", b"a", b"ab", b"a", b"c/d"]) == (b"a", b"b", b"c/d")

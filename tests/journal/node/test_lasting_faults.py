@@ -71,7 +71,7 @@ async def test_deposed_leaders_expiry_does_not_revoke_a_renewed_lease(autojump_c
         await submit(old, Offer((LeaseGrant(7, 5_000),)))
         await trio.sleep(4.6)
         cluster.isolate(old)
-        offer_and_leave(old)  # puts the expiry in the second open slot, beyond a single no-op
+        offer_and_leave(old)  # puts the expiry in the second unchosen slot, beyond a single no-op
         await cluster.until(lambda: old.slots_in_flight == 2)
         new = await cluster.leader(other_than=1)
         assert await call(new.keep_alive, 7) == 5_000
@@ -112,7 +112,7 @@ async def test_leader_that_reaches_a_majority_but_cannot_commit_raises_an_alarm_
 
 
 @pytest.mark.parametrize("sync_s", [6, inf])
-async def test_a_leader_stays_and_confirms_reads_if_no_disk_is_better(autojump_clock, sync_s):
+async def test_leader_stays_and_confirms_reads_if_all_disks_are_equally_slow(autojump_clock, sync_s):
     async with led_by_1() as (cluster, leader):
         ballot = leader.ballot
         set_syncs(cluster, sync_s)
@@ -134,7 +134,7 @@ async def test_leader_survives_a_write_that_takes_several_slow_syncs(autojump_cl
         assert leader.ballot == ballot
 
 
-async def test_full_leader_that_reaches_one_follower_is_replaced(autojump_clock):
+async def test_leader_with_a_full_disk_that_reaches_only_one_follower_is_replaced(autojump_clock):
     async with led_by_1() as (cluster, old):
         cluster.network.cut |= {(1, 3), (3, 1)}
         await trio.sleep(2)
@@ -145,7 +145,7 @@ async def test_full_leader_that_reaches_one_follower_is_replaced(autojump_clock)
 
 
 @pytest.mark.parametrize("sync_s", [long(1), 4])
-async def test_slow_disks_elect_at_the_first_ballot(autojump_clock, sync_s):
+async def test_election_succeeds_at_the_first_ballot_on_slow_disks(autojump_clock, sync_s):
     async with led_by_1() as (cluster, old):
         set_syncs(cluster, sync_s)
         await submit(old, put("k"))
@@ -174,7 +174,8 @@ async def test_slow_leader_that_depends_on_a_repeatedly_hanging_disk_is_replaced
 
 
 async def write_with_slow_disks(cluster, slow, seconds):
-    """Only node 3 reaches all others. Return whether there was an election."""
+    """Slow the disks of nodes ``slow``, and write through node 3, the only one that reaches all others.
+    Return whether there was an election."""
     cluster.network.cut |= {link for a in (1, 2) for b in (4, 5) for link in ((a, b), (b, a))}
     ballot = cluster.nodes[3].ballot
     for number in slow:
@@ -212,14 +213,14 @@ async def leave_3_far_behind(cluster):
     await trio.sleep(1)
 
 
-async def test_a_removal_does_not_count_on_a_node_that_lags_far(autojump_clock):
+async def test_member_removal_is_refused_if_the_new_quorum_needs_a_node_that_lags_far(autojump_clock):
     async with led_by_1() as (cluster, leader):
         await leave_3_far_behind(cluster)
         with pytest.raises(ChangeRefused, match="node 3 lags"):
             await call(leader.change_members, Remove(2))
 
 
-async def test_a_removal_waits_for_a_disk_that_is_only_slow(autojump_clock):
+async def test_member_removal_succeeds_if_a_remaining_voters_disk_is_merely_slow(autojump_clock):
     async with led_by_1() as (cluster, leader):
         cluster.storages[2].sync_s = 2
         await submit(leader, put("k"))
@@ -241,7 +242,7 @@ async def test_reads_do_not_wait_for_a_needed_follower_to_catch_up(autojump_cloc
 
 
 @pytest.mark.parametrize("syncs_s", [(1, 1, 1), (0, 2, 2), (0, 1.5, 0)])
-async def test_a_transfer_allows_for_slow_disks(autojump_clock, syncs_s):
+async def test_leadership_transfer_succeeds_on_slow_disks(autojump_clock, syncs_s):
     async with led_by_1() as (cluster, old):
         for disk, sync_s in zip(cluster.storages.values(), syncs_s, strict=True):
             disk.sync_s = sync_s
@@ -260,7 +261,7 @@ async def test_no_other_node_campaigns_while_the_successor_syncs_its_promise(aut
 
 
 @pytest.mark.parametrize("hung", [(3,), (2, 3)])
-async def test_stall_is_logged_and_blocks_restarts(autojump_clock, hung):
+async def test_hung_disk_is_logged_and_reported_in_the_nodes_health(autojump_clock, hung):
     def missing(number):
         status = cluster.nodes[number].status()
         return what_is_missing([NodeView(number, "", None, status.role, status, "")])
@@ -294,7 +295,7 @@ async def test_removal_and_transfer_do_not_rely_on_a_follower_whose_disk_hangs(a
 
 
 @pytest.mark.parametrize(("hung", "error"), [(2, ChangeRefused), (1, NotLeader)])
-async def test_a_removal_does_not_count_on_a_disk_that_hangs_unnoticed(autojump_clock, hung, error):
+async def test_member_removal_fails_if_an_idle_remaining_voters_disk_hangs(autojump_clock, hung, error):
     async with led_by_1() as (cluster, leader):
         cluster.storages[hung].sync_s = inf
         await trio.sleep(10)
@@ -333,7 +334,7 @@ async def test_a_forwarded_offer_is_served_after_a_renewal_has_overtaken_it(auto
 
 
 @pytest.mark.parametrize("pause_s", [0, 0.3])
-async def test_a_large_offer_that_is_repeated_in_flight_is_stored_once(autojump_clock, pause_s):
+async def test_large_offer_retried_while_in_flight_is_proposed_once(autojump_clock, pause_s):
     async with led_by_1() as (cluster, leader):
         set_syncs(cluster, 1)
         batch, results = pack_batch(b"client", 0, 0, [pack_offer(1, put("k", "v" * 300_000))]), []
@@ -346,7 +347,7 @@ async def test_a_large_offer_that_is_repeated_in_flight_is_stored_once(autojump_
 
 
 @pytest.mark.parametrize("number", [long(1), 2])
-async def test_slow_disks_are_not_taken_for_thin_links(autojump_clock, number):
+async def test_slow_disks_do_not_make_congestion_control_throttle_large_writes(autojump_clock, number):
     async with led_by_1() as (cluster, leader):
         set_syncs(cluster, 1)
         await submit(leader, put("k"))
@@ -356,7 +357,7 @@ async def test_slow_disks_are_not_taken_for_thin_links(autojump_clock, number):
         await cluster.until(lambda: leader.space.revision == 31, within_s=4.5)
 
 
-async def test_late_tick_that_leaves_the_timer_unchanged_runs_only_once(autojump_clock):
+async def test_overdue_tick_runs_only_once_even_if_the_timer_is_not_rescheduled(autojump_clock):
     async with led_by_1() as (_cluster, leader):
         now = trio.current_time()
         leader._tick_at, leader._tick_late_at = now + leader.config.tick_interval_s, now

@@ -19,7 +19,9 @@ async def restarted(cluster, leases):
 
 
 @pytest.mark.parametrize(("apart_s", "ends_after_s"), [(0.1, TTL_S), (1.2, 5 * 1.2 + TTL_S)])
-async def test_only_late_first_renewals_delay_expiry(autojump_clock, apart_s, ends_after_s):
+async def test_new_leader_delays_lease_expiry_only_if_first_renewals_arrive_late(
+    autojump_clock, apart_s, ends_after_s
+):
     async with running(1) as cluster:
         leases = range(1, 6)
         leader = await restarted(cluster, leases)
@@ -33,7 +35,7 @@ async def test_only_late_first_renewals_delay_expiry(autojump_clock, apart_s, en
         assert set(leader.space.leases) == set(leases)
 
 
-async def test_deferred_handshakes_delay_expiry_by_at_most_ten_ttls(autojump_clock):
+async def test_clients_waiting_to_connect_delay_lease_expiry_by_at_most_ten_ttls(autojump_clock):
     async with running(1) as cluster:
         leader = await restarted(cluster, [])
         for second in range(10 * TTL_S + 2):
@@ -43,7 +45,7 @@ async def test_deferred_handshakes_delay_expiry_by_at_most_ten_ttls(autojump_clo
         assert not leader.space.leases
 
 
-def test_a_long_lease_gains_ten_minutes_at_most():
+def test_grace_period_extends_a_long_lease_by_at_most_ten_minutes():
     grace = GracePeriod(0.0)
     grace.note_client_delayed(3_000.0)
     assert grace.ends_at(3_600.0) == 4_200.0

@@ -17,7 +17,9 @@ with_and_without_bug = pytest.mark.parametrize("is_planted", [False, True])
 
 
 @with_and_without_bug
-async def test_no_expiry_is_queued_behind_a_revocation(autojump_clock, monkeypatch, is_planted):
+async def test_lease_revoked_and_granted_again_is_not_ended_by_the_old_grants_expiry(
+    autojump_clock, monkeypatch, is_planted
+):
     if is_planted:
         monkeypatch.setattr(LeaseKeeper, "_spared", lambda self: self._renewing)
     async with forwarded() as world:
@@ -40,7 +42,9 @@ async def test_rejected_revocation_does_not_prevent_expiry(autojump_clock):
 
 
 @with_and_without_bug
-async def test_no_expiry_is_queued_behind_an_earlier_leaders_entries(autojump_clock, monkeypatch, is_planted):
+async def test_new_leader_does_not_expire_a_lease_regranted_in_its_predecessors_pending_entries(
+    autojump_clock, monkeypatch, is_planted
+):
     if is_planted:
         monkeypatch.setattr(LeaseKeeper, "_has_folded_inherited", lambda self: True)
     async with forwarded() as world:
@@ -63,7 +67,7 @@ async def test_no_expiry_is_queued_behind_an_earlier_leaders_entries(autojump_cl
 
 @with_and_without_bug
 @pytest.mark.parametrize("is_looked_at", [False, True])
-def test_an_id_that_waits_to_expire_may_be_granted_again(monkeypatch, is_planted, is_looked_at):
+def test_overdue_lease_id_that_is_granted_again_does_not_expire(monkeypatch, is_planted, is_looked_at):
     if is_planted:
         monkeypatch.setattr(LeaseClock, "_is_same_grant", lambda *_: True)
     clock, leases = LeaseClock(10), {7: Lease(SHORT_MS, 1)}

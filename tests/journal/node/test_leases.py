@@ -19,7 +19,7 @@ ENDS = 4
 
 
 def bound(lease: int, keys: int = 1) -> Offer:
-    """Grant a lease with some keys."""
+    """Return an offer that grants ``lease`` and attaches ``keys`` keys to it."""
     puts = (Put(b"of/%03d/%d" % (lease, key), b"", lease) for key in range(keys))
     return Offer(mutations=(LeaseGrant(lease, TTL_MS), *puts))
 
@@ -70,7 +70,7 @@ async def test_expiry_progress_survives_leader_changes(autojump_clock: MockClock
 
 
 async def fewer(cluster: Cluster, than: int) -> int:
-    """Wait until the leader has fewer leases; return how many."""
+    """Wait until the leader has fewer leases than ``than``; return how many it has."""
     leader = await cluster.leader()
     await cluster.until(lambda: len(leader.space.leases) < than)
     return len(leader.space.leases)
@@ -160,7 +160,7 @@ def _all_at_once(patch: pytest.MonkeyPatch) -> None:
         test_expiry_batch_is_bounded_by_keys_but_never_splits_a_lease,
     ],
 )
-async def test_planted_unbatched_expiry_is_detected(
+async def test_batching_tests_fail_if_all_overdue_leases_expire_at_once(
     test: object, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
 ) -> None:
     _all_at_once(monkeypatch)

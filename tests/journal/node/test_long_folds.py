@@ -36,7 +36,7 @@ async def keep_alive(node, lease):
 
 
 async def begin_long_fold(cluster, *mutations):
-    """Grant the leases 1 and 2, and return the leader once it is halfway through the fold."""
+    """Grant leases 1 and 2, submit an offer that takes ``FOLD_S`` to fold, and return the leader mid-fold."""
     leader = await cluster.leader()
     await submit(leader, Offer(mutations=(LeaseGrant(1, TTL_S * 1000), LeaseGrant(2, TTL_S * 1000))))
     cluster.nursery.start_soon(_offer, leader, Offer(mutations=(LONG, *mutations)))
@@ -82,7 +82,7 @@ async def test_renewal_that_waited_for_the_fold_gets_a_full_ttl(autojump_clock):
         assert {1, 3} <= leader.space.leases.keys()
 
 
-async def test_a_leader_that_inherits_the_offer_keeps_leases_alive_too(autojump_clock):
+async def test_new_leader_renews_leases_while_it_folds_its_predecessors_slow_offer(autojump_clock):
     async with running(3) as cluster:
         old = await begin_long_fold(cluster)
         await cluster.kill(old.config.node)

@@ -91,12 +91,12 @@ async def test_the_leader_can_be_removed(autojump_clock: MockClock) -> None:
         assert number not in {member.node for member in new.newest_members}
         await submit(new, put("b"))
         await trio.sleep(10)
-        assert old.status().role == "follower", "who was removed does not stand"
+        assert old.status().role == "follower", "a removed node does not campaign"
         assert await cluster.leader() is new
 
 
 async def test_removed_node_is_not_needed_once_the_change_is_acknowledged(autojump_clock: MockClock) -> None:
-    """Found by the simulator (seed 281): slots of the old membership were still open, so with the removed
+    """Found by the simulator (seed 281): slots of the old membership were undecided, so with the removed
     node shut down and another one lost, they could never be chosen."""
     async with running(4) as cluster:
         leader = await cluster.leader()
@@ -157,7 +157,9 @@ async def test_change_proposed_by_the_previous_leader_is_not_undone(autojump_clo
         assert removed not in newest.voter_ids and other in newest.voter_ids and 9 in newest.nodes
 
 
-async def test_a_change_waits_until_the_one_before_is_settled(autojump_clock: MockClock) -> None:
+async def test_membership_change_is_refused_while_the_previous_one_is_in_progress(
+    autojump_clock: MockClock,
+) -> None:
     async with running(3) as cluster:
         leader = await cluster.leader()
         number = int(leader.config.node)
@@ -187,7 +189,7 @@ async def test_a_lost_node_is_replaced(autojump_clock: MockClock) -> None:
         await cluster.converge()
 
 
-async def test_a_learner_serves_reads_and_does_not_count(autojump_clock: MockClock) -> None:
+async def test_learner_replicates_data_but_does_not_count_towards_a_quorum(autojump_clock: MockClock) -> None:
     async with running(3) as cluster:
         await submit(await cluster.leader(), put("a"))
         await cluster.join(4)
@@ -203,7 +205,7 @@ async def test_a_learner_serves_reads_and_does_not_count(autojump_clock: MockClo
         assert learner.space.revision == 1
 
 
-async def test_a_step_that_would_lose_the_majority_is_refused_with_the_reason(
+async def test_change_that_would_lose_the_majority_is_refused_with_the_reason(
     autojump_clock: MockClock,
 ) -> None:
     async with running(3) as cluster:
@@ -278,7 +280,7 @@ async def test_invalid_changes_are_refused(autojump_clock: MockClock) -> None:
 
 
 async def change_now(cluster: Cluster, what: MemberChange) -> None:
-    """Try once, after the previous change has taken effect."""
+    """Request a membership change once, without retries, after the previous one has taken effect."""
     leader = await cluster.leader()
     await cluster.until(lambda: leader.status().members == leader.newest_members)
     await call(leader.change_members, what)

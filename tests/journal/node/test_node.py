@@ -63,7 +63,7 @@ async def test_a_follower_refuses_offers_and_names_the_leader(autojump_clock: Mo
         assert caught.value.endpoint == endpoint_of(leader.config.node)
 
 
-async def test_an_offer_survives_the_leader_and_is_applied_once(autojump_clock: MockClock) -> None:
+async def test_offer_retried_after_the_leader_dies_is_applied_once(autojump_clock: MockClock) -> None:
     async with running(3) as cluster:
         leader = await cluster.leader()
         number = int(leader.config.node)
@@ -149,8 +149,10 @@ async def test_read_at_a_revision_waits_for_it_or_fails_as_in_the_future(
             await barrier(leader, at_least=99, linearizable=False)
 
 
-async def test_concurrent_claims_never_pass_their_bound(autojump_clock: MockClock) -> None:
-    """Twenty offers race for ten: the fold lets exactly ten through, whatever was in flight."""
+async def test_concurrent_decrements_never_take_a_counter_below_its_minimum(
+    autojump_clock: MockClock,
+) -> None:
+    """Twenty offers each take 1 from a counter of 10 with minimum 0; exactly ten are accepted."""
     from journal.offers import Adjust
 
     async with running(3) as cluster:
@@ -172,7 +174,7 @@ async def test_concurrent_claims_never_pass_their_bound(autojump_clock: MockCloc
         assert {verdict.reason for verdict in verdicts if isinstance(verdict, Rejected)} == {Reason.BOUNDS}
 
 
-async def test_an_offer_that_reads_a_key_in_flight_waits_and_is_rejected_without_a_slot(
+async def test_offer_that_conflicts_with_an_in_flight_write_is_rejected_without_being_proposed(
     autojump_clock: MockClock,
 ) -> None:
     async with running(3) as cluster:
@@ -245,7 +247,7 @@ async def test_leadership_moves_on_request(autojump_clock: MockClock) -> None:
             await call((await cluster.leader()).transfer_leadership, NodeId(9))
 
 
-async def test_a_stopping_leader_hands_over_first(autojump_clock: MockClock) -> None:
+async def test_stopping_leader_transfers_leadership_first(autojump_clock: MockClock) -> None:
     async with running(3) as cluster:
         leader = await cluster.leader()
         await submit(leader, put("a"))
@@ -344,7 +346,7 @@ async def test_learn_request_is_answered_only_after_the_chosen_value_is_written(
         assert fifth.space.get(b"chosen") is not None
 
 
-async def test_a_quorum_without_the_leaders_disk_commits(autojump_clock: MockClock) -> None:
+async def test_followers_commit_an_offer_while_the_leaders_disk_is_stalled(autojump_clock: MockClock) -> None:
     async with running(3) as cluster:
         leader = await cluster.leader()
         number = int(leader.config.node)
@@ -444,7 +446,7 @@ async def test_write_queue_of_a_slow_disk_is_bounded(autojump_clock: MockClock) 
         await submit(leader, put("last"))
 
 
-async def test_write_queue_bound_holds_within_a_single_turn(autojump_clock: MockClock) -> None:
+async def test_write_queue_bound_holds_for_accepts_that_arrive_together(autojump_clock: MockClock) -> None:
     """Found by the simulator: messages that arrived together were counted only after all were processed."""
     bound = 20_000
     async with running(3, Limits(write_queue_bytes_max=bound)) as cluster:
@@ -487,7 +489,7 @@ async def test_leader_with_a_full_write_queue_stops_proposing(
         assert len(done) == 20
 
 
-async def test_a_leader_whose_disk_hangs_hands_over(autojump_clock: MockClock, monkeypatch) -> None:
+async def test_leader_whose_disk_hangs_transfers_leadership(autojump_clock: MockClock, monkeypatch) -> None:
     monkeypatch.setattr("journal.paxos.election.ElectionTimer.plan_challenge", lambda *_: None)  # as in 1.0.0
     async with running(3, Limits(write_queue_bytes_max=5_000)) as cluster:
         leader = await cluster.leader()

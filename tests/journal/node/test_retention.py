@@ -58,12 +58,12 @@ def test_retention_record_overrides_node_options_which_override_the_defaults(rec
     ],
     ids=range(8),
 )
-def test_a_malformed_record_is_refused(record):
+def test_malformed_retention_record_is_refused(record):
     with pytest.raises(ValueError, match=r"expected|unknown"):
         effective_retention(record)
 
 
-def test_ages_use_bounded_memory_and_never_overestimate():
+def test_revision_ages_use_bounded_memory_and_are_never_overestimated():
     ages, now = RevisionAges(), 0
     for now in range(0, 30 * 24 * HOUR_S, 20):
         ages.note(now, now)
@@ -96,7 +96,7 @@ def test_history_limit_shrinks_with_free_space_only_if_bounded_by_size():
     assert history_bytes_max(Retention(hours=1), available=0, **sizes) is None
 
 
-async def test_a_new_journal_gets_the_default_before_any_offer_and_only_once(autojump_clock):
+async def test_new_journal_gets_the_default_retention_once_and_before_any_client_offer(autojump_clock):
     async with running(3, bounds_history=True) as cluster:
         leader = await cluster.leader()
         assert await submit(leader, put("first")) == [2]
@@ -106,8 +106,8 @@ async def test_a_new_journal_gets_the_default_before_any_offer_and_only_once(aut
         assert leader.status().retention == Retention(72, 0, 10, True)
 
 
-async def test_an_existing_journal_is_never_given_the_default(autojump_clock):
-    """The node crashes before its fold is stored, so it is elected at revision 0."""
+async def test_journal_with_existing_data_does_not_get_the_default_retention(autojump_clock):
+    """The node crashes before its fold results are stored, so its journal looks empty when it is elected."""
     async with running(1, flush_interval_s=3600.0) as cluster:
         await submit(await cluster.leader(), put("old"))
         await cluster.kill(1)
@@ -120,7 +120,7 @@ async def test_an_existing_journal_is_never_given_the_default(autojump_clock):
 
 
 @pytest.mark.slow
-async def test_the_retention_changes_while_the_cluster_runs(autojump_clock):
+async def test_retention_change_takes_effect_without_a_restart(autojump_clock):
     async with running(3) as cluster:
         leader = await cluster.leader()
         [old] = await submit(leader, put("old"))
@@ -160,7 +160,7 @@ async def test_revision_ages_survive_a_restart(autojump_clock):
         await cluster.until(lambda: leader.space.compacted == old, within_s=5)
 
 
-async def test_a_malformed_record_keeps_everything_and_raises_the_alarm(autojump_clock):
+async def test_malformed_retention_record_keeps_all_history_and_raises_an_alarm(autojump_clock):
     async with running(1, retain_revisions=1) as cluster:
         leader = await cluster.leader()
         await submit(leader, Offer((Put(KEY, b"3 days"),)), put("a"), put("b"))
@@ -170,12 +170,14 @@ async def test_a_malformed_record_keeps_everything_and_raises_the_alarm(autojump
 
 
 @pytest.mark.parametrize("rule", ["r", "bus/r"])
-async def test_compaction_stops_at_events_that_are_not_routed(autojump_clock, rule):
+async def test_compaction_keeps_revisions_that_event_rules_have_not_processed_unless_forced_or_full(
+    autojump_clock, rule
+):
     limits = Limits(disk_reserve_bytes=200_000)
     async with running(1, limits, workload=ClusterWorkload()) as cluster:
         leader = await cluster.leader()
         await submit(leader, put("a"), put("b"))
-        assert await compact(leader, 1) == 1, "without a rule nobody waits"
+        assert await compact(leader, 1) == 1, "without a rule, no events need routing"
         await submit(leader, Offer((Put(rule_key(rule), b""),)), *map(put, "cdef"))
         assert await compact(leader, 7) == 3, "a rule needs what follows its creation"
         await submit(leader, Offer((Put(ROUTED, Routed(revision=4).pack()),)))

@@ -231,7 +231,7 @@ async def test_tails_behind_an_installed_snapshot_get_revision_compacted(autojum
         await cluster.until(lambda: late.parts.catch_up.fetched)
         assert sorted(woken) == [False, True]
         first = watch.take()
-        assert first is not None, "nobody knows whether what it missed concerns it"
+        assert first is not None, "the skipped revisions may have changed its keys"
         with pytest.raises(RevisionCompacted):
             late.tails.read(Revision(first - 1), 1 << 20)
         with pytest.raises(RevisionCompacted):
@@ -271,7 +271,7 @@ async def test_a_new_node_starts_from_a_snapshot(autojump_clock: MockClock) -> N
         assert [m.node for m in cluster.nodes[4].status().members] == [1, 2, 3, 4]
 
 
-async def test_exactly_once_and_leases_survive_a_snapshot(autojump_clock: MockClock) -> None:
+async def test_offer_deduplication_and_leases_survive_a_snapshot(autojump_clock: MockClock) -> None:
     async with running(3, SMALL) as cluster:
         await load(cluster, 20)
         await cluster.converge()
@@ -316,7 +316,7 @@ async def test_without_the_dedupe_table_an_offer_would_be_applied_twice(
     monkeypatch.setattr(journal.snapshots.records, "FAMILIES", families)
     monkeypatch.setattr(journal.snapshots.records.walk, "__defaults__", (b"", families))
     with pytest.RaisesGroup(AssertionError, flatten_subgroups=True, allow_unwrapped=True):
-        await test_exactly_once_and_leases_survive_a_snapshot(autojump_clock)
+        await test_offer_deduplication_and_leases_survive_a_snapshot(autojump_clock)
 
 
 # -- interruptions ---------------------------------------------------------------------------------
@@ -342,7 +342,9 @@ class Lossy:
         cluster.network.post = some  # type: ignore[method-assign]
 
 
-async def test_lost_and_repeated_messages_cost_time_only(autojump_clock: MockClock) -> None:
+async def test_snapshot_transfer_completes_despite_lost_and_duplicated_messages(
+    autojump_clock: MockClock,
+) -> None:
     async with one_behind() as (cluster, _revisions):
         count = 0
 
@@ -382,13 +384,15 @@ async def test_interrupted_transfer_resumes_where_it_stopped(autojump_clock: Moc
         assert late.parts.catch_up._fetch is not None
         broken = False
         await cluster.until(lambda: late.parts.catch_up.fetched)
-        assert asks.count(b"") == 1, "it began once"
+        assert asks.count(b"") == 1, "the transfer started only once"
         assert asks == sorted(asks)
         await cluster.converge()
         same(cluster, 1, 3)
 
 
-async def test_transfer_restarts_if_the_senders_view_has_expired(autojump_clock: MockClock) -> None:
+async def test_transfer_restarts_if_the_sender_has_released_the_idle_snapshot(
+    autojump_clock: MockClock,
+) -> None:
     async with one_behind() as (cluster, _revisions):
         asks: list[bytes] = []
         broken = False
@@ -453,7 +457,7 @@ async def test_a_record_damaged_on_the_senders_disk_is_not_sent(autojump_clock: 
         assert cluster.nodes[3].space.get(b"key005") is not None
 
 
-async def test_snapshot_damaged_while_staged_is_not_installed(autojump_clock: MockClock) -> None:
+async def test_snapshot_damaged_on_the_receivers_disk_is_not_installed(autojump_clock: MockClock) -> None:
     async with one_behind() as (cluster, _revisions):
         storage = cluster.storages[3]
         assert isinstance(storage, MemoryStorage)
@@ -522,8 +526,8 @@ async def crash_at(cluster: Cluster, number: int, write: int, *, power: bool) ->
 
 
 async def put_back(cluster: Cluster, number: int, storage: MemoryStorage) -> None:
-    """Restore a stopped node's earlier storage. The others forget its later positions, so that it is not
-    disowned as an old copy."""
+    """Restore a stopped node's earlier storage. Its peers forget its later fsyncs, so that they do not detect
+    the rollback and make it stop voting."""
     others = [NodeId(other) for other in cluster.nodes if other != number]
     for _ in range(2):  # the second pass forgets positions that were in flight during the first
         for other in others:
@@ -536,7 +540,7 @@ async def put_back(cluster: Cluster, number: int, storage: MemoryStorage) -> Non
 @pytest.mark.parametrize(
     ("power", "stride"), in_ci(1, [(True, 5), (True, 1), (False, 1)]), ids=["some", "power lost", "killed"]
 )
-async def test_the_receiver_may_crash_at_every_step(
+async def test_receiver_catches_up_after_a_crash_at_any_write_of_the_transfer(
     autojump_clock: MockClock, power: bool, stride: int
 ) -> None:
     """The receiver crashes once before each write of the transfer, and catches up after every restart."""
@@ -568,7 +572,7 @@ async def test_the_receiver_may_crash_at_every_step(
         assert "FETCHING" in phases or power, "what is staged is not synced"
 
 
-async def test_the_sender_may_crash_at_every_chunk(autojump_clock: MockClock) -> None:
+async def test_receiver_catches_up_after_the_sender_crashes_mid_transfer(autojump_clock: MockClock) -> None:
     async with one_behind() as (cluster, _revisions):
         before = cluster.storages[3]
         assert isinstance(before, MemoryStorage)
@@ -589,7 +593,8 @@ async def test_the_sender_may_crash_at_every_chunk(autojump_clock: MockClock) ->
 
 
 async def test_node_installing_a_snapshot_votes_but_does_not_campaign(autojump_clock: MockClock) -> None:
-    """The others fail during a long installation. It must neither lead nor block another leader."""
+    """The other nodes fail during a long installation. The node must neither lead nor block another
+    leader."""
     async with one_behind(count=120) as (cluster, _revisions):
         storage = cluster.storages[3]
         assert isinstance(storage, MemoryStorage)
@@ -721,7 +726,9 @@ async def test_node_without_a_key_space_keeps_fetching_across_restarts(autojump_
 
 
 @pytest.mark.parametrize("slow_count", [1, 2])
-async def test_slow_source_is_abandoned_but_not_for_one_already_found_slow(autojump_clock, slow_count):
+async def test_receiver_switches_from_a_slow_sender_but_not_back_to_one_already_found_slow(
+    autojump_clock, slow_count
+):
     async def post_late(envelope):
         await trio.sleep(8)
         post([envelope])

@@ -72,7 +72,9 @@ def test_healthy_node_has_no_alarms_and_is_ready() -> None:
         ),
     ],
 )
-def test_alarms(changed: dict[str, Any], names: list[str], health: str, ready: str) -> None:
+def test_each_fault_gives_its_alarm_health_text_and_readiness(
+    changed: dict[str, Any], names: list[str], health: str, ready: str
+) -> None:
     facts = WELL | changed
     alarms = alarms_of(**facts)
     assert [alarm.name for alarm in alarms] == names
@@ -83,7 +85,12 @@ def test_alarms(changed: dict[str, Any], names: list[str], health: str, ready: s
 
 def test_every_alarm_has_a_test_case() -> None:
     assert READY_LAG_SLOTS_MAX == 100
-    covered = {name for mark in test_alarms.pytestmark for case in mark.args[1] for name in case[1]}
+    covered = {
+        name
+        for mark in test_each_fault_gives_its_alarm_health_text_and_readiness.pytestmark
+        for case in mark.args[1]
+        for name in case[1]
+    }
     assert covered == set(ALARMS)
 
 

@@ -19,7 +19,7 @@ from .test_snapshots import SMALL, compact, load, slots_of, trimmed
 pytestmark = pytest.mark.slow
 
 
-async def test_nothing_is_trimmed_that_is_not_compacted(autojump_clock: MockClock) -> None:
+async def test_log_is_not_trimmed_before_a_compaction(autojump_clock: MockClock) -> None:
     async with running(3, SMALL) as cluster:
         await load(cluster, 60)
         await trio.sleep(5)
@@ -122,11 +122,11 @@ async def test_the_leader_compacts_by_time(autojump_clock: MockClock) -> None:
         assert leader.space.compacted == leader.space.revision
 
 
-def test_forgetting_old_slot_sizes_does_not_allow_more_trimming() -> None:
+def test_slot_index_allows_no_extra_trimming_after_it_drops_old_slot_sizes() -> None:
     stretch = SlotIndex(Slot(1), Revision(0))
     for revision in range(1, 101):
         stretch.append(Revision(revision), entry_bytes=10)
     assert stretch.within(300) == 71
     stretch.forget(60)
     assert stretch.within(300) == 71
-    assert stretch.within(500) == 0, "among the forgotten ones: nobody can say where"
+    assert stretch.within(500) == 0, "the limit falls among slots whose sizes were dropped"

@@ -1,4 +1,4 @@
-"""The work of one turn of a node's loop is bounded, however much is queued; the next turn continues it."""
+"""The work of one iteration of a node's event loop is bounded; the next iteration continues it."""
 
 from __future__ import annotations
 
@@ -72,7 +72,9 @@ async def test_single_offer_over_the_work_limit_gets_its_own_slot(autojump_clock
         assert slots(leader) == [1, 500, 1]
 
 
-async def test_keys_deleted_by_range_or_revocation_count_as_work(autojump_clock: MockClock) -> None:
+async def test_keys_deleted_by_range_or_revocation_count_towards_an_entrys_work_limit(
+    autojump_clock: MockClock,
+) -> None:
     async with running(1, SMALL) as cluster:
         leader = await cluster.leader()
         for number in range(4):
@@ -116,7 +118,7 @@ def test_mass_responses_are_sent_in_bounded_batches() -> None:
     assert admission.idle and not admission.failed
 
 
-def test_offers_answered_without_a_slot_are_processed_in_bounded_batches() -> None:
+def test_leader_answers_a_bounded_number_of_duplicate_offers_at_a_time() -> None:
     space = Space(MemoryStorage())
     offers = [pack_offer(number, put("a")) for number in range(1, 61)]
     space.fold(Slot(1), pack_offers(0, [pack_batch(b"c", 0, 0, offers)]))
@@ -127,7 +129,7 @@ def test_offers_answered_without_a_slot_are_processed_in_bounded_batches() -> No
     assert len(answers) == 3  # of 60 each
 
 
-def test_work_estimate_of_an_offer() -> None:
+def test_work_estimate_of_an_offer_grows_with_its_operations() -> None:
     def cost(*mutations: Any, **conditions: Any) -> int:
         return work_of(offer_to_raw(1, Offer(mutations=mutations, **conditions)))
 
@@ -139,7 +141,7 @@ def test_work_estimate_of_an_offer() -> None:
     assert Space(MemoryStorage()).work_of(reaching, 100) == OFFER + OPERATION
 
 
-def test_log_reads_for_labels_are_bounded_per_tick() -> None:
+def test_log_reads_to_name_conflicting_offers_are_bounded_per_tick() -> None:
     world = World()
     slots = 60
     for number in range(slots):
@@ -159,7 +161,7 @@ def smallest(client: bytes, first: int, offers: int) -> bytes:
     return pack_batch(client, 0, 0, [pack_offer(first + number, many) for number in range(offers)])
 
 
-def test_a_large_message_is_checked_over_several_turns() -> None:
+def test_large_batch_is_validated_over_several_loop_iterations() -> None:
     taken: list[bytes] = []
     arrivals = Arrivals(LIMITS, lambda batch, _reply: taken.append(batch.client))
     answers: list[Any] = []
@@ -175,7 +177,7 @@ def test_a_large_message_is_checked_over_several_turns() -> None:
     assert taken == [b"large", b"small"] and answers == []
 
 
-def test_unvalidated_bytes_are_bounded() -> None:
+def test_batches_awaiting_validation_are_bounded_in_bytes() -> None:
     message = smallest(b"large", 1, 20)
     limits = replace(LIMITS, inflight_bytes_max=3 * len(message))
     taken: list[RawBatch] = []
@@ -190,7 +192,7 @@ def test_unvalidated_bytes_are_bounded() -> None:
     assert len(taken) == 6
 
 
-def test_burst_of_batches_is_validated_over_several_turns_in_order() -> None:
+def test_burst_of_batches_is_validated_in_order_over_several_loop_iterations() -> None:
     taken: list[RawBatch] = []
     arrivals = Arrivals(LIMITS, lambda batch, _reply: taken.append(batch))
     for number in range(20):

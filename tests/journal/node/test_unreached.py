@@ -44,5 +44,5 @@ def test_diagnosis_describes_connectivity_and_suggests_a_remedy(peers: list[Peer
         assert "`synod node --moved`" in diagnosis
 
 
-def test_non_member_gets_no_advice_to_move() -> None:
+def test_non_member_gets_no_advice_to_change_its_address() -> None:
     assert not diagnose_connectivity(NodeId(9), ENDPOINTS, [peer(1, connected=True)])

@@ -54,8 +54,8 @@ def test_no_commit_that_affects_a_tail_is_missed(batches: list[list[Offer]], wan
             assert first is None or folded.before < first <= folded.revision
 
 
-def test_a_key_put_and_deleted_in_one_offer_is_noticed() -> None:
-    """The fold has changed nothing, but the commit names the key."""
+def test_watch_is_notified_of_a_key_put_and_deleted_in_one_offer() -> None:
+    """The fold reports no change for such a key, but the commit names it."""
     space, watches = Space(MISSING), Watches()
     watch = Watch(interest([b"a/"]), lambda: None, Revision(1))
     watches.add(watch)
@@ -101,7 +101,7 @@ def test_earliest_pending_revision_counts_as_unsent_until_delivered() -> None:
     assert watches.unsent is None
 
 
-def test_a_watch_that_is_removed_leaves_nothing() -> None:
+def test_removed_watch_leaves_no_index_entries() -> None:
     watches = Watches()
     wanted = (interest([b"a", b"bb"]), interest([b"a"], [b"c"]), interest([], [b"c"]), interest([]))
     found = [Watch(each, lambda: None, Revision(1)) for each in wanted]
@@ -134,7 +134,7 @@ def test_tail_is_not_woken_again_before_it_has_read() -> None:
     assert (watch.take(), len(woken)) == (7, 2)
 
 
-def test_committed_returns_the_number_of_affected_tails() -> None:
+def test_watch_index_returns_the_number_of_tails_that_a_commit_affects() -> None:
     space, watches = Space(MISSING), Watches()
     for wanted in (interest([b"a"]), interest([], [b"a"]), interest([]), interest([b"b"])):
         watches.add(Watch(wanted, lambda: None, Revision(1)))

@@ -73,7 +73,9 @@ async def test_scrub_reports_nothing_on_intact_storage_during_compaction(autojum
         assert node.parts.care.found == 0 and not cluster.failures
 
 
-async def test_delete_compacted_mid_slot_is_not_reported_as_missing(autojump_clock: MockClock) -> None:
+async def test_scrub_does_not_report_a_deleted_key_compacted_partway_through_its_slot(
+    autojump_clock: MockClock,
+) -> None:
     async with running(1, LIMITS) as cluster:
         leader = await cluster.leader()
         await submit(leader, put("gone"))
@@ -110,7 +112,7 @@ async def test_scrub_detects_missing_records(autojump_clock: MockClock, family: 
         if family == CURRENT and int.from_bytes(sealed[12:20], "big") > compacted + 3:
             assert reported, key  # it was changed since the compaction
     if family in (IDENTIFIER, RECENT, BINDING):
-        assert not detected[True], "it is not needed, or nothing speaks of it"
+        assert not detected[True], "no other record implies these"
     else:
         assert detected[True] > (2 if family in (ENDED, HISTORY) else 5)
     assert sweep(storage) == []
