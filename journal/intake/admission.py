@@ -477,7 +477,7 @@ class Admission:
 
     def _settle(self, submission: Submission, index: int, verdict: Verdict) -> None:
         assert submission.verdicts[index] is None, index
-        submission.verdicts[index] = self._receipt(submission.raw, index, verdict)
+        submission.verdicts[index] = self._client_verdict(submission.raw, index, verdict)
         submission.missing -= 1
         if submission.missing == 0:
             self._release(submission)
@@ -487,11 +487,11 @@ class Admission:
         submission.missing = 0
         self._release(submission)
         if Rejected in map(type, verdicts):
-            submission.reply([self._receipt(submission.raw, *each) for each in enumerate(verdicts)])
+            submission.reply([self._client_verdict(submission.raw, *each) for each in enumerate(verdicts)])
         else:
             submission.reply(list(verdicts))
 
-    def _receipt(self, raw: RawBatch, index: int, verdict: Verdict) -> Verdict:
+    def _client_verdict(self, raw: RawBatch, index: int, verdict: Verdict) -> Verdict:
         """Return the verdict to send. A rejection is recorded, and gets the conflicting offer's label."""
         if not isinstance(verdict, Rejected):
             return verdict

@@ -127,14 +127,14 @@ def measure(
     """
     footprint = Footprint()
     sizes: dict[bytes, int] = {}
-    looked = RangeSet()
+    counted = RangeSet()
     for mutation in offer[6]:
         kind, key = mutation[:2]
         if kind == DELETE_RANGE:
-            for start, end, is_counted in looked.parts(key, mutation[2]):
+            for start, end, is_counted in counted.parts(key, mutation[2]):
                 if not is_counted:
                     yield from _count_range(space, start, end, footprint, limits)
-            looked.add(key, mutation[2])
+            counted.add(key, mutation[2])
         elif kind < LEASE_GRANT:
             if key not in sizes:
                 size = len(space.versions.current(key)[PAYLOAD])

@@ -57,7 +57,7 @@ class Inbox:
     def __init__(self, parts: Parts, node: Host, serve: Serve) -> None:
         self.messages: list[Envelope] = []
         self.limits = parts.env.config.limits
-        self._answers: list[tuple[float, Envelope]] = []
+        self._deferred_replies: list[tuple[float, Envelope]] = []
         """Heartbeat replies that only show liveness, each with its arrival time."""
         self._node = node
         self._clock = parts.env.clock
@@ -66,10 +66,10 @@ class Inbox:
         self._driver = parts.driver
         self._core = parts.core
         self._space = parts.space
-        self._checked = parts.checked
+        self._validator = parts.checked
         self._identities = parts.identities
         self._snapshots = parts.snapshots
-        self._care = parts.care
+        self._disk_repair = parts.care
         self._writer = parts.writer
         self._forwarder, self._receiver, self._serve = parts.forwarder, parts.receiver, serve
 
@@ -80,10 +80,10 @@ class Inbox:
         """Queue a received message, and wake the loop if it needs prompt handling."""
         if (
             type(envelope.message) is HeartbeatReply
-            and len(self._answers) < min(DEFERRED_REPLIES_MAX, self.limits.turn_answers_max)
+            and len(self._deferred_replies) < min(DEFERRED_REPLIES_MAX, self.limits.turn_answers_max)
             and not self._core.awaits_answers
         ):
-            self._answers.append((self._clock.now(), envelope))
+            self._deferred_replies.append((self._clock.now(), envelope))
         elif len(self.messages) < INBOX_MESSAGES_MAX:
             self.messages.append(envelope)
             if type(envelope.message) in IDLE_MESSAGES or self._is_about_renewals(envelope.message):
@@ -99,12 +99,12 @@ class Inbox:
             return message.kind == Kind.KEEP_ALIVES
         return type(message) is Forwarded and self._forwarder.awaits_renewals(message.number)
 
-    def _step_answers(self) -> int:
+    def _step_deferred_replies(self) -> int:
         """Process the deferred heartbeat replies, each as of its arrival time; return their number."""
-        answers, self._answers = self._answers, []
-        for came_at, envelope in answers:
+        answers, self._deferred_replies = self._deferred_replies, []
+        for arrived_at, envelope in answers:
             if not self._identities.disowned:
-                self._step_one(envelope, came_at)
+                self._step_one(envelope, arrived_at)
         return len(answers)
 
     def _step_one(self, envelope: Envelope, now: float) -> None:
@@ -115,14 +115,14 @@ class Inbox:
 
     def step(self, now: float) -> None:
         """Process queued messages in order, up to one loop iteration's budget; the rest stay queued."""
-        messages_max = self.limits.turn_answers_max - self._step_answers()
+        messages_max = self.limits.turn_answers_max - self._step_deferred_replies()
         inbox = self.messages
         if not inbox:
             return
         self.messages = []
-        limits, checked, step = self.limits, self._checked, self._core.step
+        limits, checked, step = self.limits, self._validator, self._core.step
         if len(inbox) > messages_max:
-            self._leave(inbox, messages_max)
+            self._requeue_from(inbox, messages_max)
         if self._identities.disowned:
             return
         taken, work_max = 0, checked.work + limits.turn_work_max
@@ -133,7 +133,7 @@ class Inbox:
                     if self._is_write_queue_full(taken):
                         continue
                     if isinstance(message, Learned) and not checked.prepare(message.entries, work_max):
-                        self._leave(inbox, index)
+                        self._requeue_from(inbox, index)
                         return
                     taken += message_bytes(message)
                     step(envelope, now)
@@ -144,7 +144,7 @@ class Inbox:
                 else:
                     step(envelope, now)
                 if checked.work >= work_max:
-                    self._leave(inbox, index + 1)
+                    self._requeue_from(inbox, index + 1)
                     return
             except ProtocolViolation as violation:
                 self._logger.warning("peer.violation", peer=envelope.sender, reason=str(violation))
@@ -159,7 +159,7 @@ class Inbox:
         elif isinstance(message, SNAPSHOT_MESSAGES):
             self._snapshots.step(envelope, now)
         elif isinstance(message, REPAIR_MESSAGES):
-            answers, repaired = self._care.step(envelope.sender, message, self._space)
+            answers, repaired = self._disk_repair.step(envelope.sender, message, self._space)
             self._node.send(answers)
             self._writer.log(repaired)
         elif isinstance(message, (Heartbeat, HeartbeatReply)):
@@ -170,7 +170,7 @@ class Inbox:
             if not self._identities.disowned:
                 self._core.step(envelope, now)
 
-    def _leave(self, inbox: list[Envelope], index: int) -> None:
+    def _requeue_from(self, inbox: list[Envelope], index: int) -> None:
         """Put ``inbox[index:]`` back at the front of the queue, for the next loop iteration."""
         if index < len(inbox):
             self.messages[:0] = inbox[index:]

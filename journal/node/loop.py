@@ -75,7 +75,7 @@ class NodeLoop:
         self._log = parts.log_store
         self._core = parts.core
         self._identities = parts.identities
-        self._course = parts.course
+        self._positions = parts.course
         self._leader_state = parts.leader_state
         self._commands = parts.commands
         self._reads = parts.reads
@@ -83,16 +83,16 @@ class NodeLoop:
         self._writer = parts.writer
         self._arrivals = arrivals
         self._admission = parts.admission
-        self._pace = parts.pace
+        self._batching = parts.pace
         self._folding = parts.folding
         self._leases = parts.leases
-        self._floor = parts.floor
+        self._floor_keeper = parts.floor
         self._members = parts.members
-        self._care = parts.care
+        self._disk_repair = parts.care
         self._snapshots = parts.snapshots
         self._catch_up = parts.snapshots.catch_up
         self._maintenance = parts.maintenance
-        self._history = parts.history
+        self._compactor = parts.history
         self._disk_space = parts.disk_space
         self._forwarder, self._receiver, self._serve = parts.forwarder, parts.receiver, serve
         self._renewals = parts.renewals
@@ -104,7 +104,7 @@ class NodeLoop:
         self._tick_at = -inf
         self._has_new_work = True
         """True if work other than heartbeats and reads has arrived since a tick was last scheduled."""
-        self._tended_at = -inf
+        self._housekeeping_at = -inf
         self._tick_due = False
         self._late_turns = 0
         """Loop iterations by which the due tick has been delayed."""
@@ -173,7 +173,7 @@ class NodeLoop:
     def _receive(self, now: float) -> None:
         """Give the Paxos core the storage's progress, the peers' messages, and then their disconnections."""
         self._record_identities()
-        self._course.advance()
+        self._positions.advance()
         is_backlogged = self._folding.bytes >= self.config.limits.learned_bytes_max and (
             bool(self._folding) or not self._writer.is_holding_back  # a full disk must learn the compaction
         )
@@ -257,13 +257,13 @@ class NodeLoop:
         if self._forwarder:
             self._forwarder.tick(now)
         is_busy = self._has_new_work or now < self._busy_until or self._maintenance.is_compacting
-        if not is_busy and now < self._tended_at + IDLE_TICK_S / 2:
+        if not is_busy and now < self._housekeeping_at + IDLE_TICK_S / 2:
             return  # this tick was only for a heartbeat; housekeeping is not due
-        self._tended_at = now
+        self._housekeeping_at = now
         if not self._identities.disowned:
             self._leases.tick(now)
             if not self._folding.is_mid_slot:
-                self._floor.advance_if_needed()
+                self._floor_keeper.advance_if_needed()
         self._writer.tick(now)
         self._log_stalls()
         if now >= self._links_due_at:
@@ -330,7 +330,7 @@ class NodeLoop:
             self._admission.proposed(slot, proposal, now)
             counters = self.counters
             offers = proposal.offers
-            self._pace.proposed(len(proposal.parts), now)
+            self._batching.proposed(len(proposal.parts), now)
             counters.entries_proposed += 1
             counters.offers_proposed += offers
             counters.entry_offers.observe(offers)
@@ -338,7 +338,7 @@ class NodeLoop:
 
     def _wait_s(self, now: float) -> float:
         """Return how long queued offers should wait for others to share their slot (``BatchingPolicy``)."""
-        return self._pace.wait_s(
+        return self._batching.wait_s(
             now,
             bytes=self._admission.waiting_bytes,
             calls=self._admission.waiting_calls,
@@ -373,7 +373,7 @@ class NodeLoop:
         if self._catch_up.is_installing:
             return
         if self._folding.fold(now):
-            self._floor.advance_if_needed()
+            self._floor_keeper.advance_if_needed()
         self._leases.take_over(now)
         if self._core.newest_membership != self._membership:
             self._follow_membership()
@@ -413,7 +413,7 @@ class NodeLoop:
         if revision > self.space.revision:
             raise RevisionInFuture(revision, self.space.revision)
         if not force and self._disk_space.full(self._clock.now()) is None:
-            unread_after = Revision(self._history.unread_after())
+            unread_after = Revision(self._compactor.unread_after())
             if unread_after < revision:
                 self._logger.warning("compaction.stopped_short", asked=revision, unread_after=unread_after)
                 revision = unread_after
@@ -454,14 +454,14 @@ class NodeLoop:
     def hear(self, sender: NodeId, told: Sequence[Reached], now: float) -> None:
         """Handle ``sender``'s record of each member's fsync count, which reveals a rolled-back disk."""
         self.told_of_itself(sender, told)
-        self._writer.space(self._course.hear(told, self._core.endpoints), now)
+        self._writer.space(self._positions.hear(told, self._core.endpoints), now)
 
     def told_of_itself(self, by: NodeId, told: Sequence[Reached]) -> None:
         """Compare this node's fsync count with those that peer ``by`` has recorded for it. If it is behind,
         it was restored from an old copy and has lost promises, so it permanently stops participating."""
-        lacking = self._course.rollback_evidence(told)
+        lacking = self._positions.rollback_evidence(told)
         if lacking is not None:
-            self._stop_participating(self._course.describe(lacking, by))
+            self._stop_participating(self._positions.describe(lacking, by))
 
     def _stop_participating(self, reason: str) -> None:
         if not self._identities.disowned:
@@ -490,7 +490,7 @@ class NodeLoop:
                 )
             if leading[0]:
                 self._leases.lead(now)
-                self._history.lead()
+                self._compactor.lead()
                 self._logger.info(
                     "leader.elected", ballot=str(core.ballot), slot=core.chosen, revision=self.space.revision
                 )
@@ -509,7 +509,7 @@ class NodeLoop:
         voters = ",".join(str(member.node) for member in membership.voters)
         learners = ",".join(str(member.node) for member in membership.learners)
         self._logger.info("membership", voters=voters, learners=learners, from_slot=first)
-        self._writer.space(self._course.follow(self._core.endpoints), self._clock.now())
+        self._writer.space(self._positions.follow(self._core.endpoints), self._clock.now())
 
     def _fail_offers(self) -> None:
         inflight = Unavailable(

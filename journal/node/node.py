@@ -108,7 +108,7 @@ class Node(NodeLoop):
         """Run until ``stop`` has finished, or raise ``StorageError`` for a failed write or a damaged record.
         On exit, all pending callbacks get ``Unavailable``."""
         self._follow_membership()
-        self._writer.batch([self._course.start_write()], sync=True, written=self._course.begun)
+        self._writer.batch([self._positions.start_write()], sync=True, written=self._positions.begun)
         self._catch_up.resume(self._clock.now())
         self._transport.start(self._inbox.deliver, self._peer_hung_up)
         failure: StorageError | None = None
@@ -195,7 +195,7 @@ class Node(NodeLoop):
 
     def known_of(self, peer: NodeId) -> tuple[Reached, ...]:
         """Return the fsync counts recorded for ``peer``, by which it can detect a rollback of its disk."""
-        return self._course.known_of(peer)
+        return self._positions.known_of(peer)
 
     # -- calls that only a leader serves ----------------------------------------------
 
@@ -363,7 +363,7 @@ class Node(NodeLoop):
 
     def damaged(self, error: RecordDamaged) -> None:
         """Report a damaged record that a reader of the key space has found."""
-        self._care.notice(error)
+        self._disk_repair.notice(error)
         self.wake()
 
     # -- leases -----------------------------------------------------------------------

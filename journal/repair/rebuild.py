@@ -77,9 +77,9 @@ def _folded(storage: Storage) -> Slot:
     except (RecordDamaged, DataFolderError):
         pass
     # An outcome is written in the same batch as the state record that marks its slot as folded.
-    for key, sealed in storage.iterate(OUTCOME, family_end(OUTCOME), reverse=True):
+    for key, stored in storage.iterate(OUTCOME, family_end(OUTCOME), reverse=True):
         try:
-            verify_checksum(key, sealed)
+            verify_checksum(key, stored)
         except RecordDamaged:
             continue
         return number_of(key)
@@ -89,9 +89,9 @@ def _folded(storage: Storage) -> Slot:
 async def rebuild(storage: Storage, limits: Limits) -> tuple[Slot, Slot]:
     """Delete the key space and replay the log, as ``mark`` requested; return the (new, previous) applied
     slot. Raises ``StorageFailed``, or ``RecordDamaged`` if the marker itself is corrupt."""
-    sealed = storage.get(REBUILD)
-    assert sealed is not None
-    [folded] = msgpack.unpackb(verify_checksum(REBUILD, sealed))
+    stored = storage.get(REBUILD)
+    assert stored is not None
+    [folded] = msgpack.unpackb(verify_checksum(REBUILD, stored))
     if maintenance := maintenance_writes(storage):  # version 1.0.0 wrote the mark without them
         await storage.write(maintenance, sync=False)
     for family in SPACE_FAMILIES:

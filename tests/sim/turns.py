@@ -131,7 +131,7 @@ class TurnBudgetChecker:
 
     def _count_checks(self, node: Node, work_max: int) -> None:
         """Count the work of validating log entries, except those whose result the node has cached."""
-        checked, kind = node._inbox._checked, "offers checked"
+        checked, kind = node._inbox._validator, "offers checked"
         check = checked.check
 
         def counted(entry: bytes) -> None:

@@ -99,12 +99,12 @@ class DiskSpace:
         self._storage = env.storage
         self._disk = env.disk
         self._clock = env.clock
-        self._care = care
+        self._disk_repair = care
         self._core = core
         self._space = space
         self._leader_state = leader_state
         self._writer = writer
-        self._history = history
+        self._compactor = history
         self._catch_up = catch_up
         self._disk_free = disk_free
         self._counters = env.counters
@@ -124,7 +124,7 @@ class DiskSpace:
         """Return whether to measure free space: periodically, and after heavy writing, because a fast journal
         writes more than ``disk_reserve_bytes`` in a second."""
         logged = self._taken_bytes - self._logged_at_measurement
-        return self._care.is_space_due(now) or logged * LOGGED_PARTS > self._reserve
+        return self._disk_repair.is_space_due(now) or logged * LOGGED_PARTS > self._reserve
 
     def begin_measurement(self) -> None:
         self._logged_at_measurement = self._taken_bytes
@@ -143,9 +143,9 @@ class DiskSpace:
 
     def record_measurement(self, free_bytes: int | None, size_bytes: int) -> None:
         self.size_bytes = size_bytes
-        self._care.watch_space(self._clock.now(), free_bytes)
+        self._disk_repair.watch_space(self._clock.now(), free_bytes)
         writer, compacted = self._writer, self._space.compacted
-        if not self._care.is_full or compacted != self._moved_at_renewal[0]:
+        if not self._disk_repair.is_full or compacted != self._moved_at_renewal[0]:
             self._moved_at_renewal = compacted, writer.moved_bytes
         # Always allow a few old versions: the deletions that free space are queued behind them.
         least = self._reserve // 8 - (writer.moved_bytes - self._moved_at_renewal[1])
@@ -184,7 +184,7 @@ class DiskSpace:
     @property
     def free_bytes(self) -> int | None:
         """Free space on the file system, as last measured. None: unknown."""
-        return self._care.free_bytes
+        return self._disk_repair.free_bytes
 
     @property
     def snapshots_cleared(self) -> int:
@@ -203,14 +203,14 @@ class DiskSpace:
 
     def update_core(self) -> None:
         core, writer = self._core, self._writer
-        if writer.is_holding_back and self._history.retention.disk_percent:
+        if writer.is_holding_back and self._compactor.retention.disk_percent:
             compact_to: int = self._space.revision
         elif self.is_low or core.known_chosen - self._space.applied <= READY_LAG_SLOTS_MAX:
             compact_to = self.surveyed.compact_to
         else:
             compact_to = 0  # this node lags, so its retention policy may be outdated
         state = core.disk_state._replace(
-            full=self._care.is_full or writer.is_holding_back or self.resting.lacks_room_for_snapshot,
+            full=self._disk_repair.is_full or writer.is_holding_back or self.resting.lacks_room_for_snapshot,
             overfull=writer.is_holding_back and writer.held_bytes > HELD_BYTES_MAX,
             compact_to=compact_to,
             for_room=max(compact_to - (self.surveyed.compact_to - self.surveyed.for_room), 0),
@@ -268,7 +268,9 @@ class DiskSpace:
         node = self.plan(now).refuses_for
         if node is None:
             return None
-        return SpaceFull(node, self._care.free_bytes if node == self._config.node else None, self._reserve)
+        return SpaceFull(
+            node, self._disk_repair.free_bytes if node == self._config.node else None, self._reserve
+        )
 
     def refusal(self, batch: RawBatch, now: float) -> JournalError | None:
         """As leader, return the error if disk space does not allow ``batch``; otherwise None."""
@@ -281,8 +283,12 @@ class DiskSpace:
             self._allowance.renew()
         if self._allowance.admits(batch, deletes=not self._is_overfull(now)):
             return None
-        is_temporary = self._history.retention.disk_percent or self.plan(now).is_temporary
-        if self._history.retention.disk_percent and self.plan(now).needs_space and not self.needs_space(now):
+        is_temporary = self._compactor.retention.disk_percent or self.plan(now).is_temporary
+        if (
+            self._compactor.retention.disk_percent
+            and self.plan(now).needs_space
+            and not self.needs_space(now)
+        ):
             self._full_since = now  # compaction has not begun: it waits for an absent node
         if is_temporary and now - self._full_since < RETRYABLE_FOR_S:
             return Overloaded("disk_reserve_bytes", self._reserve, RETRY_AFTER_MS)
@@ -297,9 +303,9 @@ class DiskSpace:
 
     def unbounded_text(self) -> str:
         """Return the alarm if all history is kept because the retention is malformed or unset; else empty."""
-        retention, survey = self._history.retention, self.surveyed
-        if self._history.error:
-            return f"all history is kept, because {self._history.error}: {SET_COMMAND} replaces it"
+        retention, survey = self._compactor.retention, self.surveyed
+        if self._compactor.error:
+            return f"all history is kept, because {self._compactor.error}: {SET_COMMAND} replaces it"
         is_large = survey.history_bytes * 100 > survey.capacity_bytes * DISK_PERCENT
         if retention.is_chosen or not (is_large or (self.is_low and survey.history_bytes)):
             return ""

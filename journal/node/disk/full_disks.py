@@ -59,10 +59,12 @@ def plan(
         return Plan(leader if leader in full else None, others)
     # A voter with free space that lags far behind cannot replace a full one yet. One that has not yet replied
     # to a new leader is assumed to be up to date, or every election would be followed by refusals.
-    front = max(alive[node].chosen for node in full_voters)
-    roomy = {node for node, peer in alive.items() if not (peer.full or peer.disk_hangs)}
+    highest_chosen = max(alive[node].chosen for node in full_voters)
+    with_space = {node for node, peer in alive.items() if not (peer.full or peer.disk_hangs)}
     working = {
-        node for node in roomy if not alive[node].chosen or alive[node].chosen + lag_slots_max >= front
+        node
+        for node in with_space
+        if not alive[node].chosen or alive[node].chosen + lag_slots_max >= highest_chosen
     }
     if is_quorum(working, voters):
         # A node of an older version cannot stop storing entries, so its disk would run out.
@@ -77,7 +79,9 @@ def plan(
     while resting and not is_quorum(working, voters):
         working.add(resting.pop())
     excused = tuple(node for node in others if node not in working)
-    return Plan(leader if leader in full else full_voters[0], excused, is_temporary=is_quorum(roomy, voters))
+    return Plan(
+        leader if leader in full else full_voters[0], excused, is_temporary=is_quorum(with_space, voters)
+    )
 
 
 def compaction(
@@ -86,12 +90,12 @@ def compaction(
     """Return the revision to compact to. Every member's size limit for history is enforced. But history
     within those limits is not discarded for a low disk that the quorum does not need, as it would not be for
     a dead node."""
-    roomy = {
+    with_space = {
         node
         for node, peer in alive.items()
         if not (peer.full or (peer.for_room and peer.compact_to > compacted))
     }
-    if is_quorum(roomy, voters) and not planned.needs_space:
+    if is_quorum(with_space, voters) and not planned.needs_space:
         return max(peer.compact_to - peer.for_room for peer in alive.values())
     return max(peer.compact_to for peer in alive.values())
 

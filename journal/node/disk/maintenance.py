@@ -56,7 +56,7 @@ class Maintenance:
         config = env.config
         self._config = config
         self._storage = env.storage
-        self._care = care
+        self._disk_repair = care
         self._core = core
         self._space = space
         self._leader_state = leader_state
@@ -64,7 +64,7 @@ class Maintenance:
         self._snapshots = snapshots
         self._clock = env.clock
         self._disk = env.disk
-        self._history = history
+        self._compactor = history
         self._disk_space = disk_space
         self._reclaimer = None if env.disk is None else Reclaimer(env, env.disk, disk_space, writer)
         self._is_due = trio.Event()
@@ -78,17 +78,17 @@ class Maintenance:
     def check_disk(self, now: float, *, is_silent: bool) -> list[Envelope]:
         """Repair damage, schedule scrubs and space measurements, and return repair requests for peers, unless
         ``is_silent`` (the node may no longer send). Raises ``RecordDamaged`` if the node must stop."""
-        care, core = self._care, self._core
+        disk_repair, core = self._disk_repair, self._core
         installing = self._snapshots.catch_up.is_installing
-        self._writer.log(care.tick(now, core, self._space))
-        if care.failure is not None:
-            raise care.failure
+        self._writer.log(disk_repair.tick(now, core, self._space))
+        if disk_repair.failure is not None:
+            raise disk_repair.failure
         requests: list[Envelope] = []
-        if care.repair.damaged and not is_silent:
-            requests = care.ask(now, core.membership.nodes)
-        self._history.tick(now)
+        if disk_repair.repair.damaged and not is_silent:
+            requests = disk_repair.ask(now, core.membership.nodes)
+        self._compactor.tick(now)
         self._disk_space.update_core()
-        if self._disk_space.is_measurement_due(now) or (care.is_scrub_due(now) and not installing):
+        if self._disk_space.is_measurement_due(now) or (disk_repair.is_scrub_due(now) and not installing):
             self._is_due.set()
         return requests
 
@@ -100,31 +100,31 @@ class Maintenance:
             await self._measure_and_scrub()
 
     async def _measure_and_scrub(self) -> None:
-        care, storage = self._care, self._storage
+        disk_repair, storage = self._disk_repair, self._storage
         while True:
             await self._is_due.wait()
             self._is_due = trio.Event()
             if self._disk_space.is_measurement_due(self._clock.now()):
                 await self._measure()
             catch_up = self._snapshots.catch_up
-            if care.is_scrub_due(self._clock.now()) and not catch_up.is_installing:
+            if disk_repair.is_scrub_due(self._clock.now()) and not catch_up.is_installing:
                 # Open the view now: a moment later a snapshot may have partly replaced the key space.
                 with closing(storage.view()) as view:
-                    damaged = await storage.aside(partial(care.scrub_step, view))
-                care.scrubbed([] if catch_up.is_installing else damaged, self._clock.now())
+                    damaged = await storage.aside(partial(disk_repair.scrub_step, view))
+                disk_repair.scrubbed([] if catch_up.is_installing else damaged, self._clock.now())
 
     async def _measure(self) -> None:
-        storage, disk_space, history = self._storage, self._disk_space, self._history
+        storage, disk_space, compactor = self._storage, self._disk_space, self._compactor
         disk_space.begin_measurement()
         disk_space.record_measurement(*await storage.aside(disk_space.measure))
         if self._snapshots.catch_up.is_installing:
             return
-        retention = history.retention
-        if self._disk is None and not history.needs_past_ages:
+        retention = compactor.retention
+        if self._disk is None and not compactor.needs_past_ages:
             return
         with closing(storage.view()) as view:
-            if history.needs_past_ages:
-                history.load_past(await storage.aside(partial(history.sample, view)))
+            if compactor.needs_past_ages:
+                compactor.load_past(await storage.aside(partial(compactor.sample, view)))
             if self._disk is not None:
                 disk_space.surveyed = await storage.aside(
                     partial(disk_space.survey, view, self._disk, retention)
@@ -144,7 +144,7 @@ class Maintenance:
         if may_propose and self._leader_state.leads:
             disk_space = self._disk_space
             asked, is_full = disk_space.requested_compaction(now), disk_space.needs_space(now)
-            self._history.propose(now, compact, asked=asked, is_full=is_full)
+            self._compactor.propose(now, compact, asked=asked, is_full=is_full)
 
     def delete_compacted(self, now: float) -> None:
         """Delete a bounded amount of compacted history and of log entries that are no longer needed."""

@@ -48,7 +48,7 @@ class RestPolicy:
     def update(self, now: float, free_bytes: int | None, size_bytes: int) -> None:
         core = self._core
         self._is_spent = is_spent(free_bytes, self._reserve, was_spent=self._is_spent)
-        is_at_end = free_bytes is not None and free_bytes < self._reserve * EMERGENCY_FRACTION
+        is_nearly_out_of_space = free_bytes is not None and free_bytes < self._reserve * EMERGENCY_FRACTION
         is_far_behind = core.known_chosen - core.chosen > self._config.paxos.accept_ahead_slots_max
         if self.lacks_room_for_snapshot and now >= self._snapshot_at:
             left = None if free_bytes is None else free_bytes - core.leader_snapshot_bytes
@@ -57,13 +57,13 @@ class RestPolicy:
             )
         lacks_room = self._holds_too_much() or self._is_spent or self.lacks_room_for_snapshot
         rests = lacks_room and self.is_excused(now)
-        rests = rests or (is_at_end and is_far_behind and core.role is Role.FOLLOWER)
+        rests = rests or (is_nearly_out_of_space and is_far_behind and core.role is Role.FOLLOWER)
         if rests and not core.disk_state.rests:
             self._log.error("disk.resting", slot=core.chosen, action="no entry is stored until there is room")
         elif core.disk_state.rests and not rests:
             self._log.info("disk.following", slot=core.chosen, behind=core.known_chosen - core.chosen)
         core.note_disk_state(core.disk_state._replace(rests=rests))
-        if self._catch_up.is_idle or not rests or is_at_end:
+        if self._catch_up.is_idle or not rests or is_nearly_out_of_space:
             self._is_making_room = False
         if rests and free_bytes is not None and not self._is_making_room:
             self._make_room(now, free_bytes, size_bytes)

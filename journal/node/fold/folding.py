@@ -54,7 +54,7 @@ class Folding:
         self.work_max = env.config.limits.turn_work_max
         """Work budget per call of ``fold``; no further slot is started once it is spent (``space.work``)."""
         self._space = space
-        self._checked = checked
+        self._validator = checked
         self._writer = writer
         self._tails = tails
         self._admission = admission
@@ -124,7 +124,7 @@ class Folding:
             started = clock.now()
             try:
                 if self._steps is None:
-                    decoded = self._admission.decoded(entry.slot, entry.value) or self._checked.take(
+                    decoded = self._admission.decoded(entry.slot, entry.value) or self._validator.take(
                         entry.value
                     )
                     batches, is_cost_unknown = decoded or (None, kind_of(entry.value) == KIND_OFFERS)

@@ -33,11 +33,11 @@ class RevisionAges:
     """Maps past times to revisions, for retention by age. Its samples are thinned out as they age."""
 
     def __init__(self) -> None:
-        self._notes: list[tuple[float, int]] = []
+        self._samples: list[tuple[float, int]] = []
 
     def note(self, now: float, revision: int) -> None:
         """Record that the journal is at ``revision`` at time ``now``. Call it on every tick."""
-        notes = self._notes
+        notes = self._samples
         if not notes or (revision > notes[-1][1] and now - notes[-1][0] >= NOTE_INTERVAL_S):
             notes.append((now, revision))
             if len(notes) > NOTES_MAX:
@@ -52,19 +52,19 @@ class RevisionAges:
                 (started - max(0, last - time_ms) / 1000, revision)
                 for time_ms, (_, revision) in zip(times, samples, strict=True)
             ]
-            self._notes[:0] = earlier
+            self._samples[:0] = earlier
 
     def revision_at(self, time: float) -> int:
         """Return a revision that the journal had reached at ``time``; 0 if none is known."""
-        index = bisect_right(self._notes, time, key=lambda note: note[0])
-        return self._notes[index - 1][1] if index else 0
+        index = bisect_right(self._samples, time, key=lambda note: note[0])
+        return self._samples[index - 1][1] if index else 0
 
     def _thin(self, now: float) -> None:
-        kept = self._notes[:1]
-        for note, (following, _revision) in zip(self._notes[1:], self._notes[2:], strict=False):
+        kept = self._samples[:1]
+        for note, (following, _revision) in zip(self._samples[1:], self._samples[2:], strict=False):
             if following - kept[-1][0] > (now - following) / PRECISION:
                 kept.append(note)
-        self._notes = [*kept, self._notes[-1]]
+        self._samples = [*kept, self._samples[-1]]
 
 
 def sample_times(view: Reader, last: Slot) -> list[tuple[int, int]]:

@@ -59,7 +59,7 @@ class LeaseClock:
         self._overdue: dict[int, LeaseRecord] = {}
         """Leases that are past their deadline and have not been renewed since, in order of detection."""
         self._expiring: set[int] = set()
-        self._round: Iterator[int] = iter(())
+        self._unscanned: Iterator[int] = iter(())
         self._ticked: float | None = None
         self._paused_s = 0.0
         self._grace = GracePeriod()
@@ -74,7 +74,7 @@ class LeaseClock:
         self._deadlines.clear()
         self._overdue.clear()
         self._expiring.clear()
-        self._round = iter(())
+        self._unscanned = iter(())
         self._ticked = None
         self._grace = GracePeriod()
 
@@ -116,32 +116,36 @@ class LeaseClock:
         self._ticked = now
         if stalled > STALL_S:
             self._paused_s += stalled
-        lived = now - self._paused_s
+        unpaused_now = now - self._paused_s
         checks_max = min(
             self._checks_max, CHECKS_MIN + int((len(leases) + len(self._deadlines)) * stalled / ROUND_S)
         )
-        looks = self._scan(leases, lived, checks_max)
-        if looks < checks_max:
+        checked = self._scan(leases, unpaused_now, checks_max)
+        if checked < checks_max:
             # Start the next scan: existing leases, then tracked ones, to drop those that were revoked.
-            self._round = chain(list(leases), list(self._deadlines))
-            self._scan(leases, lived, checks_max - looks)
+            self._unscanned = chain(list(leases), list(self._deadlines))
+            self._scan(leases, unpaused_now, checks_max - checked)
 
-    def _scan(self, leases: Mapping[int, LeaseRecord], lived: float, checks_max: int) -> int:
+    def _scan(self, leases: Mapping[int, LeaseRecord], unpaused_now: float, checks_max: int) -> int:
         """Check up to ``checks_max`` further leases; return how many were checked."""
-        deadlines, looks = self._deadlines, 0
-        for lease in islice(self._round, checks_max):
-            looks += 1
-            term, tracked = leases.get(lease), deadlines.get(lease)
-            if term is None:
+        deadlines, checked = self._deadlines, 0
+        for lease in islice(self._unscanned, checks_max):
+            checked += 1
+            grant, tracked = leases.get(lease), deadlines.get(lease)
+            if grant is None:
                 deadlines.pop(lease, None)
-            elif tracked is None or tracked[0] is not term:
-                deadlines[lease] = term, lived + term.ttl_ms / 1000
-            elif tracked[1] <= lived and lease not in self._expiring and not self._is_in_grace(term, lived):
-                self._overdue[lease] = term
-        return looks
+            elif tracked is None or tracked[0] is not grant:
+                deadlines[lease] = grant, unpaused_now + grant.ttl_ms / 1000
+            elif (
+                tracked[1] <= unpaused_now
+                and lease not in self._expiring
+                and not self._is_in_grace(grant, unpaused_now)
+            ):
+                self._overdue[lease] = grant
+        return checked
 
-    def _is_in_grace(self, term: LeaseRecord, lived: float) -> bool:
-        return lived < self._grace.ends_at(term.ttl_ms / 1000)
+    def _is_in_grace(self, grant: LeaseRecord, unpaused_now: float) -> bool:
+        return unpaused_now < self._grace.ends_at(grant.ttl_ms / 1000)
 
     def take(
         self,
@@ -157,9 +161,9 @@ class LeaseClock:
         keys = 0
         while self._overdue and len(taken) < leases_max:
             lease = next(iter(self._overdue))
-            term = leases.get(lease)
-            if term is not None and self._is_same_grant(lease, term) and lease not in spared:
-                keys += len(term.keys)
+            grant = leases.get(lease)
+            if grant is not None and self._is_same_grant(lease, grant) and lease not in spared:
+                keys += len(grant.keys)
                 if taken and keys > keys_max:
                     break
                 taken.append(lease)
@@ -167,6 +171,6 @@ class LeaseClock:
         self._expiring.update(taken)
         return taken
 
-    def _is_same_grant(self, lease: int, term: LeaseRecord) -> bool:
+    def _is_same_grant(self, lease: int, grant: LeaseRecord) -> bool:
         """Return whether ``term`` is the overdue grant. Its id may be granted again before ``take``."""
-        return self._overdue[lease] is term
+        return self._overdue[lease] is grant

@@ -98,18 +98,18 @@ class LeaseKeeper:
             if isinstance(result, JournalError):
                 reply(result)
                 return
-            term = self._space.leases.get(lease)
-            if term is None:
+            grant = self._space.leases.get(lease)
+            if grant is None:
                 reply(LeaseNotFound(lease))
             elif not self._leader_state.leads:
                 reply(self._leader_state.leader_error())
             elif not renew:
-                reply(self._leases.left_ms(lease, term, self._clock.now()))
+                reply(self._leases.left_ms(lease, grant, self._clock.now()))
             elif self._leases.is_expiring(lease):
                 reply(Unavailable(f"lease {lease} is expiring"))
             else:
-                self._leases.renew(lease, term, self._clock.now())
-                reply(term.ttl_ms)
+                self._leases.renew(lease, grant, self._clock.now())
+                reply(grant.ttl_ms)
 
         if renew and (grant := self._space.leases.get(lease)):  # even if the barrier is overloaded
             self._leases.renew(lease, grant, self._clock.now())

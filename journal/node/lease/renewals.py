@@ -47,8 +47,8 @@ class Renewals:
         self.due_at = inf
         """Time at which ``send_batches`` should next be called."""
         self._core, self._space, self._folding, self._now = core, space, folding, now
-        self._gathered: list[_Renewal] = []
-        self._unanswered, self._passed_at = 0, -inf
+        self._unsent: list[_Renewal] = []
+        self._unanswered, self._sent_at = 0, -inf
         self._behind: tuple[Slot, float] | None = None
         """A chosen slot that is not folded yet, and the time when that was noticed."""
 
@@ -59,10 +59,10 @@ class Renewals:
             raise Overloaded("renewals_max", WAITING_MAX, 1_000)
         if self._is_stuck(now):
             raise Unavailable(f"this node is more than {STUCK_S:g} s behind, at slot {self._space.applied}")
-        term = self._space.leases.get(lease)
-        may_wait = term is not None and term.ttl_ms >= GATHERED_TTL_MS_MIN
-        self.due_at = min(self.due_at, max(now, self._passed_at + BATCH_INTERVAL_S) if may_wait else now)
-        self._gathered.append(_Renewal(lease, reply, now))
+        grant = self._space.leases.get(lease)
+        may_wait = grant is not None and grant.ttl_ms >= GATHERED_TTL_MS_MIN
+        self.due_at = min(self.due_at, max(now, self._sent_at + BATCH_INTERVAL_S) if may_wait else now)
+        self._unsent.append(_Renewal(lease, reply, now))
         self._unanswered += 1
 
     def _is_stuck(self, now: float) -> bool:
@@ -75,10 +75,10 @@ class Renewals:
         return self._behind is not None and now - self._behind[1] >= STUCK_S
 
     def send_batches(self, at_leader: Serve) -> None:
-        gathered, self._gathered, self.due_at = self._gathered, [], inf
-        self._passed_at = self._now()
-        for start in range(0, len(gathered), BATCH_MAX):
-            batch = gathered[start : start + BATCH_MAX]
+        unsent, self._unsent, self.due_at = self._unsent, [], inf
+        self._sent_at = self._now()
+        for start in range(0, len(unsent), BATCH_MAX):
+            batch = unsent[start : start + BATCH_MAX]
             leases = [renewal.lease for renewal in batch]
             try:
                 at_leader(Call(Kind.KEEP_ALIVES, leases, partial(self._answer, batch)))
@@ -95,15 +95,15 @@ class Renewals:
         now, is_election = self._now(), isinstance(result, NotLeader) and result.endpoint is None
         for renewal in batch:
             if is_election and now < renewal.taken_at + LEADER_WAIT_S:
-                self._gathered.append(renewal)
+                self._unsent.append(renewal)
                 self.due_at = min(self.due_at, now + RETRY_S)
             else:
                 self._finish(renewal, result)
 
     def fail(self, error: JournalError) -> None:
         """Fail all unsent renewals because this node is stopping."""
-        gathered, self._gathered, self.due_at = self._gathered, [], inf
-        for renewal in gathered:
+        unsent, self._unsent, self.due_at = self._unsent, [], inf
+        for renewal in unsent:
             self._finish(renewal, error)
 
     def _finish(self, renewal: _Renewal, result: int | JournalError) -> None:

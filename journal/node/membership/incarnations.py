@@ -48,7 +48,7 @@ class Identities:
         self._waiting: dict[NodeId, list[PeerReply]] = {}
         """Callbacks that wait until the id of a peer's data directory is durably recorded."""
         self._writes: list[Write] = []
-        self._told: set[NodeId] = set()
+        self._logged_peers: set[NodeId] = set()
         if self.disowned:
             log.error("node.disowned", reason=self.disowned)
 
@@ -68,8 +68,8 @@ class Identities:
             raise WrongCluster(f"node {self._node} no longer participates: {why}")
         recorded = self._known.get(peer)
         if recorded is not None and recorded != incarnation:
-            if peer not in self._told:
-                self._told.add(peer)
+            if peer not in self._logged_peers:
+                self._logged_peers.add(peer)
                 self._log.error("peer.disowned", peer=peer, known=recorded.hex(), came_with=incarnation.hex())
             raise Disowned(
                 f"node {peer} has another incarnation than node {self._node} has on record: its data"

@@ -83,8 +83,8 @@ async def test_scrub_repairs_a_damaged_entry_from_peers(autojump_clock: object) 
         for number in (1, 2, 3):
             storage = storage_of(cluster, number)
             slot = keys_of(storage, ACCEPTED)[2 * number]
-            whole = damage(storage, slot)
-            await cluster.until(partial(holds, storage, slot, whole))
+            intact = damage(storage, slot)
+            await cluster.until(partial(holds, storage, slot, intact))
         assert leader.status().health == "ok"
 
 
@@ -93,9 +93,9 @@ async def test_scrub_repairs_a_missing_entry(autojump_clock: object) -> None:
         await fill(cluster)
         storage = storage_of(cluster, 2)
         key = keys_of(storage, ACCEPTED)[cluster.limits.window_slots_max + 3]  # after the fence
-        whole = storage.get(key)
+        intact = storage.get(key)
         storage.write_now([(key, None)], sync=True)
-        await cluster.until(lambda: storage.get(key) == whole)
+        await cluster.until(lambda: storage.get(key) == intact)
 
 
 async def test_damaged_entry_is_not_served_and_raises_an_alarm_until_repaired(autojump_clock: object) -> None:
@@ -127,7 +127,7 @@ async def test_tail_over_a_missing_entry_fails_and_the_entry_is_repaired(
         await cluster.until(lambda: node.parts.care.scrub.passes)  # only a reader will find it from here on
         storage = storage_of(cluster, 2)
         key = keys_of(storage, ACCEPTED)[cluster.limits.window_slots_max + 3]  # after the fence
-        whole = storage.get(key)
+        intact = storage.get(key)
         storage.write_now([(key, None)], sync=True)
         node.tails.reload(node._log)  # nothing is in memory
         outcome = node.space.slots.outcome(number_of(key))
@@ -135,7 +135,7 @@ async def test_tail_over_a_missing_entry_fails_and_the_entry_is_repaired(
         before = outcome_head(outcome).before
         with pytest.raises(RecordDamaged, match="it is missing"):
             node.tails.read(before, 1)
-        await cluster.until(lambda: storage.get(key) == whole)
+        await cluster.until(lambda: storage.get(key) == intact)
         assert node.tails.read(before, 1).commits
 
 
@@ -148,7 +148,7 @@ async def test_leader_keeps_running_if_it_reads_a_damaged_entry_to_name_a_confli
         await cluster.until(lambda: leader.parts.care.scrub.passes)
         storage = storage_of(cluster, int(leader.config.node))
         key = keys_of(storage, ACCEPTED)[cluster.limits.window_slots_max + 3]  # after the fence
-        whole = storage.get(key)
+        intact = storage.get(key)
         if is_lost:
             storage.write_now([(key, None)], sync=True)
         else:
@@ -156,7 +156,7 @@ async def test_leader_keeps_running_if_it_reads_a_damaged_entry_to_name_a_confli
         leader.tails.reload(leader._log)
         for revision in range(1, 8):
             leader.tails.label_of(Revision(revision))
-        await cluster.until(partial(holds, storage, key, whole or b""))
+        await cluster.until(partial(holds, storage, key, intact or b""))
         assert leader.status().role == "leader"
 
 
@@ -198,8 +198,8 @@ async def test_scrub_rewrites_a_damaged_promise_or_slot_checksum_record(
         await fill(cluster)
         storage = storage_of(cluster, 2)
         key = keys_of(storage, family)[0]
-        whole = damage(storage, key)
-        await cluster.until(lambda: storage.get(key) == whole)
+        intact = damage(storage, key)
+        await cluster.until(lambda: storage.get(key) == intact)
 
 
 async def test_scrub_finds_every_damaged_record(autojump_clock: object) -> None:
@@ -208,15 +208,15 @@ async def test_scrub_finds_every_damaged_record(autojump_clock: object) -> None:
         storage = storage_of(cluster, 1)
         await cluster.kill(1)
         scrub = Scrub(storage)
-        for key, whole in list(storage.iterate(b"", None)):
-            if whole:
+        for key, intact in list(storage.iterate(b"", None)):
+            if intact:
                 damage(storage, key)
                 found: list[RecordDamaged] = []
                 passes = scrub.passes
                 while scrub.passes == passes:
                     found += scrub.step(7)
                 assert [error.key for error in found] == [key]
-                storage.write_now([(key, whole)], sync=True)
+                storage.write_now([(key, intact)], sync=True)
 
 
 @pytest.mark.slow
@@ -280,9 +280,9 @@ async def test_key_space_without_its_state_record_is_not_treated_as_empty(autoju
 class FailingStorage(MemoryStorage):
     """Storage that fails after a given number of writes."""
 
-    def __init__(self, whole: MemoryStorage, writes: int) -> None:
+    def __init__(self, intact: MemoryStorage, writes: int) -> None:
         super().__init__()
-        self.write_now(list(whole.iterate(b"", None)), sync=True)
+        self.write_now(list(intact.iterate(b"", None)), sync=True)
         self.left = writes
         self.on_write = self.count
 
@@ -349,8 +349,8 @@ async def test_damaged_membership_copy_is_repaired(autojump_clock: object) -> No
         storage = storage_of(cluster, 1)
         for family in (MEMBERSHIP, MEMBERSHIP_COPY):
             [key] = keys_of(storage, family)
-            whole = damage(storage, key)
-            await cluster.until(partial(holds, storage, key, whole))
+            intact = damage(storage, key)
+            await cluster.until(partial(holds, storage, key, intact))
 
 
 # -- full disks ----------------------------------------------------------------------------
@@ -359,7 +359,7 @@ RESERVE = 200_000
 SMALL = Limits(disk_reserve_bytes=RESERVE)
 
 
-def leave(storage: MemoryStorage, free: int) -> None:
+def set_free_bytes(storage: MemoryStorage, free: int) -> None:
     """Shrink the disk so that ``free`` bytes are left."""
     storage.capacity_bytes = storage.size_bytes() + free
 
@@ -368,9 +368,9 @@ async def test_majority_of_full_disks_refuses_only_offers_that_add_data(autojump
     async with running(3, SMALL) as cluster:
         leader = await fill(cluster)
         storage = storage_of(cluster, int(leader.config.node))
-        leave(storage_of(cluster, leader.config.node % 3 + 1), RESERVE - 1)
+        set_free_bytes(storage_of(cluster, leader.config.node % 3 + 1), RESERVE - 1)
         await cluster.until(lambda: "disk of node" in leader.status().health)
-        leave(storage, RESERVE - 1)
+        set_free_bytes(storage, RESERVE - 1)
         await cluster.until(lambda: "data are refused" in leader.status().health)
         with pytest.raises(SpaceFull) as refused:
             await submit(leader, put("more"))
@@ -384,7 +384,7 @@ async def test_majority_of_full_disks_refuses_only_offers_that_add_data(autojump
         leader.compact(leader.space.revision, lambda _result: compacted.set())
         await compacted.wait()
         # It recovers by itself.
-        leave(storage, 1 << 30)
+        set_free_bytes(storage, 1 << 30)
         await cluster.until(lambda: "refused" not in leader.status().health)
         await submit(leader, put("more"))
 
@@ -397,7 +397,7 @@ async def test_disk_that_fills_between_periodic_measurements_is_detected(
     async with running(1, SMALL) as cluster:
         leader = await cluster.leader()
         storage = storage_of(cluster, 1)
-        leave(storage, 2 * RESERVE)
+        set_free_bytes(storage, 2 * RESERVE)
         with pytest.raises(SpaceFull):
             for number in range(400):
                 await submit(leader, put(f"key {number}", "v" * 1_000))
@@ -409,7 +409,7 @@ async def test_retry_of_an_accepted_offer_is_answered_on_a_full_disk(autojump_cl
     async with running(1, SMALL) as cluster:
         leader = await cluster.leader()
         first = await submit(leader, put("a"), client=b"c")
-        leave(storage_of(cluster, 1), 10_000)
+        set_free_bytes(storage_of(cluster, 1), 10_000)
         await cluster.until(lambda: leader.parts.care.is_full)
         assert await submit(leader, put("a"), client=b"c") == first
         with pytest.raises(SpaceFull):
@@ -422,7 +422,7 @@ async def test_full_voter_blocks_writes_only_while_the_quorum_needs_it(autojump_
         other, third = (number for number in cluster.storages if number != leader.config.node)
         await cluster.kill(third)
         await trio.sleep(2)
-        leave(storage_of(cluster, other), RESERVE - 1)
+        set_free_bytes(storage_of(cluster, other), RESERVE - 1)
         await cluster.until(lambda: f"disk of node {other} full" in leader.status().health)
         assert "disk full" in cluster.nodes[other].status().health
         with pytest.raises(SpaceFull):
@@ -443,7 +443,7 @@ async def test_full_disk_accepts_a_bounded_amount_of_writes_to_keys_declared_urg
     async with running(1, SMALL, workload=Stops()) as cluster:
         leader = await cluster.leader()
         await submit(leader, put("task 1"), put("other"))
-        leave(storage_of(cluster, 1), RESERVE - 1)
+        set_free_bytes(storage_of(cluster, 1), RESERVE - 1)
         await cluster.until(lambda: leader.parts.care.is_full)
         for refused in ("other", "task 2"):
             with pytest.raises(SpaceFull):
@@ -466,7 +466,7 @@ async def test_full_journal_with_bounded_history_returns_a_retryable_error_at_fi
     async with running(1, SMALL, bounds_history=True) as cluster:
         leader = await cluster.leader()
         await submit(leader, put("first"))
-        leave(storage_of(cluster, 1), RESERVE - 1)
+        set_free_bytes(storage_of(cluster, 1), RESERVE - 1)
         await cluster.until(lambda: leader.parts.care.is_full)
         with pytest.raises(Overloaded, match="disk_reserve_bytes"):
             await submit(leader, put("more"))
@@ -482,7 +482,7 @@ async def hold_back(cluster: Cluster, number: int) -> Node:
         await submit(leader, put(f"big {index}", "v" * 50_000))
     await submit(leader, put("small"))
     await trio.sleep(1)
-    leave(storage_of(cluster, number), 2 * RESERVE)
+    set_free_bytes(storage_of(cluster, number), 2 * RESERVE)
     await trio.sleep(2)
     await submit(leader, Offer((DeleteRange(b"big ", b"big!"),)))
     await cluster.until(lambda: cluster.nodes[number].parts.writer.is_holding_back)
@@ -510,7 +510,7 @@ async def test_a_deletion_that_does_not_fit_waits_in_memory_and_survives_a_crash
         if way_out == "compaction":
             leader.compact(leader.space.revision, lambda _result: None)
         else:
-            leave(storage, 1 << 30)
+            set_free_bytes(storage, 1 << 30)
         await cluster.until(lambda: leader.parts.writer.flushed == leader.space.applied)
         await cluster.until(
             lambda: "data are refused" not in leader.status().health and not leader.is_compacting
@@ -529,7 +529,7 @@ async def test_follower_without_space_for_a_deletion_still_learns_the_compaction
         for index in range(20):
             await submit(leader, put(f"big {index}", "v" * 50_000))
         await trio.sleep(1)
-        leave(storage_of(cluster, number), 2 * RESERVE)
+        set_free_bytes(storage_of(cluster, number), 2 * RESERVE)
         await cluster.kill(number)
         await submit(leader, Offer((DeleteRange(b"big ", b"big!"),)))
         for index in range(60):
@@ -559,7 +559,7 @@ async def test_disk_without_any_space_stops_the_node_at_once(autojump_clock: obj
     async with running(3, SMALL) as cluster:
         leader = await fill(cluster)
         number = int(leader.config.node)
-        leave(storage_of(cluster, number), 10)
+        set_free_bytes(storage_of(cluster, number), 10)
         with pytest.raises(Exception):  # noqa: B017  # unknown, or no leader: it depends on the moment
             await submit(leader, put("x" * 200))
         await cluster.ended[number].wait()

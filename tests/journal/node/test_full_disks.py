@@ -25,42 +25,42 @@ from journal.paxos.messages import Heartbeat, HeartbeatReply
 from journal.rpc.peers.codec import pack_message, unpack_message
 from journal.types import Ballot, NodeId, Revision, Slot
 from tests.journal.node.cluster import ByEndpoint, Cluster, barrier, endpoint_of, put, running, submit
-from tests.journal.node.test_disk import RESERVE, fill, hold_back, leave, storage_of
+from tests.journal.node.test_disk import RESERVE, fill, hold_back, set_free_bytes, storage_of
 from tests.support.journal.timers import timers as timers
 
 SMALL = Limits(disk_reserve_bytes=RESERVE, window_slots_max=4)
 TRIMMING = replace(SMALL, log_slots_retained=1, snapshot_idle_s=2.0)
 PLENTY = 1 << 30
 
-ROOM = PeerProgress(Slot(1_000), 0.0)
-FULL = ROOM._replace(full=True, can_rest=True)
-OLDER = ROOM._replace(full=True)
-BEHIND = ROOM._replace(chosen=Slot(500))
-UNHEARD = ROOM._replace(chosen=Slot(0))
-RESTS = FULL._replace(chosen=Slot(500), rests=True)
-RESTS_LONGER = RESTS._replace(chosen=Slot(100))
+HAS_SPACE = PeerProgress(Slot(1_000), 0.0)
+FULL = HAS_SPACE._replace(full=True, can_rest=True)
+OLDER = HAS_SPACE._replace(full=True)
+BEHIND = HAS_SPACE._replace(chosen=Slot(500))
+UNHEARD = HAS_SPACE._replace(chosen=Slot(0))
+NOT_STORING = FULL._replace(chosen=Slot(500), rests=True)
+NOT_STORING_LONGER = NOT_STORING._replace(chosen=Slot(100))
 
 
 @pytest.mark.parametrize(
     ("voters", "members", "expected"),
     [
         (1, [FULL], Plan(1)),
-        (2, [ROOM, FULL], Plan(2)),
-        (3, [ROOM, ROOM, FULL], Plan(None, (3,))),
-        (3, [ROOM, UNHEARD, RESTS], Plan(None, (3,))),
-        (3, [FULL, ROOM, ROOM], Plan(1, hands_over=True, is_temporary=True)),
-        (3, [FULL, FULL, ROOM], Plan(1)),
-        (3, [ROOM, None, FULL], Plan(3)),
-        (3, [ROOM, None, RESTS], Plan(3)),
-        (3, [ROOM, FULL, RESTS], Plan(2, (3,))),
-        (3, [ROOM, BEHIND, FULL], Plan(3, is_temporary=True)),
-        (3, [ROOM, BEHIND, RESTS], Plan(None, (3,))),
-        (3, [ROOM, RESTS, RESTS_LONGER], Plan(2, (3,))),
-        (3, [ROOM, ROOM, OLDER], Plan(3, (3,))),
-        (3, [ROOM, ROOM, ROOM, FULL], Plan(None, (4,))),
-        (3, [ROOM, FULL, FULL, ROOM], Plan(2)),
-        (5, [ROOM, ROOM, ROOM, FULL, RESTS], Plan(None, (4, 5))),
-        (5, [ROOM, ROOM, None, RESTS_LONGER, RESTS], Plan(4, (4,))),
+        (2, [HAS_SPACE, FULL], Plan(2)),
+        (3, [HAS_SPACE, HAS_SPACE, FULL], Plan(None, (3,))),
+        (3, [HAS_SPACE, UNHEARD, NOT_STORING], Plan(None, (3,))),
+        (3, [FULL, HAS_SPACE, HAS_SPACE], Plan(1, hands_over=True, is_temporary=True)),
+        (3, [FULL, FULL, HAS_SPACE], Plan(1)),
+        (3, [HAS_SPACE, None, FULL], Plan(3)),
+        (3, [HAS_SPACE, None, NOT_STORING], Plan(3)),
+        (3, [HAS_SPACE, FULL, NOT_STORING], Plan(2, (3,))),
+        (3, [HAS_SPACE, BEHIND, FULL], Plan(3, is_temporary=True)),
+        (3, [HAS_SPACE, BEHIND, NOT_STORING], Plan(None, (3,))),
+        (3, [HAS_SPACE, NOT_STORING, NOT_STORING_LONGER], Plan(2, (3,))),
+        (3, [HAS_SPACE, HAS_SPACE, OLDER], Plan(3, (3,))),
+        (3, [HAS_SPACE, HAS_SPACE, HAS_SPACE, FULL], Plan(None, (4,))),
+        (3, [HAS_SPACE, FULL, FULL, HAS_SPACE], Plan(2)),
+        (5, [HAS_SPACE, HAS_SPACE, HAS_SPACE, FULL, NOT_STORING], Plan(None, (4, 5))),
+        (5, [HAS_SPACE, HAS_SPACE, None, NOT_STORING_LONGER, NOT_STORING], Plan(4, (4,))),
     ],
 )
 def test_leader_refuses_offers_or_skips_full_nodes_depending_on_the_quorum_with_free_space(
@@ -79,24 +79,24 @@ def test_full_node_fetches_a_snapshot_only_if_it_fits_and_frees_enough_space(
     assert snapshot_makes_room(snapshot, free_bytes=45, size_bytes=size, reserve_bytes=100) == expected
 
 
-LOW = ROOM._replace(compact_to=90, for_room=90)
-ASKS = FULL._replace(compact_to=90, for_room=90)
+LOW = HAS_SPACE._replace(compact_to=90, for_room=90)
+FULL_WITH_HISTORY = FULL._replace(compact_to=90, for_room=90)
 
 
 @pytest.mark.parametrize(
     ("members", "expected"),
     [
-        ([ROOM, ROOM, LOW], 0),
-        ([ROOM, ROOM, ASKS], 0),
-        ([ASKS, ROOM, ROOM], 0),
-        ([ROOM, ROOM, LOW, LOW], 0),
-        ([ROOM, LOW._replace(compact_to=5, for_room=5), LOW], 0),
-        ([ROOM, ROOM, LOW._replace(for_room=60)], 30),
-        ([ROOM, ROOM, OLDER._replace(compact_to=90)], 90),
-        ([ROOM, LOW, LOW], 90),
-        ([ROOM, LOW], 90),
-        ([ROOM, LOW, RESTS], 90),
-        ([ROOM, BEHIND, ASKS], 90),
+        ([HAS_SPACE, HAS_SPACE, LOW], 0),
+        ([HAS_SPACE, HAS_SPACE, FULL_WITH_HISTORY], 0),
+        ([FULL_WITH_HISTORY, HAS_SPACE, HAS_SPACE], 0),
+        ([HAS_SPACE, HAS_SPACE, LOW, LOW], 0),
+        ([HAS_SPACE, LOW._replace(compact_to=5, for_room=5), LOW], 0),
+        ([HAS_SPACE, HAS_SPACE, LOW._replace(for_room=60)], 30),
+        ([HAS_SPACE, HAS_SPACE, OLDER._replace(compact_to=90)], 90),
+        ([HAS_SPACE, LOW, LOW], 90),
+        ([HAS_SPACE, LOW], 90),
+        ([HAS_SPACE, LOW, NOT_STORING], 90),
+        ([HAS_SPACE, BEHIND, FULL_WITH_HISTORY], 90),
     ],
 )
 def test_history_is_compacted_only_for_a_size_limit_or_to_keep_a_quorum(
@@ -124,7 +124,7 @@ def followers(cluster: Cluster, leader: Node) -> list[int]:
 async def rest(cluster: Cluster, number: int, *, free: int = RESERVE // 3) -> Node:
     """Fill the disk of node ``number``, and wait until it stops storing entries."""
     node = cluster.nodes[number]
-    leave(storage_of(cluster, number), free)
+    set_free_bytes(storage_of(cluster, number), free)
     await cluster.until(lambda: node.parts.core.rests)
     await trio.sleep(0.5)
     return node
@@ -151,7 +151,7 @@ async def test_cluster_continues_without_a_full_node_which_catches_up_later(
         leader = await fill(cluster)
         number = followers(cluster, leader)[0]
         node, storage = cluster.nodes[number], storage_of(cluster, number)
-        leave(storage, RESERVE - 1)
+        set_free_bytes(storage, RESERVE - 1)
         await cluster.until(lambda: f"node {number} full: the others go on" in leader.status().health)
         await trio.sleep(5)
         assert dict(node.alarms())["disk_full"] == "disk full: fault tolerance is reduced"
@@ -161,7 +161,7 @@ async def test_cluster_continues_without_a_full_node_which_catches_up_later(
         if by_snapshot:
             leader.compact(leader.space.revision, lambda _result: None)
             await cluster.until(lambda: leader.space.slots.first > node.space.applied + 1)
-        leave(storage, PLENTY)
+        set_free_bytes(storage, PLENTY)
         await cluster.converge()
         await cluster.until(lambda: {leader.status().health, node.status().health} == {"ok"})
         assert node.counters.snapshots_installed == by_snapshot and not cluster.failures
@@ -214,20 +214,20 @@ async def test_low_disk_space_triggers_compaction_on_two_of_three_nodes_but_not_
             assert leader.space.compacted == compacted
 
 
-@pytest.mark.parametrize(("free", "patience_s"), [(PLENTY, 30), (RESERVE - 1, 15)])
+@pytest.mark.parametrize(("free", "timeout_s"), [(PLENTY, 30), (RESERVE - 1, 15)])
 async def test_brief_outage_while_another_disk_is_low_does_not_compact_history(
-    autojump_clock: object, monkeypatch: pytest.MonkeyPatch, free: int, patience_s: int
+    autojump_clock: object, monkeypatch: pytest.MonkeyPatch, free: int, timeout_s: int
 ) -> None:
     monkeypatch.setattr("journal.node.disk.capacity.ABSENCE_S", 30)
     async with running(3, SMALL) as cluster:
         leader = await fill(cluster)
         await submit(leader, Offer((Put(KEY, Retention(disk_percent=10).pack()),)))
         low, absent = followers(cluster, leader)
-        leave(storage_of(cluster, low), free)
+        set_free_bytes(storage_of(cluster, low), free)
         disk_space = cluster.nodes[low].parts.disk_space
         disk_space.surveyed = disk_space.surveyed._replace(compact_to=2, for_room=2)
         await cluster.kill(absent)
-        for _ in range(patience_s - 2):
+        for _ in range(timeout_s - 2):
             await trio.sleep(1)
             with suppress(Overloaded):  # clients retry after that, and not after SpaceFull
                 await submit(leader, put("more"))
@@ -244,7 +244,7 @@ async def test_brief_outage_while_another_disk_is_low_keeps_expired_history_for_
         leader = await fill(cluster)
         await submit(leader, Offer((Put(KEY, Retention(revisions=1, disk_percent=10).pack()),)))
         low, absent = followers(cluster, leader)
-        leave(storage_of(cluster, low), RESERVE - 1)
+        set_free_bytes(storage_of(cluster, low), RESERVE - 1)
         await cluster.kill(absent)
         await trio.sleep(13)
         assert leader.space.compacted <= 1
@@ -258,7 +258,7 @@ async def test_leader_with_a_full_disk_transfers_leadership_and_returns_a_retrya
     async with running(3, SMALL) as cluster:
         first = await fill(cluster)
         cluster.network.cut |= {(first.config.node, number) for number in followers(cluster, first)}
-        leave(storage_of(cluster, first.config.node), RESERVE - 1)
+        set_free_bytes(storage_of(cluster, first.config.node), RESERVE - 1)
         first.parts.disk_space.record_measurement(*first.parts.disk_space.measure())
         with pytest.raises(Overloaded):
             await submit(first, put("more"))
@@ -304,7 +304,7 @@ async def test_nodes_elect_a_leader_even_if_all_are_too_full_to_store_entries(au
         await fill(cluster)
         for number in (1, 2, 3):
             await cluster.kill(number)
-            leave(storage_of(cluster, number), RESERVE // 3)
+            set_free_bytes(storage_of(cluster, number), RESERVE // 3)
         await cluster.start()
         assert all(node.parts.core.rests for node in cluster.nodes.values())
         with trio.fail_after(20):
@@ -338,7 +338,7 @@ async def test_snapshot_that_does_not_fit_is_abandoned_and_pins_no_log(
         leader.compact(leader.space.revision, lambda _result: None)
         await trio.sleep(5)
         monkeypatch.setattr("tests.journal.node.cluster.LATENCY_S", 0.02)
-        leave(storage_of(cluster, number), RESERVE * 3 // 2)
+        set_free_bytes(storage_of(cluster, number), RESERVE * 3 // 2)
         await cluster.until(lambda: node.parts.disk_space.snapshots_cleared)
         await trio.sleep(1)
         received = node.counters.snapshot_received_bytes
@@ -351,7 +351,7 @@ async def test_snapshot_that_does_not_fit_is_abandoned_and_pins_no_log(
         leader.compact(leader.space.revision, lambda _result: None)
         others = [cluster.nodes[other] for other in cluster.nodes if other != number]
         await cluster.until(lambda: all(other.space.slots.first > revision + 5 for other in others))
-        leave(storage_of(cluster, number), PLENTY)
+        set_free_bytes(storage_of(cluster, number), PLENTY)
         await cluster.converge()
         assert not cluster.failures
 

@@ -60,7 +60,7 @@ async def led_by_1(count=3):
         nursery.cancel_scope.cancel()
 
 
-def offer_and_leave(node, **options):
+def submit_without_waiting(node, **options):
     results = []
     node.submit(pack_batch(b"", 0, 0, [pack_offer(1, put("k"))]), results.append, **options)
     return results
@@ -71,7 +71,7 @@ async def test_deposed_leaders_expiry_does_not_revoke_a_renewed_lease(autojump_c
         await submit(old, Offer((LeaseGrant(7, 5_000),)))
         await trio.sleep(4.6)
         cluster.isolate(old)
-        offer_and_leave(old)  # puts the expiry in the second unchosen slot, beyond a single no-op
+        submit_without_waiting(old)  # puts the expiry in the second unchosen slot, beyond a single no-op
         await cluster.until(lambda: old.slots_in_flight == 2)
         new = await cluster.leader(other_than=1)
         assert await call(new.keep_alive, 7) == 5_000
@@ -105,7 +105,7 @@ async def test_leader_that_reaches_a_majority_but_cannot_commit_raises_an_alarm_
     async with led_by_1(5) as (cluster, old):
         cluster.network.cut |= {(1, 4), (4, 1), (1, 5), (5, 1)}
         cluster.storages[2].sync_s = inf
-        offer_and_leave(old)
+        submit_without_waiting(old)
         await cluster.until(lambda: "cannot commit" in old.status().health, within_s=4)
         await submit(await cluster.leader(other_than=1), put("k"))
         assert "without a commit" in await cluster.until(lambda: old.parts.core.step_down_reason)
@@ -117,7 +117,7 @@ async def test_leader_stays_and_confirms_reads_if_all_disks_are_equally_slow(aut
         ballot = leader.ballot
         set_syncs(cluster, sync_s)
         for _ in range(8):
-            offer_and_leave(leader)
+            submit_without_waiting(leader)
             await trio.sleep(2.5)
             await barrier(leader)
         assert leader.ballot == ballot
@@ -169,7 +169,7 @@ async def test_slow_leader_that_depends_on_a_repeatedly_hanging_disk_is_replaced
     async with led_by_1(5) as (cluster, old):
         cluster.network.cut |= {(1, 4), (4, 1), (1, 5), (5, 1)}
         cluster.storages[1].sync_s, cluster.storages[2].sync_s = 2.8, 9
-        offer_and_leave(old)
+        submit_without_waiting(old)
         await submit(await cluster.leader(other_than=1), put("k"))
 
 
@@ -181,7 +181,7 @@ async def write_with_slow_disks(cluster, slow, seconds):
     for number in slow:
         cluster.storages[number].sync_s = 2
     for _ in range(seconds):
-        offer_and_leave(cluster.nodes[3], forward=True)
+        submit_without_waiting(cluster.nodes[3], forward=True)
         await trio.sleep(1)
     await trio.sleep(4)
     return cluster.nodes[3].ballot != ballot
@@ -235,7 +235,7 @@ async def test_reads_do_not_wait_for_a_needed_follower_to_catch_up(autojump_cloc
         for number in (2, 1) * elections:
             await lead(cluster, number)
         cluster.network.cut.add((2, 1))
-        offer_and_leave(old)
+        submit_without_waiting(old)
         await trio.sleep(0.1)
         await cluster.kill(1)
         assert await barrier(await cluster.leader()) == old.space.revision + 1
@@ -247,7 +247,7 @@ async def test_leadership_transfer_succeeds_on_slow_disks(autojump_clock, syncs_
         for disk, sync_s in zip(cluster.storages.values(), syncs_s, strict=True):
             disk.sync_s = sync_s
         await submit(old, put("k"))
-        offer_and_leave(old)
+        submit_without_waiting(old)
         await lead(cluster, 2)
 
 
@@ -271,7 +271,7 @@ async def test_hung_disk_is_logged_and_reported_in_the_nodes_health(autojump_clo
         log = cluster.nodes[watched]._logger = Mock()
         for number in hung:
             cluster.storages[number].sync_s = inf
-        offer_and_leave(leader)
+        submit_without_waiting(leader)
         await trio.sleep(5)
         assert ("slow disk" if watched == 3 else "cannot commit") in missing(watched)
         etcd = Members(Mock(node=cluster.nodes[watched]))
@@ -311,7 +311,7 @@ async def test_follower_learns_from_any_reachable_peer(autojump_clock, unreachab
         await submit(leader, put("missed"))
         await trio.sleep(0.3)
         cluster.storages[1].sync_s = inf
-        offer_and_leave(leader)
+        submit_without_waiting(leader)
         cluster.network.cut.remove((1, 3))
         await cluster.until(lambda: cluster.nodes[3].space.get(b"missed"), within_s=2)
 
@@ -327,7 +327,7 @@ async def test_a_forwarded_offer_is_served_after_a_renewal_has_overtaken_it(auto
                 (delayed.extend if is_offer else post)([envelope])
 
         cluster.network.post = delay_offers
-        results = offer_and_leave(cluster.nodes[2], forward=True)
+        results = submit_without_waiting(cluster.nodes[2], forward=True)
         await call(cluster.nodes[2].renew, 7)
         post(delayed)
         assert await cluster.until(lambda: results) == [[2]]

@@ -66,8 +66,8 @@ async def test_new_leader_does_not_expire_a_lease_regranted_in_its_predecessors_
 
 
 @with_and_without_bug
-@pytest.mark.parametrize("is_looked_at", [False, True])
-def test_overdue_lease_id_that_is_granted_again_does_not_expire(monkeypatch, is_planted, is_looked_at):
+@pytest.mark.parametrize("is_scanned", [False, True])
+def test_overdue_lease_id_that_is_granted_again_does_not_expire(monkeypatch, is_planted, is_scanned):
     if is_planted:
         monkeypatch.setattr(LeaseClock, "_is_same_grant", lambda *_: True)
     clock, leases = LeaseClock(10), {7: Lease(SHORT_MS, 1)}
@@ -75,6 +75,6 @@ def test_overdue_lease_id_that_is_granted_again_does_not_expire(monkeypatch, is_
     for now in (0.1, 0.5, 0.9, 1.2):
         clock.tick(leases, now)
     leases[7] = Lease(LONG_MS, 3)
-    if is_looked_at:
+    if is_scanned:
         clock.tick(leases, 1.3)
     assert clock.take(leases, leases_max=1, keys_max=1) == [7] * is_planted

@@ -14,7 +14,7 @@ from journal.space.leases import Lease
 from tests.journal.node.cluster import Cluster, running, submit
 
 TTL_MS = 1_000
-ENDS = 4
+EXPIRIES_MAX = 4
 """Maximum number of leases per expiry batch in these tests."""
 
 
@@ -24,7 +24,7 @@ def bound(lease: int, keys: int = 1) -> Offer:
     return Offer(mutations=(LeaseGrant(lease, TTL_MS), *puts))
 
 
-def ended(cluster: Cluster) -> Iterator[list[int]]:
+def expired_by_slot(cluster: Cluster) -> Iterator[list[int]]:
     """Yield the leases that expired in each slot, in order, as read from one node."""
     node = next(iter(cluster.nodes.values()))
     slots: dict[int, list[int]] = {}
@@ -35,14 +35,14 @@ def ended(cluster: Cluster) -> Iterator[list[int]]:
 
 
 async def test_leases_that_fall_due_together_expire_in_batches(autojump_clock: MockClock) -> None:
-    async with running(3, Limits(lease_ends_max=ENDS)) as cluster:
+    async with running(3, Limits(lease_ends_max=EXPIRIES_MAX)) as cluster:
         leader = await cluster.leader()
         await submit(leader, *(bound(lease) for lease in range(1, 31)))
         await cluster.until(lambda: not leader.space.leases)
         await cluster.converge()
-        portions = list(ended(cluster))
-        assert sorted(lease for portion in portions for lease in portion) == list(range(1, 31))
-        assert max(map(len, portions)) == ENDS
+        batches = list(expired_by_slot(cluster))
+        assert sorted(lease for batch in batches for lease in batch) == list(range(1, 31))
+        assert max(map(len, batches)) == EXPIRIES_MAX
         assert leader.space.scan(b"of/", b"of0", None, 10, 1000) == ([], None)
 
 
@@ -52,12 +52,12 @@ async def test_expiry_batch_is_bounded_by_keys_but_never_splits_a_lease(autojump
         keys = {1: 4, 2: 4, 3: 4, 4: 25, 5: 1, 6: 9}
         await submit(leader, *(bound(lease, count) for lease, count in keys.items()))
         await cluster.until(lambda: not leader.space.leases)
-        assert list(ended(cluster)) == [[1, 2], [3], [4], [5, 6]]
+        assert list(expired_by_slot(cluster)) == [[1, 2], [3], [4], [5, 6]]
 
 
 async def test_expiry_progress_survives_leader_changes(autojump_clock: MockClock) -> None:
     """Each new leader gives the remaining leases a full TTL, yet all expire even if leaders keep failing."""
-    async with running(3, Limits(lease_ends_max=ENDS)) as cluster:
+    async with running(3, Limits(lease_ends_max=EXPIRIES_MAX)) as cluster:
         left = 30
         await submit(await cluster.leader(), *(bound(lease) for lease in range(1, left + 1)))
         while left:
@@ -83,7 +83,7 @@ def leases(count: int) -> dict[int, Lease]:
     return {lease: Lease(TTL_MS, lease) for lease in range(1, count + 1)}
 
 
-def over(clock: LeaseClock, living: dict[int, Lease]) -> list[int]:
+def take_overdue(clock: LeaseClock, living: dict[int, Lease]) -> list[int]:
     return clock.take(living, leases_max=1_000, keys_max=1_000)
 
 
@@ -93,7 +93,7 @@ def test_tick_checks_a_bounded_number_of_leases_and_eventually_all() -> None:
     expired: list[int] = []
     for tick in range(1, 60):
         clock.tick(living, tick * 0.1)
-        batch = over(clock, living)
+        batch = take_overdue(clock, living)
         assert len(batch) <= 10
         expired += batch
     assert sorted(expired) == list(range(1, 26))
@@ -105,13 +105,13 @@ def test_overdue_lease_can_be_renewed_until_its_expiry_is_submitted() -> None:
     for now in (0.1, 0.4, 0.7, 1.0, 1.2):
         clock.tick(living, now)
     clock.renew(2, living[2], 1.2)
-    assert over(clock, living) == [1, 3]
+    assert take_overdue(clock, living) == [1, 3]
     clock.renew(1, living[1], 1.2)  # too late: its expiry is in flight
     clock.tick(living, 1.3)
-    assert over(clock, living) == []
+    assert take_overdue(clock, living) == []
     clock.settled(1)  # its expiry was not admitted
     clock.tick(living, 1.4)
-    assert over(clock, living) == [1]
+    assert take_overdue(clock, living) == [1]
 
 
 def test_regranted_id_gets_a_full_ttl() -> None:
@@ -121,9 +121,9 @@ def test_regranted_id_gets_a_full_ttl() -> None:
     living[1] = Lease(TTL_MS, 9)
     for now in (0.5, 0.9, 1.2, 1.4):
         clock.tick(living, now)
-        assert over(clock, living) == []
+        assert take_overdue(clock, living) == []
     clock.tick(living, 1.6)
-    assert over(clock, living) == [1]
+    assert take_overdue(clock, living) == [1]
 
 
 def test_process_pause_does_not_count_against_a_lease() -> None:
@@ -131,13 +131,13 @@ def test_process_pause_does_not_count_against_a_lease() -> None:
     clock.lead(0.0)
     clock.tick(living, 0.1)
     clock.tick(living, 0.1 + 10 * STALL_S)
-    assert over(clock, living) == []
+    assert take_overdue(clock, living) == []
     clock.renew(1, living[1], 0.3 + 10 * STALL_S)
     for step in range(4, 13):
         clock.tick(living, step / 10 + 10 * STALL_S)
-        assert over(clock, living) == []
+        assert take_overdue(clock, living) == []
     clock.tick(living, 1.4 + 10 * STALL_S)
-    assert over(clock, living) == [1]
+    assert take_overdue(clock, living) == [1]
 
 
 # -- planted bugs -----------------------------------------------------------------------------------

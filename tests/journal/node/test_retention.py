@@ -67,7 +67,7 @@ def test_revision_ages_use_bounded_memory_and_are_never_overestimated():
     ages, now = RevisionAges(), 0
     for now in range(0, 30 * 24 * HOUR_S, 20):
         ages.note(now, now)
-    assert len(ages._notes) <= NOTES_MAX
+    assert len(ages._samples) <= NOTES_MAX
     for age in (100, HOUR_S, 72 * HOUR_S, 29 * 24 * HOUR_S):
         assert now - age * (1 + 2 / PRECISION) - 20 <= ages.revision_at(now - age) <= now - age
 

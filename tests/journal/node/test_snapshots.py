@@ -115,7 +115,7 @@ def seen(cluster: Cluster, kinds: type | tuple[type, ...] = SnapshotMessage) -> 
     return sent
 
 
-def same(cluster: Cluster, one: int, other: int) -> None:
+def assert_same_state(cluster: Cluster, one: int, other: int) -> None:
     """Assert that two nodes have the same state: every key at every readable revision, leases, sessions."""
     left, right = cluster.nodes[one].space, cluster.nodes[other].space
     assert (left.applied, left.chain, left.compacted) == (right.applied, right.chain, right.compacted)
@@ -141,7 +141,7 @@ async def test_a_node_too_far_behind_gets_a_snapshot_while_the_cluster_serves(
         revisions += await load(cluster, 100, first=len(revisions) + 1)
         await cluster.until(lambda: late.parts.catch_up.fetched == 1)
         await cluster.converge()
-        same(cluster, 1, 3)
+        assert_same_state(cluster, 1, 3)
         kinds = {type(envelope.message) for envelope in messages}
         assert kinds == {Trimmed, SnapshotAsk, SnapshotChunk}
         sizes = [len(e.message.records) for e in messages if isinstance(e.message, SnapshotChunk)]
@@ -261,7 +261,7 @@ async def test_a_new_node_starts_from_a_snapshot(autojump_clock: MockClock) -> N
         await change(cluster, Promote(NodeId(4)))
         await cluster.converge()
         assert cluster.nodes[4].parts.catch_up.fetched == 1
-        same(cluster, 1, 4)
+        assert_same_state(cluster, 1, 4)
         assert [m.node for m in cluster.nodes[4].status().members] == [1, 2, 3, 4]
         # The snapshot's memberships survive a restart.
         await cluster.kill(4)
@@ -287,7 +287,7 @@ async def test_offer_deduplication_and_leases_survive_a_snapshot(autojump_clock:
         await cluster.start(3)
         await cluster.until(lambda: cluster.nodes[3].parts.catch_up.fetched)
         await cluster.converge()
-        same(cluster, 1, 3)
+        assert_same_state(cluster, 1, 3)
         late = cluster.nodes[3]
         leader = await cluster.leader()
         if leader is not late:
@@ -359,7 +359,7 @@ async def test_snapshot_transfer_completes_despite_lost_and_duplicated_messages(
         await cluster.start(3)
         await cluster.until(lambda: cluster.nodes[3].parts.catch_up.fetched, within_s=200)
         await cluster.converge()
-        same(cluster, 1, 3)
+        assert_same_state(cluster, 1, 3)
         assert lossy.lost > 5
 
 
@@ -387,7 +387,7 @@ async def test_interrupted_transfer_resumes_where_it_stopped(autojump_clock: Moc
         assert asks.count(b"") == 1, "the transfer started only once"
         assert asks == sorted(asks)
         await cluster.converge()
-        same(cluster, 1, 3)
+        assert_same_state(cluster, 1, 3)
 
 
 async def test_transfer_restarts_if_the_sender_has_released_the_idle_snapshot(
@@ -413,7 +413,7 @@ async def test_transfer_restarts_if_the_sender_has_released_the_idle_snapshot(
         lossy.lose = lambda envelope: False
         await cluster.until(lambda: cluster.nodes[3].parts.catch_up.fetched, within_s=120)
         await cluster.converge()
-        same(cluster, 1, 3)
+        assert_same_state(cluster, 1, 3)
 
 
 async def test_damaged_chunk_is_rejected(autojump_clock: MockClock) -> None:
@@ -439,7 +439,7 @@ async def test_damaged_chunk_is_rejected(autojump_clock: MockClock) -> None:
         await cluster.until(lambda: cluster.nodes[3].parts.catch_up.fetched, within_s=120)
         assert damaged == 6
         await cluster.converge()
-        same(cluster, 1, 3)
+        assert_same_state(cluster, 1, 3)
 
 
 async def test_a_record_damaged_on_the_senders_disk_is_not_sent(autojump_clock: MockClock) -> None:
@@ -475,7 +475,7 @@ async def test_snapshot_damaged_on_the_receivers_disk_is_not_installed(autojump_
         await cluster.until(lambda: cluster.nodes[3].parts.catch_up.fetched, within_s=120)
         assert done
         await cluster.converge()
-        same(cluster, 1, 3)
+        assert_same_state(cluster, 1, 3)
 
 
 # -- crashes ---------------------------------------------------------------------------------------
@@ -485,7 +485,7 @@ def _has(found: list[Envelope], count: int) -> bool:
     return len(found) >= count
 
 
-async def is_there(cluster: Cluster, late: Node) -> None:
+async def until_caught_up(cluster: Cluster, late: Node) -> None:
     """Wait until ``late`` has caught up and has no staged data left."""
     others = [node for node in cluster.nodes.values() if node is not late]
     await cluster.until(
@@ -561,8 +561,8 @@ async def test_receiver_catches_up_after_a_crash_at_any_write_of_the_transfer(
                 phases.add(transfer.phase.name)
             await cluster.start(3)
             late = cluster.nodes[3]
-            await is_there(cluster, late)
-            same(cluster, 1, 3)
+            await until_caught_up(cluster, late)
+            assert_same_state(cluster, 1, 3)
             await cluster.kill(3)
             if not crashed:
                 break
@@ -586,9 +586,9 @@ async def test_receiver_catches_up_after_the_sender_crashes_mid_transfer(autojum
             await trio.sleep(1)
             await cluster.start(sender)
             late = cluster.nodes[3]
-            await is_there(cluster, late)
+            await until_caught_up(cluster, late)
             await cluster.converge()
-            same(cluster, 1, 3)
+            assert_same_state(cluster, 1, 3)
             await cluster.kill(3)
 
 
@@ -626,7 +626,7 @@ async def test_node_installing_a_snapshot_votes_but_does_not_campaign(autojump_c
         await cluster.until(lambda: late.parts.catch_up.fetched, within_s=200)
         await load(cluster, 3, client=b"after")
         await cluster.converge()
-        same(cluster, 1, 3)
+        assert_same_state(cluster, 1, 3)
 
 
 async def test_promise_never_decreases_during_a_snapshot_installation(autojump_clock: MockClock) -> None:
@@ -680,7 +680,7 @@ async def test_node_with_a_lost_key_space_and_a_trimmed_log_fetches_a_snapshot(
         await cluster.until(lambda: late.parts.catch_up.fetched == 1)
         await load(cluster, 30, first=91)
         await cluster.converge()
-        same(cluster, 1, 3)
+        assert_same_state(cluster, 1, 3)
 
 
 async def test_trimmed_slots_are_never_proposed_again(autojump_clock: MockClock) -> None:
@@ -703,7 +703,7 @@ async def test_trimmed_slots_are_never_proposed_again(autojump_clock: MockClock)
         await cluster.until(lambda: cluster.nodes[1].parts.catch_up.fetched, within_s=120)
         await load(cluster, 3, client=b"after")
         await cluster.converge()
-        same(cluster, 1, 2)
+        assert_same_state(cluster, 1, 2)
         assert history.applied <= cluster.nodes[1].space.applied
         assert cluster.nodes[2].space.slots.chain_at(history.applied) == history.chain
 
@@ -722,7 +722,7 @@ async def test_node_without_a_key_space_keeps_fetching_across_restarts(autojump_
         await cluster.start(3)
         await cluster.until(lambda: not cluster.nodes[3].parts.catch_up.is_installing)
         await cluster.converge()
-        same(cluster, 1, 3)
+        assert_same_state(cluster, 1, 3)
 
 
 @pytest.mark.parametrize("slow_count", [1, 2])

@@ -44,7 +44,7 @@ def sweep(storage: MemoryStorage) -> list[RecordDamaged]:
     return errors
 
 
-async def story(cluster: Cluster) -> MemoryStorage:
+async def run_workload(cluster: Cluster) -> MemoryStorage:
     """Create, update, delete and recreate keys, with a lease, a mid-slot compaction and log trimming."""
     leader = await cluster.leader()
     for number in range(60):
@@ -66,7 +66,7 @@ async def story(cluster: Cluster) -> MemoryStorage:
 
 async def test_scrub_reports_nothing_on_intact_storage_during_compaction(autojump_clock: MockClock) -> None:
     async with running(1, LIMITS) as cluster:
-        await story(cluster)
+        await run_workload(cluster)
         node = cluster.nodes[1]
         passes = node.parts.care.scrub.passes
         await cluster.until(lambda: node.parts.care.scrub.passes > passes + 1)
@@ -93,7 +93,7 @@ async def test_scrub_does_not_report_a_deleted_key_compacted_partway_through_its
 @pytest.mark.parametrize("family", [IDENTIFIER, ACCEPTED, OUTCOME, HISTORY, ENDED, BINDING, RECENT, CURRENT])
 async def test_scrub_detects_missing_records(autojump_clock: MockClock, family: bytes) -> None:
     async with running(1, LIMITS) as cluster:
-        storage = await story(cluster)
+        storage = await run_workload(cluster)
         compacted = cluster.nodes[1].space.compacted
         await cluster.kill(1)
     detected: Counter[bool] = Counter()

@@ -36,24 +36,26 @@ class Folder:
 
     def start(self) -> StoragePositions:
         self.starts += 1
-        self.course = StoragePositions(self.storage, self.node, 1000 * self.node + self.starts, get_logger())
-        self.storage.write_now([self.course.start_write()], sync=True)
-        self.course.begun()
-        return self.course
+        self.positions = StoragePositions(
+            self.storage, self.node, 1000 * self.node + self.starts, get_logger()
+        )
+        self.storage.write_now([self.positions.start_write()], sync=True)
+        self.positions.begun()
+        return self.positions
 
     def write(self, times: int = 1) -> Reached:
         """Sync ``times`` batches; return the start id and fsync count that the node then reports to peers."""
         for _ in range(times):
             self.storage.write_now(NOTE, sync=True)
-        self.course.advance()
-        return self.course.reached[self.node]
+        self.positions.advance()
+        return self.positions.reached[self.node]
 
     def crash(self) -> None:
         self.storage = self.storage.crashed()
 
 
 @pytest.mark.parametrize(
-    ("told", "held"),
+    ("reported", "held"),
     [
         ((7, 10), True),  # the last batch before the second start
         ((7, 11), False),  # the first run never got this far: an older copy was restored
@@ -65,9 +67,9 @@ class Folder:
     ],
 )
 def test_storage_recognizes_only_the_runs_and_fsync_counts_of_its_own_past(
-    told: tuple[int, int], held: bool
+    reported: tuple[int, int], held: bool
 ) -> None:
-    assert holds(((7, 5), (8, 10)), 20, *told) is held
+    assert holds(((7, 5), (8, 10)), 20, *reported) is held
 
 
 def test_restored_copy_is_detected_by_an_fsync_reported_after_the_copy_was_taken() -> None:
@@ -75,14 +77,14 @@ def test_restored_copy_is_detected_by_an_fsync_reported_after_the_copy_was_taken
     folder.start()
     folder.write(3)
     copy = folder.storage.crashed()
-    told = folder.write()  # one batch is enough
-    assert folder.course.rollback_evidence([told]) is None
+    reported = folder.write()  # one batch is enough
+    assert folder.positions.rollback_evidence([reported]) is None
 
     folder.storage = copy
-    assert folder.start().rollback_evidence([told]) == told
+    assert folder.start().rollback_evidence([reported]) == reported
     folder.write(100)  # it now has more batches, but in another run
-    assert folder.course.rollback_evidence([told]) == told
-    text = folder.course.describe(told, TWO)
+    assert folder.positions.rollback_evidence([reported]) == reported
+    text = folder.positions.describe(reported, TWO)
     assert "node 2 has seen it further ahead (at batch 5, but it is at 105)" in text
     assert "synod member replace 1 NEW=HOST:PORT" in text
 
@@ -90,9 +92,9 @@ def test_restored_copy_is_detected_by_an_fsync_reported_after_the_copy_was_taken
 def test_rollback_of_a_running_vm_is_detected_by_its_reported_fsync_count() -> None:
     folder = Folder()
     folder.start()
-    told = folder.write(9)
+    reported = folder.write(9)
     folder.storage.synced -= 3
-    assert folder.course.rollback_evidence([told]) == told
+    assert folder.positions.rollback_evidence([reported]) == reported
 
 
 def test_second_of_two_concurrently_running_copies_is_detected() -> None:
@@ -102,16 +104,16 @@ def test_second_of_two_concurrently_running_copies_is_detected() -> None:
     second.storage, second.starts = first.storage.crashed(), 7
     first.start()
     second.start()
-    told = first.write(2)
+    reported = first.write(2)
     second.write(5)
-    assert first.course.rollback_evidence([told]) is None
-    assert second.course.rollback_evidence([told]) == told
+    assert first.positions.rollback_evidence([reported]) is None
+    assert second.positions.rollback_evidence([reported]) == reported
 
 
 def test_crash_is_never_mistaken_for_a_restore_from_an_old_copy() -> None:
     """A node reports only fsyncs that have completed, so a power loss cannot undo one."""
     rng = random.Random(4)
-    folder, told = Folder(), []
+    folder, reported = Folder(), []
     folder.start()
     for _ in range(500):
         match rng.randrange(4):
@@ -127,32 +129,32 @@ def test_crash_is_never_mistaken_for_a_restore_from_an_old_copy() -> None:
                 assert ONE not in silent.reached
                 folder.start()
             case _:
-                told.append(folder.write(rng.randint(0, 3)))
-        assert folder.course.rollback_evidence(told) is None
+                reported.append(folder.write(rng.randint(0, 3)))
+        assert folder.positions.rollback_evidence(reported) is None
     assert folder.starts > STARTS_KEPT  # positions older than the recorded starts are assumed valid
 
 
 def test_peers_fsync_counts_are_persisted_and_reported_back_to_them() -> None:
     folder = Folder()
     folder.start()
-    course = folder.course
+    positions = folder.positions
     here, there = Reached(TWO, 5, 10), Reached(TWO, 5, 12)
-    assert len(course.hear([here, Reached(ONE, 1, 99), Reached(NodeId(4), 1, 1)], MEMBERS)) == 1
-    assert course.hear([here], MEMBERS) == []  # nothing new: an idle cluster writes nothing
-    folder.storage.write_now(course.hear([there], MEMBERS), sync=True)
-    assert course.hear([here], MEMBERS) == []  # an outdated position
-    assert course.reached[TWO] == there and set(course.reached) == {ONE, TWO}
+    assert len(positions.hear([here, Reached(ONE, 1, 99), Reached(NodeId(4), 1, 1)], MEMBERS)) == 1
+    assert positions.hear([here], MEMBERS) == []  # nothing new: an idle cluster writes nothing
+    folder.storage.write_now(positions.hear([there], MEMBERS), sync=True)
+    assert positions.hear([here], MEMBERS) == []  # an outdated position
+    assert positions.reached[TWO] == there and set(positions.reached) == {ONE, TWO}
 
     folder.crash()
-    course = folder.start()
-    assert course.known_of(TWO) == (there,) and course.reached[TWO] == there
-    assert course.known_of(THREE) == ()
+    positions = folder.start()
+    assert positions.known_of(TWO) == (there,) and positions.reached[TWO] == there
+    assert positions.known_of(THREE) == ()
 
     for start in range(6, 10):
-        course.hear([Reached(TWO, start, 20 + start)], MEMBERS)
-    assert len(course.known_of(TWO)) == STARTS_KNOWN
-    folder.storage.write_now(course.follow([ONE, THREE]), sync=True)
-    assert course.known_of(TWO) == () and set(course.reached) == {ONE}
+        positions.hear([Reached(TWO, start, 20 + start)], MEMBERS)
+    assert len(positions.known_of(TWO)) == STARTS_KNOWN
+    folder.storage.write_now(positions.follow([ONE, THREE]), sync=True)
+    assert positions.known_of(TWO) == () and set(positions.reached) == {ONE}
     assert folder.storage.get(number_key(KNOWN, TWO)) is None
 
 
@@ -161,7 +163,7 @@ def test_damaged_record_of_fsync_counts_is_discarded_at_startup(key: bytes) -> N
     """Rollback detection is a second line of defence, so the node continues without the record."""
     folder = Folder()
     folder.start()
-    folder.storage.write_now(folder.course.hear([Reached(TWO, 5, 10)], MEMBERS), sync=True)
+    folder.storage.write_now(folder.positions.hear([Reached(TWO, 5, 10)], MEMBERS), sync=True)
     folder.storage.write_now([(key, b"damaged")], sync=True)
     folder.crash()
     assert folder.start().rollback_evidence([Reached(ONE, 1001, 2)]) is None
@@ -214,14 +216,14 @@ async def test_every_member_persists_the_fsync_counts_of_all_others(autojump_clo
         cluster.network.cut |= {numbers, numbers[::-1]}
         await submit(leader, put("a"))
         await trio.sleep(0.5)
-        told = Reached(other.config.node, 0, memory(cluster, numbers[1]).synced)
-        assert one.known_of(other.config.node)[-1].batches == told.batches
+        reported = Reached(other.config.node, 0, memory(cluster, numbers[1]).synced)
+        assert one.known_of(other.config.node)[-1].batches == reported.batches
 
         for number in cluster.storages:  # power loss
             await cluster.kill(number)
             cluster.storages[number] = memory(cluster, number).crashed(99)
         await cluster.start()
-        assert cluster.nodes[numbers[0]].known_of(other.config.node)[-1].batches == told.batches
+        assert cluster.nodes[numbers[0]].known_of(other.config.node)[-1].batches == reported.batches
         await submit(await cluster.leader(), put("b"))
         await trio.sleep(5)
         assert not any(node.disowned for node in cluster.nodes.values())
@@ -250,9 +252,9 @@ async def test_fsyncs_of_a_key_space_rebuild_do_not_hide_a_rollback():
     await storage.write([StoragePositions(storage, 1, 77, Mock()).start_write()], sync=True)
     await mark(storage)
     await rebuild(storage, Limits())
-    course = StoragePositions(storage, 1, 78, Mock())
+    positions = StoragePositions(storage, 1, 78, Mock())
     assert storage.synced == 3
-    assert [bool(course.rollback_evidence([Reached(1, 77, batches)])) for batches in (1, 2, 3)] == [
+    assert [bool(positions.rollback_evidence([Reached(1, 77, batches)])) for batches in (1, 2, 3)] == [
         False,
         True,
         True,
