@@ -25,7 +25,7 @@ class NodeConfig:
     cluster: str
     """The cluster's id: peers and clients of another cluster are refused."""
     mark: str = ""
-    """Random id that a restore from backup gives its new history; empty otherwise (``journal.witness``)."""
+    """Random id that a restore from backup gives its new history; empty otherwise (``model.witness``)."""
     endpoint: str
     """This node's address for clients and peers, ``host:port``."""
     paxos: PaxosConfig
@@ -43,7 +43,7 @@ class NodeConfig:
     retain_s: float = 0.0
     """The leader compacts revisions older than this. 0: no limit by age."""
     bounds_history: bool = False
-    """If true, the leader of an empty journal writes the default history limits (``journal.retention``)."""
+    """If true, the leader of an empty journal writes the default history limits (``model.retention``)."""
     workload: Workload = field(default_factory=Workload)
     pipeline_slots_max: int = 2
     """With this many slots in flight, a partly filled entry waits for more offers."""
