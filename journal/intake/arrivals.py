@@ -89,7 +89,7 @@ class Arrivals:
             self.work_done = 0
 
     def fail(self, error: JournalError) -> None:
-        """Fail all queued messages with ``error``. None of them was submitted."""
+        """Fail all batches that await validation with ``error``. None of them was proposed."""
         waiting, self._waiting, self._steps, self._bytes = self._waiting, deque(), None, 0
         for _data, reply, _caller in waiting:
             reply(error)

@@ -44,7 +44,7 @@ class Test(NamedTuple):
 
     field: str
     relation: int
-    """0 to 3: equal, greater, less, not equal."""
+    """How the field is compared with ``operand``. 0: equal, 1: greater, 2: less, 3: not equal."""
     operand: int | bytes
 
     def passes(self, record: Record | None) -> bool:

@@ -94,7 +94,7 @@ class Inbox:
             self._counters.inbox_dropped += 1
 
     def _is_about_renewals(self, message: object) -> bool:
-        """Detect batched renewals. They arrive constantly, and must not keep an idle node ticking fast."""
+        """Detect batched lease renewals: they arrive constantly, and must not speed up idle ticks."""
         if type(message) is Forward:
             return message.kind == Kind.KEEP_ALIVES
         return type(message) is Forwarded and self._forwarder.awaits_renewals(message.number)

@@ -284,11 +284,9 @@ class Node(NodeLoop):
             self._enqueue(batch, reply)
 
     def _submit_after_barrier(self, batch: RawBatch, reply: Reply) -> None:
-        """Admit a batch after a read barrier, because its client has seen a later revision (``base``).
-
-        If the base is still ahead then, it comes from another history, and an offer made there must not be
-        decided a second time here. This cannot be detected later: the revision grows past any base.
-        """
+        """Admit a batch after a read barrier, because its client has seen a later revision (``base``) than
+        this node. If that is still so, the revision is from a recreated or restored cluster, where the offer
+        may have been decided already. This cannot be detected later: the revision grows past any base."""
 
         def folded(revision: Revision | JournalError) -> None:
             if isinstance(revision, JournalError):
@@ -451,11 +449,8 @@ class Node(NodeLoop):
         """Add, promote, move or remove one node. ``reply`` is called once the change is in effect and removed
         nodes are no longer needed (``pending_change.is_settled``), or with ``ChangeRefused`` if it is unsafe
         now: the learner lags, or the majority would be lost. A leader asked to remove itself transfers
-        leadership first, and replies with ``NotLeader``, naming the node at which to retry.
-
-        Raises ``NotLeader``, ``InvalidRequest`` (the change is invalid) or ``Unavailable`` (another change is
-        in progress).
-        """
+        leadership first, and replies with ``NotLeader``, naming the node at which to retry. Raises
+        ``NotLeader``, ``InvalidRequest``, or ``Unavailable`` if another change is in progress."""
         if not self._leader_state.leads or self._stopping:
             self._forward_call(Call(Kind.CHANGE_MEMBERS, change, reply, caller), forward)
             return

@@ -31,8 +31,8 @@ COMPACT_STEPS_PER_TURN = 5
 SURVEY_QUIET_BYTES = 1024 * 1024
 """If no more than this is logged between two disk measurements, even a little deleted data is reclaimed."""
 QUIET_BYTES = 16 * 1024
-"""If no more than this is logged between two ticks, values that exist only in the log are copied to the key
-space, so that the log can be trimmed. Under load they wait: most are overwritten before that is necessary."""
+"""A node that logs at most this per tick is idle, and copies values held only in the log to the key space, so
+that the log can be trimmed. Under load that waits: most values are overwritten before it is necessary."""
 COMPACT_TURN_S = 0.001
 """Time budget per tick for deleting compacted records. Deletion thus takes at most 4% of the loop's time, and
 removes up to 40,000 records a second on an otherwise idle machine."""

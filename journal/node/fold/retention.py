@@ -97,9 +97,8 @@ def share_bytes(retention: Retention, capacity: int) -> int:
 
 
 def history_bytes_max(retention: Retention, *, capacity: int, available: int, reserve: int) -> int | None:
-    """Return the size limit of the history, or None. ``available``: the space that would be free without any
-    history. If other data leaves less than ``disk_percent``, history is discarded before writes are
-    refused."""
+    """Return the size limit of the history, or None. If other files leave it less than its percentage of the
+    disk, it shrinks before writes are refused. ``available``: the free space if there were no history."""
     if not retention.disk_percent:
         return None
     return min(share_bytes(retention, capacity), max(available - low_bytes(reserve), reserve // 16))

@@ -159,12 +159,9 @@ class LeaseKeeper:
         return ChainMap(self._renewing, self._admission.revoking)
 
     def _expire_batch(self) -> None:
-        """Submit a batch of expiries, unless the previous batch is still in flight.
-
-        After a leader change all leases may fall due at once. Revoking them together would block every node
-        for seconds and cause another election, whose winner would start over. With small batches, progress
-        survives a leader change.
-        """
+        """Submit a batch of lease expiries, unless one is in flight. After a leader change all leases may
+        fall due at once. Revoking them together would block every node for seconds and cause another
+        election, whose winner would start over. With small batches, progress survives a leader change."""
         limits = self._limits
         if self._is_expiry_in_flight:
             return

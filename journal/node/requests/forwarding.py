@@ -61,7 +61,7 @@ steps, so it gets longer."""
 RESEND_S = 2.0
 """First retry interval of a forwarded call. It doubles with each retry: the leader may only be slow."""
 CHEAP_BYTES = 4096
-"""A batch up to this size can be resent without burdening a congested link."""
+"""A forwarded batch up to this size can be resent without burdening a congested link."""
 EXPRESS_BYTES_MAX, ENVELOPE_BYTES = 48 * 1024, 256
 """Limit on unanswered small calls sent at high priority, which votes and lease renewals also use."""
 PROBE = 0

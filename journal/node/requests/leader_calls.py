@@ -21,7 +21,7 @@ _CALLERS_MAX = 10_000
 
 
 class Kind(IntEnum):
-    """Call types; the numbers are part of the wire format. Comments give the argument, then the result."""
+    """Kinds of leader-only call; the numbers are wire format. Comments give the argument, then the result."""
 
     SUBMIT = 1  # a packed batch; its verdicts
     SUBMIT_COMPARED = 2  # the same, but a reused id must carry the same offer

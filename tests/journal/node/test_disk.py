@@ -292,7 +292,7 @@ class FailingStorage(MemoryStorage):
             raise StorageFailed("the machine is gone")
 
 
-async def test_rebuild_restarts_after_a_crash(
+async def test_key_space_rebuild_restarts_after_a_crash(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("journal.repair.rebuild.RECORDS_PER_BATCH", 30)

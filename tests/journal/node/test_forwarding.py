@@ -309,7 +309,7 @@ async def test_different_offer_under_an_already_used_id_is_an_error(
         )
 
 
-async def test_reused_id_is_checked_against_the_log_and_expires_after_compaction(autojump_clock):
+async def test_reused_offer_id_is_detected_from_the_log_or_gets_expired_once_compacted(autojump_clock):
     async with forwarded() as world:
         await world.offer(put("a"), client=b"me")
         await submit(world.leader, put("later"))
