@@ -82,23 +82,21 @@ def test_repeated_goaway_neither_loses_nor_duplicates_offers(tmp_path):
             listener = listener_of(here.server)
             goaways = 0
 
-            async def send_goaways():
+            def send_goaway():
                 nonlocal goaways
-                while True:
-                    await trio.sleep(0.01)
-                    for connection in list(listener._connections):
-                        if connection._last_stream > 3:
-                            goaways += 1
-                            last = connection._last_stream
-                            connection._write(frames.goaway(last, frames.Code.NO_ERROR, "a new certificate"))
+                for connection in list(listener._connections):
+                    if connection._last_stream > 3:
+                        goaways += 1
+                        last = connection._last_stream
+                        connection._write(frames.goaway(last, frames.Code.NO_ERROR, "a new certificate"))
 
-            async with connect(endpoint, identity=agent) as journal, trio.open_nursery() as nursery:
-                nursery.start_soon(send_goaways)
+            async with connect(endpoint, identity=agent) as journal:
 
                 async def write(writer):
                     for number in range(per_writer):
-                        key = b"%d/%d" % (writer, number)
-                        await journal.offer(Offer((Put(key, b""),)))
+                        if writer == 0:
+                            send_goaway()
+                        await journal.offer(Offer((Put(b"%d/%d" % (writer, number), b""),)))
 
                 async with trio.open_nursery() as writing:
                     for writer in range(writers):
@@ -107,7 +105,6 @@ def test_repeated_goaway_neither_loses_nor_duplicates_offers(tmp_path):
                 reply = await journal.scan(b"", b"")
                 assert len(reply.items) == writers * per_writer == reply.revision
                 assert {record.version for _key, record in reply.items} == {1}
-                nursery.cancel_scope.cancel()
 
     run()
 
