@@ -401,7 +401,7 @@ def pack_batch(client: bytes, acked: int, base: int, packed_offers: Sequence[byt
 
 
 def pack_nameless(offers: Sequence[Offer], base: int) -> bytes:
-    """Return a batch without a client id, as used for the offers that a node originates itself."""
+    """Pack a node's own offers as a batch without a client id, so a retry of them is not deduplicated."""
     return pack_batch(b"", 0, base, [pack_offer(index, offer) for index, offer in enumerate(offers)])
 
 

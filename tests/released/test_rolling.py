@@ -12,6 +12,7 @@ from botocore.exceptions import ClientError
 from journal import sync
 from journal.types import NodeId
 from synod.local.api import wait_api
+from tests.harness.sets import in_ci
 from tests.released.conftest import READY_S, Released, records
 from tests.support.mixed_cluster import Mixed
 from tests.support.waiting import until
@@ -34,15 +35,20 @@ def exchange_nodes(cluster, journal):
     assert (record.version, record.value.removesuffix(padding)) == (written, b"9")
 
 
-def test_secure_nodes_of_1_0_0_are_exchanged_one_after_the_other(fourth, tmp_path):
-    cluster = Mixed.create(tmp_path / "mixed", nodes=3, tls="local")
+@pytest.mark.parametrize(
+    ("tls", "transport"),
+    in_ci(1, [("local", "builtin"), ("require", "grpcio"), ("off", "builtin"), ("off", "grpcio")]),
+)
+def test_nodes_of_1_0_0_are_exchanged_one_after_the_other(fourth, tmp_path, tls, transport):
+    cluster = Mixed.create(tmp_path / "mixed", nodes=3, tls=tls)
+    cluster.set_transport(transport)
     cluster.source, cluster.old = fourth.source(), {f"node-{node}" for node in cluster.nodes}
     try:
         cluster.start_node(1)
         until(lambda: cluster.status()[0].said, "it has compiled the source for the others")
         cluster.start(agents=False)
         cluster.wait_ready(READY_S)
-        with sync.connect(cluster.endpoints) as journal:
+        with sync.connect(cluster.endpoints, **cluster.terms if tls == "require" else {}) as journal:
             exchange_nodes(cluster, journal)
     finally:
         cluster.kill_all()

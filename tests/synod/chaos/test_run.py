@@ -88,6 +88,17 @@ def test_a_plaintext_cluster_survives_a_kill_and_a_partition(tmp_path: Path) -> 
     assert LocalCluster(tmp_path / "cluster").tls == "off"
 
 
+@pytest.mark.long
+@pytest.mark.timeout(400)
+@pytest.mark.parametrize(("transport", "on_grpcio"), [("grpcio", [1, 2, 3]), ("mixed", [1, 3])])
+def test_cluster_with_grpcio_survives_a_kill_and_a_partition(tmp_path, transport, on_grpcio):
+    run_passes(tmp_path, "kill,split", 0.1, PLAINTEXT_SEED, f"--transport={transport}")
+    cluster = LocalCluster(tmp_path / "cluster")
+    assert [
+        node for node in cluster.nodes if "by='grpcio'" in cluster.log(f"node-{node}").read_text()
+    ] == on_grpcio
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize("is_paced", in_ci(1, [True, False]))

@@ -1,0 +1,100 @@
+"""``--transport`` on real processes: a local cluster on grpcio, and the combinations that are refused."""
+
+from __future__ import annotations
+
+import os
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from journal import sync
+from journal.errors import InvalidRequest, Unavailable
+from journal.rpc.client.identity import join
+from journal.security.credentials import Credentials
+from journal.security.tokens import parse_token
+from journal.util.transports import TRANSPORT_VARIABLE
+from synod.local import LocalCluster
+from synod.local.state import free_ports
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(autouse=True)
+def _restore_the_variable(monkeypatch):
+    """A command that runs in this process sets it."""
+    monkeypatch.setenv(TRANSPORT_VARIABLE, "")
+
+
+@contextmanager
+def up(synod, folder, *options, nodes, agents):
+    cluster = LocalCluster.create(folder, nodes=nodes, agents=agents, schedulers=agents, tls="local")
+    try:
+        done = synod("up", "--detach", "--no-detect", "--timeout=120", f"--dir={folder}", *options)
+        assert done.code == 0, done
+        yield cluster, done
+    finally:
+        cluster.kill_all()
+
+
+def has_loaded_grpcio(pid):
+    return "cygrpc" in Path(f"/proc/{pid}/maps").read_text()
+
+
+@pytest.mark.unforked
+def test_cluster_on_grpcio_runs_tasks_and_survives_its_leader(synod, tmp_path, monkeypatch):
+    with up(synod, tmp_path / "c", "--transport=grpcio", nodes=3, agents=1) as (cluster, started):
+        monkeypatch.setenv("SYNOD_DIR", str(cluster.folder))
+        assert "Using --tls off" in started.err
+        assert synod("put", "greeting", "hello").code == 0
+        assert synod("kill", "leader").code == 0
+        assert synod("run", "--wait", "--", "true").code == 0
+        assert synod("get", "greeting", "--transport=grpcio").out.strip() == "hello"
+        assert all(map(has_loaded_grpcio, cluster.running().values()))
+        for node in cluster.nodes:
+            log = cluster.log(f"node-{node}").read_text()
+            assert "transport='grpcio'" in log and "by='grpcio'" in log and "builtin" not in log
+
+        refused = synod("up", "--detach", "--transport=builtin")
+        assert refused.code and "runs with --transport grpcio: run `synod down` first" in refused.err
+
+
+def test_token_is_redeemed_at_the_direct_port_and_its_identity_works_on_grpcio(synod, tmp_path):
+    with up(synod, tmp_path / "c", "--transport=grpcio", "--tls=require", nodes=1, agents=0) as (cluster, _):
+        token = synod("token", "create", "reader", "--name=r", "--json", f"--dir={cluster.folder}").json[
+            "token"
+        ]
+        with pytest.raises(Unavailable, match="--transport grpcio, join at its --direct-listen"):
+            join(tmp_path / "r", parse_token(token), cluster.endpoints, timeout_s=0)
+        assert join(tmp_path / "r", parse_token(token), cluster.direct_endpoints)
+        os.environ[TRANSPORT_VARIABLE] = "grpcio"
+        with sync.connect(cluster.endpoints, identity=Credentials(tmp_path / "r")) as journal:
+            assert until(journal.revision)
+
+
+def test_up_refuses_tls_local_on_grpcio(synod, tmp_path):
+    done = synod("up", "--detach", "--transport=grpcio", "--tls=local", f"--dir={tmp_path / 'c'}")
+    assert done.code and "--tls local needs --transport builtin" in done.err
+
+
+@pytest.mark.parametrize(
+    ("options", "reason"),
+    [
+        (["--tls=allow", "--direct-listen=127.0.0.1:1"], "cannot be combined with --tls allow"),
+        (["--tls=require"], "needs --direct-listen"),
+        (["--tls=local"], "plaintext callers"),
+    ],
+)
+def test_node_refuses_at_startup_what_grpcio_cannot_serve(synod, tmp_path, options, reason):
+    listen = f"127.0.0.1:{free_ports(1)[0]}"
+    first_start = [f"--listen={listen}", "--cluster=c", f"--members=1={listen}", "--create"]
+    done = synod("node", "--node=1", f"--dir={tmp_path / 'n'}", *first_start, "--transport=grpcio", *options)
+    assert done.code == 1 and reason in done.err
+    assert not (tmp_path / "n").exists()
+
+
+def test_unknown_transport_in_the_environment_is_named(monkeypatch):
+    monkeypatch.setenv(TRANSPORT_VARIABLE, "grpc")
+    with pytest.raises(InvalidRequest, match="SYNOD_TRANSPORT: expected grpcio or builtin, got 'grpc'"):
+        sync.connect("127.0.0.1:1")
