@@ -21,11 +21,11 @@ POLL_S_MAX = 60.0
 POLLS_PER_LIFETIME = 40
 """How often per certificate lifetime to poll a node for CA changes; at least every ``POLL_S_MAX``."""
 QUIET_POLL_S, POLLS_PER_S = 300.0, 1
-"""While the CAs are unchanged: the seconds between one agent's polls, and the limit on polls per second of
-all agents together. Polls are kept rare because each costs a TLS handshake."""
+"""For a low-traffic client that knows the CAs to be unchanged: the seconds between its polls for CA changes,
+and the limit on polls per second of all such clients together. Each poll costs a TLS handshake."""
 INITIAL_DELAY_S = 2.0
-"""Delay before the first poll, which registers an identity that was issued offline with the journal. Also
-the initial retry delay, which doubles after each failure."""
+"""Delay before the first poll for CA changes; that poll also registers a certificate that was issued offline.
+It is the initial retry delay too, which doubles after each failure."""
 
 
 class CertificateRenewer:
@@ -91,7 +91,7 @@ class CertificateRenewer:
                 pause_s, failures = INITIAL_DELAY_S * 2 ** min(failures, 8), failures + 1
 
     async def _sleep(self, about_s: float) -> None:
-        """Sleep for at most ``about_s``, or until the value of ``news`` changes."""
+        """Sleep for 50 to 100 % of ``about_s``, or until the ``news`` callback signals a CA change."""
         with trio.move_on_after(self._rng.uniform(0.5, 1.0) * about_s):
             while self._news is not None:
                 await trio.sleep(INITIAL_DELAY_S)

@@ -18,8 +18,8 @@ class ClientConfig:
     """Timeout of one attempt at one node, after which another node is tried. It doubles (up to four times
     this value) for a request that timed out, so that a slow cluster is not flooded with retries."""
     waits_for_transfers: bool = False
-    """Pause both timeouts of a read while large messages arrive from its node at 4 kB/s or more. This suits
-    a low-bandwidth link, but may delay a failover. It has no effect on grpcio."""
+    """Pause a read's ``timeout_s`` and ``attempt_timeout_s`` while large messages arrive from its node at 4
+    kB/s or more. This suits a low-bandwidth link, but may delay a failover. It has no effect on grpcio."""
 
     messages_inflight_max: int = 8
     """Limit on batches of offers in flight. Offers made meanwhile wait, and form the next batch."""

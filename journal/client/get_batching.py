@@ -30,8 +30,8 @@ GetMany = Callable[[Sequence[bytes], int | None, Consistency, float | None], Awa
 
 @dataclass(slots=True, eq=False)
 class _QueuedGet:
-    """A get that waits for a request. Its task is woken with the result (``is_answered``), to send the next
-    batch (``sends_batch``), or, with neither flag, to retry alone because its batch failed."""
+    """A get that waits to be batched. Its task is woken for one of three reasons: it has its result
+    (``is_answered``), it must send the next batch (``sends_batch``), or its batch failed (neither flag)."""
 
     key: bytes
     deadline: float

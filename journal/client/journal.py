@@ -277,10 +277,11 @@ class Journal:
 
     @property
     def history(self) -> str:
-        """The id of the history that this client's revisions belong to; empty until it reaches a node.
+        """A unique id of the cluster's commit history, to which revisions belong; empty until a node
+        responds.
 
-        A cluster that is later created at the same address, even with the same id, has another. Store this
-        with any revision that outlives the program, and reconnect with ``connect(endpoints,
+        A cluster that is recreated at the same address, even with the same cluster id, gets a new one. Store
+        it with any revision that outlives the program, and reconnect with ``connect(endpoints,
         cluster=history)``.
         """
         return self._pin.history
@@ -514,8 +515,8 @@ class Journal:
     async def compact(self, revision: int, *, force: bool = False, timeout_s: Timeout = DEFAULT) -> Revision:
         """Delete history below ``revision`` on all nodes; return the oldest revision that can be read now.
 
-        Revisions that event rules have yet to process are kept, unless ``force`` is set or a disk is full.
-        Raises ``RevisionInFuture``.
+        Revisions that event rules (triggers on commits) have yet to process are kept, unless ``force`` is set
+        or a disk is full. Raises ``RevisionInFuture``.
         """
 
         async def call(connection: Connection) -> Revision:

@@ -91,9 +91,9 @@ class Lease:
         return f"<Lease {self.id} ttl_s={self.ttl_s:g}{' lost' if self.lost.is_set() else ''}>"
 
     async def hold_surely(self) -> None:
-        """Return once the lease is certain to be alive. From then on the body of ``journal.lease`` is
-        cancelled as soon as that is in doubt, rather than when the loss is confirmed, and so before another
-        client can take its keys. Raises ``LeaseLost``."""
+        """Wait until the lease is certain to be alive. From then on, the ``async with journal.lease`` block
+        is cancelled as soon as the lease may have expired, without waiting for confirmation, so it stops
+        before another client can take its keys. Raises ``LeaseLost``."""
         while not self.sure:
             if self.is_lost:
                 raise self.loss()
@@ -112,7 +112,7 @@ class Lease:
 
     @contextmanager
     def tied_to(self, watch: Callable[[], Awaitable[str]]) -> Iterator[None]:
-        """Run ``watch`` during the block. If it returns, the lease is lost, with the result as the reason."""
+        """Run ``watch`` during a ``with`` block. If it returns a reason, mark this lease as lost."""
 
         async def run() -> None:
             self.forfeit(await watch())
@@ -168,8 +168,8 @@ class Lease:
             self._lose(cancel=cancel_on_loss)
 
     def _until_retry(self, interval: float, backoff_s: float, error: JournalError) -> float:
-        """Return the delay after a failed renewal: until the client may reconnect, but well within the TTL. A
-        busy node's request for a longer delay is ignored while the TTL is known to be running out."""
+        """Return the delay before retrying a failed renewal: the reconnect delay or the backoff, capped at
+        ``interval``. The cap is higher if a busy node asked for a delay and the lease is already in doubt."""
         reconnect_s = self._router.until_move_s() or self._router.stagger_s()
         may_wait_longer = isinstance(error, Deferred) and not self.sure
         return min(self.ttl_s - interval if may_wait_longer else interval, max(reconnect_s, backoff_s))

@@ -42,7 +42,6 @@ POLLS_PER_S = 10
 
 
 def is_change_applied(change: MemberChange, members: Iterable[NodeMember]) -> bool:
-    """Return whether ``members`` already reflects ``change``."""
     target = next((member for member in members if member.node == change.node), None)
     if isinstance(change, AddLearner | Move):
         return target is not None and target.endpoint == change.endpoint

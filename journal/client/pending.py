@@ -11,7 +11,7 @@ from journal.types import Revision
 
 
 class Waiter:
-    """A caller's task that waits for verdicts. It wakes when only ``wake_at`` of its offers lack a result."""
+    """A task that waits for its offers' verdicts. It is woken once at most ``wake_at`` are outstanding."""
 
     __slots__ = ("left", "offers", "task", "wake_at")
 
@@ -76,7 +76,8 @@ class Message:
         self.error: JournalError | None = None
 
     def part(self, offers: list[Pending]) -> Message:
-        """Return a message with only ``offers``, which inherits this one's base revision and retry state."""
+        """Split off ``offers`` as a new batch, with this batch's retry state (``base``,
+        ``may_be_applied``)."""
         other = Message(offers)
         other.base, other.may_be_applied, other.renewals = self.base, self.may_be_applied, self.renewals
         other.expired_base = self.expired_base

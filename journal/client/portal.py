@@ -221,7 +221,7 @@ class Portal(ABC):
         """Return ``(wake, wait)``: ``wait()`` returns once ``wake()`` has been called, from any thread."""
 
     def caller(self) -> object:
-        """Return a token that distinguishes the calling task from tasks that inherited its context."""
+        """Return the current asyncio task, if any, to tell the task in a ``with`` block from its children."""
         return None
 
     @property
@@ -254,8 +254,9 @@ class Portal(ABC):
     async def run(
         self, thread: ClientThread, function: Callable[..., Awaitable[T]], /, *args: Any, **kwargs: Any
     ) -> T:
-        """Run a function in the client's thread, and cancel it if the caller is cancelled or interrupted. In
-        a block whose lease is lost, it raises ``LeaseLost`` where trio would raise ``Cancelled``."""
+        """Run ``function`` in the client's thread, and cancel it if the caller is cancelled or interrupted.
+        Raises ``LeaseLost`` if the caller is inside a lock's or lease's ``with`` block whose lease is
+        lost."""
         thread.check_usable()
         around = [block for block in _entered.get() if block.thread is thread and block.encloses_caller(self)]
         return await self.unguarded(thread, partial(function, *args, **kwargs), around)
@@ -330,10 +331,10 @@ _entered: ContextVar[tuple[Block[Any], ...]] = ContextVar("journal.client.portal
 
 
 class Block(Generic[T]):
-    """One of the trio client's context managers, such as a lock, used by a ``with`` block in another thread.
+    """Adapts a context manager of the trio client, such as a lock, to a ``with`` block in another thread.
 
-    One task in the client's thread enters and exits the manager, as cancel scopes require. If a lost lease
-    cancels that task, it waits for the block to end first: as under trio, nothing is released while it runs.
+    One task in the client's thread enters and exits the manager, as cancel scopes require. If the lease is
+    lost, that task delays the exit until the ``with`` block ends, so nothing is released while it still runs.
     """
 
     def __init__(self, portal: Portal, manager: Callable[[Journal], AbstractAsyncContextManager[T]]) -> None:

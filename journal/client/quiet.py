@@ -24,9 +24,9 @@ if TYPE_CHECKING:
     from journal.status import NodeStatus
 
 PROGRESS_S = 120.0
-"""Interval between progress messages on an idle tail. They advance its position ahead of compaction."""
+"""Interval between progress messages on an idle tail, which keep its position from being compacted."""
 FOLLOWERS_MIN = 2
-"""With fewer healthy followers than this, clients keep reading from the leader, to spread the load."""
+"""Healthy followers needed before low-traffic clients move their reads off the leader: one would get all."""
 LAG_SLOTS_MAX = 100
 
 

@@ -46,7 +46,6 @@ class ReachabilityMonitor:
         return "" if self.is_known else "the journal has not answered yet"
 
     async def run(self, journal: Journal) -> None:
-        """Watch the journal until cancelled."""
         counters, troubles = journal.counters, -1
         while True:
             is_silent = trio.current_time() > counters.answered_at + journal.fleet.scaled_ttl_s(

@@ -47,8 +47,8 @@ class PageSize:
         self._fastest_s = math.inf
 
     def adapt(self, received_bytes: int, took_s: float, timeout_s: float) -> None:
-        """Size the next page so that it takes ``PAGE_S`` longer than the fastest page so far. That page's
-        time is the link's latency, which smaller pages would not reduce."""
+        """Size a scan's next page so that it takes ``PAGE_S`` longer to fetch than the fastest page so far,
+        whose time approximates the link's round-trip latency, which smaller pages would not reduce."""
         self._fastest_s = min(self._fastest_s, took_s)
         target_s = min(self._fastest_s + PAGE_S, (self._fastest_s + timeout_s) / 2)
         growth = target_s / max(took_s, target_s / PAGE_GROWTH_MAX)
@@ -189,14 +189,14 @@ class Reads:
         return at_least(at) if at <= self._router.seen else LINEARIZABLE
 
     def _minimum_revision(self, consistency: Consistency) -> Revision:
-        """Return the lowest revision that a read may return: the highest one seen, or the one required."""
+        """Return the oldest revision a read may return: the highest seen, or ``consistency``'s if higher."""
         return max(self._router.seen, consistency.revision)
 
     def _refuse_stale(
         self, connection: Connection, revision: Revision, minimum: Revision, level: Consistency
     ) -> None:
-        """Raise ``StaleResponse`` for a response that is too old, so that another node is tried. A ``LOCAL``
-        read may be stale, so it is only counted, and the caller retries it at the same node."""
+        """Handle a read response whose ``revision`` is below ``minimum``: raise ``StaleResponse``, so that
+        another node is tried. For a ``LOCAL`` read only count it; the caller retries at the same node."""
         if level != LOCAL:
             raise StaleResponse(
                 f"{connection.endpoint} answered at revision {revision}, but {minimum} was seen before"

@@ -116,13 +116,13 @@ class Counters:
     troubles: int = 0
     """Failovers to another node."""
     answered_at: float = -math.inf
-    """The time, by ``trio.current_time()``, of the last response that proved a leader and a quorum."""
+    """When (trio's clock) a response last showed that the cluster has a leader with a quorum."""
     is_away: bool = False
     """True while the journal is logged as unreachable (``journal.client.reachability``)."""
     transfer_s: float = 0.0
     """With ``waits_for_transfers``: the total time that reads have waited for incoming messages."""
     answer_interval_s: float = math.inf
-    """The interval at which an idle tail's reads update ``answered_at``; infinite with ``is_quiet``."""
+    """How often an idle tail's reads confirm that the journal is reachable; infinite in low-traffic mode."""
 
     def answered(self) -> None:
         self.answered_at = trio.current_time()
@@ -309,8 +309,8 @@ class Router:
             self.note_renewal()
 
     def _end_slowdown(self, *, is_at_home: bool = False) -> None:
-        """After a response, reset the overload backoff. Wake the calls that wait to reconnect if the response
-        came from the node that serves reads, or ends an overload."""
+        """Reset the overload backoff, because a node has responded. Also wake the calls that are backing off,
+        if an overload has ended or the response came from the node that serves this client's reads."""
         may_go = is_at_home or (self.fleet.is_overloaded and not self._is_deferred)
         was_slowed, self.fleet.slowdown = self.fleet.slowdown > 0 or self._is_deferred, 0
         if was_slowed and may_go:  # else the client would seem connected while its tails still sleep
@@ -368,7 +368,7 @@ class Router:
             ) from error
 
     def learn_members(self, applied: Slot, endpoints: Sequence[str]) -> None:
-        """Adopt the member list that a node reported with ``applied`` slots applied, unless it is older."""
+        """Adopt a node's member list (as of log slot ``applied``), unless the current list is more recent."""
         if applied < self._members_as_of or not endpoints:
             return  # older than the current list
         self._members_as_of = applied
@@ -550,7 +550,7 @@ class Router:
         self._probe_not_before = trio.current_time() + self._deferral_s(error)
 
     def _can_wait_for(self, error: JournalError | None) -> bool:
-        """Return whether ``error`` is a busy node's request to retry later, but within the lease TTL."""
+        """Return whether ``error`` asks for a retry after a delay that this client's lease would survive."""
         return isinstance(error, Deferred) and error.delay_s <= self.fleet.longest_deferral_s()
 
     def _deferral_s(self, error: Deferred) -> float:
@@ -640,7 +640,7 @@ class Router:
         return self.rng.uniform(0.0, window_s) if (window_s := self.fleet.window_s()) else 0.0
 
     def until_move_s(self) -> float:
-        """Return the time until this client may reconnect. Its calls then share one handshake."""
+        """Return the seconds left of the reconnect delay. All calls wait for it, and share one handshake."""
         return max(0.0, self._reconnects_at - trio.current_time())
 
     async def pause(self, least_s: float) -> None:
@@ -658,8 +658,8 @@ class Router:
                 await self._renewal_waiters.park()
 
     def note_renewal(self, error: JournalError | None = None) -> None:
-        """Record a lease renewal's ``error``, or None if it succeeded or stopped. While a low-traffic
-        client's renewals reach no node, its other retries wait."""
+        """Record the result of a lease renewal (None: it succeeded, or renewals stopped). While a low-traffic
+        client's renewals reach no node, it holds back the retries of its other calls."""
         self._is_renewal_searching = self.config.is_quiet and isinstance(error, NotSent | AttemptTimeout)
         if not self._is_renewal_searching:
             self._renewal_waiters.unpark_all()
@@ -671,7 +671,7 @@ class Router:
 
     @contextmanager
     def while_home(self, endpoint: str) -> Iterator[trio.CancelScope]:
-        """In low-traffic mode, cancel the block (a tail's stream) soon after reads move off ``endpoint``."""
+        """In low-traffic mode, cancel a tail's stream from ``endpoint`` after reads move to another node."""
         with trio.CancelScope() as scope:
             if self.config.is_quiet:
                 self._tail_endpoints[scope] = endpoint

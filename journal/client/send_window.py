@@ -13,10 +13,10 @@ from typing import Final
 WINDOW_BYTES_MIN: Final = 256 * 1024
 WINDOW_BYTES_INITIAL: Final = 1024 * 1024
 LIGHT_BYTES: Final = 64 * 1024
-"""With at most this many bytes in flight, latency includes little queueing on any link."""
+"""With at most this many bytes in flight, a response's latency is taken as the link's unloaded latency."""
 GROWTH_MAX: Final = 4
 PROBE_LATENCY_S_MAX: Final = 5.0
-"""The highest latency to risk by growing the window. Only more load tells a slow disk from a slow link."""
+"""The send window grows only while latency is below this. Growing it tells a slow disk from a slow link."""
 QUEUEING_S: Final = 1.0
 BASE_S_MAX: Final = 1.5
 """Cap on the estimate of the unloaded latency. Anything above it is probably queueing by other clients."""

@@ -93,15 +93,15 @@ WITHDRAWN = Offer(
     mutations=(Delete(_WITHDRAWN_KEY), Adjust(_WITHDRAWN_KEY, {"": 0})),
     label="withdrawn by its client",
 )
-"""The offer that is sent under the id of an abandoned one, to use up that id. It adjusts a key that it has
-just deleted, so the fold always rejects it. It violates no lasting fact of the state, so the leader does not
-reject it before proposing, and the rejection is recorded under the id."""
+"""A placeholder that is sent under the id of an offer whose caller gave up, so that the original can no
+longer commit. The fold always rejects it (it adjusts a key that it has just deleted) and records that under
+the id. The leader's checks before proposing do not catch it, so it does reach the fold."""
 
 _OFFER_PATH = re.compile(r"offers\[(\d+)\]\.?(.*)", re.DOTALL)
 
 
 class _NothingToSend(Exception):
-    """A worker's message is empty: other workers took the queued offers, or their callers gave up."""
+    """A sender task found no offers to send: other tasks took the queued ones, or their callers gave up."""
 
 
 class Submitter:
@@ -235,7 +235,8 @@ class Submitter:
             waiter.task = None
 
     def _advance(self) -> None:
-        """Advance ``acked`` past finished offers. That may let queued offers fit the session's id window."""
+        """Advance ``acked`` past finished offers, and wake a sender: more sequence numbers may now be
+        sent."""
         window = self._window
         while window and window[0].done:
             window.popleft()
@@ -494,8 +495,8 @@ class Submitter:
         return pack_offer(pending.sequence, WITHDRAWN)
 
     async def _learn_base(self, connection: Connection, message: Message) -> None:
-        """Set a new message's ``base``: a revision from before its first attempt. If the client's session is
-        evicted, the journal needs it to tell whether the offers can have been applied already."""
+        """Set a new batch's ``base`` to a revision from before its first attempt. If the journal evicts this
+        client's deduplication state, ``base`` tells it whether the offers may have been applied already."""
         if message.base is not None:
             return
         if message.renewals or (self._router.seen == 0 and not self._has_base):
@@ -584,7 +585,7 @@ class Submitter:
             self._deliver(pending, error)
 
     def _deliver_unknown(self, pending: Pending, why: str) -> None:
-        """Deliver ``OfferUnknown`` for an outcome that can never be known; ``outcome`` gives ``Expired``."""
+        """Fail an offer with ``OfferUnknown`` for good: a later ``Journal.outcome`` returns ``Expired``."""
         self._remember(pending.sequence, EXPIRED)
         self._deliver(pending, OfferUnknown(OfferId(self.client, pending.sequence), why))
 

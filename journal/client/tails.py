@@ -129,8 +129,8 @@ class Tail(Generic[E]):
                 raise self._error or Unavailable("the tail is closed") from self._error
 
     def take_in(self) -> None:
-        """Make a received message available to ``take``, without waiting. Do not call this during
-        ``arrival``: it could reorder messages."""
+        """Non-blocking ``arrival``: if a message was received, make it available to ``take``. Do not call
+        this while a task waits in ``arrival``: it could reorder messages."""
         if not self._arrived:
             with suppress(trio.WouldBlock):
                 try:
@@ -139,7 +139,8 @@ class Tail(Generic[E]):
                     raise self._error or Unavailable("the tail is closed") from self._error
 
     def take(self) -> E | None:
-        """Return the next message if it has arrived, without any commits that ``take_commit`` returned."""
+        """Return the next message, minus commits already consumed by ``take_commit``; None if none
+        arrived."""
         if not self._arrived:
             return None
         message = self._arrived.popleft()

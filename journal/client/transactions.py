@@ -66,7 +66,7 @@ class Transaction:
     label: str = ""
     """A description that appears in the receipts of offers that conflict with this transaction."""
     revision: Revision | None = None
-    """The revision that the transaction reads at; None before its first read. Afterwards, its commit's."""
+    """The revision of the transaction's reads (None before the first); once committed, the commit's."""
     _keys: dict[bytes, Record | None] = field(default_factory=dict)
     _ranges: dict[tuple[bytes, bytes], None] = field(default_factory=dict)
     _mutations: list[Mutation] = field(default_factory=list)

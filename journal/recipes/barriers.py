@@ -112,8 +112,8 @@ async def _wait_for_group(journal: Journal, name: bytes, own: Held, parties: int
 
 
 async def _wait_for_group_to_finish(journal: Journal, name: bytes, own: Held, group: bytes) -> None:
-    """Wait until all parties of a double barrier's group have left the block. The first party keeps its key
-    to the end and watches the others one by one; they watch only that key, so each is woken once."""
+    """Wait until all parties of a double barrier's group have left the block. The first party watches the
+    others' keys one by one, and deletes its own last. The others watch only its key, so each wakes once."""
     while True:
         revision, places = await line(journal, name, Line.BARRIER)
         keys = [key for key, record in places if record.value == group]

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 TTL_S = 10.0
 """Default lease TTL: how long a dead or partitioned holder blocks the others."""
 PERMITS_MAX = 900
-"""Limit on a semaphore's permits: its first waiter watches the keys of all of them in one tail."""
+"""Limit on a semaphore's permits, since its first waiter watches every permit's key in a single tail."""
 
 
 @block

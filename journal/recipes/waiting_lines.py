@@ -44,7 +44,7 @@ _TRY: ContextVar[trio.CancelScope | None] = ContextVar("try", default=None)
 
 
 class Line(Enum):
-    """The recipes that can have waiters under one name; each value is the suffix of its waiters' keys."""
+    """The kind of recipe that a client waits for. Each value is the suffix of those waiters' keys."""
 
     LOCK = b".lock"
     SEMAPHORE = b".semaphore"
@@ -100,10 +100,8 @@ async def bind(journal: Journal, key: bytes, lease: Lease, offer: Offer) -> Held
 async def entries(
     journal: Journal, folder: bytes, form: bytes, limit: int | None = None
 ) -> tuple[Revision, list[tuple[bytes, Record]]]:
-    """Return a revision, and the records under ``folder`` whose id matches the regex ``form``, in key order.
-
-    Returns at most ``limit``. Of another recipe's keys nested under ``folder``, it reads one page at most.
-    """
+    """Scan the prefix ``folder``; return the read revision and up to ``limit`` records, in key order, whose
+    key suffix matches the regex ``form``. Keys of a recipe nested under the prefix cost one page at most."""
     pattern = re.compile(re.escape(folder) + form)
     while True:
         start, end = prefix_range(folder)
@@ -136,8 +134,8 @@ async def wait_until_first(
     own: Held,
     is_any_free: Callable[[], Awaitable[bool]] | None = None,
 ) -> None:
-    """Wait until ``own`` is the oldest waiter for ``name``. Raises ``LeaseLost`` if its key is deleted. While
-    ``is_any_free`` returns true, earlier waiters are about to move on, so even ``timeout_s=0`` waits."""
+    """Wait until ``own`` is the oldest waiter for ``name``. Raises ``LeaseLost`` if its key is deleted. Even
+    a non-blocking attempt waits while ``is_any_free()`` finds a free permit or item: the line is moving."""
     while True:
         revision, places = await line(journal, name, kind)
         keys = [key for key, _record in places]

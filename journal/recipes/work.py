@@ -130,6 +130,6 @@ async def count(journal: Journal, key: bytes, by: int = 1) -> int:
 
 
 def fields(record: Record | None) -> dict[str, Any]:
-    """Return the map of numbers and sets that ``Adjust`` and the set mutations change; empty if absent."""
+    """Decode a record's value as the map that ``Adjust`` and the set mutations write; {} if it is absent."""
     decoded: dict[str, Any] = {} if record is None or record.value is None else msgpack.unpackb(record.value)
     return decoded

@@ -54,7 +54,8 @@ class SmallDisk:
         _try_command(["sync", "--file-system", str(self.folder)])
 
     def lose_power(self) -> None:
-        """Drop unsynced writes (a no-op on tmpfs). Needs ext4's own journal, and no open files."""
+        """Simulate a power loss: drop unsynced writes and remount (a no-op on tmpfs). The file system must
+        have been created with ext4 journaling, and have no open files."""
         assert self._has_journal
         if self.kind != EXT4:
             return

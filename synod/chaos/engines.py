@@ -36,7 +36,8 @@ GRACE_S = 10.0
 HANG_S = 60.0
 """How long the Docker engine is paused: long enough for the agent's calls to it to time out."""
 STEADY_S_MAX = 25.0
-"""How long a service may be reported steady without its containers; the agent waits 10 s for its engine."""
+"""How long Synod may go on reporting a service as steady after its containers died. The agent alone waits 10
+s for its Docker engine."""
 REPLACED_S_MAX = 70.0
 """The deadline for replacing a dead engine's tasks: the agent's 10 s wait for its engine, three scheduler
 grace periods, and time to start containers."""
@@ -180,7 +181,7 @@ class _Scenario:
         return all(row["agent_connected"] and not row["agent_not_ready"] for row in self._listed("instance"))
 
     def _is_settled(self) -> bool:
-        """Return whether only the healthy deployment's tasks run, all of them, and the service is steady."""
+        """Return whether the service is steady, with all ``GOOD`` containers running and no ``BAD`` ones."""
         counts = [len(_running(command, self._first, self._second)) for command in (GOOD, BAD)]
         return counts == [TASKS, 0] and steady(self._service()) and self._is_reported_steady()
 

@@ -23,8 +23,9 @@ EXIT_TIMEOUT_S = 5.0
 """A node must exit within this time after its disk fails."""
 POLL_INTERVAL_S = 0.05
 PROGRESS_STEPS, STEP_OFFERS = 20, 30
-"""While a majority is healthy, ``STEP_OFFERS`` offers must commit in time, ``PROGRESS_STEPS`` times in a row.
-The total exceeds the limit on slots in flight, up to which even a stuck node keeps accepting."""
+"""The liveness check during a fault that leaves a healthy majority: ``STEP_OFFERS`` offers must commit in
+time, ``PROGRESS_STEPS`` times in a row. The total exceeds the limit on slots in flight, because even a stuck
+node accepts that many."""
 MESSAGE_LOSS_S = 0.2
 IMPORT_BYTES = 2 << 20
 IMPORT_LEAD_S = 0.5

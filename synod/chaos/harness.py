@@ -87,7 +87,7 @@ class ChaosCluster(LocalCluster):
     small_buffers: Collection[int] = ()
     """Nodes that run with a small LevelDB write buffer, to flush tables often (``small_buffer``)."""
     transports: Mapping[int, str] = {}
-    """The transport of each node that does not use the cluster's."""
+    """The gRPC implementation (builtin or grpcio) by node number, where it overrides the cluster's."""
 
     def node_folder(self, node: int) -> Path:
         disk = self.disks.get(node)
@@ -593,7 +593,8 @@ class Harness:
     after = 0
     """The revision at which the recording began."""
     first_op = 0
-    """The first operation number in the clients' histories; it keeps offer labels unique across episodes."""
+    """The number of the clients' first operation. Each load-and-check period of ``synod up --chaos`` starts
+    at a different one, so that offer labels stay unique."""
 
     def files(self) -> list[Path]:
         """Return the files of the history."""

@@ -20,7 +20,8 @@ from synod.history.client import RecordingClient
 from synod.history.workloads import LEASE_TTL_MS
 
 TTL_S = max(LEASE_TTL_MS) / 1000 + 2
-"""The TTL of the idle fault's leases: longer than any workload's, so that those leases expire first."""
+"""The TTL of the lease with which the ``idle`` fault provokes a stale expiry. It is longer than the TTLs of
+the workloads' leases, so that those expire first."""
 CUT_BEFORE_EXPIRY_S = 0.5
 """How long before the lease expires the leader is partitioned. Less than an election timeout, so that it
 still considers itself the leader when the lease expires."""

@@ -19,7 +19,8 @@ from synod.history.placements import Placements
 WEB, WORKER, DAEMON = "web", "worker", "watch"
 WEB_TASKS = 6
 SETTLED = "settled"
-"""The name of a service that is never updated, so only zone rebalancing moves its tasks back to a zone."""
+"""The name of a service that is never redeployed or scaled. After a machine fault, only zone rebalancing can
+spread its tasks evenly again."""
 REASONS = ("Scaling activity initiated by (deployment ", "Scaling activity initiated by (service ")
 
 

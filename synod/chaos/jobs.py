@@ -38,8 +38,9 @@ SCRIPT = (
     " case $SYNOD_TASK_COUNT/$SYNOD_TASK_INDEX in ?/*) sleep 1;; */40) sleep 3;; esac;"
     ' [ "$SYNOD_TASK_INDEX$SYNOD_ATTEMPT" != 11 ] || exit 1; echo "done $me" >> {file}'
 )
-"""The command of every job task; it logs its start and end. Task 1 fails its first attempt. In a large array
-only task 40 is slow, so that the tasks placed ahead of time to run after it return to the queue."""
+"""The shell command of every job task; it logs its start and end. The task with index 1 fails its first
+attempt. In a job of ten or more tasks only index 40 is slow, so that the tasks that the scheduler has lined
+up behind it on the same machine go back to the queue."""
 
 
 class JobLoad(Background):

@@ -36,7 +36,8 @@ class RunResult:
         return not self.problems
 
     def word(self, excused: Sequence[str]) -> str:
-        """Return PASSED, FAILED, or INCONCLUSIVE if the only problems are ``excused`` missed deadlines."""
+        """Return PASSED or FAILED; or INCONCLUSIVE if every problem is in ``excused``, the deadlines that
+        were missed while this machine was overloaded."""
         return "PASSED" if self.ok else "INCONCLUSIVE" if set(self.problems) <= set(excused) else "FAILED"
 
 

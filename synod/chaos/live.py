@@ -38,7 +38,8 @@ from synod.local import LocalCluster
 
 EPISODE_ROUNDS = 2
 EPISODE_OPS = 1_000_000
-"""Episode n numbers its operations from n times this value, so that no two offers share a label."""
+"""Operation numbers reserved for each episode (one period of load and faults, then a history check). Episode
+n starts at n times this value, so that no two offers share a label."""
 PROCESSES = (
     ("up-one", ("mixed", "register", "bank")),
     ("up-two", ("lists", "counters", "sets", "schedulers", "leases", "readers")),

@@ -140,8 +140,8 @@ class Network:
 
     @contextmanager
     def resetting(self, node: int) -> Iterator[None]:
-        """Reset connections to ``node`` during a block. This loses messages; after a short partition TCP
-        would retransmit them."""
+        """Reset TCP connections to ``node`` during a ``with`` block. Unlike a short partition, after which
+        TCP retransmits, this really loses messages."""
         rule = ["INPUT", "-p", "tcp", "--dport", str(PORT), "-j", "REJECT", "--reject-with", "tcp-reset"]
         output(*inside(node), "iptables", "-w", "-A", *rule)
         try:

@@ -18,7 +18,8 @@ from journal.util.lazy import dataclass
 
 BUCKETS_MAX = 400
 PARTS = re.compile(r"-(setup|tail|direct).*")
-"""Matches the suffix under which a client records its setup, tails and direct reads in the history."""
+"""Matches the suffix that is added to a client's name in the history for its setup, its tails and its reads
+from a specific node."""
 OUTCOMES = ("accepted", "rejected", "unknown", "refused")
 
 

@@ -55,9 +55,8 @@ from synod.history.tails import filter_anomaly, sequence_anomaly
 EXPIRY_LABEL = re.compile(r"lease (\d+) expired")
 """The label of a lease expiry, which the leader commits without a client id."""
 EMPTY_LABELS = ("above the forgotten clients", "etcd")
-"""Labels of the empty commits that nodes make. The leader makes one to raise the revision, so that new
-clients are not mistaken for evicted sessions; any node makes one so that etcd clients never see revision 0.
-"""
+"""Labels of the two kinds of empty commit that nodes make to advance the revision: the leader's, so that new
+clients are not mistaken for evicted sessions, and any node's, so that etcd clients never see revision 0."""
 DEFAULTS = OfferRequest("bound the history", ({"put": "synod/retention", "value": "{}"},))
 """The commit at revision 1 that sets the default retention policy, if the cluster compacts automatically."""
 
@@ -381,7 +380,9 @@ class _Checker:
     def _candidate_revisions(
         self, asked: OfferRequest, receipt: Rejected, lowest: int, highest: int
     ) -> Iterable[int]:
-        """Return the revisions in [lowest, highest] at which a rejection's reason may start to hold."""
+        """Return the revisions in [lowest, highest] at which to test whether a rejection was justified:
+        ``lowest`` and each one that changed a key of the offer, or all if it involves leases or range
+        deletes."""
         if any(
             {"delete_range", "lease_grant", "lease_revoke"} & m.keys() or m.get("lease")
             for m in asked.mutations

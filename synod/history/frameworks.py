@@ -23,7 +23,8 @@ OFFER_S = 60.0
 LATE_S = 15.0
 """How long an expired capacity reservation (hold) may remain, counted only while a scheduler is running."""
 COMMIT_GAP_S_MAX = 1.0
-"""The most that a gap between commits adds to a reservation's overdue time: there may have been no leader."""
+"""Cap on how much one gap between commits counts toward the time for which an expired capacity reservation
+has remained. A longer gap may mean that there was no leader, so nothing could release it."""
 FRAMEWORK = "framework/"
 
 _BY_FRAMEWORK = ("framework", "subscription", "notice", "filter", "launched", "executor")
@@ -39,7 +40,8 @@ class FrameworkHistory:
     placed: set[str] = field(default_factory=set)
     """The Mesos ids of all placed tasks."""
     acknowledged: set[str] = field(default_factory=set)
-    """Tasks whose record the Mesos master deleted while their framework still existed."""
+    """The ids of the Mesos tasks whose terminal update counts as acknowledged: the master deleted their
+    record while their framework still existed."""
     preempted: set[str] = field(default_factory=set)
     """Tasks that were preempted, directly or with their executor."""
     removed: set[str] = field(default_factory=set)
@@ -51,7 +53,7 @@ class FrameworkHistory:
     _records: dict[tuple[str, ...], Any] = field(default_factory=dict)
     """Live records, keyed by the key's components from the record kind on."""
     _links: dict[str, dict[str, str]] = field(default_factory=dict)
-    """The ``framework`` field of each framework task, by Synod's task id."""
+    """Each Mesos task's link to its framework (framework id, Mesos task id, executor), by Synod's task id."""
     _late_s: dict[tuple[str, ...], float] = field(default_factory=dict)
     """The time for which each hold has been overdue."""
 

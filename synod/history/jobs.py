@@ -43,7 +43,8 @@ class JobHistory:
     """``followers`` counts tasks that were placed ahead of time, to inherit a preceding task's capacity;
     ``handed_back`` counts those of them that were deleted before they reported a status."""
     _records: dict[str, dict[str, Any]] = field(default_factory=dict)
-    """Shares, quotas, charges, tasks and statuses, by kind and then by the key's last component."""
+    """The current records of team limits and usage (share, quota, charge) and of tasks (task, status), by
+    record kind and then by the key's last component."""
     _open: dict[TaskKey, int] = field(default_factory=dict)
     _succeeded: set[TaskKey] = field(default_factory=set)
     _placed: set[str] = field(default_factory=set)

@@ -36,8 +36,9 @@ class Failure(NamedTuple):
     reason: str
     key: str
     revision: int
-    """The revision that a rejection reports: that of the key's last modification or, if the value caused the
-    failure, that of the current value (0 if the key is absent or was written by this same offer)."""
+    """The revision that the journal's rejection must name. For a failed condition, it is the key's last
+    modification. For a mutation that the key's value made fail, it is that value's revision (0 if the key is
+    absent, or this same offer wrote it)."""
     text: str
 
 

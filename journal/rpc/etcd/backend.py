@@ -32,14 +32,14 @@ T = TypeVar("T")
 RETRY_S: Final = 7.0
 """Time limit for retrying a request whose offers keep conflicting with other writes."""
 LONG_READS_MAX: Final = 4
-"""Limit on concurrent reads that are too long for one step. Each may hold a whole response in memory."""
+"""Limit on concurrent reads of over ``STEP_KEYS`` keys. Each may hold a whole response in memory."""
 LONG_READS_BEGUN_MAX: Final = 256
-"""Limit on long reads, running and queued together. A queued one holds its first page in memory."""
+"""Limit on multi-page reads, running and queued together. A queued one holds its first page in memory."""
 LONG_READ_S: Final = 15.0
 """Timeout of a long read, queueing included: a JSON gateway client may have disconnected unnoticed."""
 LARGE_BYTES: Final = 128 * 1024
 BUFFER_WAIT_S: Final = 5.0
-"""How long a large response waits for clients to read earlier ones. After that they count as stalled."""
+"""How long a large response waits for send buffer space. Clients that free none by then count as stalled."""
 _POLL_S: Final = 0.01
 LEASES_MAX: Final = FOLD_LEASES_MAX * 9 // 10
 BINDINGS_MAX: Final = FOLD_BINDINGS_MAX * 9 // 10
@@ -110,8 +110,8 @@ class Backend:
         self.node.submit(pack_nameless([offer], 0), reply, None, forward=True)
 
     async def run(self, steps: Steps[T], response: Message | None = None, *, is_scan: bool = False) -> T:
-        """Run a generator to its end, letting the node work between steps, and return its value. If it takes
-        several steps, also wait for buffer space for ``response``, the message that it fills in."""
+        """Run the generator ``steps`` to its end, yielding to the event loop between steps; return its value.
+        After a multi-step run, also wait for send buffer space for ``response``, which ``steps`` fills in."""
         results: list[T] = []
         if is_scan:  # later steps are limited by ``LONG_READS_MAX``
             await self.edge.read_in_share(0, partial(_run_steps, steps, results))
@@ -176,8 +176,9 @@ class Backend:
     async def commit_deferred(
         self, deferred: Offer, plain: Offer, caller: Caller, began: float
     ) -> int | Rejected:
-        """Commit ``deferred``, whose compares the leader evaluates, or ``plain`` if that is too large.
-        Deferred offers go one at a time: each may hold up all other writes for one commit."""
+        """Commit ``deferred``, an offer whose etcd compares the leader evaluates; if it is too large, commit
+        the equivalent ``plain``. One is sent at a time, as each may hold up all other writes for one
+        commit."""
         async with self._deferred_lock:
             self._check_deadline(began)
             with suppress(OfferInvalid):

@@ -16,7 +16,7 @@ OPERATIONS_MAX: Final = 128
 """Limit on a transaction's compares, and on each branch's operations. In a nested transaction, the limit is
 reduced by the longest of these lists in its parent."""
 NESTED_MAX: Final = 1_024
-"""Limit on all compares and operations together, at any depth. It bounds the time that these checks take."""
+"""Limit on all compares and operations of a Txn, nested ones included. It bounds the validation time."""
 
 Operation = pb.RangeRequest | pb.PutRequest | pb.DeleteRangeRequest | pb.TxnRequest
 

@@ -13,7 +13,7 @@ from journal.rpc.pb import etcd_pb2 as pb
 from journal.space import Record, Space
 
 MESSAGE_BYTES: Final = 1024 * 1024
-"""Size at which a watch response is sent: after the revision's last event, or at once as a fragment."""
+"""Target size of a watch response. It is split only between revisions, unless the watch allows fragments."""
 
 
 class WatchSpec(NamedTuple):

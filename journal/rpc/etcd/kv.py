@@ -26,7 +26,7 @@ _RESPONSES = {
 }
 _PLAIN_GET_FIELDS = frozenset(("key", "serializable"))
 PLAIN_TRIES = 2
-"""Conflicts after which a transaction has the leader evaluate its compares (``journal.intake.compares``)."""
+"""After this many conflicts, a Txn's compares are evaluated at the leader (``journal.intake.compares``)."""
 
 
 class Kv:
@@ -77,7 +77,7 @@ class Kv:
             is_current = True
 
     def _get(self, key: bytes, view: View) -> pb.RangeResponse:
-        """Serve a plain single-key Range without a ``Plan``, which would be a quarter of the call's time."""
+        """Serve a single-key Range directly: the general path (``Plan``) would be 25 % of the call's time."""
         response = pb.RangeResponse()
         if record := view.get(key := keys.PREFIX + key):
             response.count = 1
@@ -86,7 +86,8 @@ class Kv:
         return response
 
     async def _committed(self, request: Operation, action: Action, revision: int) -> Any:
-        """Return the response to a committed write. No error may now suggest that it did not happen."""
+        """Build the response to a committed write. An error from here must not imply that the write
+        failed."""
         try:
             return await self._response(
                 request, action, View(self._backend.node.space, revision - 1), revision

@@ -75,7 +75,7 @@ class Leases:
         raise Error.NO_LEASE.failure()
 
     async def _granted_at(self, lease: int) -> int:
-        """Return the revision of a lease's grant, which may be stale; 0 if a linearizable read finds none."""
+        """Return the revision that granted ``lease``, or 0. Tries a local read, then a linearizable one."""
         backend = self._backend
         return backend.view().lease_granted_at(lease) or (await backend.current()).lease_granted_at(lease)
 

@@ -53,7 +53,7 @@ class _Session:
 
     @property
     def is_exhausted(self) -> bool:
-        """True if the next sequence number is too far past an offer without a verdict for the journal."""
+        """True if the oldest unanswered offer is a full deduplication window behind the next sequence."""
         return self._next - self._acked >= FOLD_SESSION_WINDOW_OFFERS_MAX
 
     def add(self, offer: Offer, caller: Caller) -> asyncio.Future[Verdict | JournalError]:

@@ -87,7 +87,7 @@ class Plan:
         return deferred(offer, self._compares)
 
     def decide(self, request: Operation) -> Steps[Action]:
-        """Evaluate the compares and collect the writes. A ``CallFailed`` is final only on a current view."""
+        """Evaluate the compares and collect the writes. On a stale view, a ``CallFailed`` may be spurious."""
         action = yield from self._decide(request)
         if not self._splits and isinstance(request, pb.TxnRequest):
             yield from self._count_ranges()

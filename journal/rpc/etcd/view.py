@@ -64,7 +64,8 @@ class View(NamedTuple):
             raise Error.COMPACTED.failure()
 
     def lease_granted_at(self, lease: int) -> int:
-        """Return the revision at which ``lease`` was granted through etcd's API; 0 if no such one lives."""
+        """Return the revision at which etcd's API granted ``lease``; 0 if it did not, or the lease is
+        gone."""
         record = self.get(keys.lease_key(lease))
         return record.mod if record is not None and record.lease == lease != 0 else 0
 

@@ -1,8 +1,8 @@
 """etcd's Watch service. Like a tail, a watch is only a position, so nothing queues up for a slow reader.
 
-One task serves all watches of a stream, and is the only one to write. So ``created`` precedes a watch's
-events, and progress never overtakes them. Reads of events get bounded slices of the event loop's time, with
-one for lagging readers (``server.shares``). While a watch waits for that one, the stream's others are served.
+One task serves all watches of a stream, so ``created`` precedes a watch's events, and progress never
+overtakes them. Reading events gets a bounded share of the event loop's time; lagging watches have a separate
+share (``server.shares``), and waiting for it does not delay the stream's other watches.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ CHUNK_BYTES: Final = 256 * 1024
 PREVIOUS_READS_MAX: Final = 32
 """Limit on the previous values (``prev_kv``) that are read to estimate the size of a watch's next events."""
 STEP_S: Final = 0.02
-"""Time limit for building events without yielding. Not a count: one old value may cost a disk read."""
+"""How long to build watch events before yielding. A time, not a count: each may need a disk read."""
 NO_WATCH: Final = -1
 
 
@@ -53,7 +53,7 @@ class _Watcher:
 
 
 class _Events(NamedTuple):
-    """A step of building watch events: a complete response, if any, and the iterator (None at its end)."""
+    """Watch events in progress: a ``response`` ready to send, if any, and the ``rest`` (None when done)."""
 
     response: pb.WatchResponse | None
     rest: Iterator[pb.WatchResponse | None] | None
@@ -85,8 +85,6 @@ def _value_bytes(space: Space, spec: WatchSpec, commits: Iterable[Commit]) -> in
 
 
 class Watches:
-    """The Watch service of one node."""
-
     def __init__(self, backend: Backend) -> None:
         self.backend = backend
         self.count = 0
@@ -257,8 +255,9 @@ class _Stream:
         return share.submit(watcher.watch.first, partial(self._read_chunk, watcher, skips=skips))
 
     def _read_chunk(self, watcher: _Watcher, *, skips: bool) -> _Events | int:
-        """Read a watch's next commits and start building events. If the values are large, put them back and
-        return their size: thousands of watches may wait for buffer space, and must not each hold a copy."""
+        """Read a watch's next commits and start building events. If their values are large, rewind the watch
+        and return their size instead, so that thousands of watches do not each hold a copy while they
+        wait."""
         space, spec = self._backend.node.space, watcher.spec
         chunk = self._hub.take(watcher.watch, CHUNK_BYTES, [spec.span] if skips else ())
         if (size := _value_bytes(space, spec, chunk.commits)) > LARGE_BYTES:

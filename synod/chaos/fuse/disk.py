@@ -48,11 +48,11 @@ def python() -> str:
 
 
 def without_merges(operations: list[str], data_folder: str, failed_file: str) -> list[str]:
-    """Return ``operations`` without a LevelDB compaction's writes and syncs, unless on ``failed_file``.
+    """Filter a LevelDB compaction's writes and syncs out of ``operations``, except those on ``failed_file``.
 
-    Those are harmless after a failed fsync: a running compaction (merge) continues until the database is
-    closed, but only copies older data and acknowledges nothing. It syncs the directory just before the
-    manifest.
+    They are harmless after a failed fsync: a running compaction (merge) continues until the database is
+    closed, but only copies older data and acknowledges nothing. A directory sync counts as the compaction's
+    if a manifest sync follows it.
     """
     return [
         operation

@@ -80,7 +80,8 @@ class MachineCluster(LocalCluster):
         return self.disks[agent].folder / "agent"
 
     def tasks_of(self, agent: int) -> list[ProcessRef]:
-        """Return an agent's task processes, listed on its machine, since their records carry its boot id."""
+        """Return the processes of an agent's tasks. They are listed from inside its simulated machine,
+        because the agent's process records are valid only under that machine's boot id."""
         pids = output(*self._enter(agent), sys.executable, "-c", _LIST_TASKS, str(self.agent_folder(agent)))
         return [task for pid in pids.split() if (task := ProcessRef.of(int(pid)))]
 

@@ -34,8 +34,8 @@ PUT_EVERY_S = 0.5
 LEASE_S = 10.0
 """The agents' lease TTL. After it, schedulers wait a grace period before they replace an agent's tasks."""
 CALM_S = (3.0, 12.0)
-"""The range of the pause between machine faults. The process nemesis may kill journal nodes only then, or
-while the faulty machine has no node."""
+"""The minimum and maximum pause between machine faults. Journal nodes may be killed at random only during
+this pause, or while the faulty machine runs no node."""
 OFF_S = (1.0, 15.0)
 SHORT_CUT_S = (3.0, GRACE_S / 2)
 LONG_CUT_S = LEASE_S + GRACE_S + 5

@@ -22,7 +22,8 @@ KEEPALIVE_S = 20.0
 NOT_READY_S = 10.0
 """The time within which schedulers learn that an agent's disk is full, even if the leader node was on it."""
 UNANSWERED = ("TimeoutError", "RemoteDisconnected", "ConnectionResetError", "status 502", "status 504")
-"""The failures of a request that was forwarded to a target. A request without a target gets 503 instead."""
+"""The errors of a request that a balancer forwarded to a task which never responded. (If the balancer has no
+task to forward to, it returns 503 instead.)"""
 
 
 class Fault(StrEnum):

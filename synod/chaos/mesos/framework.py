@@ -27,7 +27,7 @@ TASK_LOG, STOP_FILE = "tasks.log", "enough"
 TIMEOUT_S = 7.0
 """The timeout of a call or a stream. A master may be paused for longer than this."""
 REVIEW_S = 3.0
-"""The interval at which the framework reconciles its tasks, and kills the long-running ("stays") ones."""
+"""The interval at which the framework reconciles its tasks, and kills those that never exit by themselves."""
 OPEN_MAX = 4
 CPUS, MEM = 0.03125, 64
 KINDS = [f"{how}-{what}" for what in ("finishes", "fails", "stays") for how in ("command", "executor")]

@@ -34,10 +34,11 @@ MASTERS = ("mesos-1", "mesos-2")
 STEADY, FLEETING, HOARDER = "steady", "fleeting", "hoarder"
 TEAM, SHARE = "green", Share(maximum={"cpu": 1024})
 OPTIONS = {STEADY: (), FLEETING: ("--failover-timeout", "1", "--role", TEAM), HOARDER: ("--hoard",)}
-"""Each framework's options. ``FLEETING`` often exceeds its short failover timeout, is removed, and registers
-again. ``HOARDER`` never answers its resource offers."""
+"""The command-line options of each Mesos framework. The framework ``FLEETING`` is often down for longer than
+its 1 s failover timeout, so it is removed and registers again. ``HOARDER`` never answers resource offers."""
 VICTIMS = (*(MASTERS[0], FLEETING, MASTERS[1], STEADY) * 8, HOARDER)
-"""The order of Mesos fault targets. ``HOARDER`` is rarely killed, so that its resource offers can expire."""
+"""The order in which Mesos masters and frameworks get faults. ``HOARDER``, the framework that never answers
+its resource offers, is rarely killed, so that they have time to expire."""
 
 
 class FrameworkLoad:
