@@ -101,7 +101,9 @@ async def test_timeout_during_a_handshake_causes_no_failover(autojump_clock, age
     assert (router.home == home) == stays
 
 
-async def test_client_does_not_look_for_a_follower_while_other_clients_may_be_reconnecting(autojump_clock):
+async def test_client_delays_moving_its_reads_from_the_leader_to_a_follower_after_a_recent_failure(
+    autojump_clock,
+):
     router = quiet_router()
     router.connection = AsyncMock(side_effect=NotSent("refused"))
     followers = [Mock(node=name, endpoint=name, connected=True, lag=0) for name in "bc"]

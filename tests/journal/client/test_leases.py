@@ -48,14 +48,18 @@ async def test_lease_loss_cancels_the_body_and_raises_lease_lost(autojump_clock:
         assert trio.current_time() < 5
 
 
-async def test_lease_loss_only_sets_the_event_without_cancel_on_loss(autojump_clock: object) -> None:
+async def test_with_cancel_on_loss_false_a_lost_lease_sets_its_lost_event_and_cancels_nothing(
+    autojump_clock: object,
+) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal, journal.lease(3.0, cancel_on_loss=False) as lease:
         del cluster.journal.leases[lease.id]
         await lease.lost.wait()
 
 
-async def test_hold_surely_raises_if_the_lease_is_lost_while_waiting(autojump_clock: object) -> None:
+async def test_waiting_for_a_lease_in_doubt_to_be_renewed_raises_lease_lost_if_it_is_gone(
+    autojump_clock: object,
+) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal, journal.lease(3.0, cancel_on_loss=False) as lease:
         for node in cluster.nodes.values():
@@ -69,7 +73,7 @@ async def test_hold_surely_raises_if_the_lease_is_lost_while_waiting(autojump_cl
             await lease.hold_surely()
 
 
-async def test_hold_surely_cancels_the_body_before_the_lease_can_expire(
+async def test_after_hold_surely_the_with_block_is_cancelled_before_an_unrenewed_lease_can_expire(
     autojump_clock: object,
 ) -> None:
     cluster = FakeCluster()

@@ -237,7 +237,7 @@ async def test_non_bytes_key_is_rejected_and_the_client_stays_usable(autojump_cl
         assert await journal.put(b"a", b"1")
 
 
-async def test_consistency_given_as_a_string_and_a_put_given_as_an_offer_are_rejected(autojump_clock):
+async def test_client_rejects_arguments_of_the_wrong_type_for_consistency_and_offer(autojump_clock):
     async with behind_balancer() as (_cluster, _routes, journal):
         for read, arguments in ((journal.get, [b"a"]), (journal.scan, [b"a", b"b"]), (journal.revision, [])):
             with pytest.raises(InvalidRequest, match=r"expected LINEARIZABLE, LOCAL .* not 'local'"):

@@ -180,7 +180,9 @@ def test_member_list_shows_whether_a_change_was_applied() -> None:
 
 
 @pytest.mark.parametrize("failure", [NotSent, Unavailable])
-async def test_closed_client_raises_not_sent_only_if_no_attempt_was_sent(failure: type[Unavailable]) -> None:
+async def test_member_change_on_a_closed_client_is_reported_as_unsent_only_if_no_attempt_was_sent(
+    failure: type[Unavailable],
+) -> None:
     router = Mock(config=ClientConfig(), closed=True, at_leader=AsyncMock(side_effect=failure("closed")))
     with pytest.raises(Unavailable) as raised:
         await change_members(router, Remove(NodeId(1)), None)

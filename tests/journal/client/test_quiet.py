@@ -105,7 +105,7 @@ async def test_renewals_and_tails_move_off_a_dead_partitioned_or_stuck_follower(
 
 
 @pytest.mark.parametrize("older", ["leader", "all"])
-async def test_with_older_nodes_clients_renew_at_the_leader_and_still_leave_a_stuck_follower(
+async def test_client_leaves_a_stuck_follower_even_if_nodes_are_too_old_to_forward_lease_renewals(
     autojump_clock, older, monkeypatch
 ):
     async def unknown(_self, _lease):
@@ -152,7 +152,7 @@ async def test_leader_renews_no_lease_until_a_quorum_confirms_its_leadership(aut
         assert await world.result(results) == 2_000
 
 
-async def test_follower_refuses_renewals_over_its_limit_and_fails_queued_ones_if_cut_off_or_stopped(
+async def test_follower_limits_queued_lease_renewals_and_fails_them_when_partitioned_or_stopped(
     autojump_clock, monkeypatch
 ):
     monkeypatch.setattr(forwarding, "CALLS_MAX", 0)  # as if offers had used up all forwarding capacity
@@ -169,7 +169,7 @@ async def test_follower_refuses_renewals_over_its_limit_and_fails_queued_ones_if
         assert type(await world.result(results)) is Unavailable
 
 
-async def test_client_in_a_large_fleet_polls_rarely_but_learns_of_new_members_and_cas(
+async def test_one_of_2000_clients_polls_rarely_but_learns_of_new_members_and_ca_certificates(
     autojump_clock, monkeypatch
 ):
     async def poll(*_arguments, **_options):
@@ -222,7 +222,9 @@ async def test_client_configured_with_only_a_partitioned_node_discovers_the_othe
             assert await journal.revision(timeout_s=30) == 0
 
 
-async def test_fleet_size_estimate_ignores_leases_and_tails_of_ordinary_clients(autojump_clock):
+async def test_estimated_number_of_low_traffic_clients_ignores_leases_and_tails_of_other_clients(
+    autojump_clock,
+):
     async with fleet(2, at="follower") as (world, [(lease, _), _]):
         await world.offer(*(Offer((LeaseGrant(number, 60_000),)) for number in range(1, 50)))
         for _ in range(50):
@@ -231,7 +233,7 @@ async def test_fleet_size_estimate_ignores_leases_and_tails_of_ordinary_clients(
         assert lease._router.fleet.size == 2
 
 
-async def test_client_in_a_large_fleet_retries_rarely_while_all_nodes_are_down(autojump_clock):
+async def test_client_that_is_one_of_many_retries_rarely_while_all_nodes_are_down(autojump_clock):
     async with fleet(1) as (world, [(lease, _)]):
         router = lease._router
         lease.release()
@@ -272,7 +274,7 @@ async def test_concurrent_calls_share_one_connection_attempt_and_its_error(autoj
         (0, [NotSent], 0),
     ],
 )
-async def test_reconnect_backoff_grows_with_the_fleet_up_to_a_third_of_the_lease_ttl(
+async def test_reconnect_backoff_grows_with_the_number_of_clients_up_to_a_third_of_the_lease_ttl(
     autojump_clock, size, errors, window_s
 ):
     router = Router(["a", "b"], LocalConnector({}, "test"), ClientConfig(is_quiet=True), Random(1))
@@ -307,7 +309,7 @@ async def test_refused_connection_is_distinguished_from_a_handshake_timeout(monk
 
 
 @pytest.mark.parametrize("size", [0, 5_000])
-async def test_client_in_a_large_fleet_waits_for_a_slow_node_instead_of_failing_over(autojump_clock, size):
+async def test_client_that_is_one_of_many_waits_for_a_slow_node_instead_of_failing_over(autojump_clock, size):
     async def slow(_connection):
         await trio.sleep(20)
 

@@ -29,7 +29,7 @@ def message(revision):
     return TailMessage(first=revision, last=revision, commits=(), current=revision)
 
 
-async def test_message_taken_by_another_thread_does_not_restart_the_timeout(autojump_clock):
+async def test_tail_read_keeps_its_deadline_when_another_thread_takes_the_arriving_message(autojump_clock):
     tail, facade = shared(after=lambda: tail.take())
 
     async def send():
@@ -42,7 +42,7 @@ async def test_message_taken_by_another_thread_does_not_restart_the_timeout(auto
         assert trio.current_time() == 10
 
 
-async def test_message_pending_for_another_thread_does_not_disable_the_timeout(autojump_clock):
+async def test_tail_read_still_times_out_when_the_only_message_goes_to_another_waiting_thread(autojump_clock):
     tail, facade = shared(before=lambda: tail._send.send_nowait(message(1)))
     async with trio.open_nursery() as nursery:
 

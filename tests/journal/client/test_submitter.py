@@ -60,7 +60,9 @@ async def test_rejected_offer_raises_with_the_reason_and_the_conflicting_revisio
 
 
 @pytest.mark.parametrize("reason", [Reason.READ, Reason.EXPECT, Reason.COMPACTED, Reason.FUTURE])
-async def test_revision_in_a_rejection_receipt_counts_as_seen(autojump_clock: object, reason: Reason) -> None:
+async def test_rejection_raises_the_clients_highest_seen_revision_to_the_one_it_names(
+    autojump_clock: object, reason: Reason
+) -> None:
     """A client that learns of revision 3, even from a rejection, reads nothing older from then on."""
     async with client(FakeCluster()) as journal:
         for value in (b"1", b"2", b"3"):
@@ -159,7 +161,7 @@ async def test_single_offer_does_not_wait_behind_all_of_a_large_offer_many(
     assert done_at["many"] == 3_001
 
 
-async def test_sequence_numbers_sent_stay_within_the_deduplication_window_of_the_oldest_unanswered(
+async def test_client_sends_no_offer_more_than_a_deduplication_window_past_its_oldest_unanswered_one(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(submitter_module, "FOLD_SESSION_WINDOW_OFFERS_MAX", 100)

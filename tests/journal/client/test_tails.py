@@ -311,7 +311,7 @@ async def test_tail_with_snapshot_gets_a_snapshot_if_its_start_was_compacted(aut
 
 
 @pytest.mark.parametrize("knows_keys", [True, False])
-async def test_tail_filters_single_keys_with_old_and_new_nodes(
+async def test_tail_of_an_exact_key_omits_longer_keys_even_if_an_old_node_treats_it_as_a_prefix(
     autojump_clock: object, knows_keys: bool
 ) -> None:
     cluster = FakeCluster()

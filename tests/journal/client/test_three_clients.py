@@ -249,7 +249,7 @@ async def test_lock_exit_raises_lease_lost_for_a_deleted_key_that_no_tail_has_re
 
 
 @every_way
-async def test_lost_lock_keeps_its_lease_until_exit_and_propagates_the_blocks_own_exception(way, cluster):
+async def test_block_that_lost_its_lock_keeps_its_lease_until_exit_and_raises_its_own_exception(way, cluster):
     async with opened(way, cluster) as journal:
         with pytest.raises(LookupError):
             async with entered(recipes.lock(journal, b"job")) as held:
@@ -323,7 +323,7 @@ def test_wait_for_condition_that_calls_the_client_raises_instead_of_deadlocking(
 # -- errors -------------------------------------------------------------------------------
 
 
-def test_trio_client_under_asyncio_points_to_journal_aio(cluster):
+def test_opening_the_trio_client_under_asyncio_raises_an_error_that_recommends_journal_aio(cluster):
     async def main():
         async with client.connect(cluster.endpoints, connector=cluster):
             pass

@@ -180,7 +180,9 @@ async def test_transaction_rejected_for_a_value_out_of_bounds_is_not_retried(aut
         assert runs == 1
 
 
-async def test_failed_expect_is_not_retried(autojump_clock: object) -> None:
+async def test_transaction_is_not_retried_if_a_key_lacks_the_revision_it_explicitly_expects(
+    autojump_clock: object,
+) -> None:
     runs = 0
     async with client(FakeCluster()) as journal:
         revision = await journal.put(b"lock", b"")

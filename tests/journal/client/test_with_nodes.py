@@ -278,7 +278,9 @@ async def test_dead_node_wrong_cluster_id_and_unknown_transfer_target_are_report
             await journal.transfer_leadership(NodeId(77))
 
 
-async def test_adjustments_commit_until_one_would_cross_the_minimum(autojump_clock: object) -> None:
+async def test_counter_decrements_commit_until_one_would_go_below_the_given_minimum(
+    autojump_clock: object,
+) -> None:
     import msgpack
 
     async with running(3) as cluster, client(cluster) as journal:

@@ -801,7 +801,7 @@ def test_commit_that_a_node_makes_for_etcd_clients_is_valid_only_if_empty(tmp_pa
     ("revision", "value", "is_right"),
     [(1, retention.DEFAULTS, True), (1, b"7", False), (2, retention.DEFAULTS, False)],
 )
-def test_retention_commit_without_a_client_must_set_the_defaults_at_revision_1(
+def test_checker_accepts_a_nodes_own_retention_commit_only_with_default_values_at_revision_1(
     tmp_path, revision, value, is_right
 ):
     commits = [[1, "", 0, "above the forgotten clients", [], 0]][: revision - 1]

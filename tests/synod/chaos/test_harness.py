@@ -62,7 +62,9 @@ async def test_harness_retries_promoting_a_learner_after_the_faults_and_fails_at
     assert word(harness) == result
 
 
-async def test_added_node_is_marked_to_rejoin_if_it_loses_its_directory(harness, monkeypatch):
+async def test_node_added_during_a_run_is_recorded_as_created_so_that_it_rejoins_after_a_wipe(
+    harness, monkeypatch
+):
     for call in ("ensure", "promote"):
         monkeypatch.setattr(harness_module, call, AsyncMock())
     harness.cluster.__class__, harness.network, harness.start = (

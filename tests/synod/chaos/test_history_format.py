@@ -11,7 +11,7 @@ from pathlib import Path
 from tests.synod.chaos import small_checker
 
 
-def test_small_checker_imports_nothing_from_the_project() -> None:
+def test_independent_second_history_checker_imports_nothing_from_the_project() -> None:
     tree = ast.parse(Path(small_checker.__file__).read_text())
     imported = {node.module for node in ast.walk(tree) if isinstance(node, ast.ImportFrom)}
     imported |= {name.name for node in ast.walk(tree) if isinstance(node, ast.Import) for name in node.names}

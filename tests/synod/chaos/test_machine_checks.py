@@ -52,7 +52,7 @@ def test_checker_allows_a_task_stop_only_during_an_outage_of_the_tasks_own_machi
             check_history(world.history, [outage._replace(**other)])
 
 
-def test_scheduler_stopping_a_healthy_task_below_the_minimum_is_detected_even_during_an_outage():
+def test_machine_outage_does_not_excuse_a_scheduler_stopping_a_task_of_a_service_below_minimum():
     world, outage = rebooted()
     world.must(stopping(world.running()[0], StopCode.SERVICE_SCHEDULER_INITIATED, REASONS[0], world.now))
     with pytest.raises(Broken, match="4 healthy tasks of web"):
@@ -187,7 +187,7 @@ def test_write_refused_during_a_machine_fault_is_detected():
         trio.run(require_write, SimpleNamespace(put=refuse), "full disk")
 
 
-def test_first_round_injects_every_fault_on_a_machine_with_a_node():
+def test_machine_fault_schedule_first_injects_every_fault_on_a_machine_that_runs_a_journal_node():
     first = dict(itertools.islice(schedule(random.Random(0), [1], [1, 2, 3]), len(Fault)))
     assert first == dict.fromkeys(Fault, 1)
 

@@ -184,7 +184,7 @@ def test_faults_are_biased_toward_the_leader() -> None:
     assert sum(hit) / len(hit) > 0.4
 
 
-def test_every_fault_can_be_scheduled_and_those_of_up_chaos_need_no_namespaces() -> None:
+def test_every_injector_has_a_fault_kind_and_the_mild_faults_need_no_network_namespaces() -> None:
     assert set(faults.INJECTORS) <= set(BY_NAME)
     assert set(MILD) <= set(faults.INJECTORS)
     assert not [name for name in MILD if BY_NAME[name].network]

@@ -71,7 +71,7 @@ async def test_compare_that_turns_false_before_the_commit_is_reevaluated(autojum
     assert response.succeeded == (response.responses[0].response_range.kvs[0].version < limit)
 
 
-async def test_txn_commits_once_writes_stop_if_the_leader_is_of_an_earlier_release(
+async def test_txn_on_a_hot_key_retries_until_writes_stop_if_the_leader_cannot_evaluate_compares(
     autojump_clock, monkeypatch
 ):
     monkeypatch.setattr("journal.intake.admission.DEFERRED_AT", -1)
@@ -80,7 +80,7 @@ async def test_txn_commits_once_writes_stop_if_the_leader_is_of_an_earlier_relea
         assert world.follower.space.get(b"etcd/result").version == 1
 
 
-async def test_offer_with_malformed_compares_for_the_leader_to_evaluate_is_rejected(autojump_clock):
+async def test_offer_that_asks_the_leader_to_evaluate_malformed_compares_is_rejected(autojump_clock):
     tests = [7, [], ["__class__", 3, 0, True], ["mod", 9, 0, True], ["mod", 1, b"", True], [[], [], [], []]]
     async with forwarded() as world:
         for packed in (b"", b"\xc1", b"\x91" * 2000, *map(msgpack.packb, tests)):

@@ -73,7 +73,7 @@ def test_leases_granted_through_the_native_api_are_invisible_to_etcd_clients(nod
 
 @pytest.mark.parametrize("call", [pb.LeaseRevokeRequest(ID=7), pb.PutRequest(key=b"a", lease=7)])
 @on_a_node
-def test_etcd_call_cannot_use_a_native_lease_that_takes_over_its_lease_id_meanwhile(node, call):
+def test_etcd_call_fails_if_its_lease_is_revoked_and_a_native_client_reuses_the_id_meanwhile(node, call):
     node.etcd(pb.LeaseGrantRequest(ID=7, TTL=600))
     real = node.here.node.submit
 
@@ -283,7 +283,7 @@ def test_a_response_that_is_too_large_says_whether_anything_was_written(node, mo
 
 
 @on_a_node
-def test_over_the_long_read_limit_a_range_is_refused_but_a_committed_put_reports_a_timeout(node, monkeypatch):
+def test_too_many_large_reads_refuse_a_range_but_time_out_a_committed_put_with_prev_kv(node, monkeypatch):
     monkeypatch.setattr(backend, "LONG_READS_BEGUN_MAX", 0)
     node.etcd.put(b"a", bytes(10**6))
     assert node.etcd.outcome(pb.RangeRequest(key=b"a", range_end=b"b"))[1] == "etcdserver: too many requests"
@@ -349,7 +349,7 @@ async def test_refused_offer_does_not_fail_the_rest_of_its_batch():
 
 
 @on_a_node
-def test_unsupported_method_names_the_equivalent_command(node):
+def test_error_for_an_unsupported_etcd_method_names_the_command_to_use_instead(node):
     for path, expected in {
         "/etcdserverpb.Cluster/MemberAdd": "`synod member add`",
         "/etcdserverpb.Maintenance/Snapshot": "`synod snapshot save`",
