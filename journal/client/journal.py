@@ -277,12 +277,10 @@ class Journal:
 
     @property
     def history(self) -> str:
-        """A unique id of the cluster's commit history, to which revisions belong; empty until a node
-        responds.
+        """The unique id of the commit history that revisions belong to; empty until a node has responded.
 
         A cluster that is recreated at the same address, even with the same cluster id, gets a new one. Store
-        it with any revision that outlives the program, and reconnect with ``connect(endpoints,
-        cluster=history)``.
+        it with any revision that outlives the program, and pass it to ``connect`` as ``cluster``.
         """
         return self._pin.history
 

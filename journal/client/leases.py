@@ -168,8 +168,8 @@ class Lease:
             self._lose(cancel=cancel_on_loss)
 
     def _until_retry(self, interval: float, backoff_s: float, error: JournalError) -> float:
-        """Return the delay before retrying a failed renewal: the reconnect delay or the backoff, capped at
-        ``interval``. The cap is higher if a busy node asked for a delay and the lease is already in doubt."""
+        """Return the backoff or reconnect delay after a failed renewal, capped at ``interval`` to stay within
+        the TTL. The cap is higher if a busy node asked for a delay and the lease is already in doubt."""
         reconnect_s = self._router.until_move_s() or self._router.stagger_s()
         may_wait_longer = isinstance(error, Deferred) and not self.sure
         return min(self.ttl_s - interval if may_wait_longer else interval, max(reconnect_s, backoff_s))

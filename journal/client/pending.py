@@ -76,8 +76,7 @@ class Message:
         self.error: JournalError | None = None
 
     def part(self, offers: list[Pending]) -> Message:
-        """Split off ``offers`` as a new batch, with this batch's retry state (``base``,
-        ``may_be_applied``)."""
+        """Split off ``offers`` as a new batch that keeps this batch's ``base`` revision and retry state."""
         other = Message(offers)
         other.base, other.may_be_applied, other.renewals = self.base, self.may_be_applied, self.renewals
         other.expired_base = self.expired_base

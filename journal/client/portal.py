@@ -254,9 +254,8 @@ class Portal(ABC):
     async def run(
         self, thread: ClientThread, function: Callable[..., Awaitable[T]], /, *args: Any, **kwargs: Any
     ) -> T:
-        """Run ``function`` in the client's thread, and cancel it if the caller is cancelled or interrupted.
-        Raises ``LeaseLost`` if the caller is inside a lock's or lease's ``with`` block whose lease is
-        lost."""
+        """Run ``function`` in the client's thread; cancel it if the caller is cancelled or interrupted.
+        Raises ``LeaseLost`` inside a ``with`` block, such as a lock's, that a lost lease would cancel."""
         thread.check_usable()
         around = [block for block in _entered.get() if block.thread is thread and block.encloses_caller(self)]
         return await self.unguarded(thread, partial(function, *args, **kwargs), around)

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 PROGRESS_S = 120.0
 """Interval between progress messages on an idle tail, which keep its position from being compacted."""
 FOLLOWERS_MIN = 2
-"""Healthy followers needed before low-traffic clients move their reads off the leader: one would get all."""
+"""Clients move their reads off the leader only if this many healthy followers can share that load."""
 LAG_SLOTS_MAX = 100
 
 

@@ -94,8 +94,8 @@ WITHDRAWN = Offer(
     label="withdrawn by its client",
 )
 """A placeholder that is sent under the id of an offer whose caller gave up, so that the original can no
-longer commit. The fold always rejects it (it adjusts a key that it has just deleted) and records that under
-the id. The leader's checks before proposing do not catch it, so it does reach the fold."""
+longer commit. It adjusts a key that it has just deleted, so the fold rejects it and records that under the
+id. The leader cannot reject it before proposing, since it contradicts nothing in the stored state."""
 
 _OFFER_PATH = re.compile(r"offers\[(\d+)\]\.?(.*)", re.DOTALL)
 
@@ -235,8 +235,7 @@ class Submitter:
             waiter.task = None
 
     def _advance(self) -> None:
-        """Advance ``acked`` past finished offers, and wake a sender: more sequence numbers may now be
-        sent."""
+        """Advance ``acked`` past finished offers, and wake a sender, since later offers may now be sent."""
         window = self._window
         while window and window[0].done:
             window.popleft()

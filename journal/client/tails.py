@@ -139,8 +139,7 @@ class Tail(Generic[E]):
                     raise self._error or Unavailable("the tail is closed") from self._error
 
     def take(self) -> E | None:
-        """Return the next message, minus commits already consumed by ``take_commit``; None if none
-        arrived."""
+        """Return the next message, or None if none has arrived. Omits commits that ``take_commit`` took."""
         if not self._arrived:
             return None
         message = self._arrived.popleft()

@@ -380,9 +380,11 @@ class _Checker:
     def _candidate_revisions(
         self, asked: OfferRequest, receipt: Rejected, lowest: int, highest: int
     ) -> Iterable[int]:
-        """Return the revisions in [lowest, highest] at which to test whether a rejection was justified:
-        ``lowest`` and each one that changed a key of the offer, or all if it involves leases or range
-        deletes."""
+        """Return the revisions in [lowest, highest] at which to test whether a rejection was justified.
+
+        These are ``lowest`` and each one that changed a key of the offer; or all of them, if the offer
+        involves leases or range deletes.
+        """
         if any(
             {"delete_range", "lease_grant", "lease_revoke"} & m.keys() or m.get("lease")
             for m in asked.mutations

@@ -176,9 +176,8 @@ class Backend:
     async def commit_deferred(
         self, deferred: Offer, plain: Offer, caller: Caller, began: float
     ) -> int | Rejected:
-        """Commit ``deferred``, an offer whose etcd compares the leader evaluates; if it is too large, commit
-        the equivalent ``plain``. One is sent at a time, as each may hold up all other writes for one
-        commit."""
+        """Commit ``deferred``, an offer whose etcd compares the leader evaluates, or the ordinary ``plain``
+        if it is too large. These go one at a time, as each may hold up all other writes for one commit."""
         async with self._deferred_lock:
             self._check_deadline(began)
             with suppress(OfferInvalid):

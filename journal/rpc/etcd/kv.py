@@ -86,8 +86,7 @@ class Kv:
         return response
 
     async def _committed(self, request: Operation, action: Action, revision: int) -> Any:
-        """Build the response to a committed write. An error from here must not imply that the write
-        failed."""
+        """Build the response to a committed write. No error from here may imply that the write failed."""
         try:
             return await self._response(
                 request, action, View(self._backend.node.space, revision - 1), revision

@@ -64,8 +64,7 @@ class View(NamedTuple):
             raise Error.COMPACTED.failure()
 
     def lease_granted_at(self, lease: int) -> int:
-        """Return the revision at which etcd's API granted ``lease``; 0 if it did not, or the lease is
-        gone."""
+        """Return the revision at which etcd's API granted ``lease``; 0 if it did not, or if it is gone."""
         record = self.get(keys.lease_key(lease))
         return record.mod if record is not None and record.lease == lease != 0 else 0
 

@@ -255,9 +255,8 @@ class _Stream:
         return share.submit(watcher.watch.first, partial(self._read_chunk, watcher, skips=skips))
 
     def _read_chunk(self, watcher: _Watcher, *, skips: bool) -> _Events | int:
-        """Read a watch's next commits and start building events. If their values are large, rewind the watch
-        and return their size instead, so that thousands of watches do not each hold a copy while they
-        wait."""
+        """Read a watch's next commits and start building events. If their values are large, rewind and return
+        their size instead: thousands of watches may wait for buffer space, and must not each hold a copy."""
         space, spec = self._backend.node.space, watcher.spec
         chunk = self._hub.take(watcher.watch, CHUNK_BYTES, [spec.span] if skips else ())
         if (size := _value_bytes(space, spec, chunk.commits)) > LARGE_BYTES:

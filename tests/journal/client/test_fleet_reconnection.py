@@ -1,4 +1,4 @@
-"""Reconnection of quiet clients in a fleet of a thousand after an outage, on virtual time."""
+"""How a low-traffic client, one of a thousand, reconnects after an outage. On virtual time."""
 
 from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import pairwise
