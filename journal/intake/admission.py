@@ -63,19 +63,19 @@ from journal.util.lazy import dataclass
 Reply = Callable[[list[Verdict] | JournalError], None]
 
 RETRY_AFTER_MS = 50
-"""The retry delay in ``Overloaded`` errors: about ten times as long as a full offer queue takes to move."""
+"""The retry delay that an ``Overloaded`` error suggests: about ten times an offer's wait in a full queue."""
 
 LARGE_BATCH_BYTES = 64 * 1024
 """A retry of a batch this large is parked while the original is in flight, to avoid replicating it twice."""
 
 MEASURED_WORK = 256
-"""A batch whose estimated cost exceeds its offer count by this much has its ``Footprint`` measured."""
+"""The leader estimates a batch's memory and storage use if its CPU cost exceeds its offer count by this."""
 
 _KEYED = frozenset((PUT, DELETE, ADJUST, SET_ADD, SET_REMOVE))
 """Mutations whose first operand is the one key that they write."""
 
 _NO_WINNER_REASONS = frozenset((Reason.COMPACTED, Reason.FUTURE))
-"""Rejection reasons whose revision describes the journal's position, not a conflicting write."""
+"""Rejection reasons whose revision is the journal's current or compacted one, not a conflicting write's."""
 
 
 class Submission:
@@ -99,11 +99,11 @@ class _Part:
     submission: Submission
     indexes: Sequence[int] | None
     work: int
-    """Their estimated CPU cost (``space.work``). At most ``entry_work_max`` after ``Admission._divide``."""
+    """The offers' estimated CPU cost (``space.work``); at most ``entry_work_max`` once they are split."""
     waited: bool = False
     footprint_bytes: int = 0
     measuring: Steps[Footprint] | None = None
-    """The suspended ``Footprint`` measurement of the first offer, if it spans event-loop iterations."""
+    """The unfinished estimate of the first offer's memory and storage use; a later iteration resumes it."""
     replaced_bytes: int | None = None
     """Size of the values that the offers replace, unless counted in ``work``. None until computed."""
 
@@ -288,7 +288,7 @@ class Admission:
         return False
 
     def _replaces(self, part: _Part, bytes_max: int) -> int:
-        """Return the bytes that ``part`` overwrites; above ``bytes_max``, mark it to be split instead."""
+        """Return the bytes that ``part`` overwrites. Above ``bytes_max``, return 0 and have it split."""
         if part.replaced_bytes is None:
             part.replaced_bytes = 0
             if part.work <= self._limits.entry_work_max:
@@ -355,7 +355,7 @@ class Admission:
             yield entry.growth.follow(entry.batches)
 
     def _refuse(self, part: _Part, index: int, limit: str) -> None:
-        """Replace an offer of ``part`` that exceeds ``limit`` with a stand-in that the fold rejects."""
+        """Replace the offer at ``index``, which exceeds ``limit``, with one that the fold always rejects."""
         raw = part.submission.raw
         offers = list(raw.offers)
         offers[index] = stand_in(offers[index], limit)
@@ -414,7 +414,7 @@ class Admission:
         return None if proposal is None else proposal.proposed_at
 
     def decoded(self, slot: Slot, value: bytes) -> Decoded | None:
-        """Return what ``value`` decodes to if it is what this leader proposed in ``slot``."""
+        """Return the cached decoding of ``value`` if this leader proposed it in ``slot``; otherwise None."""
         proposal = self._inflight.get(slot)
         if proposal is None or proposal.value is not value:
             return None
@@ -446,8 +446,8 @@ class Admission:
         self._take_from_backlog()
 
     def fail(self, queued: JournalError, inflight: JournalError) -> None:
-        """Move all pending batches to ``failed``, for ``answer_failed``. The error is ``queued`` for batches
-        that were never proposed, and ``inflight`` for those that may still be chosen."""
+        """Queue an error for every pending batch; ``answer_failed`` sends them. The error is ``queued`` for
+        batches that were never proposed, and ``inflight`` for those that may still be chosen."""
         failed: dict[int, tuple[Submission, JournalError]] = {}
         self._queue.extend(self._backlog.take_all())
         for part in [*self._queue, *(part for parts in self._parked.values() for part in parts)]:

@@ -55,7 +55,8 @@ class Test(NamedTuple):
 
 
 class Compare(NamedTuple):
-    """Holds if "all keys in ``span`` pass ``test``" is ``result``. An empty range counts as an absent key."""
+    """A condition on a key range: whether all its keys pass ``test`` must equal ``result``. An empty range is
+    tested as one absent key."""
 
     span: tuple[bytes, bytes]
     test: Test

@@ -21,11 +21,11 @@ from typing import Final, Generic, NamedTuple, TypeVar
 T = TypeVar("T")
 
 WINDOW_S: Final = 2.5
-"""As many bytes may be unanswered as were committed in this time. It must exceed the commit latency with 1 s
-fsyncs, or that window could not grow on such disks."""
+"""The congestion window is the bytes committed in this many recent seconds. This must exceed the commit
+latency with 1 s fsyncs, or the window could not grow on such disks."""
 WINDOW_BYTES_MIN: Final = 2 * 1024 * 1024
 DISK_BOUND_WINDOW_BYTES: Final = 16 * 1024 * 1024
-"""Unanswered bytes allowed while only fsyncs delay commits; on slow disks the window grows too slowly."""
+"""The congestion window while only fsyncs delay commits. On slow disks it would otherwise grow too slowly."""
 SYNC_S_MAX: Final = 1.05
 """Cap on the fsync time in ``is_disk_bound_commit``: a longer one could hide the delay of a slow link."""
 SMALL_BYTES: Final = 64 * 1024
@@ -116,7 +116,7 @@ class FairQueue(Generic[T]):
         return batches
 
     def take_all(self, is_wanted: Callable[[T], bool] = lambda _batch: True) -> list[T]:
-        """Dequeue matching batches despite congestion. A client's matches must be its oldest batches."""
+        """Dequeue all wanted batches, even under congestion. They must be the oldest of their clients."""
         selected = sorted(waiting for waiting in self._heap if is_wanted(waiting.batch))
         if selected:
             self._heap = sorted(waiting for waiting in self._heap if not is_wanted(waiting.batch))

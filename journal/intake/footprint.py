@@ -41,9 +41,9 @@ from journal.util.lazy import dataclass
 ROW_WORK: Final = 6
 """Reading one record of a range costs as much as validating this many single-put offers."""
 BYTES_PER_WORK: Final = 2_048
-"""This many bytes computed or replaced count as one unit of ``journal.space.work``: 8 MiB fill an entry."""
+"""Computing or overwriting this many bytes costs one unit of CPU work, so 8 MiB fill a log entry."""
 RECORD_BYTES: Final = 128
-"""Added for each record that a range deletes: an empty one costs memory too."""
+"""Bytes charged per record in a range delete, on top of its size: an empty record costs memory too."""
 ROWS_TOGETHER: Final = 32
 """Records read at once when measuring a range delete. Few, because each may hold a megabyte."""
 
@@ -88,7 +88,7 @@ class Growth:
     _batches: int = 0
 
     def follow(self, batches: Sequence[Sequence[Any]]) -> Growth:
-        """Include the batches that were appended to ``batches`` since the last call."""
+        """Add the mutations of the batches appended to ``batches`` since the last call; return ``self``."""
         for batch in batches[self._batches :]:
             for offer in batch[3]:
                 for mutation in offer[6]:

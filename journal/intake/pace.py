@@ -34,7 +34,7 @@ class BatchingPolicy:
     """Computes the batching delay from the number of requests in recent slots."""
 
     def __init__(self, *, slots_max: int, full_bytes: int) -> None:
-        """Offers wait while ``slots_max`` slots are in flight, unless ``full_bytes`` of them are queued."""
+        """``slots_max`` slots in flight make new offers wait, until ``full_bytes`` of offers are queued."""
         self._slots_max = slots_max
         self._full_bytes = full_bytes
         self._concurrency = 0.0

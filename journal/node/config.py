@@ -25,7 +25,7 @@ class NodeConfig:
     cluster: str
     """The cluster's id: peers and clients of another cluster are refused."""
     mark: str = ""
-    """Random id that a restore from backup gives its new history; empty otherwise (``model.witness``)."""
+    """Random id that tells a cluster restored from a backup from the original; empty if never restored."""
     endpoint: str
     """This node's address for clients and peers, ``host:port``."""
     paxos: PaxosConfig

@@ -30,7 +30,7 @@ IDLE_MESSAGES = frozenset({Heartbeat, HeartbeatReply, ReadIndex, ReadIndexReply}
 """Message types that do not count as work, so an idle node that receives them keeps its slow tick rate."""
 
 DEFERRED_REPLIES_MAX = 64
-"""Limit on heartbeat replies queued without waking the event loop, while the Paxos core waits for none."""
+"""How many heartbeat replies may queue without waking the event loop, if the Paxos core awaits none."""
 
 INBOX_MESSAGES_MAX = 20_000
 """Limit on queued messages. Further ones are dropped, which the protocol tolerates."""
@@ -48,12 +48,10 @@ class Host(Protocol):
     def send(self, envelopes: Sequence[Envelope]) -> None: ...
 
     def hear(self, sender: NodeId, told: Sequence[Reached], now: float) -> None:
-        """Handle ``sender``'s record of each member's fsync count, which reveals a rolled-back disk."""
+        """Store the peers' fsync counts that ``sender`` reports; use this node's to detect a rollback."""
 
 
 class Inbox:
-    """Unprocessed peer messages, in arrival order."""
-
     def __init__(self, parts: Parts, node: Host, serve: Serve) -> None:
         self.messages: list[Envelope] = []
         self.limits = parts.env.config.limits

@@ -41,11 +41,11 @@ from journal.types import NodeId, Revision, Slot
 IDLE_TICK_S = 0.25
 """Housekeeping interval of an idle node."""
 WORK_S = 0.5
-"""How long a node keeps its normal tick rate after its last work. It outlasts any wait for a tick."""
+"""How long a node keeps its normal tick rate after its last work: longer than any work waits for a tick."""
 TICK_SLACK_S = 0.001
 """Added to the timer, so that a tick fires slightly after its deadline by any clock, never before it."""
 LATE_TURNS_MAX = 4
-"""Loop iterations by which a tick may wait for the inbox, so that queued heartbeats prevent an election."""
+"""A due tick waits up to this many loop iterations for queued messages: a heartbeat may avert an election."""
 
 
 class NodeLoop:
@@ -452,7 +452,7 @@ class NodeLoop:
             self._transport.send(envelopes)
 
     def hear(self, sender: NodeId, told: Sequence[Reached], now: float) -> None:
-        """Handle ``sender``'s record of each member's fsync count, which reveals a rolled-back disk."""
+        """Store the peers' fsync counts that ``sender`` reports; use this node's to detect a rollback."""
         self.told_of_itself(sender, told)
         self._writer.space(self._positions.hear(told, self._core.endpoints), now)
 

@@ -152,9 +152,9 @@ class Node(NodeLoop):
 
     @property
     def history(self) -> str:
-        """Id that tells this cluster's revisions from those of a recreated or restored one (``witness``).
-        Empty while the node's own data directory may yet prove to be a replacement: it has seen no leader
-        since startup, and has no revision, or neither a known peer nor the id of a restore."""
+        """The id by which clients tell this cluster's revisions from those of a recreated or restored one.
+        Empty while this node's data directory may be a replacement. Seeing a leader since startup rules that
+        out. So does having a revision, together with a known peer or the id of a restore from backup."""
         witness = self._identities.witness(self.config.cluster, self.config.mark)
         is_known = self.space.revision and (witness.mark or len(witness.folders) > 1)
         if not (self.counters.leader_changes or is_known) or not self.incarnation or self.disowned:
@@ -284,9 +284,9 @@ class Node(NodeLoop):
             self._enqueue(batch, reply)
 
     def _submit_after_barrier(self, batch: RawBatch, reply: Reply) -> None:
-        """Admit a batch after a read barrier, because its client has seen a later revision (``base``) than
-        this node. If that is still so, the revision is from a recreated or restored cluster, where the offer
-        may have been decided already. This cannot be detected later: the revision grows past any base."""
+        """Admit a batch whose client has seen a later revision (``base``) than this node, after a read
+        barrier. If ``base`` is still ahead then, refuse it: it comes from a recreated or restored cluster,
+        which may have decided the offer already. Later commits here would hide that."""
 
         def folded(revision: Revision | JournalError) -> None:
             if isinstance(revision, JournalError):
@@ -353,8 +353,8 @@ class Node(NodeLoop):
         self._snapshots.check_readable()
 
     def check_following(self) -> None:
-        """Raise ``NotLeader`` if a full disk has made this node miss entries. One may revoke the caller's
-        certificate, so it serves no data. The error names the leader, for clients that know no other node."""
+        """Raise ``NotLeader`` if a full disk has made this node miss entries, since one of them may revoke
+        the caller's certificate. The error names the leader, for clients that know no other node."""
         if self._core.disk_state.rests and self._report.lag:
             why = f"the disk of node {self.config.node} is full, so it has fallen behind"
             raise NotLeader(*self.leader_endpoint, why)

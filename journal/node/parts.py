@@ -41,8 +41,6 @@ from journal.util.lazy import dataclass
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Parts:
-    """All components of one node."""
-
     env: Environment
     log_store: LogStore
     space: Space

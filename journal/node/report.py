@@ -15,8 +15,6 @@ RESTS = "disk full: no entries are stored here until there is room, so fault tol
 
 
 class Report:
-    """Builds a node's status and alarms from the state of its components."""
-
     def __init__(
         self,
         parts: Parts,

@@ -13,7 +13,7 @@ from journal.util.lazy import dataclass
 
 FAR_BYTES_MAX: Final = 32 * 1024 * 1024
 FAR_SLOTS_MAX: Final = 2048
-"""Limits on what a lagging acceptor holds beyond ``accept_ahead_slots_max``: see ``Accept.inherited``."""
+"""Limits on the values that a lagging acceptor takes far above its chosen prefix, to help a new leader."""
 
 
 class Role(enum.Enum):

@@ -230,7 +230,7 @@ class Paxos(ReleasedAttributes):
         return self._timeouts.transfer_s(size_bytes)
 
     def stored_since(self, slot: int) -> set[NodeId]:
-        """Return the up-to-date members that have accepted ``slot``, or a later one, from this leader."""
+        """Return the members that accepted ``slot`` or a later one from this leader, and do not lag far."""
         return set() if self._lead is None else self._lead.stored_since(slot)
 
     def held(self, slot: Slot) -> AcceptedValue | None:

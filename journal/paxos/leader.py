@@ -474,7 +474,7 @@ class Leadership:
     # -- time --------------------------------------------------------------------------
 
     def tick(self, now: float, reached: tuple[Reached, ...] = ()) -> None:
-        """Send the heartbeat and any retransmissions that are due. See ``Heartbeat`` for ``reached``."""
+        """Send the heartbeat and retransmissions that are due. ``reached``: the members' fsync counts."""
         self._now = now
         if now >= self._heartbeat_at:
             self._heartbeat_at = now + self._config.heartbeat_interval_s
@@ -526,7 +526,7 @@ class Leadership:
             self._outbox.send_all(lacking, self._accept_for(proposal.record))
 
     def _is_overdue(self, oldest: _Proposal) -> bool:
-        """Return whether to resend an Accept. Any commit restarts the wait, as this one may be queued."""
+        """Return whether to resend an Accept. Each commit restarts its timeout, as it may just be queued."""
         wait_s = self._timeouts.repeat_s(
             oldest.repeats, len(oldest.record.value) * len(self._peer_nodes), syncs=2
         )

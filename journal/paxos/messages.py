@@ -44,7 +44,7 @@ class Reached(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class PreVote:
-    """Asks, without binding it, whether a voter would promise ``ballot``. Isolated nodes then do no harm."""
+    """Asks whether a voter would promise ``ballot``, so that an isolated node cannot depose the leader."""
 
     ballot: Ballot
     chosen: Slot
@@ -165,7 +165,7 @@ class HeartbeatReply:
     rests: bool = False
     """True if the follower has stopped storing entries because its disk is full."""
     for_room: int = 0
-    """How much lower ``compact_to`` would be if only the retention limit counted, and not low disk space."""
+    """How many revisions of the compaction request ``compact_to`` are due only to low disk space."""
     disk_hangs: bool = False
 
 
@@ -290,7 +290,7 @@ class Forward:
 
 @dataclass(frozen=True, slots=True)
 class Forwarded:
-    """The leader's result, or ``error``, for a forwarded client request. It has folded up to ``applied``."""
+    """The leader's result or ``error`` for a forwarded request. ``applied`` is its last folded slot."""
 
     ballot: Ballot
     start: int

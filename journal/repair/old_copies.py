@@ -43,12 +43,12 @@ STARTS_KEPT = 64
 OLD_COPY = "runs on an old copy of its data"
 """The health status text of a node whose data directory was restored from an old copy."""
 STARTS_KNOWN = 3
-"""For each other member, the number of process starts whose fsync counts are kept: the highest ones."""
+"""A node keeps each peer's fsync counts for this many of the peer's process runs: those with the highest."""
 
 
 def holds(starts: Entries, synced: int, start: int, batches: int) -> bool:
-    """Return whether a storage, now at ``synced`` fsyncs, made fsync number ``batches`` in the run ``start``.
-    ``starts`` lists its recent runs as (start id, fsync count at that start), oldest first."""
+    """Return whether a disk's past includes fsync number ``batches``, made in the process run ``start``.
+    ``synced``: its fsync count now. ``starts``: its recent runs as (id, count at start), oldest first."""
     if batches > synced:
         return False
     for start_id, batches_at_start in reversed(starts):
@@ -111,7 +111,7 @@ class StoragePositions:
             self.reached[self._node] = Reached(self._node, self._start, synced)
 
     def rollback_evidence(self, told: Iterable[Reached]) -> Reached | None:
-        """Return an fsync in ``told`` that this node reported but its storage lacks, proving a rollback."""
+        """Return a peer's record in ``told`` of an fsync that this storage lacks, proving a rollback."""
         synced = self._storage.synced
         for reached in told:
             is_own = reached.node == self._node

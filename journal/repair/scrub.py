@@ -59,7 +59,7 @@ from journal.types import Slot
 
 SCRUB_BYTES_PER_STEP = 1024 * 1024
 ENDED_BYTES = 64
-"""Approximate bytes per entry in a slot's list of superseded versions. Each costs as much as one record."""
+"""Approximate size of an entry in a slot's list of superseded versions. The scrub counts each as a record."""
 
 
 class Scrub:

@@ -35,7 +35,7 @@ SLACK = 0.05
 """The fraction by which the instructions per offer may exceed the baseline."""
 
 CASES = {"lone": (1, 150), "hundred": (100, 10)}
-"""By case: (offers per batch, number of sequential batches)."""
+"""The workloads that are measured, by name: (offers per batch, number of sequential batches)."""
 
 
 @contextmanager
@@ -77,7 +77,8 @@ async def _offer(cluster: Cluster, together: int, batches: int) -> None:
 
 
 def measure(together: int, batches: int) -> dict[str, float]:
-    """Return the instructions per offer, summed over all three nodes, by module."""
+    """Return the bytecode instructions per offer by module, summed over three nodes, for ``batches`` batches
+    of ``together`` offers."""
     counts: Counter[str] = Counter()
 
     async def main() -> None:

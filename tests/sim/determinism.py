@@ -65,7 +65,8 @@ def jumping_clock() -> trio.testing.MockClock:
 
 
 def hurry() -> None:
-    """Make virtual time jump over deadlines until a task is runnable. Not for real I/O or threads."""
+    """Speed up trio's autojump clock: let it pass all deadlines that wake no task in a single jump. Do not
+    use it with real I/O or threads."""
     runner: Any = trio_run.GLOBAL_RUN_CONTEXT.runner
     clock, deadlines = runner.clock, runner.deadlines
 

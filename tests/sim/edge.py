@@ -274,7 +274,8 @@ class SimConnection:
 
     @contextmanager
     def _recorded_renewal(self, lease: int) -> Iterator[Callable[..., None]]:
-        """Record a lease renewal in the history. Doing that here covers the client library's own too."""
+        """Record a lease renewal for the history checker. Recording it at the connection also covers the
+        renewals that the client library sends by itself."""
         world, name, number = self._world, f"c{-self._place}-renewal", self._world.recorder.number()
         granted_at = world.watch.grants.get(lease)
         world.recorder.invoke(name, number, "keep_alive", lease=lease)

@@ -16,7 +16,8 @@ if TYPE_CHECKING:
 
 
 class Finality:
-    """Records when each leader first served a read. No older leader's value may be chosen in a later slot."""
+    """Checks that once a leader has served a read, no earlier leader's value is chosen in a later slot, and
+    that refused membership changes never take effect."""
 
     def __init__(self, world: World) -> None:
         self._world = world

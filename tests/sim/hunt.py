@@ -109,7 +109,8 @@ def hunt(name: str, *, seeds: int | None = None, first: int = 1) -> Catch:
 
 @cache
 def _without_bug(options: Options) -> str:
-    """Return the first violation of a run with nothing planted. Many mutants are caught by the same run."""
+    """Return the first violation of a run without any planted bug, or an empty string. The result is cached,
+    because the same run catches many planted bugs."""
     return next(map(str, simulate(options).violations), "")
 
 

@@ -20,7 +20,8 @@ from tests.sim.scenario_options import only_a_fleet
 
 
 def alone(options: Options) -> Options:
-    """Return options with only the scenarios' clients and no faults: races between them need many commits."""
+    """Return options that run only the clients of ``options.scenarios``, without faults, because races
+    between those clients show only after many commits."""
     return Options(seed=options.seed, scenarios=options.scenarios, clients=0, disk_s=0.02, storm_s=10.0)
 
 

@@ -195,7 +195,7 @@ def a_rolled_back_node_loses_acknowledged_writes(patch: pytest.MonkeyPatch) -> N
 
 @mutant(60, *DAMAGED)
 def a_corrupt_commit_label_stops_the_node(patch: pytest.MonkeyPatch) -> None:
-    """A node exits if a commit that it looks up, to name it in a conflict, is in a corrupt log entry."""
+    """A node exits if it reads a corrupt log entry while it looks up the label of a conflicting offer."""
 
     def label_of(self: TailHub, revision: int) -> str:
         found = self.read(type(self._space.revision)(revision - 1), 1).commits if revision else []

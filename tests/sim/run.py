@@ -87,7 +87,8 @@ def simulate(options: Options, *, trace: bool = False, digest: bool = False) -> 
 
 @contextmanager
 def _format(options: Options) -> Iterator[None]:
-    """Set the limits that are part of the journal's format, the same for all nodes of the run."""
+    """Override the fold's constants, such as the session limit, with the run's options, for all nodes
+    alike."""
     constants: list[tuple[object, str, int]] = [
         (journal.space.sessions, "FOLD_SESSIONS_MAX", options.sessions),
         (journal.space.sessions, "FOLD_SESSION_IDLE_REVISIONS_MAX", options.session_idle_revisions),
@@ -273,8 +274,8 @@ def _connect_directly(world: World, name: str) -> connect:
 
 
 async def _commit_with_a_majority(world: World) -> None:
-    """Heal only a majority, and check that it commits: more offers than a follower can accept without
-    catching up, each within the time limit."""
+    """Heal only a majority of the nodes, and check that each of a series of offers commits in time. The
+    series is longer than a lagging follower can accept without catching up."""
     options, rng = world.options, world.rng("liveness")
     minority = liveness.choose_minority(world, rng)
     await heal(world, minority)

@@ -11,9 +11,10 @@ if TYPE_CHECKING:
 
 DRAWN = ("lock", "quiet", "leases", "one_shots", "etcd", "long_folds")
 SHARE, FLEET_SHARE = 0.2, 0.02
-"""The probability of each scenario in ``DRAWN``, and that of a run with only the ``fleet`` scenario."""
+"""The probability that a run includes a given scenario of ``DRAWN``, and the probability that it consists
+only of ``fleet``: a power loss on all nodes, which clients' leases must survive."""
 FLEET_BEFORE_S, FLEET_AFTER_S = 8.0, 25.0
-"""The seconds that the ``fleet`` scenario runs before and after its outage of all nodes."""
+"""Seconds before and after the power loss on all nodes, in the scenario that tests mass reconnection."""
 
 
 def with_scenarios(options: Options, *, may_be_fleet: bool) -> Options:

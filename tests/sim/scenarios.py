@@ -19,7 +19,8 @@ from tests.sim.workload import run_range_deleter
 from tests.sim.world import World
 
 FIRST_PLACE, PLACES = -5_000, 100
-"""Client addresses in the simulated network; each scenario gets ``PLACES`` of them, counting down."""
+"""The first client address for scenarios in the simulated network, and how many addresses each scenario gets.
+They count downwards."""
 
 
 async def _batch_short_leases(_world: World, _place: int) -> None:

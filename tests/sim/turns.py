@@ -55,7 +55,8 @@ def set_small_budgets(node: Node) -> None:
 
 
 class _CongestedQueue(FairQueue):
-    """A queue that holds only a few batches, so clients overtake each other without megabytes of load."""
+    """A fair queue that is congested by only a few batches, so that clients overtake each other without
+    megabytes of load."""
 
     @property
     def _has_room(self) -> bool:

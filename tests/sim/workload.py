@@ -163,7 +163,8 @@ class Worker:
             await self._offer(Offer(puts, expect=mods))
 
     async def _counter(self) -> None:
-        """Take an amount from a bounded counter, or return it, which exercises both of its bounds."""
+        """Subtract from a counter that has a minimum and a maximum, or add back what this worker took
+        before."""
         amount = self.claimed or self.rng.randint(1, 4)
         delta = amount if self.claimed else -amount
         adjust = Adjust(COUNTER, {"free": delta}, {"free": 0}, {"free": COUNTER_MAX})

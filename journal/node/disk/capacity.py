@@ -57,12 +57,10 @@ ABSENCE_WHEN_FULL_S: Final = 15.0
 """Replaces ``ABSENCE_S`` while full disks make the leader refuse offers: enough for a process restart."""
 RETRY_AFTER_MS: Final = 200
 HELD_BYTES_MAX: Final = 256 * 1024 * 1024
-"""If a node holds more deleted values than this in memory, deletes are refused too, until a compaction."""
+"""With more deleted values than this waiting in memory for disk space, deletes are refused too."""
 
 
 class DiskUsage(NamedTuple):
-    """Breakdown of the data directory's disk usage."""
-
     capacity_bytes: int = 0
     history_bytes: int = 0
     removed: tuple[Range, ...] = ()
@@ -188,7 +186,7 @@ class DiskSpace:
 
     @property
     def snapshots_cleared(self) -> int:
-        """Number of times that a fetched snapshot's temporary copy was deleted, leaving garbage."""
+        """Number of times that a fetched snapshot's temporary copy was deleted, leaving space to reclaim."""
         return self._catch_up.cleared
 
     @property
@@ -233,7 +231,7 @@ class DiskSpace:
         return compaction(members, core.membership.voter_ids, compacted, self._plan_with(members))
 
     def needs_space(self, now: float) -> bool:
-        """Return whether full disks block offers until a compaction, even if briefly absent nodes return."""
+        """Return whether full disks block offers until a compaction, even if briefly down nodes return."""
         return self.plan(now).needs_space and self._plan_with(self._expected(now)).needs_space
 
     def _expected(self, now: float) -> dict[NodeId, PeerProgress]:

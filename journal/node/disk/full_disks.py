@@ -87,9 +87,9 @@ def plan(
 def compaction(
     alive: Mapping[NodeId, PeerProgress], voters: frozenset[NodeId], compacted: int, planned: Plan
 ) -> int:
-    """Return the revision to compact to. Every member's size limit for history is enforced. But history
-    within those limits is not discarded for a low disk that the quorum does not need, as it would not be for
-    a dead node."""
+    """Return the revision to compact to, given the members' requests. A request due to the history's size
+    limit is always granted. One due to low disk space is ignored if the quorum does not need that node, just
+    as no history is discarded for a dead node."""
     with_space = {
         node
         for node, peer in alive.items()

@@ -29,7 +29,7 @@ from journal.types import Revision, Slot
 COMPACT_RECORDS_PER_STEP = 200
 COMPACT_STEPS_PER_TURN = 5
 SURVEY_QUIET_BYTES = 1024 * 1024
-"""If no more than this is logged between two disk measurements, even a little deleted data is reclaimed."""
+"""A node that logs at most this between two disk measurements is idle, and reclaims even a little garbage."""
 QUIET_BYTES = 16 * 1024
 """A node that logs at most this per tick is idle, and copies values held only in the log to the key space, so
 that the log can be trimmed. Under load that waits: most values are overwritten before it is necessary."""

@@ -27,12 +27,12 @@ MIB: Final = 1024 * 1024
 PIECE_BYTES: Final = 64 * MIB
 QUIET_GARBAGE_BYTES: Final = 8 * MIB
 BUSY_GARBAGE_BYTES_MAX: Final = 256 * MIB
-"""LevelDB compactions slow writes, so a busy node tolerates deleted data on 1/64 of its disk, up to this."""
+"""A busy node lets deleted data fill 1/64 of its disk, up to this, since LevelDB compactions slow writes."""
 RETRY_S: Final = 5.0
 """Delay after a LevelDB compaction that freed little; an open snapshot pins the records that it sees."""
 
 OVERWRITTEN: Final = tuple((family, family_end(family)) for family in (CURRENT, RECENT, SESSION, STAGED))
-"""Key ranges in which obsolete records lie between live ones, so that their size cannot be measured."""
+"""Key ranges in which overwritten records lie between live ones, so the garbage there cannot be measured."""
 
 
 def is_garbage_due(survey: DiskUsage, *, is_quiet: bool, is_low: bool, has_removed: bool) -> bool:

@@ -19,8 +19,6 @@ from journal.util.lazy import dataclass
 
 @dataclass(frozen=True, slots=True)
 class RecoveredState:
-    """The log, key space and Paxos core that a node loads from storage at startup."""
-
     log: LogStore
     space: Space
     core: Paxos

@@ -167,7 +167,7 @@ class Writer:
         self._host.wake()
 
     def make_durable(self, slot: Slot) -> None:
-        """Request an fsync of the fold results up to ``slot``. Call it repeatedly until that is folded."""
+        """Request an fsync of the fold results up to ``slot``. A call too early is ignored, so repeat it."""
         if self.durable < slot <= self._host.folded() and not (self.is_writing or self.is_holding_back):
             self._sync_wanted = True
             self.flush()
@@ -257,7 +257,7 @@ class _Batch:
     """One atomic write, and the messages and callbacks that wait for it."""
 
     writes: list[Write] | None
-    """The records to write. None if the waiting messages and callbacks only had to follow the last batch."""
+    """The records to write. None if the batch only makes messages and callbacks wait for the previous one."""
     sync: bool
     folded: Slot
     """The last slot whose fold results are in storage after this batch."""

@@ -109,7 +109,7 @@ class AutoCompactor:
     # -- compaction -------------------------------------------------------------------
 
     def unread_after(self) -> int:
-        """Return the last revision that the known consumers of history (``Workload``) have all read."""
+        """Return the last revision that all known readers of the history, such as event rules, have read."""
         unread = self._config.workload.unread_after(self._space)
         return self._space.revision if unread is None else unread
 
@@ -139,4 +139,4 @@ class AutoCompactor:
 
 
 def _ignore(_result: object) -> None:
-    """Discard the verdict on the default retention: after a leader change it is offered again."""
+    """Discard the verdict of the offer that sets the default retention: a new leader offers it again."""

@@ -89,7 +89,7 @@ class Folding:
         return self.is_mid_slot and self._spent_s >= LONG_S
 
     def lease_survives(self, lease: int, slot: Slot) -> bool:
-        """Return whether a fold has run for ``LONG_S``, and ``lease`` is certain to exist after ``slot``."""
+        """Return whether ``lease`` is sure to exist after ``slot``. Checked only during a long fold."""
         if not self.is_long or slot > self._waiting[-1].slot or lease not in self._space.leases:
             return False
         cached = self._revoked

@@ -26,7 +26,7 @@ PRECISION: Final = 32
 SAMPLES: Final = 64
 """Number of log entries read to date the revisions from before startup."""
 SLACK: Final = 16
-"""Compaction waits until the excess is 1/N of the retained revisions, rather than running for each one."""
+"""Compaction waits until expired revisions number 1/N of the retained ones, so it does not run per commit."""
 
 
 class RevisionAges:
@@ -97,8 +97,8 @@ def share_bytes(retention: Retention, capacity: int) -> int:
 
 
 def history_bytes_max(retention: Retention, *, capacity: int, available: int, reserve: int) -> int | None:
-    """Return the size limit of the history, or None. If other files leave it less than its percentage of the
-    disk, it shrinks before writes are refused. ``available``: the free space if there were no history."""
+    """Return the history's size limit, or None: its percentage of the disk, or less if other files leave too
+    little, so that it shrinks before writes are refused. ``available``: free space plus history size."""
     if not retention.disk_percent:
         return None
     return min(share_bytes(retention, capacity), max(available - low_bytes(reserve), reserve // 16))

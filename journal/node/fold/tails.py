@@ -29,13 +29,13 @@ LABELS_MAX = 50_000
 """Size of the cache of offer labels by revision, which rejections use to name the conflicting offer."""
 
 LABEL_WORK = 10
-"""Cost of reading a slot to find an offer's label, plus 1 per commit (``journal.space.work``)."""
+"""CPU cost of reading a log slot to find an offer's label, in work units; each commit in it adds 1."""
 
 OFFERS_READ_BYTES_MAX, SLOT_READ_BYTES = 16 * 1024 * 1024, 4096
 """Limit on log bytes decoded to check one batch for reused offer ids, and the overhead charged per entry."""
 
 SKIP_CHANGES_MAX = 64
-"""A filtered tail jumps to the next change of its keys, unless it has missed more than about this many."""
+"""A tail with a key filter skips ahead to its keys' next change, if at most about this many are unread."""
 
 
 class TailChunk(NamedTuple):
@@ -58,7 +58,7 @@ class _Recent:
     size: int
     """Size of the entry plus its recorded results (``outcome``): a small entry may compute large values."""
     offset: int
-    """The sizes of all slots published so far, including this one."""
+    """The total size of all slots given to tails so far, including this one."""
     commits: list[Commit] | None = None
 
 
@@ -246,7 +246,7 @@ class TailHub:
         return self._from_log(after, bytes_max)
 
     def is_within(self, first: int, bytes_max: int) -> bool:
-        """Return whether revision ``first`` is in memory, with at most ``bytes_max`` in later slots."""
+        """Return whether a tail can read from revision ``first`` in memory, at most ``bytes_max`` behind."""
         recent = self._recent
         if not recent or first < recent[0].first:
             return first > self._space.revision

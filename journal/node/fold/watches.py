@@ -58,8 +58,6 @@ class Watch:
 
 
 class Watches:
-    """All watches on one node."""
-
     def __init__(self) -> None:
         self._all: dict[Watch, None] = {}  # an ordered set: watches are notified in registration order
         self._of_everything: dict[Watch, None] = {}

@@ -34,7 +34,7 @@ from journal.node.lease.grace import GracePeriod
 STALL_S = 0.5
 """A gap between ticks longer than this means that the process was paused."""
 ROUND_S, CHECKS_MIN = 1.0, 100
-"""Target duration of an expiry scan of all leases, at any tick rate, and the least checked per tick."""
+"""Target duration of one scan of all leases for expiry, and the minimum number that each tick checks."""
 
 
 class LeaseRecord(Protocol):
@@ -172,5 +172,5 @@ class LeaseClock:
         return taken
 
     def _is_same_grant(self, lease: int, grant: LeaseRecord) -> bool:
-        """Return whether ``term`` is the overdue grant. Its id may be granted again before ``take``."""
+        """Return whether ``grant`` is the one found overdue, and not a later grant of the same lease id."""
         return self._overdue[lease] is grant

@@ -14,7 +14,7 @@ from math import inf
 LATE_SHARE = 0.5
 """A first renewal after an election is late after this fraction of the TTL. Holders normally renew at 1/3."""
 TTLS_MAX, EXTRA_S_MAX = 10, 600.0
-"""A new leader delays expiry to at most this many TTLs after its election, and this long after the first."""
+"""A new leader delays a lease's expiry to at most this many TTLs, and at most this many extra seconds."""
 
 
 class GracePeriod:

@@ -26,7 +26,7 @@ BATCH_INTERVAL_S = 1.0
 GATHERED_TTL_MS_MIN = 9_000
 """Renewals of leases with a shorter TTL than this are sent to the leader at once, not batched."""
 LEADER_WAIT_S = 2.0
-"""How long a lease renewal waits for a leader. Failing fast would move all clients in every election."""
+"""How long a renewal waits for a leader. Otherwise every election would make all clients switch nodes."""
 RETRY_S = 0.1
 STUCK_S = 5.0
 BATCH_MAX, WAITING_MAX = 2_000, 65_536

@@ -20,8 +20,8 @@ from journal.types import NodeId, Revision
 TRANSFER_RETRY_TIMEOUTS = 3
 """Election timeouts between transfer attempts by a leader whose disk is full or hangs. Each pauses writes."""
 STORING_TIMEOUTS = 4
-"""Election timeouts, beyond the transfer timeout, in which the new voters must store a no-op before a
-membership change. Any longer, and clients would time out."""
+"""Before a membership change, a majority of the resulting voters must store a no-op within this many election
+timeouts plus the leadership transfer timeout. Any longer, and clients would time out."""
 
 Command = Callable[[bytes, CommandReply], None]
 """Proposes an entry that holds no offers (a membership or a no-op), and passes the result to the callback."""
@@ -191,7 +191,7 @@ class MembershipManager:
             self._command(pack_membership(pending.after.pack()), pending.reply)
 
     def _test_disks(self, now: float) -> None:
-        """Propose no-ops as test writes, repeatedly: a chosen one is not resent to a node that missed it."""
+        """Test the voters' disks by proposing no-ops. Repeat, because a chosen entry is not resent."""
 
         def chosen(_result: Revision | JournalError) -> None:
             self._next_test_at = self._clock.now() + self._config.paxos.retry_interval_s

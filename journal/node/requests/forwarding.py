@@ -54,18 +54,19 @@ from journal.util.lazy import dataclass
 CALLS_MAX, BYTES_MAX = 16_384, 16 * 1024 * 1024
 """Limits on a node's unanswered forwarded calls. They share a send queue with its Paxos messages."""
 LEADER_WAIT_S = 5.0
-"""Time that a call waits for a leader. Lease calls do not wait, and only offers are queued without one."""
+"""How long a queued call waits for a leader (lease calls do not). With no leader, only offers are queued."""
 RESPONSE_TIMEOUT_S, MEMBER_CHANGE_TIMEOUT_S = 10.0, 120.0
-"""Timeout of a forwarded call in the fair queue, and again for its response. A membership change has many
-steps, so it gets longer."""
+"""How long a forwarded call may wait to be sent, and then again for its response. A membership change has
+many steps, so it gets longer."""
 RESEND_S = 2.0
 """First retry interval of a forwarded call. It doubles with each retry: the leader may only be slow."""
 CHEAP_BYTES = 4096
 """A forwarded batch up to this size can be resent without burdening a congested link."""
 EXPRESS_BYTES_MAX, ENVELOPE_BYTES = 48 * 1024, 256
-"""Limit on unanswered small calls sent at high priority, which votes and lease renewals also use."""
+"""Byte limit on unanswered calls forwarded at the priority of votes, and the overhead charged per call."""
 PROBE = 0
-"""Sequence number of a query whether a call was lost. A 1.0.0 leader ignores it; the call is resent later."""
+"""The sequence number that marks a query "was my call lost?". A 1.0.0 leader ignores such queries; the call
+is then resent later."""
 DEPOSED_LEADER_WAIT_S = 1.0
 """Time to wait for a deposed leader's response to a call that cannot be retried."""
 STARTS_MAX = 1_000
@@ -275,14 +276,14 @@ class Forwarder:
         self.outbox.append(Envelope(self._node, leader.node, message))
 
     def _probe(self, pending: _Pending, leader: Ballot, now: float) -> None:
-        """Ask the leader whether it has a call. The query has the call's kind, so it cannot overtake it."""
+        """Ask the leader whether a call was lost. The query has the call's kind, so cannot overtake it."""
         pending.probe_at = now + RESEND_S * 2**pending.probes
         pending.probes += 1
         probe = Forward(leader, self._start, PROBE, pending.call.kind, pending.number.to_bytes(8), b"")
         self.outbox.append(Envelope(self._node, leader.node, probe))
 
     def _start_for(self, pending: _Pending) -> int:
-        """Return the sender id for a call: one per priority, because the leader drops overtaken calls."""
+        """Return a call's sender id, one per priority: the leader drops out-of-order calls of one id."""
         return self._start ^ (2 if pending.express_bytes else pending.call.kind in LEASE_CALLS)
 
     def _serve_here(self, pending: _Pending, serve: Serve) -> None:
@@ -382,7 +383,7 @@ def _client_of(batch: bytes) -> bytes:
 
 
 def _content_of(call: Call, client: bytes) -> Hashable:
-    """Return a key that matches retries of a batch. It omits ``acked``, which a retry may raise."""
+    """Return a key that is equal for all retries of a batch. It omits ``acked``, which a retry may change."""
     rest = memoryview(call.argument)[3 + len(client) :]
     acked_bytes = _UINT_BYTES.get(rest[0], 1)
     certificate = call.caller and (call.caller.identity, call.caller.serial, call.caller.is_tls)
@@ -409,7 +410,8 @@ class ForwardReceiver:
         self._serving: set[tuple[NodeId, int, int]] = set()
 
     def step(self, sender: NodeId, message: Forward, serve: Serve) -> None:
-        """Serve a forwarded call at most once, or report a queried one lost. Raises ``ProtocolViolation``."""
+        """Serve a forwarded call at most once, or answer "was my call lost?". Raises
+        ``ProtocolViolation``."""
         leads = self._leader_state.leads
         if leads and self._ballot != self._core.ballot:
             self._ballot, self._numbers = self._core.ballot, {}

@@ -108,7 +108,7 @@ def test_offer_that_computes_too_many_bytes_is_rejected_without_affecting_its_ba
     assert leader.decide(within, over, Offer((Put(b"next", b""),))) == [2, RESULT, 3]
 
 
-def test_size_limit_counts_values_put_by_the_same_offer_batch_or_in_flight_entry():
+def test_result_size_limit_counts_large_values_whose_put_is_not_yet_committed():
     assert Leader().decide(Offer((large(), *adding(11).mutations))) == [RESULT]
     assert Leader().decide(Offer((large(),)), adding(11)) == [1, RESULT]
     leader = Leader()

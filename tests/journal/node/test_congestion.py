@@ -82,7 +82,7 @@ async def test_small_write_overtakes_imports_that_saturate_the_node(autojump_clo
 
 
 @pytest.mark.parametrize("where", [long("leader"), "follower"])
-async def test_small_etcd_write_overtakes_an_import_under_the_same_certificate(autojump_clock, where):
+async def test_small_etcd_write_overtakes_a_bulk_import_by_the_same_caller(autojump_clock, where):
     async with thin_links() as world, trio.open_nursery() as nursery:
         etcd = EtcdOnTrio(getattr(world, where), nursery)
         for _ in range(24):
@@ -166,7 +166,7 @@ async def test_forwarded_small_write_overtakes_only_other_clients_batches(autoju
 @pytest.mark.parametrize(
     ("ahead", "client", "size"), [(500_000, b"", 1), (500_000, b"b", 5000), (5000, b"b", 1)]
 )
-async def test_write_gets_no_forwarding_priority_if_large_anonymous_or_not_behind_bulk_data(
+async def test_forwarded_write_gets_no_priority_if_it_is_large_has_no_client_id_or_the_link_is_free(
     autojump_clock, ahead, client, size
 ):
     async with forwarded() as world:
@@ -175,7 +175,7 @@ async def test_write_gets_no_forwarding_priority_if_large_anonymous_or_not_behin
         assert len({sent.message.start for sent in world.sent}) == 1
 
 
-async def test_response_to_an_earlier_run_of_the_follower_is_ignored(autojump_clock):
+async def test_follower_ignores_a_forwarding_response_addressed_to_its_previous_process(autojump_clock):
     async with forwarded() as world:
         world.lose(Forward)
         results = world.begin(put("k"), client=b"c")
@@ -195,7 +195,7 @@ async def test_bytes_of_small_forwarded_writes_that_overtake_a_large_one_are_bou
             assert 0 < sum(revision < large for revision in small) <= EXPRESS_BYTES_MAX // 4000
 
 
-async def test_followers_queries_about_unanswered_batches_back_off_while_all_are_lost(autojump_clock):
+async def test_follower_asks_the_leader_about_lost_forwarded_batches_with_exponential_backoff(autojump_clock):
     async with forwarded() as world:
         world.lose(Forward)
         results = [world.begin(put("k", "v" * 1_000_000), client=b"c", first=n) for n in (1, 2, 3)]
@@ -232,7 +232,7 @@ async def test_large_batch_is_resent_soon_if_a_message_was_lost(autojump_clock, 
         await world.cluster.until(lambda: results == [[[n]] for n in range(1, 5)], within_s=2.5)
 
 
-async def test_forwarded_batch_already_delayed_by_loss_still_waits_out_an_election(autojump_clock):
+async def test_forwarded_batch_commits_after_message_loss_followed_by_a_slow_election(autojump_clock):
     async with forwarded() as world:
         world.lose(Forward)
         results = world.begin(LARGE, client=b"c")

@@ -460,7 +460,7 @@ async def test_full_disk_accepts_a_bounded_amount_of_writes_to_keys_declared_urg
         await submit(leader, put("task 1", "v" * 1_000))
 
 
-async def test_full_journal_with_bounded_history_returns_a_retryable_error_at_first(
+async def test_full_disk_with_a_history_limit_gives_a_retryable_error_first_and_space_full_later(
     autojump_clock: object,
 ) -> None:
     async with running(1, SMALL, bounds_history=True) as cluster:
@@ -541,7 +541,7 @@ async def test_follower_without_space_for_a_deletion_still_learns_the_compaction
         await cluster.until(lambda: follower.space.compacted and not follower.parts.writer.is_holding_back)
 
 
-async def test_deletes_are_refused_when_a_needed_full_follower_has_too_many_unwritten_ones(
+async def test_leader_refuses_deletes_if_a_full_follower_in_its_quorum_holds_too_many_in_memory(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(capacity, "HELD_BYTES_MAX", 500_000)
@@ -587,7 +587,9 @@ async def test_large_fold_result_is_written_at_once_and_a_small_one_waits_for_a_
         assert (stored.applied, stored.chain) == (leader.space.applied, leader.space.chain)
 
 
-async def test_single_node_keeps_a_value_whose_log_entry_is_damaged(autojump_clock: MockClock) -> None:
+async def test_single_node_still_serves_a_keys_latest_value_after_a_restart_with_a_damaged_log_entry(
+    autojump_clock: MockClock,
+) -> None:
     async with running(1) as cluster:
         leader = await cluster.leader()
         for offer in (put("key", "1"), put("key", "2"), put("other"), put("another")):

@@ -59,7 +59,7 @@ async def test_follower_that_cannot_fold_still_returns_the_verdict(autojump_cloc
         assert "it is done" in str(await world.call(world.follower.compact, 1))
 
 
-async def test_late_response_to_the_first_attempt_counts_and_retries_back_off(autojump_clock):
+async def test_follower_resends_with_backoff_and_accepts_a_late_response_to_its_first_attempt(autojump_clock):
     def delayed(envelope):
         return late.append(envelope) or [] if isinstance(envelope.message, Forwarded) else [envelope]
 
@@ -159,7 +159,7 @@ async def test_duplicated_message_is_served_once_even_across_leader_changes(auto
         assert world.leader.space.revision == 1
 
 
-async def test_response_to_an_earlier_run_of_the_node_is_ignored(autojump_clock):
+async def test_forwarding_node_ignores_a_response_addressed_to_its_previous_process(autojump_clock):
     async with forwarded() as world:
         world.lose(Forward)
         results = world.begin(put("a"))
@@ -211,7 +211,9 @@ async def test_isolated_follower_reports_an_unknown_outcome_only_if_it_had_sent_
 
 
 @pytest.mark.parametrize("second", [Overloaded("some_max", 1, 1), [EXPIRED]])
-async def test_refusal_after_a_lost_response_becomes_an_unknown_outcome(autojump_clock, monkeypatch, second):
+async def test_follower_reports_an_unknown_outcome_if_its_retry_after_a_lost_response_is_refused(
+    autojump_clock, monkeypatch, second
+):
     async with forwarded() as world:
         world.lose(Forwarded)
         results = world.begin(put("a"), client=b"me")
@@ -309,7 +311,9 @@ async def test_different_offer_under_an_already_used_id_is_an_error(
         )
 
 
-async def test_reused_offer_id_is_detected_from_the_log_or_gets_expired_once_compacted(autojump_clock):
+async def test_reused_offer_id_is_an_error_after_a_restart_and_gets_the_expired_verdict_after_compaction(
+    autojump_clock,
+):
     async with forwarded() as world:
         await world.offer(put("a"), client=b"me")
         await submit(world.leader, put("later"))
@@ -326,7 +330,9 @@ async def test_reused_offer_id_is_detected_from_the_log_or_gets_expired_once_com
         assert await world.offer(put("b"), **again) == [EXPIRED]
 
 
-async def test_retry_gets_expired_from_a_leader_whose_snapshot_replaced_the_original_entry(autojump_clock):
+async def test_retried_offer_gets_the_expired_verdict_if_a_snapshot_replaced_its_entry_at_the_leader(
+    autojump_clock,
+):
     async with running(3, SMALL) as cluster:
         leader = await cluster.leader()
         await cluster.kill(late := leader.config.node % 3 + 1)

@@ -63,7 +63,7 @@ NOT_STORING_LONGER = NOT_STORING._replace(chosen=Slot(100))
         (5, [HAS_SPACE, HAS_SPACE, None, NOT_STORING_LONGER, NOT_STORING], Plan(4, (4,))),
     ],
 )
-def test_leader_refuses_offers_or_skips_full_nodes_depending_on_the_quorum_with_free_space(
+def test_leader_continues_without_full_nodes_if_a_quorum_has_space_and_otherwise_refuses_offers(
     voters: int, members: list[PeerProgress | None], expected: Plan
 ) -> None:
     alive = {NodeId(number): peer for number, peer in enumerate(members, 1) if peer is not None}
@@ -99,7 +99,7 @@ FULL_WITH_HISTORY = FULL._replace(compact_to=90, for_room=90)
         ([HAS_SPACE, BEHIND, FULL_WITH_HISTORY], 90),
     ],
 )
-def test_history_is_compacted_only_for_a_size_limit_or_to_keep_a_quorum(
+def test_leader_compacts_only_if_history_exceeds_its_size_limit_or_no_quorum_has_free_space(
     members: list[PeerProgress], expected: int
 ) -> None:
     alive = {NodeId(number): peer for number, peer in enumerate(members, 1)}
@@ -215,7 +215,7 @@ async def test_low_disk_space_triggers_compaction_on_two_of_three_nodes_but_not_
 
 
 @pytest.mark.parametrize(("free", "timeout_s"), [(PLENTY, 30), (RESERVE - 1, 15)])
-async def test_brief_outage_while_another_disk_is_low_does_not_compact_history(
+async def test_history_is_not_compacted_when_one_node_is_low_on_space_and_another_is_briefly_down(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch, free: int, timeout_s: int
 ) -> None:
     monkeypatch.setattr("journal.node.disk.capacity.ABSENCE_S", 30)
@@ -236,7 +236,7 @@ async def test_brief_outage_while_another_disk_is_low_does_not_compact_history(
         assert leader.space.compacted == 2
 
 
-async def test_brief_outage_while_another_disk_is_low_keeps_expired_history_for_lagging_readers(
+async def test_unread_history_is_kept_at_first_when_one_follower_is_full_and_the_other_is_down(
     autojump_clock: object,
 ) -> None:
     reader = Mock(Workload, wraps=Workload(), **{"unread_after.return_value": 1})
@@ -327,7 +327,7 @@ async def test_node_full_of_since_deleted_data_recovers_by_snapshot(autojump_clo
         assert not cluster.failures
 
 
-async def test_snapshot_that_does_not_fit_is_abandoned_and_pins_no_log(
+async def test_full_node_abandons_a_snapshot_that_does_not_fit_and_its_peers_still_trim_their_logs(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with running(3, replace(TRIMMING, snapshot_chunk_bytes_max=5_000)) as cluster:

@@ -77,7 +77,7 @@ MARKS = (
 )
 
 
-def test_restored_cluster_is_told_apart_by_its_restore_id_whatever_its_nodes() -> None:
+def test_client_refuses_a_cluster_restored_from_backup_whether_or_not_its_node_ids_changed() -> None:
     assert sorted(MARKS) == list(MARKS)
     for here, there in permutations(MARKS, 2):
         for node in (1, 101):
@@ -87,7 +87,7 @@ def test_restored_cluster_is_told_apart_by_its_restore_id_whatever_its_nodes() -
     Pin(f"prod/{MARKS[1]}").observe("prod", str(witness_of("prod", [(NodeId(101), TWO)], MARKS[1])))
 
 
-def test_history_id_of_a_restored_cluster_has_the_format_that_release_45a87bd_accepts() -> None:
+def test_history_id_of_a_restored_cluster_has_a_format_that_older_clients_can_parse() -> None:
     folder = r"[1-9][0-9]{0,9}\.[0-9a-f]{8}"  # it ignores a text of any other form, and is then not pinned
     for count in (1, 8, 12):
         witness = witness_of("prod", [(NodeId(node + 1), TWO) for node in range(count)], MARKS[1])

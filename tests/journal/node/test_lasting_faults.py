@@ -80,7 +80,9 @@ async def test_deposed_leaders_expiry_does_not_revoke_a_renewed_lease(autojump_c
         assert 7 in old.space.leases and old.space.get(b"k") is None
 
 
-async def test_deposed_leaders_removal_is_not_chosen_after_a_later_election(autojump_clock):
+async def test_member_removal_proposed_by_a_deposed_leader_is_not_chosen_after_a_later_election(
+    autojump_clock,
+):
     async with led_by_1() as (cluster, old):
         old.change_members(Remove(3), lambda _result: None)
         await until_members_are_proposed(old)
@@ -198,7 +200,9 @@ async def test_leader_that_depends_on_slow_disks_is_replaced_without_flapping(au
 
 
 @pytest.mark.parametrize(("slow", "seconds"), [((1, 2), 1), ((1, 2, 3, 4, 5), 6)], ids=["once", "as all are"])
-async def test_leader_stays_if_disks_are_slow_only_once_or_everywhere(autojump_clock, slow, seconds):
+async def test_leader_is_not_replaced_if_disks_are_slow_only_briefly_or_on_all_nodes(
+    autojump_clock, slow, seconds
+):
     async with led_by_1(5) as (cluster, _leader):
         assert not await write_with_slow_disks(cluster, slow, seconds)
 
@@ -229,7 +233,9 @@ async def test_member_removal_succeeds_if_a_remaining_voters_disk_is_merely_slow
 
 
 @pytest.mark.parametrize("elections", [long(0), 3])
-async def test_reads_do_not_wait_for_a_needed_follower_to_catch_up(autojump_clock, elections):
+async def test_new_leader_serves_reads_while_a_follower_in_its_quorum_still_lags_far_behind(
+    autojump_clock, elections
+):
     async with led_by_1() as (cluster, old):
         await leave_3_far_behind(cluster)
         for number in (2, 1) * elections:
@@ -316,7 +322,7 @@ async def test_follower_learns_from_any_reachable_peer(autojump_clock, unreachab
         await cluster.until(lambda: cluster.nodes[3].space.get(b"missed"), within_s=2)
 
 
-async def test_a_forwarded_offer_is_served_after_a_renewal_has_overtaken_it(autojump_clock):
+async def test_leader_serves_a_forwarded_offer_even_if_a_later_lease_renewal_arrives_first(autojump_clock):
     async with led_by_1() as (cluster, leader):
         await submit(leader, Offer((LeaseGrant(7, 60_000),)))
         post, delayed = cluster.network.post, []

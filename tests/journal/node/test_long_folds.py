@@ -60,7 +60,7 @@ async def test_renewals_succeed_during_a_long_fold_and_abandoned_leases_expire(a
         assert 1 in leader.space.leases
 
 
-async def test_lease_revoked_by_the_long_fold_is_not_renewed(autojump_clock):
+async def test_lease_is_not_renewed_while_a_long_fold_revokes_it(autojump_clock):
     async with running(3) as cluster:
         leader = await begin_long_fold(cluster, LeaseRevoke(1))
         assert isinstance(await keep_alive(leader, 1), LeaseNotFound)
@@ -92,7 +92,7 @@ async def test_new_leader_renews_leases_while_it_folds_its_predecessors_slow_off
         assert leader.parts.folding.is_mid_slot
 
 
-async def test_a_linearizable_read_waits_for_the_fold_and_sees_it(autojump_clock):
+async def test_linearizable_read_waits_for_a_long_fold_and_sees_its_result(autojump_clock):
     async with running(3) as cluster:
         leader = await begin_long_fold(cluster)
         before = leader.space.revision

@@ -231,7 +231,9 @@ async def test_new_leader_does_not_assume_that_silent_peers_are_alive(autojump_c
         await call(new.change_members, Remove(old.config.node))
 
 
-async def test_change_does_not_rely_on_a_node_that_has_just_died(autojump_clock: MockClock) -> None:
+async def test_member_removal_is_refused_if_the_new_quorum_needs_a_node_that_has_just_died(
+    autojump_clock: MockClock,
+) -> None:
     async with running(3) as cluster:
         leader = await cluster.leader()
         down, up = (NodeId(number) for number in cluster.nodes if number != leader.config.node)

@@ -14,7 +14,7 @@ from journal.program.monitoring import Monitoring
 from tests.support.journal.http import ask, request
 
 
-async def test_port_in_use_is_logged_once_and_bound_when_it_is_free(
+async def test_monitoring_server_logs_once_that_its_port_is_in_use_and_binds_it_when_it_is_free(
     monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery
 ) -> None:
     monkeypatch.setattr(monitoring, "LISTEN_AGAIN_S", 0.01)
@@ -36,7 +36,7 @@ async def test_port_in_use_is_logged_once_and_bound_when_it_is_free(
         assert "synod_journal_reachable 0.0" in metrics
 
 
-async def test_readiness_includes_the_programs_own_checks() -> None:
+async def test_scheduler_is_not_ready_while_one_of_its_own_readiness_checks_fails() -> None:
     seen = Monitoring("scheduler", get_logger())
     seen.reach.is_known = True
     assert seen.not_ready() == ""

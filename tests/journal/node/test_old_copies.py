@@ -66,7 +66,7 @@ class Folder:
         ((6, 3), True),  # before the oldest recorded start
     ],
 )
-def test_storage_recognizes_only_the_runs_and_fsync_counts_of_its_own_past(
+def test_rollback_check_passes_only_if_this_disk_made_the_reported_fsync_in_the_reported_process_run(
     reported: tuple[int, int], held: bool
 ) -> None:
     assert holds(((7, 5), (8, 10)), 20, *reported) is held

@@ -88,7 +88,7 @@ def test_wrong_wall_clock_does_not_age_revisions_from_before_startup(times_s, wa
     assert ages.revision_at(-150) == older_than_150_s
 
 
-def test_history_limit_shrinks_with_free_space_only_if_bounded_by_size():
+def test_history_size_limit_shrinks_with_free_space_and_is_absent_if_retention_is_only_by_age():
     sizes = {"capacity": 10_000, "reserve": 160}
     assert history_bytes_max(Retention(disk_percent=10), available=9_000, **sizes) == 1_000
     assert history_bytes_max(Retention(disk_percent=10), available=500, **sizes) == 260
@@ -134,7 +134,9 @@ async def test_retention_change_takes_effect_without_a_restart(autojump_clock):
         assert leader.space.compacted == old
 
 
-async def test_followers_compaction_request_counts_only_if_the_retention_limits_size(autojump_clock):
+async def test_leader_grants_a_followers_compaction_request_only_if_the_retention_has_a_size_limit(
+    autojump_clock,
+):
     async with running(3) as cluster:
         leader = await cluster.leader()
         await submit(leader, put("a"), put("b"))
@@ -170,7 +172,7 @@ async def test_malformed_retention_record_keeps_all_history_and_raises_an_alarm(
 
 
 @pytest.mark.parametrize("rule", ["r", "bus/r"])
-async def test_compaction_keeps_revisions_that_event_rules_have_not_processed_unless_forced_or_full(
+async def test_compaction_keeps_revisions_unread_by_event_rules_unless_forced_or_the_disk_is_full(
     autojump_clock, rule
 ):
     limits = Limits(disk_reserve_bytes=200_000)

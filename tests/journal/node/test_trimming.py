@@ -27,7 +27,7 @@ async def test_log_is_not_trimmed_before_a_compaction(autojump_clock: MockClock)
         assert slots_of(cluster, 1, ACCEPTED)[0] == 1
 
 
-async def test_log_is_trimmed_after_compaction_and_tails_labels_and_restarts_still_work(
+async def test_log_is_trimmed_after_compaction_and_later_commits_stay_readable_across_a_restart(
     autojump_clock: MockClock,
 ) -> None:
     async with running(3, SMALL) as cluster:
@@ -122,7 +122,7 @@ async def test_the_leader_compacts_by_time(autojump_clock: MockClock) -> None:
         assert leader.space.compacted == leader.space.revision
 
 
-def test_slot_index_allows_no_extra_trimming_after_it_drops_old_slot_sizes() -> None:
+def test_log_is_not_trimmed_by_size_if_the_limit_falls_among_slots_of_forgotten_size() -> None:
     stretch = SlotIndex(Slot(1), Revision(0))
     for revision in range(1, 101):
         stretch.append(Revision(revision), entry_bytes=10)

@@ -92,7 +92,7 @@ async def test_keys_deleted_by_range_or_revocation_count_towards_an_entrys_work_
         assert leader.counters.entries_proposed == before + 8 + 1
 
 
-def test_mass_responses_are_sent_in_bounded_batches() -> None:
+def test_many_waiting_reads_or_failed_offers_are_answered_a_bounded_number_at_a_time() -> None:
     """This covers reads that are confirmed together, and offers that fail when their leader steps down."""
     answers: list[object] = []
     reads = ReadBarriers(100, 5.0, answers_max=5)

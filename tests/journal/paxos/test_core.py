@@ -113,7 +113,7 @@ def test_tick_checks_the_invariants() -> None:
         paxos.tick(0.0)
 
 
-def test_legacy_attributes_read_and_write_the_same_state_as_the_input_methods() -> None:
+def test_legacy_paxos_attributes_share_their_state_with_the_methods_that_replaced_them() -> None:
     paxos = Cluster(3)[1]
     paxos.full, paxos.compact_to, paxos.sated = True, 7, True
     assert paxos.disk_state == DiskState(full=True, compact_to=7) and paxos.is_backlogged

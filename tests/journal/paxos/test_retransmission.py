@@ -152,7 +152,9 @@ def test_check_quorum_timeout_grows_with_the_bytes_in_flight(size, leaders):
 @pytest.mark.parametrize(
     ("size", "inherited", "held"), [(5, False, 0), (5, True, FAR_SLOTS_MAX), (FAR_BYTES_MAX // 32, True, 32)]
 )
-def test_lagging_follower_accepts_far_slots_only_for_leader_recovery_and_up_to_a_limit(size, inherited, held):
+def test_lagging_follower_accepts_a_bounded_number_of_slots_far_ahead_only_for_a_new_leaders_recovery(
+    size, inherited, held
+):
     cluster = Cluster(3, window_slots_max=2)
     cluster.elect(1)
     slots, value = range(100, 103 + held), b"v" * size

@@ -73,7 +73,7 @@ async def test_scrub_reports_nothing_on_intact_storage_during_compaction(autojum
         assert node.parts.care.found == 0 and not cluster.failures
 
 
-async def test_scrub_does_not_report_a_deleted_key_compacted_partway_through_its_slot(
+async def test_scrub_does_not_report_a_deleted_key_as_missing_if_only_part_of_its_slot_is_compacted(
     autojump_clock: MockClock,
 ) -> None:
     async with running(1, LIMITS) as cluster:
