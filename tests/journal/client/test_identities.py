@@ -21,7 +21,7 @@ from journal.security.credentials import CredentialsUnusable, Tls
 from journal.security.identity import owner_of
 from tests.journal.rpc.harness import CLUSTER, guest, served
 from tests.journal.rpc.secure import made
-from tests.support.journal.direct_port import listener_of
+from tests.support.journal.dispatcher import dispatcher_of
 
 
 @pytest.mark.slow
@@ -79,7 +79,7 @@ def test_repeated_goaway_neither_loses_nor_duplicates_offers(tmp_path):
     async def run():
         async with served(access=Access(node, Tls.REQUIRE)) as here:
             endpoint = here.endpoint
-            listener = listener_of(here.server)
+            listener = dispatcher_of(here.server)
             goaways = 0
 
             def send_goaway():

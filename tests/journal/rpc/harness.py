@@ -55,6 +55,8 @@ class Default:
     transport = BUILTIN
 
 
+on_both = pytest.mark.usefixtures("both_transports")
+"""Runs a test once on each transport."""
 builtin_in_ci = pytest.mark.parametrize("both_transports", [BUILTIN, long(GRPCIO)], indirect=True)
 """Marks a ``both_transports`` test that hardly depends on the transport: its grpcio variant is long."""
 

@@ -8,6 +8,7 @@ import os
 import signal
 import threading
 from collections.abc import Iterator
+from functools import partial
 from typing import Any
 
 import pytest
@@ -28,13 +29,13 @@ def nothing_is_logged(caplog: pytest.LogCaptureFixture) -> Iterator[None]:
     assert caplog.records == []
 
 
-both_transports = pytest.mark.parametrize("inline", [True, False], ids=["inline", "threaded"])
+inline_and_threaded = pytest.mark.parametrize("inline", [True, False], ids=["inline", "threaded"])
 
 
 # -- guest mode -----------------------------------------------------------------------
 
 
-@both_transports
+@inline_and_threaded
 def test_guest_returns_what_main_returns(inline: bool) -> None:
     async def main(word: str) -> str:
         await trio.lowlevel.checkpoint()
@@ -43,7 +44,7 @@ def test_guest_returns_what_main_returns(inline: bool) -> None:
     assert run_guest(main, "done", inline=inline) == "done"
 
 
-@both_transports
+@inline_and_threaded
 def test_guest_raises_what_main_raises(inline: bool) -> None:
     async def main() -> None:
         raise ValueError("on purpose")
@@ -52,7 +53,7 @@ def test_guest_raises_what_main_raises(inline: bool) -> None:
         run_guest(main, inline=inline)
 
 
-@both_transports
+@inline_and_threaded
 def test_all_of_trio_works_in_guest_mode(inline: bool) -> None:
     """Timers, nurseries, threads and sockets all wake trio when it runs as a guest."""
 
@@ -71,7 +72,7 @@ def test_all_of_trio_works_in_guest_mode(inline: bool) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(worker, send)
             received.extend([item async for item in receive])
-            listeners = await nursery.start(trio.serve_tcp, echo, 0)
+            listeners = await nursery.start(partial(trio.serve_tcp, echo, 0, host="127.0.0.1"))
             async with await trio.testing.open_stream_to_socket_listener(listeners[0]) as client:
                 await client.send_all(b"socket")
                 received.append((await client.receive_some(10)).decode())
@@ -84,7 +85,7 @@ def test_all_of_trio_works_in_guest_mode(inline: bool) -> None:
     assert run_guest(main, inline=inline) == ["thread", "socket"]
 
 
-@both_transports
+@inline_and_threaded
 def test_no_wakeup_is_lost_when_events_coincide(inline: bool) -> None:
     """Sockets, host calls, timers and threads at once; a lost wakeup makes the test hang."""
 
@@ -131,7 +132,7 @@ def with_deadline(main: Any, inline: bool) -> None:
     run_guest(bounded, inline=inline)
 
 
-@both_transports
+@inline_and_threaded
 def test_host_wakes_guest_by_a_plain_call(inline: bool) -> None:
     """Set a trio event from asyncio code in the same thread, as gRPC handlers do."""
 
@@ -149,7 +150,7 @@ def test_host_wakes_guest_by_a_plain_call(inline: bool) -> None:
     run_guest(main, inline=inline)
 
 
-@both_transports
+@inline_and_threaded
 def test_guest_wakes_host_by_a_plain_call(inline: bool) -> None:
     """Resolve an asyncio future from trio code, as the node's callbacks do."""
 
@@ -190,7 +191,7 @@ def _reader_callbacks(loop: asyncio.AbstractEventLoop) -> list[object]:
     return [key.data[0]._callback for key in selector.get_map().values() if key.data[0] is not None]
 
 
-@both_transports
+@inline_and_threaded
 def test_interrupt_cancels_main_and_is_raised_when_it_has_ended(inline: bool) -> None:
     cleaned = []
 
@@ -206,7 +207,7 @@ def test_interrupt_cancels_main_and_is_raised_when_it_has_ended(inline: bool) ->
     assert cleaned == [True]
 
 
-@both_transports
+@inline_and_threaded
 def test_main_may_take_signals_itself(inline: bool) -> None:
     async def main() -> int:
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
@@ -218,7 +219,7 @@ def test_main_may_take_signals_itself(inline: bool) -> None:
     assert run_guest(main, inline=inline) == signal.SIGTERM
 
 
-@both_transports
+@inline_and_threaded
 def test_sniffio_detects_the_right_library_on_each_side(inline: bool) -> None:
     async def name() -> str:
         return sniffio.current_async_library()

@@ -128,11 +128,19 @@ class Client:
 
 @asynccontextmanager
 async def client_of(here: Served, *begin: bytes) -> AsyncIterator[Client]:
-    stream = await trio.open_tcp_stream("127.0.0.1", here.server.direct_port)
+    """Connect to a node's main port and send ``begin``, by default the preface and empty settings."""
+    stream = await trio.open_tcp_stream("127.0.0.1", here.server.port)
     async with stream:
         client = Client(stream)
         await client.send(*(begin or (BEGIN,)))
         yield client
+
+
+async def status_of(client: Client) -> str:
+    """Read a HEADERS frame and return its gRPC status, or "none" if it has no status."""
+    kind, _flags, _stream, payload = await client.frame()
+    assert kind == HEADERS
+    return client.headers(payload).get("grpc-status", "none")
 
 
 def more(stream: int, by: int) -> bytes:

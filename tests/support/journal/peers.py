@@ -20,10 +20,10 @@ from journal.security.access import Access
 from journal.security.authority import Authority
 from journal.security.credentials import Credentials, Tls
 from journal.types import NodeId, Slot
-from tests.journal.rpc.harness import CLUSTER, DIRECT, FakeNode, Log, make_transport
+from tests.journal.rpc.harness import CLUSTER, FakeNode, Log, make_transport
 from tests.journal.rpc.secure import made
+from tests.support.waiting import eventually
 
-_direct_listen = ""
 _identities: Path | None = None
 
 _authority = Authority.new(CLUSTER)
@@ -36,26 +36,18 @@ def access_of(node: int) -> Access | None:
     folder = _identities / str(node)
     if not folder.exists():
         made(folder, _authority, "node", str(node))
-    return Access(Credentials(folder), Tls.ALLOW)
+    return Access(Credentials(folder), Tls.REQUIRE)
 
 
 class Peer:
     """A fake node with a real peer transport and server. It records the messages that it receives."""
 
-    def __init__(
-        self, node: int, listen: str = "127.0.0.1:0", direct: bool | None = None, **options: Any
-    ) -> None:
-        """``direct``: whether to listen on the built-in HTTP/2 server's port too. None: as parametrized."""
+    def __init__(self, node: int, listen: str = "127.0.0.1:0", **options: Any) -> None:
         self.log = Log()
         access = options.pop("access", access_of(node))
         self.transport = make_transport(node, log=self.log, access=access, **options)
         self.server = Server(
-            cast(Node, FakeNode()),
-            self.transport,
-            listen=listen,
-            log=self.log.logger,
-            direct_listen=_direct_listen if direct is None else DIRECT * direct,
-            access=access,
+            cast(Node, FakeNode()), self.transport, listen=listen, log=self.log.logger, access=access
         )
         self.got: list[Envelope] = []
         self.hung_up: list[NodeId] = []
@@ -76,11 +68,20 @@ class Peer:
 
 @contextlib.asynccontextmanager
 async def peer(node: int, **options: Any) -> AsyncIterator[Peer]:
-    found = await Peer(node, **options).start()
+    started = await Peer(node, **options).start()
     try:
-        yield found
+        yield started
     finally:
-        await found.stop()
+        await started.stop()
+
+
+@contextlib.asynccontextmanager
+async def connected_pair(**options: Any) -> AsyncIterator[tuple[Peer, Peer]]:
+    """Yield nodes 1 and 2, once node 1 has a stream to node 2. ``options`` are for both."""
+    async with peer(1, **options) as one, peer(2, **options) as two:
+        one.transport.set_peers({NodeId(2): two.endpoint})
+        await eventually(lambda: one.log.named("peer.connected"))
+        yield one, two
 
 
 def send(transport: GrpcTransport, to: int, *messages: Any) -> None:

@@ -17,7 +17,7 @@ from journal.rpc.http2.call import CallFailed
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.util.endpoints import host_port
 from tests.journal.rpc.etcd.harness import on_a_node
-from tests.support.journal.direct_port import listener_of
+from tests.support.journal.dispatcher import dispatcher_of
 from tests.support.journal.etcd import txn
 from tests.support.waiting import DEADLINE_S, until
 
@@ -83,7 +83,7 @@ def test_watch_streams_one_line_per_response_and_ends_on_disconnect(node):
         assert json.loads(next(lines))["result"]["created"]
         node.etcd.put(b"a", b"b")
         assert json.loads(next(lines))["result"]["events"][0]["kv"]["value"] == "Yg=="
-    until(lambda: not node.here.node.tails.watches and not listener_of(node.here.server)._http1.connections)
+    until(lambda: not node.here.node.tails.watches and not dispatcher_of(node.here.server)._http1.connections)
 
 
 @on_a_node
@@ -91,7 +91,7 @@ def test_request_split_after_its_first_byte_is_parsed_and_refused_if_too_large(n
     head = b"POST /v3/kv/put HTTP/1.1\r\nhost: a\r\ncontent-length: %d\r\n\r\n" % (gateway.BODY_BYTES_MAX + 1)
     with socket.create_connection(("127.0.0.1", node.here.server.port), DEADLINE_S) as raw:
         raw.sendall(head[:1])
-        until(lambda: any(each._rest == b"P" for each in list(listener_of(node.here.server)._connections)))
+        until(lambda: any(each._rest == b"P" for each in list(dispatcher_of(node.here.server)._connections)))
         raw.sendall(head[1:])
         with raw.makefile("rb") as reply:
             answer = reply.read()
@@ -167,7 +167,7 @@ def test_nested_txns_and_ignore_value_count_toward_request_limits(node):
 
 @on_a_node
 def test_large_request_gets_429_while_unfinished_uploads_fill_the_body_limit(node):
-    server = listener_of(node.here.server)._http1._server
+    server = dispatcher_of(node.here.server)._http1._server
     server._limits = replace(server._limits, bodies_bytes_max=250_000)
     put = {"key": "YQ==", "value": "A" * 100_000}
     with http_of(node) as http, socket.create_connection(host_port(node.here.endpoint)) as slow:

@@ -24,7 +24,7 @@ from journal.rpc.http2.frames import (
 )
 from journal.rpc.server.edge import EdgeLimits
 from tests.journal.rpc.harness import guest, served
-from tests.support.journal.direct_port import is_idle
+from tests.support.journal.dispatcher import is_idle
 from tests.support.journal.http2_client import BEGIN, GET_REQUEST, call, client_of, head
 from tests.support.waiting import eventually
 

@@ -8,7 +8,7 @@ from journal.rpc.http2 import frames
 from journal.rpc.http2.frames import DATA, END_HEADERS, END_STREAM, HEADERS, PING, RST_STREAM, Code, frame
 from journal.rpc.server.edge import EdgeLimits
 from tests.journal.rpc.harness import guest, served, served_fake
-from tests.support.journal.direct_port import is_idle, others_of
+from tests.support.journal.dispatcher import is_idle, other_connections
 from tests.support.journal.http2_client import GET_REQUEST, VALUE, call, client_of, head
 from tests.support.waiting import eventually
 
@@ -120,7 +120,7 @@ async def test_refused_streams_that_wait_for_their_body_are_bounded() -> None:
         await client.send(*refused)
         kinds = [(await client.frame())[0] for _ in range(4)]
         assert sorted(kinds) == [HEADERS, HEADERS, HEADERS, RST_STREAM]
-        (connection,) = others_of(here)
+        (connection,) = other_connections(here)
         assert len(connection._refused) == 2
 
 

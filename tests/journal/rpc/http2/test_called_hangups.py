@@ -28,7 +28,7 @@ from journal.rpc.http2.frames import (
     frame,
 )
 from tests.journal.rpc.harness import guest, served
-from tests.support.journal.direct_port import is_idle, others_of
+from tests.support.journal.dispatcher import is_idle, other_connections
 from tests.support.journal.http2_client import A_TAIL, BEGIN, GET_REQUEST, call, client_of, head, more
 from tests.support.waiting import eventually
 
@@ -80,7 +80,7 @@ def test_protocol_violation_closes_the_connection(sent: bytes, code: Code) -> No
         async with served() as here, client_of(here) as client:
             await client.send(sent)
             assert await client.hung_up() is code
-            await eventually(lambda: not others_of(here))
+            await eventually(lambda: not other_connections(here))
             await eventually(lambda: is_idle(here.server))
 
     run()
@@ -120,7 +120,7 @@ async def test_idle_connection_stays_open_after_the_preface() -> None:
     async with served() as here, client_of(here) as client:
         await client.send(frame(PING, 0, 0, bytes(8)))
         assert (await client.frame())[0] == PING
-        (connection,) = others_of(here)
+        (connection,) = other_connections(here)
         assert connection._timer is None, "nothing ends it by itself"
 
 
@@ -159,7 +159,7 @@ async def test_corrupted_sessions_do_not_affect_other_clients() -> None:
                     data[start:end] = rng.randbytes(end - start)
             async with client_of(here, BEGIN + bytes(data)):
                 pass
-        await eventually(lambda: not others_of(here))
+        await eventually(lambda: not other_connections(here))
         await eventually(lambda: is_idle(here.server))
         assert here.log.named("rpc.bug") == []
         async with client_of(here) as client:

@@ -27,7 +27,7 @@ from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server import dispatch as listener_module
 from journal.rpc.server.edge import EdgeLimits
 from tests.journal.rpc.harness import Counted, guest, served
-from tests.support.journal.direct_port import is_idle, others_of
+from tests.support.journal.dispatcher import is_idle, other_connections
 from tests.support.journal.http2_client import (
     A_TAIL,
     GET_REQUEST,
@@ -152,7 +152,7 @@ def test_flood_of_small_frames_scans_blocked_responses_at_most_once(
                 await client.send(*(call(stream) for stream in range(1, 21, 2)))
                 for _ in range(10):
                     assert (await client.frame())[0] == HEADERS
-                (connection,) = others_of(here)
+                (connection,) = other_connections(here)
                 calls = connection._calls = Counted(connection._calls)
                 unsent = connection._unsent = Counted(connection._unsent)
                 connection.data_received(b"".join(one_frame(number) for number in range(100)))
@@ -171,7 +171,7 @@ async def test_incomplete_request_times_out(monkeypatch: pytest.MonkeyPatch) -> 
             kind, _flags, stream, payload = await client.frame()
             status = client.headers(payload) if kind == HEADERS else {}
         assert (stream, status["grpc-status"]) == (3, "4")
-        (connection,) = others_of(here)
+        (connection,) = other_connections(here)
         assert list(connection._calls) == [1]
 
 
@@ -228,7 +228,7 @@ async def test_reset_frees_a_response_blocked_by_flow_control() -> None:
         async with client_of(here, frames.PREFACE + none) as client:
             await client.send(call(1))
             assert (await client.frame())[0] == HEADERS
-            (connection,) = others_of(here)
+            (connection,) = other_connections(here)
             assert connection.unread_bytes >= len(VALUE)
             await client.send(frames.reset(1, Code.CANCEL), more(1, 100), frame(PING, 0, 0, bytes(8)))
             assert (await client.frame())[0] == PING
@@ -243,7 +243,7 @@ async def test_client_that_does_not_read_is_disconnected() -> None:
         async with client_of(here, frames.PREFACE + wide) as client:
             await client.send(*(call(stream) for stream in range(1, 201, 2)))
             await eventually(lambda: here.node.counters.limits_hit["direct_unread_bytes_max"] == 1)
-            await eventually(lambda: not others_of(here))
+            await eventually(lambda: not other_connections(here))
         await eventually(lambda: is_idle(here.server))
         async with client_of(here) as client:
             await client.send(call(1))
@@ -276,8 +276,8 @@ async def test_server_pauses_reading_until_the_client_reads() -> None:
                     await client.send(call(2 * number + 1))
 
             nursery.start_soon(ask)
-            await eventually(lambda: others_of(here))
-            (connection,) = others_of(here)
+            await eventually(lambda: other_connections(here))
+            (connection,) = other_connections(here)
             transport: Any = connection._transport
             await eventually(lambda: not transport.is_reading())
             ended = 0

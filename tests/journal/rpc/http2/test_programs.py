@@ -16,7 +16,7 @@ from journal.rpc.http2 import frames
 from journal.rpc.methods import Method
 from journal.rpc.pb import journal_pb2 as pb
 from tests.journal.rpc.harness import Served, guest, served
-from tests.support.journal.direct_port import is_idle
+from tests.support.journal.dispatcher import is_idle
 from tests.support.journal.http2_client import GET_REQUEST
 from tests.support.waiting import eventually
 

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import gc
 import socket
 from contextlib import asynccontextmanager
 from itertools import chain, repeat
@@ -23,19 +22,17 @@ from journal.security.access import Access
 from journal.security.authority import Authority
 from journal.security.credentials import Tls
 from journal.types import NodeId
-from tests.journal.rpc.harness import CLUSTER, guest
+from tests.journal.rpc.harness import CLUSTER, guest, on_both
 from tests.journal.rpc.secure import made
-from tests.support.journal.direct_port import is_idle
+from tests.support.journal.dispatcher import is_idle
 from tests.support.journal.peers import Peer, learn, send
 from tests.support.waiting import eventually
 
 
 @asynccontextmanager
-async def nodes(*accesses, direct=True):
+async def nodes(*accesses):
     """Yield one node per identity, with no peers configured yet."""
-    peers = [
-        await Peer(number, direct=direct, access=access).start() for number, access in enumerate(accesses, 1)
-    ]
+    peers = [await Peer(number, access=access).start() for number, access in enumerate(accesses, 1)]
     try:
         yield peers
     finally:
@@ -43,15 +40,16 @@ async def nodes(*accesses, direct=True):
             await node.stop()
 
 
-def meet(*peers):
+def connect_all(*peers):
     for number, node in enumerate(peers, 1):
         node.transport.set_peers(
             {NodeId(other): there.endpoint for other, there in enumerate(peers, 1) if other != number}
         )
 
 
-def ways(node):
-    return [entry["by"] for entry in node.log.named("peer.connected")]
+def opened_streams(node):
+    """Return "TLS" or "plaintext" for each stream that a node has opened."""
+    return ["TLS" if entry["tls"] else "plaintext" for entry in node.log.named("peer.connected")]
 
 
 @pytest.fixture
@@ -68,15 +66,15 @@ def test_peers_fall_back_to_plaintext_unless_tls_is_required(tmp_path, authority
     @guest
     async def run():
         async with nodes(None, access(2, Tls.ALLOW), access(3, Tls.LOCAL), access(4, Tls.REQUIRE)) as peers:
-            meet(*peers)
+            connect_all(*peers)
             one, two, three, four = peers
             for node in (one, two, three):
-                await eventually(lambda node=node: len(ways(node)) == (2 if node is one else 3))
-            await eventually(lambda: len(ways(four)) == 2)
+                await eventually(lambda node=node: len(opened_streams(node)) == (2 if node is one else 3))
+            await eventually(lambda: len(opened_streams(four)) == 2)
             await eventually(lambda: one.log.named("peer.refused") and four.log.named("peer.refused"))
-            assert ways(one) == ["direct port"] * 2
-            assert sorted(ways(two)) == sorted(ways(three)) == ["TLS", "TLS", "direct port"]
-            assert ways(four) == ["TLS", "TLS"]
+            assert opened_streams(one) == ["plaintext"] * 2
+            assert sorted(opened_streams(two)) == sorted(opened_streams(three)) == ["TLS", "TLS", "plaintext"]
+            assert opened_streams(four) == ["TLS", "TLS"]
             (refused,) = one.log.named("peer.refused")
             assert "accepts TLS only (--tls require)" in refused["reason"]
             (refused,) = four.log.named("peer.refused")
@@ -90,15 +88,14 @@ def test_peers_fall_back_to_plaintext_unless_tls_is_required(tmp_path, authority
             # The first node restarts with an identity at the same address; the others need no change.
             port = one.server.port
             await one.stop()
-            peers[0] = one = Peer(1, f"127.0.0.1:{port}", direct=True, access=access(1, Tls.REQUIRE))
+            peers[0] = one = Peer(1, f"127.0.0.1:{port}", access=access(1, Tls.REQUIRE))
             await one.start()
-            meet(*peers)
+            connect_all(*peers)
             for node in peers:
                 await eventually(
                     lambda links=node.transport.links: all(to.connected for to in links().values())
                 )
-            assert set(ways(one)) == {"TLS"}
-            gc.collect()  # grpcio keeps a connection open while its call object is alive
+            assert set(opened_streams(one)) == {"TLS"}
             await eventually(lambda: not (two.server.plain_callers or three.server.plain_callers))
 
     run()
@@ -115,16 +112,18 @@ async def test_a_dial_survives_a_socket_that_has_no_peer_name_as_after_a_reset(
         assert not two.log.named("peer.failed")
 
 
+@on_both
 @guest
 async def test_a_peer_is_dialled_again_after_an_unexpected_error(monkeypatch):
     outcomes = chain([TypeError("a bug")] * 2, repeat(DEFAULT))
     monkeypatch.setattr(link, "call_peer", Mock(wraps=link.call_peer, side_effect=outcomes))
     async with nodes(None, None) as (one, two):
         one.transport.set_peers({NodeId(2): two.endpoint})
-        await eventually(lambda: ways(one))
+        await eventually(lambda: opened_streams(one))
         assert len(one.log.named("peer.failed")) == 1
 
 
+@on_both
 def test_wrong_certificate_cannot_impersonate_a_node(tmp_path, authority):
     """An agent's certificate, another node's, or one from another CA, at either end of a stream."""
     first = Access(made(tmp_path / "1", authority, "node", "1"), Tls.REQUIRE)
@@ -140,7 +139,7 @@ def test_wrong_certificate_cannot_impersonate_a_node(tmp_path, authority):
             with pytest.MonkeyPatch.context() as patch:
                 patch.setattr(link, "_REFUSED_RETRY_S", 0.01)
                 async with nodes(first, Access(credentials, Tls.REQUIRE)) as (one, two):
-                    meet(one, two)
+                    connect_all(one, two)
                     send(one.transport, 2, learn(1))
                     two.transport.send([])
                     await eventually(lambda: one.log.named("peer.refused") and two.log.named("peer.refused"))
@@ -151,13 +150,13 @@ def test_wrong_certificate_cannot_impersonate_a_node(tmp_path, authority):
                         "foreign": ("is not trusted by node/1", "is not trusted by node/2"),
                     }[name]
                     assert expected[0] in here["reason"] and expected[1] in there["reason"]
-                    assert not (one.got or two.got or ways(one) or ways(two))
+                    assert not (one.got or two.got or opened_streams(one) or opened_streams(two))
 
     run()
 
 
-def test_a_peer_waits_until_its_stream_is_accepted(tmp_path, authority):
-    node = made(tmp_path / "1", authority, "node", "1")
+@on_both
+def test_a_peer_waits_until_its_stream_is_accepted():
     metadata = (
         (methods.MD_PROTOCOL, methods.PEER_PROTOCOL),
         (methods.MD_CLUSTER, CLUSTER),
@@ -168,7 +167,7 @@ def test_a_peer_waits_until_its_stream_is_accepted(tmp_path, authority):
 
     @guest
     async def run():
-        async with nodes(Access(node, Tls.ALLOW)) as (one,):
+        async with nodes(None) as (one,):
 
             async def hurry():
                 one.transport.admit = lambda *_who: asyncio.get_running_loop().create_future()

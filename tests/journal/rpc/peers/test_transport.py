@@ -16,23 +16,22 @@ from journal.errors import Disowned, WrongCluster
 from journal.paxos.messages import Accept, AcceptedValue, Envelope, Heartbeat, Promise, Reached
 from journal.rpc import bridge, methods
 from journal.rpc.channels import channel_options
+from journal.rpc.grpcio_tls import client_files, open_channel
 from journal.rpc.pb import paxos_pb2 as px
-from journal.rpc.peers import link, pings
+from journal.rpc.peers import calls, link, pings
 from journal.rpc.peers.codec import pack_message
 from journal.rpc.peers.transport import MD_REACHED, GrpcTransport
 from journal.types import Ballot, NodeId, Slot
-from tests.journal.rpc.harness import CLUSTER, DIRECT, guest, make_transport
+from tests.journal.rpc.harness import CLUSTER, guest, make_transport
 from tests.support.journal.peers import FakeRegistry, Peer, access_of, learn, peer, send
 from tests.support.waiting import eventually
 
 BALLOT = Ballot(3, NodeId(1))
 
 
-@pytest.fixture(params=["stream", "direct", "tls"], autouse=True)
-def _way(request, tmp_path_factory, monkeypatch) -> None:
-    """Run every test over grpcio's stream, over the direct port, and over TLS."""
+@pytest.fixture(params=["plaintext", "tls"], autouse=True)
+def _each_transport_with_and_without_tls(request, both_transports, tmp_path_factory, monkeypatch) -> None:
     identities = tmp_path_factory.getbasetemp() / "identities" if request.param == "tls" else None
-    monkeypatch.setattr("tests.support.journal.peers._direct_listen", DIRECT * (request.param == "direct"))
     monkeypatch.setattr("tests.support.journal.peers._identities", identities)
 
 
@@ -230,7 +229,8 @@ def test_reconnect_backoff_is_short() -> None:
     """grpcio's default grows to two minutes, which the test above is too short to detect."""
     options = dict(channel_options())
     assert int(options["grpc.max_reconnect_backoff_ms"]) <= 500
-    assert int(options["grpc.min_reconnect_backoff_ms"]) <= 1_000
+    # The "min" option is the timeout of one attempt to connect.
+    assert int(options["grpc.min_reconnect_backoff_ms"]) <= calls.DIAL_S * 1_000
 
 
 @pytest.mark.parametrize(
@@ -324,7 +324,7 @@ async def test_peers_come_and_go_with_the_membership() -> None:
 
 def raw_stream(target: Peer, sender: int = 1) -> Any:
     """Open a peer's stream by hand."""
-    channel = grpc.aio.insecure_channel(target.endpoint, options=channel_options())
+    channel = open_channel(grpc.aio, target.endpoint, client_files(access_of(sender)))
     metadata = (
         (methods.MD_PROTOCOL, methods.PEER_PROTOCOL),
         (methods.MD_CLUSTER, CLUSTER),

@@ -12,11 +12,13 @@ from journal.rpc.server.generic import HEALTH_WATCH
 from journal.security.access import Access
 from journal.security.authority import Authority
 from journal.security.credentials import Tls
-from tests.journal.rpc.harness import CLUSTER, guest, served
+from tests.journal.rpc.harness import CLUSTER, guest, on_both, served
 from tests.journal.rpc.secure import made
-from tests.support.journal.direct_port import SUBMIT, at_direct_port
+from tests.support.journal.dispatcher import SUBMIT, connections_of
 from tests.support.journal.secure_calls import call, channel, refused
 from tests.support.waiting import eventually
+
+pytestmark = on_both
 
 ONE = EdgeLimits(direct_connections_max=1)
 
@@ -43,19 +45,19 @@ async def close(*open_channels):
 
 @guest
 async def test_a_call_past_the_limit_replaces_an_idle_connection():
-    async with served(edge=ONE, direct=True) as here:
-        first, second = (plain(f"127.0.0.1:{here.server.direct_port}") for _ in range(2))
+    async with served(edge=ONE) as here:
+        first, second = (plain(here.endpoint) for _ in range(2))
         for each in (first, second):
             assert (await call(each, methods.SUBMIT_ONCE, SUBMIT)).packed
-            await eventually(lambda: len(at_direct_port(here.server)) == 1)
+            await eventually(lambda: len(connections_of(here.server)) == 1)
         assert here.node.counters.limits_hit["direct_connections_max"] >= 1
         await close(first, second)
 
 
 @guest
 async def test_with_all_connections_busy_calls_other_than_status_are_refused_naming_the_limit():
-    async with served(edge=ONE, direct=True) as here:
-        first, second = (plain(f"127.0.0.1:{here.server.direct_port}") for _ in range(2))
+    async with served(edge=ONE) as here:
+        first, second = (plain(here.endpoint) for _ in range(2))
         watch = await keep_busy(first)
         error = await refused(second, methods.SUBMIT_ONCE, SUBMIT)
         assert error.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
@@ -84,8 +86,8 @@ def test_peers_and_operators_have_reserved_connections(tmp_path):
 
 
 @guest
-async def test_plaintext_main_port_has_its_own_connection_limit():
-    async with served(edge=EdgeLimits(grpc_connections_max=1), direct=False) as here:
+async def test_grpc_connections_max_also_limits_the_connections():
+    async with served(edge=EdgeLimits(grpc_connections_max=1)) as here:
         first, second = plain(here.endpoint), plain(here.endpoint)
         watch = await keep_busy(first)
         assert (

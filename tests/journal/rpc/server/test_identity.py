@@ -54,7 +54,7 @@ from synod.admin.identities import revoke
 from tests.harness.sets import in_ci
 from tests.journal.rpc.harness import CLUSTER, Log, guest, served
 from tests.journal.rpc.secure import made
-from tests.support.journal.direct_port import listener_of
+from tests.support.journal.dispatcher import dispatcher_of
 from tests.support.journal.secure_calls import call, channel
 from tests.support.waiting import eventually
 
@@ -405,7 +405,7 @@ async def test_rotation_closes_connections_authenticated_by_the_old_ca(tmp_path,
 
         def is_in():
             return any(
-                each.caller.identity == forged.identity for each in listener_of(here.server)._connections
+                each.caller.identity == forged.identity for each in dispatcher_of(here.server)._connections
             )
 
         await rotated(here)

@@ -18,8 +18,10 @@ from journal.rpc import bridge, methods
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server.edge import EdgeLimits
 from journal.rpc.server.server import ListenFailed, Server
-from tests.journal.rpc.harness import FakeNode, Log, guest, make_transport, served, served_fake
+from tests.journal.rpc.harness import FakeNode, Log, guest, make_transport, on_both, served, served_fake
 from tests.support.waiting import eventually
+
+pytestmark = on_both
 
 
 def server_on(listen: str, direct_listen: str = "") -> Server:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import AsyncIterator
+from contextlib import aclosing, asynccontextmanager
 from functools import partial
 from typing import Any
 
@@ -31,25 +33,39 @@ from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server.edge import EdgeLimits
 from journal.rpc.server.server import Server
 from journal.types import NodeId
-from tests.journal.rpc.harness import FakeNode, Served, batch, guest, make_transport, served, served_fake
+from tests.journal.rpc.harness import (
+    Default,
+    FakeNode,
+    Served,
+    batch,
+    connector_of,
+    guest,
+    make_transport,
+    on_both,
+    served,
+    served_fake,
+)
 from tests.support.waiting import eventually
 
 A_PUT = Offer(mutations=(Put(b"key", b"value"),))
 
-BOTH_PORTS = pytest.mark.parametrize("direct_port", [False, True], ids=["grpc", "direct"])
-"""Runs a test on the main port and on the direct port."""
-BOTH_WAYS = pytest.mark.parametrize("direct", [False, True], ids=["stream", "direct"])
-"""Runs a test with the client's batches on grpcio's Submit stream, and on the direct port."""
+pytestmark = on_both
 
 
-def submit_stream(here: Served, *, direct_port: bool) -> Any:
+def submit_stream(here: Served) -> Any:
     """Open a Submit stream, as a client in any language does. For the asyncio side."""
-    channel = here.direct if direct_port else here.channel
-    return channel.stream_stream(
+    return here.channel.stream_stream(
         methods.SUBMIT.path,
         request_serializer=methods.encode,
         response_deserializer=methods.SUBMIT.decode_reply,
     )()
+
+
+@asynccontextmanager
+async def streaming_client(here: Served) -> AsyncIterator[Any]:
+    """Yield a connection of the grpcio client, which sends its batches on a Submit stream."""
+    async with aclosing(GrpcConnector()) as connector:
+        yield await connector.connect(here.endpoint)
 
 
 def typed_put(key: bytes, value: bytes = b"v", **offer: Any) -> pb.Offer:
@@ -59,10 +75,9 @@ def typed_put(key: bytes, value: bytes = b"v", **offer: Any) -> pb.Offer:
 # -- verdicts -----------------------------------------------------------------------------
 
 
-@BOTH_WAYS
 @guest
-async def test_packed_batch_gets_verdicts_in_order(direct: bool) -> None:
-    async with served(direct=direct) as here:
+async def test_packed_batch_gets_verdicts_in_order() -> None:
+    async with served() as here:
         verdicts = await here.connection.submit(
             batch(A_PUT, Offer((Put(b"key", b"x"),), expect=((b"key", 9),)))
         )
@@ -71,16 +86,15 @@ async def test_packed_batch_gets_verdicts_in_order(direct: bool) -> None:
         assert verdicts[1].reason is Reason.EXPECT
 
 
-@BOTH_PORTS
 @guest
-async def test_typed_batch_gets_typed_verdicts(direct_port: bool) -> None:
+async def test_typed_batch_gets_typed_verdicts() -> None:
     async with served() as here:
         offers = [
             typed_put(b"a", label="first"),
             typed_put(b"a", expect=[pb.Expect(key=b"a", revision=7)], sequence=1),
         ]
         request = pb.SubmitRequest(id=5, batch=pb.Batch(offers=offers), receipt_values=True)
-        result = await here.call(methods.SUBMIT_ONCE, request, direct_port=direct_port)
+        result = await here.call(methods.SUBMIT_ONCE, request)
         assert result.id == 5
         accepted, lost = result.verdicts.verdicts
         assert accepted.accepted == 1
@@ -90,15 +104,14 @@ async def test_typed_batch_gets_typed_verdicts(direct_port: bool) -> None:
         assert "a is at revision 1" in lost.rejected.message
 
 
-@BOTH_PORTS
 @guest
-async def test_receipts_carry_values_if_asked_for_also_in_the_stream(direct_port: bool) -> None:
+async def test_receipts_carry_values_if_asked_for_also_in_the_stream() -> None:
     async with served() as here:
         await here.put(b"key", b"present")
         lost = batch(Offer((Put(b"key", b"x"),), expect=((b"key", 9),)))
 
         async def ask() -> list[pb.SubmitResult]:
-            call = submit_stream(here, direct_port=direct_port)
+            call = submit_stream(here)
             await call.write(pb.SubmitRequest(id=0, packed=lost, receipt_values=True))
             await call.write(pb.SubmitRequest(id=1, packed=lost))
             await call.done_writing()
@@ -112,37 +125,34 @@ async def test_receipts_carry_values_if_asked_for_also_in_the_stream(direct_port
         assert isinstance(receipt, Rejected) and receipt.value is None
 
 
-@BOTH_PORTS
 @guest
-async def test_packed_batch_gets_packed_verdicts_once(direct_port: bool) -> None:
+async def test_packed_batch_gets_packed_verdicts_once() -> None:
     async with served() as here:
         await here.put(b"key", b"present")
         packed = batch(A_PUT, Offer((Put(b"key", b"x"),), expect=((b"key", 9),)))
         request = pb.SubmitRequest(id=7, packed=packed, receipt_values=True)
-        result = await here.call(methods.SUBMIT_ONCE, request, direct_port=direct_port)
+        result = await here.call(methods.SUBMIT_ONCE, request)
         accepted, lost = unpack_verdicts(result.packed)
         assert (result.id, accepted) == (7, 2)
         assert isinstance(lost, Rejected) and lost.value == b"value"
 
 
-@BOTH_PORTS
 @guest
-async def test_missing_base_defaults_to_the_nodes_revision(direct_port: bool) -> None:
+async def test_missing_base_defaults_to_the_nodes_revision() -> None:
     """Otherwise a new client's offer ids would look like those of a client whose session was evicted."""
     async with served() as here:
         await here.put(b"x")
         named = pb.Batch(client=b"plain", offers=[typed_put(b"a", sequence=1)])
         request = pb.SubmitRequest(batch=named)
-        once = await here.call(methods.SUBMIT_ONCE, request, direct_port=direct_port)
-        again = await here.call(methods.SUBMIT_ONCE, request, direct_port=not direct_port)
+        once = await here.call(methods.SUBMIT_ONCE, request)
+        again = await here.call(methods.SUBMIT_ONCE, request, direct_port=True)
         assert once.verdicts.verdicts[0].accepted == 2
         assert again == once
 
 
-@BOTH_WAYS
 @guest
-async def test_replies_come_as_they_are_ready_not_in_order(direct: bool) -> None:
-    async with served_fake(direct=direct) as (node, here):
+async def test_replies_come_as_they_are_ready_not_in_order() -> None:
+    async with served_fake() as (node, here):
         completed: list[int] = []
 
         async def submit(number: int) -> None:
@@ -160,10 +170,9 @@ async def test_replies_come_as_they_are_ready_not_in_order(direct: bool) -> None
         assert completed == [2, 1]
 
 
-@BOTH_WAYS
 @guest
-async def test_batches_reach_the_node_in_the_order_of_the_calls(direct: bool) -> None:
-    async with served_fake(direct=direct) as (node, here):
+async def test_batches_reach_the_node_in_the_order_of_the_calls() -> None:
+    async with served_fake() as (node, here):
         async with trio.open_nursery() as nursery:
             for number in range(50):
                 await trio.lowlevel.checkpoint()
@@ -177,14 +186,13 @@ async def test_batches_reach_the_node_in_the_order_of_the_calls(direct: bool) ->
         ]
 
 
-@BOTH_PORTS
 @guest
-async def test_replies_that_are_ready_together_travel_together(direct_port: bool) -> None:
+async def test_replies_that_are_ready_together_travel_together() -> None:
     async with served_fake() as (node, here):
         replies: list[int] = []
 
         async def converse() -> None:
-            call = submit_stream(here, direct_port=direct_port)
+            call = submit_stream(here)
             for number in range(10):
                 await call.write(pb.SubmitRequest(id=number, packed=batch(A_PUT)))
             while sum(replies) < 10:
@@ -203,7 +211,6 @@ async def test_replies_that_are_ready_together_travel_together(direct_port: bool
 # -- errors ---------------------------------------------------------------------------------
 
 
-@BOTH_PORTS
 @pytest.mark.parametrize(
     ("error", "status"),
     [
@@ -215,7 +222,7 @@ async def test_replies_that_are_ready_together_travel_together(direct_port: bool
     ],
 )
 def test_refusal_is_the_same_in_the_stream_and_in_the_unary_form(
-    error: JournalError, status: grpc.StatusCode, direct_port: bool
+    error: JournalError, status: grpc.StatusCode
 ) -> None:
     @guest
     async def run() -> None:
@@ -227,7 +234,7 @@ def test_refusal_is_the_same_in_the_stream_and_in_the_unary_form(
             assert vars(caught.value) == vars(error)
             with pytest.raises(grpc.aio.AioRpcError) as failed:
                 request = pb.SubmitRequest(packed=batch(A_PUT))
-                await here.call(methods.SUBMIT_ONCE, request, direct_port=direct_port)
+                await here.call(methods.SUBMIT_ONCE, request)
             assert failed.value.code() is status
             assert failed.value.details() == str(error)
             trailers = dict(failed.value.trailing_metadata() or ())
@@ -248,15 +255,12 @@ def test_refusal_is_the_same_in_the_stream_and_in_the_unary_form(
     run()
 
 
-@BOTH_PORTS
 @guest
-async def test_error_after_admission_marks_the_outcome_unknown(
-    direct_port: bool,
-) -> None:
+async def test_error_after_admission_marks_the_outcome_unknown() -> None:
     async with served_fake() as (node, here):
 
         async def results(requests: int) -> list[pb.SubmitResult]:
-            call = submit_stream(here, direct_port=direct_port)
+            call = submit_stream(here)
             found: list[pb.SubmitResult] = []
             for number in range(requests):
                 await call.write(pb.SubmitRequest(id=number, packed=batch(A_PUT)))
@@ -278,15 +282,14 @@ async def test_error_after_admission_marks_the_outcome_unknown(
         assert [result.error.outcome_unknown for result in found] == [True, False]
 
 
-@BOTH_PORTS
 @guest
-async def test_unary_error_after_admission_marks_the_outcome_unknown(direct_port: bool) -> None:
+async def test_unary_error_after_admission_marks_the_outcome_unknown() -> None:
     async with served_fake() as (node, here):
 
         async def submit(error: JournalError, *, unknown: bool) -> None:
             with pytest.raises(grpc.aio.AioRpcError) as failed:
                 request = pb.SubmitRequest(packed=batch(A_PUT))
-                await here.call(methods.SUBMIT_ONCE, request, direct_port=direct_port)
+                await here.call(methods.SUBMIT_ONCE, request)
             assert failed.value.details() == str(error)
             packed_error = dict(failed.value.trailing_metadata() or ())["synod-error-bin"]
             assert pb.Error.FromString(packed_error).outcome_unknown is unknown
@@ -298,19 +301,17 @@ async def test_unary_error_after_admission_marks_the_outcome_unknown(direct_port
                 node.submitted.pop()[1](error)
 
 
-@BOTH_WAYS
 @guest
-async def test_a_malformed_batch_is_refused_and_the_next_one_served(direct: bool) -> None:
-    async with served(direct=direct) as here:
+async def test_a_malformed_batch_is_refused_and_the_next_one_served() -> None:
+    async with served() as here:
         for data in (b"", b"\xc1", b"\x93\x01\x02\x03", bytes(range(256))):
             with pytest.raises(OfferInvalid):
                 await here.connection.submit(data)
         assert await here.connection.submit(batch(A_PUT)) == [1]
 
 
-@BOTH_PORTS
 @guest
-async def test_request_with_an_unset_oneof_is_refused(direct_port: bool) -> None:
+async def test_request_with_an_unset_oneof_is_refused() -> None:
     async with served() as here:
         for request, where in (
             (pb.SubmitRequest(), "form"),
@@ -334,14 +335,13 @@ async def test_request_with_an_unset_oneof_is_refused(direct_port: bool) -> None
             ),
         ):
             with pytest.raises(grpc.aio.AioRpcError) as failed:
-                await here.call(methods.SUBMIT_ONCE, request, direct_port=direct_port)
+                await here.call(methods.SUBMIT_ONCE, request)
             assert failed.value.code() is grpc.StatusCode.INVALID_ARGUMENT
             assert (failed.value.details() or "").startswith(f"{where}: ")
 
 
-@BOTH_PORTS
 @guest
-async def test_an_oversized_message_harms_only_its_sender(direct_port: bool) -> None:
+async def test_an_oversized_message_harms_only_its_sender() -> None:
     async with served(limits=Limits(batch_bytes_max=1024 * 1024)) as here:
         with pytest.raises(OfferInvalid, match="bytes"):
             await here.connection.submit(bytes(1024 * 1024 + 100_000))  # over the node's own limit
@@ -349,30 +349,28 @@ async def test_an_oversized_message_harms_only_its_sender(direct_port: bool) -> 
             await here.connection.submit(bytes(4 * 1024 * 1024))  # not even sent
         with pytest.raises(grpc.aio.AioRpcError) as failed:
             request = pb.SubmitRequest(packed=bytes(4 * 1024 * 1024))
-            await here.call(methods.SUBMIT_ONCE, request, direct_port=direct_port)
+            await here.call(methods.SUBMIT_ONCE, request)
         assert failed.value.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
         assert await here.connection.submit(batch(A_PUT)) == [1]
 
 
-@BOTH_WAYS
 @guest
-async def test_a_client_of_another_cluster_is_refused_and_nothing_submitted(direct: bool) -> None:
-    async with served_fake(direct=direct) as (node, here):
-        stranger = GrpcConnector("another")
+async def test_a_client_of_another_cluster_is_refused_and_nothing_submitted() -> None:
+    async with served_fake() as (node, here):
+        connector = connector_of(Default.transport, "another")
         try:
-            connection = await stranger.connect(here.endpoint)
+            connection = await connector.connect(here.endpoint)
             with pytest.raises(WrongCluster, match=r"cluster test-cluster.*'another'"):
                 await connection.submit(batch(A_PUT))
             with pytest.raises(WrongCluster):
                 await connection.get([b"k"], at=None, consistency=LOCAL)
         finally:
-            await stranger.aclose()
+            await connector.aclose()
         assert node.submitted == []
 
 
-@BOTH_PORTS
 @guest
-async def test_a_bug_in_the_node_is_internal_to_the_client_and_logged(direct_port: bool) -> None:
+async def test_a_bug_in_the_node_is_internal_to_the_client_and_logged() -> None:
     async with served_fake() as (node, here):
 
         def broken(_data: bytes, _reply: object) -> None:
@@ -380,7 +378,7 @@ async def test_a_bug_in_the_node_is_internal_to_the_client_and_logged(direct_por
 
         node.submit = broken  # type: ignore[method-assign, assignment]
         with pytest.raises(grpc.aio.AioRpcError) as failed:
-            await here.call(methods.SUBMIT_ONCE, pb.SubmitRequest(packed=b""), direct_port=direct_port)
+            await here.call(methods.SUBMIT_ONCE, pb.SubmitRequest(packed=b""))
         assert failed.value.code() is grpc.StatusCode.INTERNAL
         with pytest.raises(Unavailable):
             await here.connection.submit(batch(A_PUT))
@@ -388,10 +386,9 @@ async def test_a_bug_in_the_node_is_internal_to_the_client_and_logged(direct_por
         assert not here.server._dispatcher._calls
 
 
-@BOTH_WAYS
 @guest
-async def test_a_failed_disk_is_unavailable_to_clients(direct: bool) -> None:
-    async with served_fake(direct=direct) as (node, here):
+async def test_a_failed_disk_is_unavailable_to_clients() -> None:
+    async with served_fake() as (node, here):
         node.refuse = StorageFailed("sync failed")
         with pytest.raises(Unavailable, match="sync failed"):
             await here.connection.submit(batch(A_PUT))
@@ -407,7 +404,7 @@ async def test_server_stops_reading_from_a_client_that_does_not_read() -> None:
     async with served_fake(edge=limits) as (node, here):
 
         async def talk_only() -> None:
-            call = submit_stream(here, direct_port=False)  # direct port: ``test_direct_streams``
+            call = submit_stream(here)
             try:
                 for number in range(10_000):
                     await call.write(pb.SubmitRequest(id=number, packed=b"x" * 10_000))
@@ -434,11 +431,15 @@ async def test_server_stops_reading_from_a_client_that_does_not_read() -> None:
 @guest
 async def test_stream_is_closed_when_unsent_verdicts_exceed_the_total_limit() -> None:
     limits = EdgeLimits(unsent_offers_max=100, stream_unsent_offers_max=1_000)
-    async with served_fake(edge=limits, direct=False) as (node, here), trio.open_nursery() as nursery:
+    async with (
+        served_fake(edge=limits) as (node, here),
+        streaming_client(here) as connection,
+        trio.open_nursery() as nursery,
+    ):
 
         async def submit() -> None:
             with pytest.raises(Unavailable, match="unsent_offers_max=100"):
-                await here.connection.submit(batch(A_PUT))
+                await connection.submit(batch(A_PUT))
 
         nursery.start_soon(submit)
         await node.submissions(1)
@@ -449,23 +450,25 @@ async def test_stream_is_closed_when_unsent_verdicts_exceed_the_total_limit() ->
 
 @guest
 async def test_more_streams_than_the_limit_are_refused() -> None:
-    async with served_fake(direct=False, edge=EdgeLimits(submit_streams_max=1)) as (node, here):
-        second = await here.connector.connect(here.endpoint)
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(here.connection.submit, batch(A_PUT))
-            await node.submissions(1)
-            with pytest.raises(Overloaded, match="submit_streams_max=1"):
-                await second.submit(batch(A_PUT))
-            node.submitted[0][1]([1])
+    async with (
+        served_fake(edge=EdgeLimits(submit_streams_max=1)) as (node, here),
+        streaming_client(here) as first,
+        streaming_client(here) as second,
+        trio.open_nursery() as nursery,
+    ):
+        nursery.start_soon(first.submit, batch(A_PUT))
+        await node.submissions(1)
+        with pytest.raises(Overloaded, match="submit_streams_max=1"):
+            await second.submit(batch(A_PUT))
+        node.submitted[0][1]([1])
 
 
 # -- cancellation and shutdown --------------------------------------------------------------
 
 
-@BOTH_WAYS
 @guest
-async def test_cancelled_submit_does_not_affect_later_ones(direct: bool) -> None:
-    async with served_fake(direct=direct) as (node, here):
+async def test_cancelled_submit_does_not_affect_later_ones() -> None:
+    async with served_fake() as (node, here):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(here.connection.submit, batch(A_PUT))
             await node.submissions(1)
@@ -477,28 +480,26 @@ async def test_cancelled_submit_does_not_affect_later_ones(direct: bool) -> None
                 reply([1])
 
 
-@BOTH_WAYS
 @guest
-async def test_a_client_that_vanishes_leaves_nothing_behind(direct: bool) -> None:
-    async with served_fake(direct=direct) as (node, here):
-        stranger = GrpcConnector()
-        connection = await stranger.connect(here.endpoint)
+async def test_a_client_that_vanishes_leaves_nothing_behind() -> None:
+    async with served_fake() as (node, here):
+        connector = connector_of(Default.transport)
+        connection = await connector.connect(here.endpoint)
         with trio.move_on_after(5):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(connection.submit, batch(A_PUT))
                 await node.submissions(1)
                 nursery.cancel_scope.cancel()
-        await stranger.aclose()
+        await connector.aclose()
         edge = here.server.edge
         await eventually(lambda: not edge.streams)
         node.submitted[0][1]([1])  # a late verdict for the closed connection
         assert edge.unsent_offers == 0
 
 
-@BOTH_WAYS
 @guest
-async def test_responses_produced_during_shutdown_reach_the_client(direct: bool) -> None:
-    async with served_fake(direct=direct) as (node, here):
+async def test_responses_produced_during_shutdown_reach_the_client() -> None:
+    async with served_fake() as (node, here):
         outcomes: list[object] = []
 
         async def submit() -> None:
@@ -520,10 +521,9 @@ async def test_responses_produced_during_shutdown_reach_the_client(direct: bool)
         assert [7] * 5_000 in outcomes and "the node is stopping" in outcomes
 
 
-@BOTH_WAYS
 @guest
-async def test_offer_pending_at_shutdown_has_an_unknown_outcome(direct: bool) -> None:
-    async with served_fake(direct=direct) as (node, here), trio.open_nursery() as nursery:
+async def test_offer_pending_at_shutdown_has_an_unknown_outcome() -> None:
+    async with served_fake() as (node, here), trio.open_nursery() as nursery:
 
         async def submit() -> None:
             with pytest.raises(Unavailable, match=r"not known|node is stopping") as caught:
@@ -535,13 +535,12 @@ async def test_offer_pending_at_shutdown_has_an_unknown_outcome(direct: bool) ->
         await bridge.host().run(here.server.aclose)
 
 
-@BOTH_PORTS
 @guest
-async def test_a_half_closed_stream_gets_all_its_replies_and_then_ends(direct_port: bool) -> None:
+async def test_a_half_closed_stream_gets_all_its_replies_and_then_ends() -> None:
     async with served_fake() as (node, here):
 
         async def converse() -> list[int]:
-            call = submit_stream(here, direct_port=direct_port)
+            call = submit_stream(here)
             for number in range(3):
                 await call.write(pb.SubmitRequest(id=number, packed=batch(A_PUT)))
             await call.done_writing()
@@ -565,10 +564,9 @@ async def _until_half_closed() -> None:
     await bridge.host().run(asyncio.sleep, 0.02)
 
 
-@BOTH_WAYS
 @guest
-async def test_submit_reconnects_after_a_server_restart(direct: bool) -> None:
-    async with served_fake(direct=direct) as (_node, here):
+async def test_submit_reconnects_after_a_server_restart() -> None:
+    async with served_fake() as (_node, here):
         port = here.server.port
         await bridge.host().run(here.server.aclose)
         with pytest.raises(Unavailable):

@@ -25,7 +25,8 @@ from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server import shares, tails
 from journal.rpc.server.edge import EdgeLimits
 from journal.types import Revision
-from tests.journal.rpc.harness import Served, batch, builtin_in_ci, guest, served, way
+from journal.util.transports import BUILTIN
+from tests.journal.rpc.harness import Default, Served, batch, builtin_in_ci, guest, served
 from tests.support.journal.shares import HeldCatchUp
 from tests.support.waiting import eventually
 
@@ -37,8 +38,7 @@ pytestmark = pytest.mark.usefixtures("both_transports")
 @contextlib.asynccontextmanager
 async def plain_tail(here: Served, request: pb.TailRequest) -> AsyncIterator[Any]:
     """Open a tail with plain grpcio, and yield a function that reads one message."""
-    channel = here.direct if way.direct else here.channel
-    call: Any = channel.unary_stream(
+    call: Any = here.channel.unary_stream(
         methods.TAIL.path,
         request_serializer=methods.encode,
         response_deserializer=methods.TAIL.decode_reply,
@@ -300,7 +300,7 @@ async def test_slow_reader_neither_blocks_other_tails_nor_buffers_without_bound(
         for _ in range(200):
             await here.put(b"k", bytes(50_000))
         assert len(await read_to(quick, 200)) == 200
-        if way.direct:
+        if Default.transport == BUILTIN:
             waiting: list[bytes] = list(slow._replies._messages)  # type: ignore[attr-defined]
             assert 0 < sum(map(len, waiting)) <= STREAM_WINDOW_BYTES
         else:

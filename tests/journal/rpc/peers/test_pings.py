@@ -8,7 +8,7 @@ from journal.rpc.pb import paxos_pb2 as px
 from journal.rpc.peers import pings
 from journal.rpc.peers.pings import PING_INTERVAL_S, PONG_TIMEOUT_S, PeerPings
 from journal.types import NodeId
-from tests.journal.rpc.harness import guest
+from tests.journal.rpc.harness import guest, on_both
 from tests.support.journal.peers import peer
 from tests.support.waiting import eventually
 
@@ -73,6 +73,7 @@ def test_pending_pong_is_dropped_when_the_stream_is_lost(clock: FakeTime) -> Non
     assert not parcel.pong and parcel.ping, "and a ping goes out at once"
 
 
+@on_both
 @guest
 async def test_links_report_connection_state_and_round_trip() -> None:
     async with peer(1) as one, peer(2) as two:
@@ -87,6 +88,7 @@ async def test_links_report_connection_state_and_round_trip() -> None:
         assert one.got == [] and two.got == [], "the node hears nothing of pings"
 
 
+@on_both
 @guest
 async def test_link_status_reveals_a_one_way_partition() -> None:
     async with peer(1) as one, peer(2) as two:

@@ -16,7 +16,7 @@ from journal.rpc.http2.frames import DATA, END_HEADERS, END_STREAM, HEADERS, fra
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server.edge import EdgeLimits
 from tests.journal.rpc.harness import Served, guest, served, served_fake
-from tests.support.journal.direct_port import is_idle, listener_of
+from tests.support.journal.dispatcher import dispatcher_of, is_idle
 from tests.support.journal.http2_client import Client, client_of
 from tests.support.waiting import eventually
 
@@ -173,4 +173,4 @@ async def test_decompressed_bytes_count_toward_the_limit_while_the_call_runs() -
 
 
 def _held(here: Served) -> int:
-    return listener_of(here.server)._held_bytes
+    return dispatcher_of(here.server)._held_bytes

@@ -1,12 +1,12 @@
-"""The client's use of the direct port: discovery, fallback to grpcio, and connection failures."""
+"""The built-in client's connection to a node: stream limits, reconnecting, and socket errors."""
 
 from __future__ import annotations
 
 import contextlib
 import socket
-from dataclasses import replace
 from functools import partial
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -15,61 +15,29 @@ import trio.testing
 from journal.connection import LINEARIZABLE, LOCAL, NotSent
 from journal.errors import NotLeader, Overloaded, SpaceFull, Unavailable
 from journal.offers import Offer, Put
-from journal.rpc.client import direct_port as direct_client
-from journal.rpc.client.connection import GrpcConnection
+from journal.rpc.client import http2_connection
 from journal.rpc.http2 import frames
 from journal.rpc.http2.frames import Code
 from journal.rpc.http2.on_trio import TrioConnection
-from journal.rpc.pb import journal_pb2 as pb
-from journal.rpc.peers.outgoing import DirectStream
+from journal.rpc.peers.outgoing import BuiltinStream
 from journal.rpc.server.edge import EdgeLimits
 from journal.types import NodeId
-from tests.journal.rpc.harness import batch, guest, served, served_fake
-from tests.support.journal.direct_peers import closed_port, pair, silent_port
-from tests.support.journal.direct_port import at_direct_port, direct_of, is_idle, listener_of
+from journal.util.transports import BUILTIN
+from tests.journal.rpc.harness import batch, connector_of, guest, on_both, served, served_fake
+from tests.support.journal.dispatcher import client_socket, connections_of, dispatcher_of, is_idle
+from tests.support.journal.peers import connected_pair
+from tests.support.journal.tcp import closed_port, tcp_server
 from tests.support.waiting import eventually
 
 A_PUT = Offer(mutations=(Put(b"key", b"value"),))
 
 
 @guest
-async def test_batches_use_the_direct_port_from_the_first_one() -> None:
+async def test_builtin_client_submits_batches_without_a_submit_stream() -> None:
     async with served() as here:
         assert await here.connection.submit(batch(A_PUT)) == [1]
-        assert direct_of(here) is not None and here.server.edge.streams == 0
+        assert client_socket(here) is not None and here.server.edge.streams == 0
         assert await here.connection.submit(batch(A_PUT)) == [2]
-
-
-@guest
-async def test_batches_use_grpcio_without_a_direct_port() -> None:
-    async with served(direct=False) as here:
-        assert await here.connection.submit(batch(A_PUT)) == [1]
-        assert direct_of(here) is None and here.server.edge.streams == 1
-
-
-@guest
-async def test_batches_fall_back_to_grpcio_if_the_direct_port_is_closed() -> None:
-    with closed_port() as port:
-        async with served(direct=False) as here:
-            here.server.edge.direct_port = port
-            assert await here.connection.submit(batch(A_PUT)) == [1]
-            assert direct_of(here) is None
-
-
-@pytest.mark.parametrize("words", [b"", b"HTTP/1.1 400 Bad Request\r\n\r\n", b"short"])
-def test_batches_fall_back_to_grpcio_if_the_direct_port_does_not_speak_http2(
-    words: bytes, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(direct_client, "OPEN_S", 0.1)
-
-    @guest
-    async def run() -> None:
-        async with silent_port(words) as port, served(direct=False) as here:
-            here.server.edge.direct_port = port
-            assert await here.connection.submit(batch(A_PUT)) == [1]
-            assert direct_of(here) is None
-
-    run()
 
 
 @guest
@@ -84,18 +52,19 @@ async def test_broken_connection_leaves_the_outcome_unknown_and_the_next_batch_r
         async with trio.open_nursery() as nursery:
             nursery.start_soon(submit)
             await node.submissions(1)
-            (connection,) = at_direct_port(here.server)
+            (connection,) = connections_of(here.server)
             connection.abort()
-        broken = direct_of(here)
+        broken = client_socket(here)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(here.connection.submit, batch(A_PUT))
             await node.submissions(2)
             node.submitted[1][1]([1])
-        assert direct_of(here) is not None and direct_of(here) is not broken
+        assert client_socket(here) is not None and client_socket(here) is not broken
 
 
+@on_both
 @guest
-async def test_refusal_keeps_its_error_type_and_fields_over_the_direct_port() -> None:
+async def test_refused_batch_raises_the_nodes_error_with_its_fields() -> None:
     async with served_fake() as (node, here):
         for error in (NotLeader(NodeId(2), "h:2"), Overloaded("x", 1, 7), SpaceFull(NodeId(1), 5, 6)):
             node.refuse = error
@@ -118,7 +87,7 @@ async def test_calls_over_the_stream_limit_wait_for_a_free_stream() -> None:
 
 
 @guest
-async def test_batches_keep_their_order_during_port_discovery_and_at_the_stream_limit() -> None:
+async def test_batches_keep_their_order_while_connecting_and_at_the_stream_limit() -> None:
     few = EdgeLimits(streams_per_connection_max=3)
     async with served_fake(edge=few) as (node, here), trio.open_nursery() as nursery:
         called: list[int] = []
@@ -143,57 +112,63 @@ async def test_connection_is_replaced_after_goaway_and_finishes_its_calls() -> N
     async with served_fake() as (node, here), trio.open_nursery() as nursery:
         nursery.start_soon(here.connection.submit, batch(A_PUT))
         await node.submissions(1)
-        draining = direct_of(here)
+        draining = client_socket(here)
         assert draining is not None
         draining.caller._take_goaway((2**31 - 1).to_bytes(4, "big") + bytes(4))
         nursery.start_soon(here.connection.submit, batch(A_PUT))
         await node.submissions(2)
-        assert direct_of(here) is not draining and not draining.is_closed
+        assert client_socket(here) is not draining and not draining.is_closed
         node.submitted[0][1]([1])
         await eventually(lambda: draining.is_closed)
-        assert direct_of(here) is not None
+        assert client_socket(here) is not None
         node.submitted[1][1]([1])
 
 
+@pytest.mark.parametrize(
+    "greeting", [b"", b"HTTP/1.1 400 Bad Request\r\n\r\n", b"short", frames.settings({})]
+)
 @guest
-async def test_connection_to_an_unresponsive_port_is_closed(
-    monkeypatch: pytest.MonkeyPatch,
+async def test_client_raises_not_sent_and_disconnects_if_the_server_never_answers_a_call(
+    greeting: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(direct_client, "OPEN_S", 0.1)
-    closed: list[TrioConnection] = []
-    lost = direct_client.DirectPortLink._lost
+    monkeypatch.setattr(http2_connection, "OPEN_S", 0.1)
+    monkeypatch.setattr(http2_connection, "HANDSHAKE_S", 0.2)
+    disconnected = trio.Event()
 
-    def note(client: direct_client.DirectPortLink, which: TrioConnection) -> None:
-        closed.append(which)
-        lost(client, which)
+    async def greet(stream: trio.SocketStream) -> None:
+        with contextlib.suppress(trio.BrokenResourceError):
+            await stream.send_all(greeting)
+            while await stream.receive_some():
+                pass
+        disconnected.set()
 
-    monkeypatch.setattr(direct_client.DirectPortLink, "_lost", note)
-    async with silent_port(frames.settings({})) as port, served(direct=False) as here:
-        here.server.edge.direct_port = port
-        assert await here.connection.submit(batch(A_PUT)) == [1]
-        await eventually(lambda: len(closed) == 1)
-        assert closed[0].is_closed and direct_of(here) is None
+    async with tcp_server(greet) as endpoint, contextlib.aclosing(connector_of(BUILTIN)) as connector:
+        connection = await connector.connect(endpoint)
+        with pytest.raises(NotSent):
+            await connection.submit(batch(A_PUT))
+        await disconnected.wait()
 
 
 @guest
 async def test_closing_an_older_connection_keeps_the_current_one() -> None:
     async with served() as here:
         await here.connection.submit(batch(A_PUT))
-        present = direct_of(here)
+        present = client_socket(here)
         assert present is not None
-        older = await TrioConnection.open("127.0.0.1", here.server.direct_port, here.connection._direct._lost)
+        older = await TrioConnection.open("127.0.0.1", here.server.port, here.connection._link._lost)
         older.close()
         await eventually(lambda: older.caller.is_spent)
-        assert direct_of(here) is present and not present.is_closed
+        assert client_socket(here) is present and not present.is_closed
 
 
+@on_both
 @guest
 async def test_connection_can_be_closed_with_unsent_data() -> None:
     async with served_fake() as (node, here):
         for _ in range(5):
             another = await here.connector.connect(here.endpoint)
 
-            async def submit(size: int, another: GrpcConnection = another) -> None:
+            async def submit(size: int, another: Any = another) -> None:
                 with contextlib.suppress(Unavailable):
                     await another.submit(bytes(size))
 
@@ -208,6 +183,7 @@ async def test_connection_can_be_closed_with_unsent_data() -> None:
         assert await here.connection.get([], at=None, consistency=LOCAL)
 
 
+@on_both
 @guest
 async def test_batches_larger_than_the_socket_buffer_arrive_intact() -> None:
     async with served_fake() as (node, here):
@@ -248,7 +224,7 @@ class Full:
 async def test_send_is_retried_after_a_full_socket_buffer() -> None:
     async with served() as here:
         await here.connection.submit(batch(A_PUT))
-        opened: Any = direct_of(here)
+        opened: Any = client_socket(here)
         opened._socket = Full(opened._socket)
         assert await here.connection.submit(batch(A_PUT)) == [2]
         assert opened._socket._tries == 3 and opened._socket._reads == 2, "woken for nothing, it went on"
@@ -265,35 +241,10 @@ async def test_closing_a_connection_fails_its_calls_in_flight() -> None:
         nursery.start_soon(submit)
         await node.submissions(1)
         await here.connection.aclose()
-        await eventually(lambda: not at_direct_port(here.server))
+        await eventually(lambda: not connections_of(here.server))
 
 
-@guest
-async def test_direct_port_of_another_node_is_not_used(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Behind NAT, the port number that a node reports may lead to a different node."""
-    async with served() as other, served(direct=False) as here:
-        status = other.node.status()
-        monkeypatch.setattr(other.node, "status", lambda: replace(status, endpoint="127.0.0.1:2"))
-        here.server.edge.direct_port = other.server.direct_port
-        assert await here.connection.submit(batch(A_PUT)) == [1]
-        assert direct_of(here) is None and other.node.space.revision == 0
-
-
-@guest
-async def test_direct_port_discovery_is_retried_after_a_delay(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    async with served() as here:
-        port, here.server.edge.direct_port = here.server.edge.direct_port, 0
-        await here.connection.submit(batch(A_PUT))
-        here.server.edge.direct_port = port
-        await here.connection.submit(batch(A_PUT))
-        assert direct_of(here) is None
-        monkeypatch.setattr(here.connection._direct, "_not_before", trio.current_time())
-        await here.connection.submit(batch(A_PUT))
-        assert direct_of(here) is not None
-
-
+@on_both
 @guest
 async def test_unreachable_node_raises_not_sent() -> None:
     with closed_port() as port:
@@ -308,16 +259,14 @@ async def test_unreachable_node_raises_not_sent() -> None:
                     await call()
 
 
+@on_both
 @guest
-async def test_failed_port_discovery_raises_not_sent() -> None:
-    async with served() as here:
-
-        async def ask() -> pb.NodeStatus:
-            raise Unavailable("the node is stopping")
-
-        here.connection._direct._ask = ask
+async def test_submit_raises_not_sent_if_the_connections_first_status_call_fails() -> None:
+    async with served_fake() as (node, here):
+        node.status = Mock(side_effect=Unavailable("the node is stopping"))
         with pytest.raises(NotSent, match="the node is stopping"):
             await here.connection.submit(batch(A_PUT))
+        assert not node.submitted
 
 
 @guest
@@ -330,17 +279,17 @@ async def test_call_excluded_by_goaway_raises_not_sent() -> None:
 
         nursery.start_soon(submit)
         await node.submissions(1)
-        (connection,) = at_direct_port(here.server)
+        (connection,) = connections_of(here.server)
         connection._write(frames.goaway(0, Code.NO_ERROR, "another time"))
 
 
 @guest
 async def test_tcp_keepalive_detects_a_dead_remote_end_within_seconds() -> None:
-    async with served() as here, pair() as (one, _two):
+    async with served() as here, connected_pair() as (one, _two):
         await here.connection.submit(batch(A_PUT))
-        opened, stream = direct_of(here), one.transport._links[NodeId(2)]._stream
-        assert opened is not None and isinstance(stream, DirectStream)
-        (accepted,) = at_direct_port(here.server)
+        opened, stream = client_socket(here), one.transport._links[NodeId(2)]._stream
+        assert opened is not None and isinstance(stream, BuiltinStream)
+        (accepted,) = connections_of(here.server)
         transports: list[Any] = [stream._dialed._transport, accepted._transport]
         for connected in (opened._socket, *(each.get_extra_info("socket") for each in transports)):
             option = partial(connected.getsockopt, socket.IPPROTO_TCP)
@@ -361,6 +310,6 @@ async def test_cancelled_calls_are_reset_and_leak_nothing() -> None:
             nursery.start_soon(partial(here.connection.get, [], at=None, consistency=LINEARIZABLE))
             await node.read_one.wait()
             nursery.cancel_scope.cancel()
-        await eventually(lambda: not listener_of(here.server)._waiting)
+        await eventually(lambda: not dispatcher_of(here.server)._waiting)
         node.submitted[0][1]([1])  # a late verdict for the cancelled call
         await eventually(lambda: is_idle(here.server))

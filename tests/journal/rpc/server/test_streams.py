@@ -1,4 +1,4 @@
-"""Streaming calls on the direct port: flow control, stalled readers and termination."""
+"""Streaming calls, mostly frame by frame on the built-in server: flow control, stalled readers, errors."""
 
 from __future__ import annotations
 
@@ -19,39 +19,39 @@ from journal.rpc.http2.frames import DATA, HEADERS, RST_STREAM, Code, frame
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server.edge import EdgeLimits
 from journal.types import Revision
-from tests.journal.rpc.harness import batch, guest, served, served_fake
-from tests.support.journal.direct_peers import status_of
-from tests.support.journal.direct_port import at_direct_port, direct_of, is_idle, listener_of, others_of
-from tests.support.journal.http2_client import client_of
+from journal.util.transports import TRANSPORTS
+from tests.journal.rpc.harness import batch, guest, on_both, served, served_fake
+from tests.support.journal.dispatcher import connections_of, dispatcher_of, is_idle, other_connections
+from tests.support.journal.http2_client import client_of, status_of
 from tests.support.waiting import eventually
 
 A_PUT = Offer(mutations=(Put(b"key", b"value"),))
 
 
 @guest
-async def test_scan_in_parts_gives_the_same_page_over_grpcio_and_the_direct_port() -> None:
+async def test_scan_in_parts_gives_the_same_page_on_both_transports() -> None:
     pages: list[object] = []
-    for direct in (False, True):
-        async with served(direct=direct) as here:
+    for transport in TRANSPORTS:
+        async with served(transport=transport) as here:
             offers = [Offer((Put(b"%04d" % number, bytes(200)),)) for number in range(3_000)]
             await here.connection.submit(batch(*offers))
             page = await here.connection.scan(b"", b"", at=None, consistency=LINEARIZABLE, limit_keys=2_500)
-            assert (direct_of(here) is not None) is direct
             pages.append((page.revision, list(page.items), page.next_key))
     assert pages[0] == pages[1]
 
 
 @guest
-async def test_scan_error_is_the_same_over_grpcio_and_the_direct_port() -> None:
+async def test_scan_error_is_the_same_on_both_transports() -> None:
     errors: list[object] = []
-    for direct in (False, True):
-        async with served(direct=direct) as here:
+    for transport in TRANSPORTS:
+        async with served(transport=transport) as here:
             with pytest.raises(RevisionInFuture) as caught:
                 await here.connection.scan(b"", b"", at=Revision(7), consistency=LOCAL, limit_keys=1)
             errors.append(vars(caught.value))
     assert errors[0] == errors[1]
 
 
+@on_both
 @guest
 async def test_a_stream_that_fails_after_its_first_message_says_why() -> None:
     async with served() as here:
@@ -62,7 +62,7 @@ async def test_a_stream_that_fails_after_its_first_message_says_why() -> None:
             with pytest.raises(Unavailable, match="the node is stopping"):
                 while True:
                     await anext(tail)
-        call: Any = here.direct.unary_stream(methods.TAIL.path, request_serializer=methods.encode)
+        call: Any = here.channel.unary_stream(methods.TAIL.path, request_serializer=methods.encode)
         with pytest.raises(grpc.aio.AioRpcError) as failed:
             await bridge.host().run(_last_of, call(pb.TailRequest()))
         assert failed.value.code() is grpc.StatusCode.UNAVAILABLE
@@ -74,6 +74,7 @@ async def _last_of(call: Any) -> None:
         pass
 
 
+@on_both
 @guest
 async def test_closing_a_tail_cancels_it_on_the_node() -> None:
     async with served() as here:
@@ -88,7 +89,7 @@ async def test_a_tail_ends_with_its_connection() -> None:
     async with served() as here:
         async with here.connection.tail(Revision(0), []) as tail:
             await anext(tail)
-            for connection in list(at_direct_port(here.server)):
+            for connection in list(connections_of(here.server)):
                 connection.abort()
             with pytest.raises(Unavailable, match="connection was lost"):
                 while True:
@@ -113,7 +114,7 @@ async def test_node_buffers_only_one_message_for_a_stream_that_is_not_read() -> 
             assert await status_of(client) == "none"
             data = bytearray((await client.frame())[3])
             assert len(data) == 100
-            (connection,) = others_of(here)
+            (connection,) = other_connections(here)
             await here.put(b"meanwhile")
             (unsent,) = connection._unsent.values()
             assert len(unsent.data) <= here.node.config.limits.tail_message_bytes_max + 100
@@ -160,7 +161,7 @@ async def test_over_the_total_stream_buffer_limit_the_largest_consumer_loses_a_s
                 and "direct_stream_bytes_max=350000" in trailers["grpc-message"]
             )
             await eventually(lambda: here.node.tails.open == 3)
-            assert sorted(len(one._unsent) for one in others_of(here)) == [1, 2]
+            assert sorted(len(one._unsent) for one in other_connections(here)) == [1, 2]
             assert here.node.counters.limits_hit["direct_stream_bytes_max"] == 1
         await eventually(lambda: is_idle(here.server))
 
@@ -179,7 +180,7 @@ async def test_failed_stream_discards_data_blocked_by_flow_control() -> None:
             )
             assert await status_of(client) == "none"
             assert (await client.frame())[0] == DATA
-            (call,) = listener_of(here.server)._calls
+            (call,) = dispatcher_of(here.server)._calls
             call.fail(14, "planted")
             trailers = client.headers((await client.frame())[3])
             assert trailers == {"grpc-status": "14", "grpc-message": "planted"}, "and no second head"
@@ -205,7 +206,7 @@ async def test_blocked_stream_counts_once_toward_the_stream_limit() -> None:
                     but=(frames.SETTINGS, frames.WINDOW_UPDATE, DATA)
                 )
                 assert (kind, frame_stream) == ((HEADERS if stream < 5 else RST_STREAM), stream)
-                (connection,) = others_of(here)
+                (connection,) = other_connections(here)
                 await eventually(lambda: len(connection._unsent) == min(stream, 3) // 2 + 1)  # noqa: B023
 
 
@@ -267,8 +268,8 @@ async def test_unread_socket_pauses_the_stream_and_memory_stays_bounded() -> Non
                 frame(HEADERS, frames.END_HEADERS, 1, headers_of(methods.TAIL.path, "h:1", ())),
                 frame(DATA, frames.END_STREAM, 1, frames.message_prefix(len(request)) + request),
             )
-            await eventually(lambda: len(others_of(here)) == 1)
-            (connection,) = others_of(here)
+            await eventually(lambda: len(other_connections(here)) == 1)
+            (connection,) = other_connections(here)
             await eventually(lambda: connection._is_paused)
             await here.put(b"meanwhile")
             assert connection.unread_bytes < 2 * here.node.config.limits.tail_message_bytes_max + 256 * 1024
@@ -300,7 +301,7 @@ async def test_request_window_reopens_only_as_the_node_consumes_requests() -> No
     async with served_fake(edge=EdgeLimits(stream_requests_max=3)) as (node, here), client_of(here) as client:
         await client.send(submits(1, *[A_SUBMIT] * 25))
         await node.submissions(3)
-        (connection,) = others_of(here)
+        (connection,) = other_connections(here)
         await eventually(lambda: connection.stream_bytes > 22 * len(A_SUBMIT))
         await client.send(frame(frames.PING, 0, 0, bytes(8)))
         opened = 0
@@ -336,7 +337,9 @@ async def test_unconsumed_submit_requests_are_bounded_in_total() -> None:
             trailers["grpc-status"] == "8" and "direct_stream_bytes_max=1000000" in trailers["grpc-message"]
         )
         await eventually(lambda: here.server.edge.streams == 1)
-        await eventually(lambda: sum(one.stream_bytes for one in others_of(here)) <= len(A_SUBMIT) + 10)
+        await eventually(
+            lambda: sum(one.stream_bytes for one in other_connections(here)) <= len(A_SUBMIT) + 10
+        )
         for _data, reply in list(node.submitted):
             reply([1])
         await node.submissions(3)
@@ -374,7 +377,7 @@ async def test_pending_responses_are_flushed_when_the_port_closes() -> None:
         assert await status_of(client) == "none"
         node.submitted[0][1]([7])
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(bridge.host().run, listener_of(here.server).aclose)
+            nursery.start_soon(bridge.host().run, dispatcher_of(here.server).aclose)
             kind, _flags, _stream, payload = await client.frame()
             assert kind == DATA
             (result,) = pb.SubmitReply.FromString(payload[5:]).results

@@ -1,7 +1,4 @@
-"""The direct port, tested with grpcio clients: methods, refusals, limits and shutdown.
-
-``test_submissions`` checks that SubmitOnce behaves the same on both ports.
-"""
+"""The dispatcher behind either server, called with plain grpcio: methods, refusals, limits and shutdown."""
 
 from __future__ import annotations
 
@@ -24,9 +21,12 @@ from journal.rpc.methods import Method
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server.edge import EdgeLimits
 from journal.rpc.server.generic import HEALTH_CHECK
-from tests.journal.rpc.harness import FakeNode, Served, guest, served, served_fake
-from tests.support.journal.direct_port import SUBMIT, at_direct_port, is_idle, listener_of
+from journal.util.transports import BUILTIN
+from tests.journal.rpc.harness import Default, FakeNode, Served, guest, on_both, served, served_fake
+from tests.support.journal.dispatcher import SUBMIT, connections_of, dispatcher_of, is_idle
 from tests.support.waiting import eventually
+
+pytestmark = on_both
 
 
 async def soon(holds: Callable[[], object]) -> None:
@@ -40,11 +40,9 @@ def raw(channel: grpc.aio.Channel, path: str) -> Any:
     return channel.unary_unary(path)
 
 
-async def failing(
-    here: Served, method: Method, request: Message, *, direct_port: bool = True, **more: Any
-) -> Any:
+async def failing(here: Served, method: Method, request: Message, **more: Any) -> Any:
     with pytest.raises(grpc.aio.AioRpcError) as failed:
-        await here.call(method, request, direct_port=direct_port, **more)
+        await here.call(method, request, **more)
     return failed.value
 
 
@@ -57,7 +55,7 @@ async def test_health_distinguishes_liveness_from_readiness() -> None:
 
         async def check(service: str) -> int:
             request = health_pb2.HealthCheckRequest(service=service)
-            reply = await here.call(HEALTH_CHECK, request, direct_port=True)
+            reply = await here.call(HEALTH_CHECK, request)
             return int(reply.status)
 
         serving, not_serving = (
@@ -78,9 +76,7 @@ async def test_wrong_cluster_id_fails_only_that_call() -> None:
             error = await failing(here, methods.SUBMIT_ONCE, SUBMIT, metadata=(("synod-cluster", "another"),))
             assert error.code() is grpc.StatusCode.FAILED_PRECONDITION
             assert "'another'" in error.details()
-            ours = await here.call(
-                methods.GET, pb.GetRequest(), (("synod-cluster", "test-cluster"),), direct_port=True
-            )
+            ours = await here.call(methods.GET, pb.GetRequest(), (("synod-cluster", "test-cluster"),))
             assert ours.revision == 0
 
 
@@ -90,12 +86,10 @@ async def test_large_requests_and_responses_pass_flow_control() -> None:
     async with served() as here:
         value = bytes(range(256)) * 2_000
         puts = [pb.Offer(mutations=[pb.Mutation(put=pb.Put(key=b"%d" % n, value=value))]) for n in range(3)]
-        result = await here.call(
-            methods.SUBMIT_ONCE, pb.SubmitRequest(batch=pb.Batch(offers=puts)), direct_port=True
-        )
+        result = await here.call(methods.SUBMIT_ONCE, pb.SubmitRequest(batch=pb.Batch(offers=puts)))
         assert [verdict.accepted for verdict in result.verdicts.verdicts] == [1, 2, 3]
         request = pb.GetRequest(keys=[b"0", b"1", b"2"])
-        for reply in [await here.call(methods.GET, request, direct_port=True) for _ in range(3)]:
+        for reply in [await here.call(methods.GET, request) for _ in range(3)]:
             assert [record.value for record in reply.records] == [value] * 3
         await eventually(lambda: is_idle(here.server))
 
@@ -107,7 +101,7 @@ async def test_concurrent_calls_on_one_connection_each_get_their_own_response() 
         async def submit(number: int) -> int:
             put = pb.Mutation(put=pb.Put(key=b"%d" % number, value=b"%d" % number))
             request = pb.SubmitRequest(id=number, batch=pb.Batch(offers=[pb.Offer(mutations=[put])]))
-            result = await here.call_here(methods.SUBMIT_ONCE, request, (), True)
+            result = await here.call_here(methods.SUBMIT_ONCE, request)
             assert result.id == number
             return int(result.verdicts.verdicts[0].accepted)
 
@@ -145,7 +139,7 @@ async def test_calls_over_the_limit_are_refused_with_retry_after() -> None:
         results: list[Any] = []
 
         async def submit() -> None:
-            results.append(await here.call(methods.SUBMIT_ONCE, SUBMIT, direct_port=True))
+            results.append(await here.call(methods.SUBMIT_ONCE, SUBMIT))
 
         async with trio.open_nursery() as nursery:
             for number in (1, 2):
@@ -184,10 +178,10 @@ async def _give_up(here: Served, node: FakeNode, number: int) -> None:
     """Make a call, cancel it once the node has it, and wait until the server sees the cancellation."""
 
     async def call() -> None:
-        made = raw(here.direct, methods.SUBMIT_ONCE.path)(SUBMIT.SerializeToString())
+        made = raw(here.channel, methods.SUBMIT_ONCE.path)(SUBMIT.SerializeToString())
         await soon(lambda: len(node.submitted) == number)
         made.cancel()
-        await soon(lambda: not listener_of(here.server)._waiting)
+        await soon(lambda: not dispatcher_of(here.server)._waiting)
 
     await bridge.host().run(call)
 
@@ -211,7 +205,7 @@ async def test_a_read_that_is_cancelled_leaves_nothing_behind() -> None:
     async with served_fake() as (node, here):
 
         async def call() -> None:
-            made = raw(here.direct, methods.GET.path)(b"")
+            made = raw(here.channel, methods.GET.path)(b"")
             await soon(lambda: node.reads)
             made.cancel()
             await soon(lambda: is_idle(here.server))
@@ -226,12 +220,14 @@ async def test_a_client_that_vanishes_leaves_nothing_behind() -> None:
     async with served_fake() as (node, here):
 
         async def vanish() -> None:
-            address = f"127.0.0.1:{here.server.direct_port}"
+            address = f"127.0.0.1:{here.server.port}"
             async with grpc.aio.insecure_channel(address) as channel:
                 made = raw(channel, methods.SUBMIT_ONCE.path)(SUBMIT.SerializeToString())
                 await soon(lambda: node.submitted)
                 del made
-            await soon(lambda: not at_direct_port(here.server))
+            await soon(lambda: not any(connection.calls_open for connection in connections_of(here.server)))
+            if Default.transport == BUILTIN:  # grpcio's server does not report that a connection has closed
+                await soon(lambda: not connections_of(here.server))
 
         await bridge.host().run(vanish)
         node.submitted[0][1]([1])
@@ -245,7 +241,7 @@ async def test_responses_produced_during_shutdown_reach_the_client() -> None:
 
         async def submit() -> None:
             try:
-                outcomes.append(await here.call(methods.SUBMIT_ONCE, SUBMIT, direct_port=True))
+                outcomes.append(await here.call(methods.SUBMIT_ONCE, SUBMIT))
             except grpc.aio.AioRpcError as error:
                 packed_error = dict(error.trailing_metadata() or ())["synod-error-bin"]
                 unknown = pb.Error.FromString(packed_error).outcome_unknown
@@ -260,7 +256,7 @@ async def test_responses_produced_during_shutdown_reach_the_client() -> None:
                 # Like a node that shuts down: respond where possible, then close the port.
                 node.submitted[0][1]([1])
                 node.submitted[1][1](Unavailable("the leadership moved"))
-                await listener_of(here.server).aclose()
+                await dispatcher_of(here.server).aclose()
 
             await bridge.host().run(end)
         unavailable = grpc.StatusCode.UNAVAILABLE
@@ -273,21 +269,21 @@ async def test_responses_produced_during_shutdown_reach_the_client() -> None:
 @guest
 async def test_a_port_that_is_closed_takes_no_more_calls() -> None:
     async with served_fake() as (_node, here):
-        await here.call(HEALTH_CHECK, health_pb2.HealthCheckRequest(), direct_port=True)
-        await bridge.host().run(listener_of(here.server).aclose)
+        await here.call(HEALTH_CHECK, health_pb2.HealthCheckRequest())
+        await bridge.host().run(dispatcher_of(here.server).aclose)
         error = await failing(here, methods.SUBMIT_ONCE, SUBMIT)
         assert error.code() is grpc.StatusCode.UNAVAILABLE
-        assert not at_direct_port(here.server)
-        await bridge.host().run(listener_of(here.server).aclose)  # closing is idempotent
+        assert not connections_of(here.server)
+        await bridge.host().run(dispatcher_of(here.server).aclose)  # closing is idempotent
 
 
 @guest
 async def test_connection_accepted_just_as_the_port_closes_is_closed() -> None:
     async with served_fake() as (_node, here):
-        listener = listener_of(here.server)
+        listener = dispatcher_of(here.server)
 
         async def close() -> bytes:
-            with socket.create_connection(("127.0.0.1", here.server.direct_port), timeout=5) as late:
+            with socket.create_connection(("127.0.0.1", here.server.port), timeout=5) as late:
                 late.setblocking(False)
                 for _turn in range(2):  # just enough loop iterations to accept it
                     await asyncio.sleep(0)

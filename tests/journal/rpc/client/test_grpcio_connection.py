@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import threading
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager
 from typing import Any
 
 import pytest
@@ -18,8 +18,9 @@ from journal.offers import Offer, Put
 from journal.rpc import bridge, channels
 from journal.rpc.client.connection import GrpcConnector, _TailStream
 from journal.types import Revision
-from tests.journal.rpc.harness import batch, guest, served, served_fake, silence
-from tests.support.journal.tcp import tcp_server
+from journal.util.transports import GRPCIO, TRANSPORTS
+from tests.journal.rpc.harness import batch, guest, on_both, served, served_fake, silence
+from tests.support.journal.tcp import closed_port, tcp_server
 from tests.support.waiting import eventually
 
 A_PUT = Offer(mutations=(Put(b"key", b"value"),))
@@ -27,16 +28,14 @@ A_PUT = Offer(mutations=(Put(b"key", b"value"),))
 
 @guest
 async def test_refused_connection_raises_not_sent() -> None:
-    connector = GrpcConnector()
-    try:
-        unreachable = await connector.connect("127.0.0.1:1")
-        for _ in range(2):
-            with pytest.raises(NotSent, match=r"127\.0\.0\.1:1"):
-                await unreachable.submit(batch(A_PUT))
-            with pytest.raises(NotSent, match=r"127\.0\.0\.1:1"):
-                await unreachable.status()
-    finally:
-        await connector.aclose()
+    async with aclosing(GrpcConnector()) as connector:
+        with closed_port() as port:
+            unreachable = await connector.connect(f"127.0.0.1:{port}")
+            for _ in range(2):
+                with pytest.raises(NotSent, match=f"127.0.0.1:{port}"):
+                    await unreachable.submit(batch(A_PUT))
+                with pytest.raises(NotSent, match=f"127.0.0.1:{port}"):
+                    await unreachable.status()
 
 
 @guest
@@ -106,23 +105,20 @@ async def proxied(target: str) -> AsyncIterator[tuple[str, trio.Event]]:
 
 def quick_keepalive(patch: pytest.MonkeyPatch) -> None:
     """Shorten grpcio's keepalive timers, so that a dead connection is detected quickly."""
-    original = channels.channel_options
-
-    def options() -> channels.Options:
-        changed = {
-            "grpc.keepalive_time_ms": 200,
-            "grpc.keepalive_timeout_ms": 200,
-            "grpc.http2.ping_timeout_ms": 200,
-        }
-        return [(name, changed.get(name, value)) for name, value in original()]
-
-    patch.setattr("journal.rpc.client.connection.channel_options", options)
+    timers = ("grpc.keepalive_time_ms", "grpc.keepalive_timeout_ms", "grpc.http2.ping_timeout_ms")
+    patch.setattr(
+        channels, "_COMMON", [(name, 200 if name in timers else value) for name, value in channels._COMMON]
+    )
 
 
-def test_keepalive_detects_a_silently_dead_connection() -> None:
+@pytest.mark.parametrize("server", TRANSPORTS)
+def test_keepalive_detects_a_silently_dead_connection(server: str) -> None:
     @guest
     async def run() -> None:
-        async with served_fake(direct=False) as (node, here), proxied(here.endpoint) as (endpoint, frozen):
+        async with (
+            served_fake(transport=server) as (node, here),
+            proxied(here.endpoint) as (endpoint, frozen),
+        ):
             connector = GrpcConnector()
             try:
                 connection = await connector.connect(endpoint)
@@ -164,7 +160,7 @@ def test_default_keepalive_times_out_within_five_seconds() -> None:
 async def test_tail_cancelled_just_after_opening_is_closed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    async with served(direct=False) as here:
+    async with served(transport=GRPCIO) as here:
         opened: list[_TailStream] = []
         side, scope = here.connection._side, trio.CancelScope()
 
@@ -192,6 +188,7 @@ async def test_tail_cancelled_just_after_opening_is_closed(
 # -- closing ------------------------------------------------------------------------------
 
 
+@on_both
 @guest
 async def test_calls_in_flight_fail_when_the_connection_closes() -> None:
     async with served_fake() as (node, here):
@@ -235,6 +232,7 @@ async def test_closed_connector_closes_its_connections_and_refuses_new_ones() ->
             await connector.connect(here.endpoint)
 
 
+@on_both
 @guest
 async def test_cancelling_some_concurrent_calls_does_not_affect_the_rest() -> None:
     async with served() as here:

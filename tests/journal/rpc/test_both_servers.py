@@ -1,5 +1,6 @@
-"""Every method of every service behaves the same on both ports.
+"""Every method of every service behaves the same on grpcio's server and on the built-in one.
 
+The node's main port is on grpcio; its direct port is always built-in.
 Requests are half-closed or left open; valid, malformed, missing or cancelled; and in every compression.
 """
 
@@ -20,8 +21,9 @@ from journal.rpc.pb import admin_pb2, identity_pb2, vault_pb2
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server import generic
 from journal.security.policy import Caller
+from journal.util.transports import GRPCIO
 from tests.journal.rpc.harness import Served, batch, guest, served
-from tests.support.journal.direct_port import is_idle
+from tests.support.journal.dispatcher import is_idle
 from tests.support.waiting import eventually
 
 LOST = batch(Offer((Put(b"a", b""),), expect=((b"a", 9),)))
@@ -130,12 +132,12 @@ def test_all_methods_are_tried() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("method", REQUESTS, ids=named)
-def test_valid_request_gets_the_same_response_on_both_ports(method: Method) -> None:
+def test_valid_request_gets_the_same_response_on_both_servers(method: Method) -> None:
     """With or without compression, and with or without half-close, which some clients never send."""
 
     @guest
     async def run() -> None:
-        async with served() as here:
+        async with served(transport=GRPCIO) as here:
             await here.put(b"a")
             await here.put(b"b")
             for ends in (True, False):
@@ -162,10 +164,10 @@ def test_valid_request_gets_the_same_response_on_both_ports(method: Method) -> N
 
 
 @pytest.mark.parametrize("method", REQUESTS, ids=named)
-def test_missing_message_gets_the_same_status_on_both_ports(method: Method) -> None:
+def test_missing_message_gets_the_same_status_on_both_servers(method: Method) -> None:
     @guest
     async def run() -> None:
-        async with served() as here:
+        async with served(transport=GRPCIO) as here:
             for direct_port in (False, True):
                 outcome = await ask(here, method.path, [], direct_port=direct_port)
                 if method.client_streams:
@@ -185,7 +187,7 @@ def test_garbage_is_an_invalid_argument_and_nothing_is_logged(method: Method) ->
 
     @guest
     async def run() -> None:
-        async with served() as here:
+        async with served(transport=GRPCIO) as here:
             for direct_port in (False, True):
                 for ends in (True, False):
                     outcome = await ask(
@@ -201,7 +203,7 @@ def test_garbage_is_an_invalid_argument_and_nothing_is_logged(method: Method) ->
 
 @guest
 async def test_guard_is_called_with_the_caller_for_every_request() -> None:
-    async with served() as here:
+    async with served(transport=GRPCIO) as here:
         seen: list[tuple[Method, type]] = []
 
         def guard(caller: Caller, method: Method, request: Any) -> None:
@@ -229,7 +231,7 @@ async def test_guard_is_called_with_the_caller_for_every_request() -> None:
 
 @guest
 async def test_cancelled_calls_leak_nothing() -> None:
-    async with served() as here:
+    async with served(transport=GRPCIO) as here:
         for method, request in REQUESTS.items():
             for direct_port in (False, True):
                 for messages in ([], [request.SerializeToString()]):
@@ -242,7 +244,7 @@ async def test_cancelled_calls_leak_nothing() -> None:
 @pytest.mark.parametrize("ends", [True, False], ids=["ended", "open"])
 @guest
 async def test_unknown_method_fails_without_waiting_for_a_request(ends: bool) -> None:
-    async with served() as here:
+    async with served(transport=GRPCIO) as here:
         for path in UNKNOWN:
             for direct_port in (False, True):
                 outcome = await ask(here, path, [], direct_port=direct_port, ends=ends)

@@ -21,7 +21,7 @@ from journal.rpc.client.http2_connection import Http2Connector
 from journal.rpc.http2.tls import TlsSession
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server import dispatch, generic, unauthenticated
-from journal.rpc.server import listener as door
+from journal.rpc.server import listener as listener_module
 from journal.security.access import Access
 from journal.security.authority import Authority, new_key, write_identity
 from journal.security.credentials import Credentials, Tls, host_name_of
@@ -30,7 +30,7 @@ from journal.security.policy import Caller
 from journal.security.records import pack_revoked, revoked_key
 from tests.journal.rpc.harness import CLUSTER, batch, guest, served
 from tests.journal.rpc.secure import made
-from tests.support.journal.direct_port import listener_of
+from tests.support.journal.dispatcher import dispatcher_of
 from tests.support.journal.secure_calls import call, channel, refused
 from tests.support.waiting import eventually
 
@@ -54,7 +54,7 @@ def agent(tmp_path, authority):
 
 
 def callers(here):
-    return [str(each.caller) for each in listener_of(here.server)._connections if each.caller.is_tls]
+    return [str(each.caller) for each in dispatcher_of(here.server)._connections if each.caller.is_tls]
 
 
 def test_tls_and_plaintext_clients_are_served_on_one_port(node, agent):
@@ -112,10 +112,10 @@ def test_tls_local_accepts_plaintext_only_from_loopback(node):
     async def run():
         async with served(access=Access(node, Tls.LOCAL)) as here:
             assert await here.put(b"k") == 1
-            entrance = listener_of(here.server)._listener
-            assert entrance is not None
-            assert "TLS only with other machines" in entrance.refusal(Caller(address="10.0.0.1:5"))
-            assert not entrance.refusal(Caller(address="[::1]:5"))
+            listener = dispatcher_of(here.server)._listener
+            assert listener is not None
+            assert "TLS only with other machines" in listener.refusal(Caller(address="10.0.0.1:5"))
+            assert not listener.refusal(Caller(address="[::1]:5"))
 
     run()
 
@@ -184,12 +184,12 @@ def test_certificate_renewal_under_load_loses_no_offer(tmp_path, node, agent, au
             connector = Http2Connector(Access(agent, Tls.REQUIRE))
             client = await connector.connect(here.endpoint)
             assert await client.submit(batch(A_PUT)) == [1]
-            listener = listener_of(here.server)
+            dispatcher = dispatcher_of(here.server)
             revision, serials = 1, set()
             for round_ in range(5):
                 made(tmp_path / "agent", authority)
                 made(tmp_path / "node", authority, "node", "1")
-                (connection,) = [each for each in listener._connections if each.caller.is_tls]
+                (connection,) = [each for each in dispatcher._connections if each.caller.is_tls]
                 serials.add(connection.caller.serial)
                 async with trio.open_nursery() as offers:
                     for number in range(50):
@@ -232,7 +232,7 @@ def test_connection_is_closed_before_its_certificate_expires(tmp_path, node, aut
     run()
 
 
-async def said_to(port, data):
+async def send_and_read(port, data):
     """Connect, send ``data``, and return all bytes received until the server closes."""
     stream = await trio.open_tcp_stream("127.0.0.1", port)
     async with stream:
@@ -248,7 +248,7 @@ async def said_to(port, data):
 
 
 def test_silent_or_garbage_connections_do_not_affect_other_clients(node, agent, monkeypatch):
-    monkeypatch.setattr(door, "PENDING_MAX", 20)
+    monkeypatch.setattr(listener_module, "PENDING_MAX", 20)
 
     @guest
     async def run():
@@ -258,7 +258,7 @@ def test_silent_or_garbage_connections_do_not_affect_other_clients(node, agent, 
             hello.received(b"")
             begun = hello.unsent
             for number in range(60):  # silent, or stalled within the ClientHello
-                others.start_soon(said_to, port, begun[: 40 * (number % 3)])
+                others.start_soon(send_and_read, port, begun[: 40 * (number % 3)])
             await eventually(lambda: here.node.counters.limits_hit["entering_max"] >= 40)
             by_tls = channel(here.endpoint, agent)
             assert (await call(by_tls, methods.SUBMIT_ONCE, SUBMIT)).packed
@@ -268,12 +268,12 @@ def test_silent_or_garbage_connections_do_not_affect_other_clients(node, agent, 
                 bytes(99),
                 b"\x16\x03\x01\xff\xff",
             ):
-                others.start_soon(said_to, port, nonsense)
-            await said_to(port, b"\x16" + bytes(99))
+                others.start_soon(send_and_read, port, nonsense)
+            await send_and_read(port, b"\x16" + bytes(99))
             assert (await call(by_tls, methods.SUBMIT_ONCE, SUBMIT)).packed
             await bridge.host().run(by_tls.close)
-            monkeypatch.setattr(door, "PENDING_TIMEOUT_S", 0.01)
-            assert await said_to(port, b"") == b""
+            monkeypatch.setattr(listener_module, "PENDING_TIMEOUT_S", 0.01)
+            assert await send_and_read(port, b"") == b""
             others.cancel_scope.cancel()
 
     run()
@@ -293,8 +293,8 @@ def test_unauthenticated_connections_are_limited_in_number_request_size_and_call
             anonymous_channels = [channel(here.endpoint, None, authority.pem) for _ in range(6)]
             for anonymous in anonymous_channels:
                 assert (await call(anonymous, generic.HEALTH_CHECK, generic.HEALTH_CHECK.request())).status
-            listener = listener_of(here.server)
-            await eventually(lambda: len(listener._connections) == 4)
+            dispatcher = dispatcher_of(here.server)
+            await eventually(lambda: len(dispatcher._connections) == 4)
             large = pb.GetRequest(keys=[bytes(2_000)] * 100)
             error = await refused(anonymous_channels[-1], methods.GET, large)
             assert "may not send a request this large" in error.details()
@@ -318,9 +318,9 @@ def test_unauthenticated_connections_are_limited_in_number_request_size_and_call
 
 def test_under_load_newest_hellos_alternate_with_handshakes_in_progress(node):
     async def rush():
-        entrance = door.Listener(Access(node, Tls.REQUIRE), Mock(), lambda _caller: False)
+        listener = listener_module.Listener(Access(node, Tls.REQUIRE), Mock(), lambda _caller: False)
         for name in ("hello 1", "hello 2", "hello 3", "finish 1", "finish 2"):
-            entrance.turn(partial(done.put_nowait, name), is_first=name.startswith("hello"))
+            listener.turn(partial(done.put_nowait, name), is_first=name.startswith("hello"))
         return [await done.get() for _ in range(5)]
 
     done = asyncio.Queue()
