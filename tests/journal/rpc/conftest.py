@@ -8,6 +8,7 @@ import pytest
 
 from journal.util.transports import BUILTIN, TRANSPORTS
 from tests.journal.rpc.harness import Default
+from tests.support.journal.tcp import closed_port
 
 
 @pytest.fixture(params=TRANSPORTS)
@@ -16,3 +17,10 @@ def both_transports(request: pytest.FixtureRequest) -> Iterator[str]:
     Default.transport = request.param
     yield request.param
     Default.transport = BUILTIN
+
+
+@pytest.fixture
+def dead_endpoint() -> Iterator[str]:
+    """An address that refuses connections."""
+    with closed_port() as port:
+        yield f"127.0.0.1:{port}"

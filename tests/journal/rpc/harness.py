@@ -281,7 +281,7 @@ async def reachable(
     endpoint = f"127.0.0.1:{server.port}"
     connector = connector_of(server._transport.implementation, access=client)
     channel = grpc.aio.insecure_channel(endpoint, options=channel_options())
-    direct = grpc.aio.insecure_channel(f"127.0.0.1:{server.direct_port or 1}", options=channel_options())
+    direct = grpc.aio.insecure_channel(f"127.0.0.1:{server.direct_port}", options=channel_options())
     try:
         yield Served(
             node=node,

@@ -20,7 +20,7 @@ async def _calls(two: Peer, one: Peer, place: str) -> None:
 
 
 @guest
-async def test_peer_is_reached_at_its_old_address_until_it_moves() -> None:
+async def test_peer_is_reached_at_its_old_address_until_it_moves(dead_endpoint) -> None:
     async with peer(1) as one:
         one.transport.identify(FakeRegistry())
         async with peer(2) as new:
@@ -29,7 +29,7 @@ async def test_peer_is_reached_at_its_old_address_until_it_moves() -> None:
                 await _calls(old, one, old.endpoint)
                 one.transport.set_peers({TWO: old.endpoint})
                 await eventually(lambda: len(one.log.named("peer.connected")) == 1)
-                one.transport.set_peers({TWO: "127.0.0.1:1"})  # nothing listens there yet
+                one.transport.set_peers({TWO: dead_endpoint})  # nothing listens there yet
                 send(one.transport, 2, learn(1))
                 await eventually(lambda: old.got)
                 assert len(one.log.named("peer.connected")) == 1, "it is the same stream"
@@ -43,20 +43,24 @@ async def test_peer_is_reached_at_its_old_address_until_it_moves() -> None:
 
 
 @guest
-async def test_peer_that_advertises_a_stale_address_is_reached_at_the_membership_address() -> None:
+async def test_peer_that_advertises_a_stale_address_is_reached_at_the_membership_address(
+    dead_endpoint,
+) -> None:
     async with peer(1) as one, peer(2) as two:
         one.transport.identify(FakeRegistry())
-        await _calls(two, one, "127.0.0.1:1")
+        await _calls(two, one, dead_endpoint)
         one.transport.set_peers({TWO: two.endpoint})
         send(one.transport, 2, learn(1))
         await eventually(lambda: two.got)
 
 
 @guest
-async def test_peer_that_moved_before_the_membership_change_is_reached_at_its_advertised_address() -> None:
+async def test_peer_that_moved_before_the_membership_change_is_reached_at_its_advertised_address(
+    dead_endpoint,
+) -> None:
     async with peer(1) as one, peer(2) as two:
         one.transport.identify(FakeRegistry())
-        one.transport.set_peers({TWO: "127.0.0.1:1"})
+        one.transport.set_peers({TWO: dead_endpoint})
         await _calls(two, one, two.endpoint)
         send(one.transport, 2, learn(1))
         await eventually(lambda: two.got)

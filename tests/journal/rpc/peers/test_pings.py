@@ -75,9 +75,9 @@ def test_pending_pong_is_dropped_when_the_stream_is_lost(clock: FakeTime) -> Non
 
 @on_both
 @guest
-async def test_links_report_connection_state_and_round_trip() -> None:
+async def test_links_report_connection_state_and_round_trip(dead_endpoint) -> None:
     async with peer(1) as one, peer(2) as two:
-        one.transport.set_peers({NodeId(2): two.endpoint, NodeId(3): "127.0.0.1:1"})
+        one.transport.set_peers({NodeId(2): two.endpoint, NodeId(3): dead_endpoint})
         two.transport.set_peers({NodeId(1): one.endpoint})
         await eventually(lambda: one.transport.links()[NodeId(2)].round_trip_s is not None)
         await eventually(lambda: two.transport.links()[NodeId(1)].round_trip_s is not None)
@@ -90,10 +90,10 @@ async def test_links_report_connection_state_and_round_trip() -> None:
 
 @on_both
 @guest
-async def test_link_status_reveals_a_one_way_partition() -> None:
+async def test_link_status_reveals_a_one_way_partition(dead_endpoint) -> None:
     async with peer(1) as one, peer(2) as two:
         one.transport.set_peers({NodeId(2): two.endpoint})
-        two.transport.set_peers({NodeId(1): "127.0.0.1:1"})
+        two.transport.set_peers({NodeId(1): dead_endpoint})
         await eventually(lambda: one.transport.links()[NodeId(2)].connected)
         await eventually(lambda: two.transport.links()[NodeId(1)].heard_ago_s is not None)
         there, back = one.transport.links()[NodeId(2)], two.transport.links()[NodeId(1)]

@@ -281,7 +281,7 @@ async def test_denied_offer_gets_its_own_error_and_does_not_fail_the_others(tmp_
 
 
 @guest
-async def test_renewal_failure_is_logged_once(tmp_path, monkeypatch):
+async def test_renewal_failure_is_logged_once(dead_endpoint, tmp_path, monkeypatch):
     monkeypatch.setattr("journal.security.lifetime.ALARM_LEFT", 2.0)  # from the start
     monkeypatch.setattr("journal.client.cert_renewal.INITIAL_DELAY_S", 0.001)
     async with founded(tmp_path / "node-1") as here:
@@ -289,7 +289,7 @@ async def test_renewal_failure_is_logged_once(tmp_path, monkeypatch):
 
         def endpoints():
             attempts.append(1)
-            return ["127.0.0.1:1"]
+            return [dead_endpoint]
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(CertificateRenewer(agent, endpoints, log.logger).run)
@@ -297,7 +297,7 @@ async def test_renewal_failure_is_logged_once(tmp_path, monkeypatch):
             nursery.cancel_scope.cancel()
         [log_entry] = log.named("identity.not_renewed")
         assert "was not renewed, and expires in" in log_entry["alarm"]
-        assert "127.0.0.1:1" in log_entry["reason"]
+        assert dead_endpoint in log_entry["reason"]
 
 
 @guest

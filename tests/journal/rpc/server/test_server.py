@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import socket
 from typing import Any, cast
+from unittest.mock import Mock
 
 import grpc
 import grpc.aio
@@ -139,7 +140,6 @@ async def test_failure_to_listen_on_one_port_releases_the_other() -> None:
         ("127.0.0.1:", "must be host:port"),
         ("127.0.0.1:http", "must be host:port"),
         ("127.0.0.1:70000", "must be host:port"),
-        ("no.such.host.invalid:7400", "cannot listen on no.such.host.invalid:7400"),
         ("192.0.2.1:7400", "Cannot assign requested address"),
     ],
 )
@@ -150,6 +150,13 @@ def test_invalid_listen_address_is_refused_clearly(listen: str, why: str) -> Non
             await bridge.host().run(server_on(listen).start)
 
     run()
+
+
+@guest
+async def test_listen_host_that_does_not_resolve_is_refused_clearly(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(socket, "getaddrinfo", Mock(side_effect=socket.gaierror(-2, "Name not known")))
+    with pytest.raises(ListenFailed, match="cannot listen on nowhere:7400: Name not known"):
+        await bridge.host().run(server_on("nowhere:7400").start)
 
 
 @guest
