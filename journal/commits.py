@@ -144,7 +144,6 @@ class Interest(NamedTuple):
         return bool(self.prefixes or self.keys)
 
     def covers(self, key: bytes) -> bool:
-        """Return whether ``key`` matches the filter."""
         return key in self.keys or key.startswith(self.prefixes) or not self
 
     def ranges(self) -> list[tuple[bytes, bytes]]:
@@ -153,8 +152,8 @@ class Interest(NamedTuple):
         return sorted([*single, *map(prefix_range, self.prefixes)]) or [(b"", b"")]
 
     def asked(self) -> tuple[bytes, ...]:
-        """Return a tail request's prefixes. They include the exact keys, for nodes that know only prefixes.
-        None is dropped for starting with another, because on a newer node a key matches only itself."""
+        """Return a tail request's prefixes, which include the exact keys for nodes that know only prefixes.
+        Items that start with an exact key are kept, because on a newer node that key matches only itself."""
         return tuple(sorted([*self.prefixes, *self.keys]))
 
     def of(self, commits: Sequence[Commit]) -> Sequence[Commit]:

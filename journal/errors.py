@@ -144,7 +144,7 @@ class SpaceFull(JournalError):
     """
 
     def __init__(self, node: NodeId, free: int | None, reserve: int) -> None:
-        """``free`` and ``reserve`` are bytes. If another node reports this: None, and its own reserve."""
+        """``free`` and ``reserve`` are the reporting node's, in bytes; ``free`` is None for a peer's disk."""
         left = "" if free is None else f" {free} bytes are free, disk_reserve_bytes={reserve};"
         super().__init__(
             f"the disk of node {node} is full:{left} writes that add data are refused; deletes, compaction"

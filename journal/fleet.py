@@ -12,29 +12,27 @@ if TYPE_CHECKING:
 
 SIZE_MAX, DECAY = 5_000, 0.9
 CLIENTS_PER_TTL_S = 50
-"""A lease's TTL grows by 1 s per this many clients, to bound renewals and let all reconnect in time."""
+"""Agents' lease TTL grows by 1 s per this many agents, to bound renewals and let all reconnect in time."""
 MOVES_PER_S = 200
-"""Clients that may fail over to another node per second: all can within a quarter of the lease TTL."""
+"""Target rate at which clients fail over to another node; all can do so within a quarter of a lease TTL."""
 SLOWDOWN_DOWN, SLOWDOWN_MAX = 2, 64
-"""The largest divisors of ``MOVES_PER_S`` while no node responds: if the nodes are down, and if they are
-overloaded. ``Fleet.longest_wait_s`` caps the resulting wait."""
+"""Limits on the factor by which clients slow their reconnection attempts while no node responds: the first if
+the nodes are down, the second if they are overloaded. ``Fleet.longest_wait_s`` caps the resulting wait."""
 WINDOW_S_MAX = 400.0
 TRIES_PER_TTL = 3
 HANDSHAKE_S = 20.0
 """Timeout, on both sides, of a TLS handshake that the node has agreed to start."""
 DEFERRAL_S_MAX = 30.0
 SIZE_ASSUMED = 25
-"""Fleet size assumed by a client that has seen only overloaded nodes so far, as after a power cut."""
+"""Number of clients to assume for backoff if only overloaded nodes were seen so far, as after a power cut."""
 TTL_S_DEFAULT = 10.0
-"""TTL of an agent's lease, unless the fleet is so large that it needs a longer one."""
+"""TTL of an agent's lease, unless there are so many agents that they need a longer one."""
 TTL_SLACK = 1.5
 
 
 def longest_backoff_s(size: int) -> float:
-    """Return the longest backoff from overloaded nodes for a client in a fleet of ``size``.
-
-    Clients of 1.0.0 sleep this long. Later ones retry sooner, but a node may tell them to wait several times.
-    """
+    """Return the longest time that each of ``size`` clients backs off from overloaded nodes. Clients of
+    release 1.0.0 sleep this long. Later ones retry sooner, but a node may tell them to wait several times."""
     return min(size / MOVES_PER_S * SLOWDOWN_MAX, WINDOW_S_MAX)
 
 
@@ -43,16 +41,16 @@ class Fleet:
     size: float = 0.0
     """The estimated number of clients in low-traffic mode; 0 if this client is not one."""
     generation: int = 0
-    """A number from lease renewals that changes with the members or the CAs; 0 if nodes do not report it."""
+    """A number in lease renewal responses that changes when the members or CAs do; 0 if not reported."""
     slowdown: int = 0
     """The current backoff factor; 0 while nodes respond."""
     is_known: bool = False
 
     def learn(self, status: NodeStatus, *, is_proxied: bool = False) -> None:
-        """Estimate the number of clients from a node's counts: each has one lease and several tails.
+        """Estimate the number of clients in low-traffic mode (agents) from a node's lease and tail counts.
 
-        The estimate decays slowly, because an outage hides clients just when their number matters. Behind a
-        proxy no tail is in low-traffic mode, so all tails count."""
+        Each has one lease and several tails. The estimate decays slowly, because an outage hides clients just
+        when their number matters. Behind a proxy no tail is in low-traffic mode, so all tails count."""
         tails = status.quiet_tails or (status.tails if is_proxied else 0)
         self.size = max(self.size * DECAY, min(status.leases, tails, SIZE_MAX))
         self.is_known = True
@@ -73,9 +71,8 @@ class Fleet:
     def longest_wait_s(self) -> float:
         """Return the longest time between two connection attempts, unless a node requests a delay.
 
-        A sleeping client cannot know that an outage has ended, and from then on its lease TTL runs. A client
-        that has never reached a node has no lease.
-        """
+        It is a fraction of the lease TTL, which starts to run when an outage ends, even if the client is
+        still asleep. A client that has never reached a node has no lease, so it may wait longer."""
         return self.scaled_ttl_s(TTL_S_DEFAULT) / TRIES_PER_TTL if self.is_known else WINDOW_S_MAX
 
     def longest_deferral_s(self) -> float:
@@ -83,18 +80,19 @@ class Fleet:
         return (TRIES_PER_TTL - 1) * self.longest_wait_s()
 
     def interval_s(self, usual_s: float, per_s: float) -> float:
-        """Return the per-client interval that limits the whole fleet to ``per_s`` calls per second."""
+        """Return ``usual_s``, lengthened if needed so that all clients together make ``per_s`` calls/s."""
         return max(usual_s, self.size / per_s)
 
     def response_timeout_s(self, usual_s: float) -> float:
-        """Scale a response timeout to the fleet, lest all clients leave a busy node and overload the next."""
+        """Lengthen a timeout with the client count, so they don't all leave a busy node and swamp another."""
         return self.interval_s(usual_s, MOVES_PER_S)
 
     def scaled_ttl_s(self, least_s: float) -> float:
         return self.interval_s(least_s, CLIENTS_PER_TTL_S)
 
     def suits(self, ttl_s: float, least_s: float) -> bool:
-        """Return whether a lease's TTL still fits the fleet's size, roughly: replacing it costs 3 writes."""
+        """Return whether a lease's TTL is close enough to ``scaled_ttl_s``, the ideal for the current number
+        of clients, to keep the lease. Some slack is allowed, because replacing a lease costs 3 writes."""
         scaled_ttl_s = self.scaled_ttl_s(least_s)
         if self.size * TTL_SLACK < least_s * CLIENTS_PER_TTL_S:
             return ttl_s == least_s

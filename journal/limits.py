@@ -68,8 +68,8 @@ class Limits:
     offer_operations_max: int = 1_024
     """Conditions plus mutations in one offer."""
     offer_result_bytes_max: int = 48 * 1024 * 1024
-    """Bytes that one offer computes: the whole value after each ``adjust`` and ``set``, and the keys that its
-    ranges delete. Over it the offer is rejected with ``LIMIT``; put many members into one mutation."""
+    """Limit on the bytes that one offer computes: the whole value after each ``adjust`` and ``set``, and the
+    keys its ranges delete. Beyond it the verdict is ``LIMIT``; put many set members in one mutation."""
     offer_replaced_bytes_max: int = 256 * 1024 * 1024
     """Bytes of existing values that one offer may overwrite or delete; else it is rejected with ``LIMIT``."""
 
@@ -83,13 +83,13 @@ class Limits:
     """Size of one log entry; it must hold the largest client batch."""
 
     entry_work_max: int = 4_096
-    """Estimated CPU cost of folding one log entry, in plain puts (``journal.space.work``); the default takes
-    about 25 ms. A single offer may exceed it."""
+    """Limit on the estimated CPU cost of folding one log entry, in units of one put (``journal.space.work``).
+    The default takes about 25 ms. A single offer may exceed it."""
     turn_work_max: int = 2_048
-    """CPU cost, in plain puts, of checking or folding entries in one iteration of a node's loop. After this
-    much, it handles peer messages and timers before it begins another entry."""
+    """CPU budget, in units of one put, for checking or folding entries in one iteration of a node's loop.
+    After this much, it handles peer messages and timers before it begins another entry."""
     arrivals_work_max: int = 8_192
-    """CPU cost, in plain puts, of validating batches between two loop iterations; further batches wait."""
+    """CPU budget, in units of one put, for validating client batches per loop iteration; the rest wait."""
     turn_answers_max: int = 1_000
     """Peer messages handled, and responses sent to clients, in one iteration of a node's loop."""
 

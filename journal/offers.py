@@ -426,7 +426,7 @@ class RawBatch(NamedTuple):
     data: bytes
     """The exact bytes that go into the log entry."""
     work: int = 0
-    """The estimated CPU cost of folding the offers, in plain puts (``journal.space.work``)."""
+    """The estimated CPU cost of folding the offers, in units of one put (``journal.space.work``)."""
 
 
 def pack_raw_offers(batch: RawBatch, offers: Iterable[Sequence[Any]]) -> bytes:

@@ -196,7 +196,8 @@ class _Attempts:
         self._deadline += seconds
 
     def is_reachable(self, endpoint: str) -> bool:
-        """Guess whether a leader is reachable. An address that was not configured may be behind a proxy."""
+        """Guess whether the leader at ``endpoint`` can be reached directly: it has not been failing for long,
+        and it is a configured endpoint, since any other may be behind a proxy."""
         now = time.monotonic()
         return endpoint in self._endpoints and now - self._failing_since.get(endpoint, now) < OUT_OF_REACH_S
 

@@ -85,7 +85,6 @@ class Counters:
     """Bytes of snapshot records that peers and clients fetched from this node."""
     snapshot_received_bytes: int = 0
     inbox_dropped: int = 0
-    """Peer messages dropped because the inbox was full."""
     entry_offers: Histogram = field(default_factory=lambda: Histogram(BATCH_BOUNDS))
     """The number of offers in each entry that this node proposed."""
     commit_s: Histogram = field(default_factory=_latencies)
@@ -166,7 +165,6 @@ class LinkStatus:
     why: str = ""
     """The reason why the stream is down, if known."""
     queue_bytes: int = 0
-    """Bytes queued for sending to the peer."""
     dropped: int = 0
     """Messages to the peer that were dropped because the send queue was full."""
     round_trips: Histogram | None = None

@@ -46,7 +46,6 @@ class Door:
 
     @property
     def scheme(self) -> str:
-        """The URL scheme of this port."""
         return "http" if self._access is None else "https"
 
     async def enter(

@@ -8,6 +8,6 @@ from typing import Any
 
 
 def frame(event: Mapping[str, Any]) -> bytes:
-    """Frame an event as one line of ASCII JSON. Send it as one HTTP chunk: some clients require all that."""
+    """Return an event as its length and one line of ASCII JSON. Some clients need it in one HTTP chunk."""
     data = json.dumps(event, separators=(",", ":")).encode("ascii")
     return b"%d\n%s" % (len(data), data)

@@ -31,7 +31,7 @@ from journal.util.open_files import ConnectionPool, allowed
 RECEIVE_BYTES = 64 * 1024
 CLOSE_TIMEOUT_S = 1.0
 OVERFLOW_MAX = 128
-"""Connections beyond ``connections_max`` that may await their first request; a new one evicts the oldest."""
+"""Limit on extra connections, beyond ``connections_max``, yet to send a request. The oldest is evicted."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,7 +42,7 @@ class Limits:
     """Limit on open connections. A further one evicts an idle one; if all are busy, its request gets 503."""
     files_share: float = 0.1
     """The fraction of the process's file descriptors (``journal.util.open_files``) that connections may use.
-    Those waiting beyond ``connections_max`` may use a quarter as many again."""
+    Extra connections that have not yet sent a request may use a further 25% of that."""
     head_bytes_max: int = 16 * 1024
     body_bytes_max: int = 16 * 1024
     larger_bodies: tuple[tuple[str, str, int], ...] = ()

@@ -26,7 +26,7 @@ ERRORS_MAX = 10
 PREFIXES_MAX = 64
 """Maximum key prefixes that a node reports as tailed by clients that predate heartbeats; shortest first."""
 LEVEL, FIRST_LEVEL = 2, 1
-"""Feature levels tell which records a process understands: that of 1.0.0, and of releases that send none."""
+"""Feature levels (which record types a process understands) of release 1.0.0, and of those reporting none."""
 LATEST_LEVEL = 3
 """The feature level of this release. Raise it when adding records that earlier programs would misread."""
 
@@ -43,7 +43,7 @@ class Heartbeat(NamedTuple):
     errors: tuple[str, ...] = ()
     """The items that the process's control loops fail to reconcile, each with its error."""
     level: int = 0
-    """Which records the process understands (``LATEST_LEVEL``); 0 if the node is too old to record that."""
+    """The process's feature level: which record types it understands. 0 if the node is too old to keep it."""
 
 
 class Heartbeats:

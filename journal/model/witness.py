@@ -38,9 +38,9 @@ MD_HISTORY = "synod-history"
 """The metadata key for the history that the caller expects."""
 
 FOLDERS_MAX = 9
-"""Maximum data directory ids in a history id, those of the newest nodes. A restore mark counts as one."""
+"""Limit on the data directory ids in a history id; the newest nodes' are kept. A restore's id uses one."""
 _MARK_BASE = 5_000_000_000
-"""A restore mark takes a node id's place in a history id, as this plus the Unix time: above any node id."""
+"""Added to a restore's Unix time to give the number, above any node id, that lists it in a history id."""
 MARKED_AT_MAX = 10**10 - 1 - _MARK_BASE
 """The latest restore time that a history id's ten digits can hold, in the year 2128."""
 _PREFIX_BYTES = 4

@@ -21,7 +21,7 @@ class Keys(Protocol):
 
 
 class Workload:
-    """An application's hints to a node about full disks and compaction. Subclass it; the base gives none."""
+    """Base class for telling a node which writes to allow on a full disk, and which history to keep."""
 
     def is_urgent(self, key: bytes, *, exists: bool) -> bool:
         """Return whether ``key`` may be written on a full disk, because it stops work or frees resources."""

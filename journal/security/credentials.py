@@ -26,7 +26,7 @@ from journal.util.endpoints import endpoint_of
 OWN = "identity.pem"
 TRUSTED = "trusted.pem"
 UNLISTED = "unlisted"
-"""A marker file in an identity issued offline; removed once a command has introduced it to the journal."""
+"""Marker file in the directory of an identity issued offline, until it is registered in the journal."""
 ALPN = ("h2", "http/1.1")
 
 
@@ -101,7 +101,6 @@ class Credentials:
         return self._contexts[name]
 
     def pem_files(self) -> PemFiles:
-        """Return the current contents of the identity's files."""
         self._refresh()
         if self._pem_files is None:
             self.client_context()  # which validates them

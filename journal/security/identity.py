@@ -23,8 +23,8 @@ _NAME: Final = re.compile(rf"[A-Za-z0-9][A-Za-z0-9._-]{{0,{NAME_MAX - 1}}}")
 _CLUSTER: Final = re.compile(r"[A-Za-z0-9._~-]{1,255}")
 
 OWNED_LEASE: Final = 1 << 52
-"""Lease ids owned by an identity range from this to twice this, so that JSON parsers read them exactly.
-Anonymous clients' lease ids are below it."""
+"""The lowest lease id that an identity can own; anonymous clients' ids are below it. Owned ids end at twice
+this (2**53), so that JSON parsers read them exactly."""
 _RANDOM_BITS: Final = 26
 
 

@@ -35,8 +35,8 @@ NOBODY = Caller()
 
 
 class Policy(Protocol):
-    """Authorization rules. Each ``may_`` method returns "" to allow, or a reason that names the caller, the
-    action and the required role. Details go in parentheses; reasons that differ only there are one kind."""
+    """Authorization rules. Each ``may_`` method returns "" to allow, or a reason naming the caller, action
+    and required role. Details go in parentheses, which are ignored when deduplicating logged reasons."""
 
     def may_offer(self, caller: Caller, offers: Sequence[Any], read: Read) -> str:
         """Authorize these offers, given in validated raw form (``journal.offers``)."""
@@ -59,7 +59,7 @@ class Policy(Protocol):
         ...
 
     def is_routine(self, caller: Caller, name: bytes) -> bool:
-        """Return whether the caller decrypts secrets like ``name`` so often as to flood the audit log."""
+        """Return whether the caller's decryptions of the secret ``name`` are too frequent to be audited."""
         ...
 
 

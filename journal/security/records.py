@@ -27,7 +27,7 @@ ISSUED: Final = b"identity/issued/"
 REVOKED: Final = b"identity/revoked/"
 TOKENS: Final = b"identity/token/"
 BINDINGS: Final = b"identity/clusters/"
-"""Key prefix, followed by ``ROLE/NAME``: the ECS clusters that an identity is limited to. For the policy."""
+"""Key prefix (then ``ROLE/NAME``) of the records that restrict an identity to certain ECS clusters."""
 PERMANENT_SERIAL: Final = 1 << 150
 """Revoking the serials below this revokes an identity permanently: no renewal can get a higher one."""
 

@@ -38,8 +38,8 @@ NOTHING = Slot(0)
 STALL_RETRIES = 10
 """After this many retry intervals without a response, switch to another peer that has a snapshot."""
 TRIAL_RETRIES, TRIAL_BYTES = 5, 1_000_000
-"""Switch peers if a transfer has fewer bytes than this after this many retry intervals, but only once per
-peer: the local link may be slow."""
+"""A snapshot download that gets less than ``TRIAL_BYTES`` in ``TRIAL_RETRIES`` retry intervals moves to
+another peer. Each peer is dropped this way only once, since the slow link may be this node's own."""
 
 UNWRITTEN_MAX = 2
 """Snapshot chunks held in memory: one is written while the next one is fetched."""
@@ -50,13 +50,11 @@ class Host(Protocol):
 
     @property
     def chosen(self) -> Slot:
-        """The end of the node's chosen prefix."""
+        """The slot up to which this node knows every slot to be chosen."""
         ...
 
     @property
-    def peers(self) -> list[NodeId]:
-        """The ids of the cluster's members other than this node."""
-        ...
+    def peers(self) -> list[NodeId]: ...
 
     def send(self, to: NodeId, message: Message) -> None: ...
 
@@ -65,8 +63,8 @@ class Host(Protocol):
         ...
 
     def begin_install(self, end: Trailer, marker: Write, written: Callable[[], None]) -> None:
-        """Queue the fsync of ``marker``, which commits the node to the snapshot, after pending Paxos writes.
-        At once stop folding and advance Paxos to ``end.slot``, so that it stores no values up to there."""
+        """Commit the node to installing a snapshot: write and fsync ``marker`` after pending Paxos writes.
+        Stop folding now, and advance Paxos to ``end.slot`` so that it stores no values up to there."""
         ...
 
     def pin_read_view(self) -> None:

@@ -135,7 +135,7 @@ class Trailer(NamedTuple):
     ballot: Ballot
     """The sender's promised ballot, which is at or above any at which a slot up to ``slot`` was chosen."""
     memberships: tuple[tuple[Slot, Membership], ...]
-    """(first slot it governs, membership) for the slots after ``slot``, oldest first."""
+    """The memberships in force after ``slot``, oldest first, each as (its first slot, membership)."""
 
     def history(self, first: Membership) -> tuple[tuple[Slot, Membership], ...]:
         """Return the memberships that Paxos needs to start at this snapshot. ``first``: the initial one."""

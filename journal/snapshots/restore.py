@@ -68,7 +68,8 @@ RESTORED_LEASE_TTL_MS = 60_000
 RAISE_BY = 1_000_000_000
 """More revisions than a journal adds between two backups: eleven days at a thousand offers per second."""
 REVISIONS_A_SECOND = 100_000
-"""More revisions per second than a journal can sustain. Times the Unix time, it is still exact as a float."""
+"""A commit rate that no journal can sustain. A restore that keeps the cluster id starts at this times the
+Unix time, which is above any revision of the lost history and still exact as a float."""
 
 _PAGE_KEYS = 1_000
 

@@ -24,8 +24,8 @@ from journal.storage.state import State, read_state
 from journal.types import Ballot, NodeId, Slot
 
 IN_USE_SHARE = 1 / 12
-"""A snapshot requested within this fraction of ``snapshot_idle_s`` is kept open, whatever progress its
-requester reports: a peer that is still installing a snapshot already reports its slot as chosen."""
+"""A snapshot read within the last ``IN_USE_SHARE * snapshot_idle_s`` seconds stays open even if its reader
+seems caught up: a peer that is still installing a snapshot already reports its slot as chosen."""
 
 _BALLOT = Struct(">QI")  # as in ``storage.log``
 

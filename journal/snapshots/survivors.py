@@ -34,7 +34,7 @@ class Survivor:
     lost: Sequence[LostValue] = ()
     """Slots above ``applied`` whose accepted value is corrupt."""
     memberships: Sequence[tuple[Slot, Membership]] = ()
-    """(first slot it governs, membership), oldest first."""
+    """The cluster memberships that the node knows, oldest first, each as (its first slot, membership)."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -89,7 +89,6 @@ class Report:
     facts: dict[str, object] = field(default_factory=dict)
     records: int = 0
     checked: list[str] = field(default_factory=list)
-    """Descriptions of the checks performed."""
     skipped: list[str] = field(default_factory=list)
     """The checks that were skipped, with reasons."""
     findings: list[str] = field(default_factory=list)

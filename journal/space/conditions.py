@@ -21,7 +21,7 @@ from journal.space.record import MODIFIED, VERSION, Stored
 from journal.space.work import ROWS_TOGETHER, Steps
 
 EARLY_WORK_MAX: Final = 1_024
-"""The most work (``journal.space.work``) that the leader spends on an offer's ranges before proposing."""
+"""CPU budget, in units of one put, for the leader's check of an offer's ranges before it proposes it."""
 
 
 class ChangedKeys:
@@ -132,7 +132,7 @@ class Conditions:
         return None
 
     def _changed_recently(self, at: int, start: bytes, end: bytes) -> Steps[bytes | None]:
-        """Return the range's lowest key modified after ``at``, which the index of recent keys must cover."""
+        """Return the range's lowest key modified after ``at``, from ``RecentKeys``, which must cover it."""
         changed = self._changed.within(start, end)
         key: bytes | None = None
         for candidate in changed:

@@ -437,7 +437,7 @@ class Space:
 
     def seen(self, client: bytes, sequence: int, base: int | None = None) -> Verdict | None:
         """Return the verdict if the offer id (``client``, ``sequence``) was already decided, else None.
-        ``EXPIRED`` means that it is no longer remembered; for an unknown client, that needs ``base``."""
+        ``EXPIRED`` means the verdict was discarded; if the session was evicted, only ``base`` can show it."""
         return self._sessions.find(client, sequence, base)
 
     def outcome(self, client: bytes, sequence: int, base: int | None = None) -> Verdict | None:
@@ -548,7 +548,7 @@ class Space:
 
     @property
     def forgotten_floor(self) -> int:
-        """The lowest base revision that is accepted from a client without a session."""
+        """Offers without a session expire if their ``base`` revision is below this: they may be repeats."""
         return self._sessions.forgotten_floor
 
     @property

@@ -12,7 +12,7 @@ from journal.errors import RecordDamaged
 from journal.storage.records import NUMBER, verify_checksum
 
 Stored = tuple[int, int, int, int, bytes, int]
-"""A key's version in memory: a tuple, because the fold creates one per mutation. Its indexes follow."""
+"""A key's version in memory, indexed by the constants below. A tuple, as the fold makes one per mutation."""
 CREATED: Final = 0
 """The revision that created the key."""
 MODIFIED: Final = 1

@@ -17,13 +17,13 @@ from journal.storage.records import CHECKSUM_BYTES, CURRENT
 
 HEAD_NUMBERS: Final = HEAD_BYTES // 8
 PREFIX_WORDS: Final = (CHECKSUM_BYTES + HEAD_BYTES) // 4
-"""Size of a stored record's prefix (checksum and ``HEAD``), in 4-byte words."""
+"""Size of a stored record's checksum and fixed-size metadata (``HEAD``), in 4-byte words."""
 ABSENT_PAYLOAD: Final = bytes(HEAD_BYTES)
 """Placeholder payload for a key without a record."""
 OVERHEAD_BYTES: Final = len(CURRENT) + CHECKSUM_BYTES + HEAD_BYTES
-"""Storage overhead of a record, in addition to its key, trail and value."""
+"""Bytes of a stored record besides its key, its value and its pointers to earlier versions."""
 VALUE_START: Final = [0, *(HEAD_BYTES + 8 * count for count in range(64))]
-"""Offset of the value in a stored version, indexed by the number of one bits in its ``record.ORDINAL``."""
+"""Offset of the value in a stored version, by the one bits in ``ORDINAL``, which set its header's size."""
 
 BATCH_ROWS_MAX: Final = 64
 """Maximum records per read from storage. It bounds the over-read when large records follow small ones."""
@@ -99,7 +99,7 @@ class _Rows:
 
 
 def _heads(payloads: list[bytes]) -> bytes:
-    """Return the concatenated ``HEAD`` prefixes of ``payloads``. A truncated payload shortens the result."""
+    """Return the fixed-size metadata of ``payloads``, joined. A truncated payload shortens the result."""
     return b"".join([payload[:HEAD_BYTES] for payload in payloads])
 
 

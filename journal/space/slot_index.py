@@ -16,7 +16,7 @@ class SlotIndex:
     """The journal's revision after each of a run of slots, used to find the slot of a revision."""
 
     def __init__(self, first: Slot, base: Revision) -> None:
-        """``base``: the journal's revision before ``first``."""
+        """Create an empty index that starts at slot ``first``; ``base`` is the revision before that slot."""
         self.first = first
         self.base = base
         self._after = array("Q")

@@ -49,9 +49,9 @@ from journal.types import Slot
 
 SLOT_BYTES: Final = 1024
 VERSION_BYTES: Final = 128
-"""The cost of replaying a slot, and a deferred version, at restart, in equivalent bytes of log."""
+"""The restart cost of replaying one slot (``SLOT_BYTES``) and one deferred key write, in bytes of log."""
 SETTLED_PER_SLOT_MAX: Final = 4_096
-"""Limit on the earlier slots' deferred writes that are stored with one slot. A slot's are never split."""
+"""Limit on earlier slots' deferred key writes added to one slot's batch; checked only between slots."""
 
 Records = list[tuple[bytes, Stored]]
 """Current versions to be stored, with their keys."""
@@ -78,7 +78,7 @@ class DeferredWrites:
     """Current key versions that are not yet written to storage, and the queue of slots that made them."""
 
     def __init__(self, bytes_max: int) -> None:
-        """Once the queued slots' total ``cost`` exceeds ``bytes_max``, the oldest ones' writes are issued."""
+        """``bytes_max`` bounds the replay at restart: beyond it, the oldest deferred writes are issued."""
         self.records: dict[bytes, Stored] = {}
         """The deferred versions by key, including those whose write is issued but not yet flushed."""
         self.settled = Slot(0)
@@ -174,7 +174,7 @@ def read_unstored(view: Reader, state: State) -> tuple[list[UnsettledSlot], dict
 
 
 def missing_pages(view: Reader, state: State) -> Iterator[RecordDamaged]:
-    """Yield an error if storage does not hold as many ``older.Page`` records as ``state.pages`` says."""
+    """Yield an error if the count of superseded-version records (``older.Page``) is not ``state.pages``."""
     key = number_key(OUTCOME, state.settled + 1)
     raw = view.get(key)
     if raw is not None:

@@ -69,7 +69,7 @@ from journal.types import Revision, Slot
 from journal.versions import Record as Record
 
 CACHED_PER_SLOT_MAX: Final = 16_384
-"""``Space.fold_in_steps`` caches a slot's new records only up to this many: the copying cannot pause."""
+"""Limit on the new records that an incrementally folded slot copies to the cache, as that cannot pause."""
 
 Superseded = tuple[bytes, int, Stored]
 """(key, the revision that overwrote or deleted the record, the record)."""
@@ -178,7 +178,7 @@ class Versions:
         return self.young.get(key) or self.load(key)
 
     def load(self, key: bytes) -> Stored:
-        """Return the current record of a key that is not in the ``young`` cache, and add it there."""
+        """Return the current record of a key that missed the cache's young generation, and add it there."""
         record = self._old.pop(key, None)
         if record is None:
             record = self._stored(key)

@@ -22,8 +22,8 @@ OFFER: Final = 4
 OPERATION: Final = 3
 """Cost of a condition, a mutation, or each key that one of them touches."""
 UNKNOWN: Final = 1 << 40
-"""A marker larger than any real cost, added if the cost depends on the state (``Space.work_of``): for
-range conditions, deletions by range or lease, and read-modify-write mutations."""
+"""A huge sentinel added to an offer's cost if the true cost depends on stored data (``Space.work_of``), as
+for range conditions, deletions by range or lease, and read-modify-write mutations."""
 VALUE_BYTES: Final = 256
 """A read-modify-write mutation costs one unit per this many bytes of the value."""
 

@@ -102,7 +102,7 @@ class Ballast:
             return False
 
     def _own_and_free_bytes(self) -> int:
-        """Return the part of the disk that other programs do not use, root's reserve included."""
+        """Return the disk's free bytes, including root's reserve, plus the size of this data directory."""
         usage, blocks = shutil.disk_usage(self._path), 0
         for file in self._path.parent.iterdir():
             with suppress(FileNotFoundError):
@@ -110,7 +110,7 @@ class Ballast:
         return usage.total - usage.used + blocks * 512
 
     def is_probe_free(self) -> bool:
-        """Return whether ``release`` can test for a filling disk without giving up reserved space."""
+        """Return whether ``release`` can detect another program filling the disk and keep the file whole."""
         with suppress(OSError):
             return not self.size or shutil.disk_usage(self._path).free >= PROBE_BYTES
         return True

@@ -53,8 +53,8 @@ WRITE_BUFFER_BYTES_MIN, WRITE_BUFFER_BYTES_MAX = 20 * 1024 * 1024, sizing.WRITE_
 """Each node picks a random memtable size in this range when it opens. Nodes write the same data, so equal
 memtables would all flush at once and slow the fsyncs of a whole quorum (by 60 ms when measured)."""
 BLOCK_CACHE_BYTES = 64 * 1024 * 1024
-"""Used only for compressed blocks from earlier versions: LevelDB memory-maps its tables and does not cache
-uncompressed blocks. 1 MB and 256 MB performed the same."""
+"""Size of LevelDB's block cache. It holds only compressed blocks, written by earlier releases: LevelDB
+memory-maps its tables and does not cache uncompressed blocks. 1 MB and 256 MB performed the same."""
 OPEN_FILES_MAX = 512
 BLOOM_FILTER_BITS = 10
 """Most lookups of a new key find nothing. Ten bits per key keep 99% of them from reading the disk."""

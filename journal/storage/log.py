@@ -75,7 +75,7 @@ class Recovery(NamedTuple):
     accepted: tuple[AcceptedValue, ...]
     """Every accepted value above the applied slot, in slot order; there may be gaps."""
     memberships: tuple[tuple[Slot, Membership], ...]
-    """(first slot it governs, membership), oldest first; never empty."""
+    """The cluster's memberships, oldest first, each as (its first slot, membership); never empty."""
     lost: tuple[LostValue, ...] = ()
     """The slots above the applied slot whose value is corrupt."""
     repair_writes: tuple[Write, ...] = ()
@@ -189,7 +189,7 @@ class LogStore:
         raise RecordDamaged(number_key(MEMBERSHIP, chosen), "in both copies, and it is not in the log")
 
     def writes_for(self, effects: Effects) -> list[Write]:
-        """Encode the promise and accepted values as writes. Fsync them before sending ``send_durable``."""
+        """Return the writes for a Paxos step's promise and accepted values. Fsync before ``send_durable``."""
         writes: list[Write] = []
         if effects.promised is not None:
             writes.extend(_promise_writes(effects.promised))

@@ -23,7 +23,7 @@ from journal.types import NodeId
 
 _ENTRY = Struct(">QQ")
 _MAINTENANCE = 0
-"""Stands in for a process start's id, for batches that offline tools write while the node is stopped."""
+"""The run id under which batches are counted if an offline tool writes them while the node is stopped."""
 
 Entries = tuple[tuple[int, int], ...]
 """(random id of a process start, number of synced batches), oldest first."""
@@ -54,7 +54,7 @@ def maintenance_writes(storage: Storage) -> list[Write]:
 
 
 def load_known(storage: Storage) -> dict[NodeId, Entries]:
-    """Return how many batches each member is known to have synced, per start. Raises ``RecordDamaged``."""
+    """Return each member's known count of synced batches per process start. Raises ``RecordDamaged``."""
     records = storage.iterate(KNOWN, family_end(KNOWN))
     return {NodeId(number_of(key)): entries(key, raw) for key, raw in records}
 

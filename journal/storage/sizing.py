@@ -37,7 +37,7 @@ def step_bytes(capacity: int) -> int:
 
 
 def top_bytes_max(capacity: int) -> int:
-    """Return the usual size of LevelDB's levels 0 and 1: four write buffers, 10 MiB, and 2 for rounding."""
+    """Return the usual size of LevelDB's levels 0 and 1: four write buffers + 10 MiB + 2 MiB for rounding."""
     return 4 * write_buffer_bytes_max(capacity) + 12 * MIB
 
 

@@ -33,9 +33,9 @@ class State(NamedTuple):
     recent_floor: int
     """The index of recently changed keys covers all changes after this (``journal.space.recent``)."""
     settled: Slot
-    """The stored key records reflect all slots up to this one (see ``space.unstored``)."""
+    """Key writes are stored for all slots up to this one; later ones may be deferred (``space.unstored``)."""
     pages: int
-    """The number of ``journal.space.older.Page`` records after slot ``settled``, to detect a lost one."""
+    """Count of superseded-version records (``older.Page``) after slot ``settled``, to detect a lost one."""
 
     def with_checksum(self) -> bytes:
         """Return the value to store under ``STATE``."""

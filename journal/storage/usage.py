@@ -111,7 +111,6 @@ class Usage:
         return ranges if swept is None else [*ranges, (HISTORY, verify_checksum(SWEPT, swept))]
 
     def history_bytes(self) -> int:
-        """Return the size of the uncompacted history."""
         compacted = self._state.compacted
         index = bisect_left(self._slots, compacted + 1, key=self._revision_after)
         return self._log_bytes(self._slots.start + index) + self._versions_bytes(compacted)

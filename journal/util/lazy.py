@@ -26,7 +26,7 @@ _GENERATED_WITH: dict[str, dict[str, bool]] = {
     **{name: {} for name in ("__dataclass_params__", "__getstate__", "__setstate__")},
     **({"__replace__": {}} if sys.version_info >= (3, 13) else {}),
 }
-"""For each attribute that the standard ``dataclass`` generates, the options that generate little else."""
+"""By attribute: the ``dataclasses.dataclass`` options that generate it with as little else as possible."""
 _OWN_METHODS = frozenset((*_GENERATED_WITH, "__setattr__", "__delattr__", "__slots__"))
 _NO_FIELDS = ("ClassVar", "InitVar", "KW_ONLY")
 
@@ -79,7 +79,7 @@ class _Deferred:
 
 
 def _change_frozen(self: Any, name: str, *value: object) -> None:
-    """Set or delete an attribute of a frozen instance; allowed only for non-fields of a plain subclass."""
+    """A frozen dataclass's setattr and delattr: raise, except for a plain subclass's own attributes."""
     from dataclasses import FrozenInstanceError
 
     if name in self.__dataclass_fields__ or "__dataclass_fields__" in vars(type(self)):

@@ -48,7 +48,7 @@ def budget(files: int) -> int:
 
 
 def allowed(configured: int, share: float) -> int:
-    """Return a configured connection limit, capped at the fraction ``share`` of the process's ``budget``."""
+    """Return the ``configured`` connection limit, capped at ``share`` of the files left for connections."""
     return min(configured, max(2, int(budget(limit()) * share)))
 
 
