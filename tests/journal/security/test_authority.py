@@ -47,7 +47,7 @@ def test_serials_increase_even_if_the_clock_goes_back():
     assert x509.load_pem_x509_certificate(signed).serial_number > ahead
 
 
-def test_certificate_lifetime_warns_in_its_last_fifth_and_after_expiry(tmp_path):
+def test_certificate_raises_an_alarm_in_the_last_fifth_of_its_lifetime_and_after_expiry(tmp_path):
     life = made(tmp_path, Authority.new("prod"), life=timedelta(days=90)).life
     assert abs(life.made_at - time.time()) < 60
     assert life.alarm("agent/a1", life.made_at + 0.79 * life.lasts_s) == ""

@@ -119,13 +119,13 @@ def test_recovery_stops_where_the_highest_ballot_value_may_be_corrupt() -> None:
         (1, (1,), ()),
     ],
 )
-def test_missing_voters_are_reported_only_if_they_form_a_quorum(
+def test_recovery_reports_lost_voters_only_if_they_form_a_quorum(
     voters: int, there: tuple[int, ...], others: tuple[int, ...]
 ) -> None:
     known = [(Slot(1), Membership(members(*range(1, voters + 1))))]
     assert could_agree_without([NodeId(node) for node in there], known, Slot(9)) == others
 
 
-def test_pending_membership_counts_when_checking_for_a_missing_quorum() -> None:
+def test_recovery_reports_lost_nodes_that_form_a_quorum_of_a_membership_not_yet_in_effect() -> None:
     known = [(Slot(1), Membership(members(1, 2))), (Slot(20), Membership(members(1, 2, 3, 4, 5)))]
     assert could_agree_without([NodeId(1), NodeId(2)], known, Slot(9)) == (3, 4, 5)

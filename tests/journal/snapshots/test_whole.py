@@ -348,7 +348,7 @@ def test_unreadable_record_fails_the_snapshot_instead_of_truncating_it() -> None
 # -- views ------------------------------------------------------------------------------------------------
 
 
-def test_fully_sent_snapshot_stays_open_until_another_requester_needs_its_place() -> None:
+def test_fully_sent_snapshot_stays_open_until_a_new_request_hits_the_open_snapshot_limit() -> None:
     server = Server(some_world().storage, Limits(snapshot_views_max=2), FIRST, 32)
 
     def is_served(asker: int) -> bool:

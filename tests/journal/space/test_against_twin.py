@@ -74,7 +74,7 @@ def test_healthy_and_crashing_nodes_agree_with_the_reference_model_on_random_off
 
 @pytest.mark.slow
 @pytest.mark.parametrize("examples", [20, long(150)])
-def test_offers_of_evicted_sessions_expire_as_in_model(
+def test_offers_of_evicted_sessions_expire_as_in_the_reference_model(
     examples: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sessions, "FOLD_SESSIONS_MAX", 2)

@@ -66,7 +66,7 @@ def test_delayed_copy_of_withdrawn_offer_is_not_applied_after_eviction(
     assert world.space.revision == 1
 
 
-def test_withdrawn_offer_is_wrongly_applied_if_eviction_expires_one_revision_too_few(
+def test_cancelled_offer_would_be_applied_if_session_eviction_set_its_expiry_revision_one_lower(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Demonstrate the counterexample in the docstring of ``journal.space.sessions``."""
@@ -82,7 +82,7 @@ def test_withdrawn_offer_is_wrongly_applied_if_eviction_expires_one_revision_too
     assert world.offer(put(), client=b"x", first=1, acked=1, base=1) == [2], "applied despite the withdrawal"
 
 
-def test_new_client_is_admitted_once_the_revision_passes_that_of_the_evicted_sessions(
+def test_new_clients_offers_expire_after_a_session_eviction_until_the_revision_advances(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("journal.space.sessions.FOLD_SESSIONS_MAX", 1)

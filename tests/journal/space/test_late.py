@@ -160,7 +160,7 @@ def test_snapshot_fails_if_a_key_with_a_deferred_write_has_lost_its_stored_recor
         list(present(world.storage))
 
 
-def test_state_record_uses_format_1_unless_key_writes_are_deferred() -> None:
+def test_state_record_keeps_its_older_format_unless_key_writes_are_deferred() -> None:
     state = State(Slot(7), Revision(5), bytes(32), Revision(2), 1, 3, Slot(7), 0)
     packed = msgpack.unpackb(verify_checksum(STATE, state.with_checksum()))
     assert packed == [1, *state[:6]], "so an older program can read it"

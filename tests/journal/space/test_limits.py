@@ -210,7 +210,7 @@ def test_sessions_are_evicted_when_their_stored_verdicts_exceed_the_total_byte_l
     world.crash()
 
 
-def test_session_eviction_expires_old_offers_of_new_clients_later_in_the_same_entry(
+def test_session_eviction_takes_effect_for_later_batches_of_the_same_log_entry(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("journal.space.sessions.FOLD_SESSIONS_MAX", 2)
@@ -222,7 +222,7 @@ def test_session_eviction_expires_old_offers_of_new_clients_later_in_the_same_en
     world.crash()
 
 
-def test_of_revision_finds_the_slot_and_rejects_future_revisions() -> None:
+def test_slot_lookup_by_revision_finds_the_slot_and_rejects_future_revisions() -> None:
     world = World()
     world.offer(put(), put())
     world.offer(Offer((Delete(b"zz"),), expect=((b"zz", 1),)))

@@ -143,7 +143,7 @@ def test_record_too_short_for_its_pointers_to_earlier_versions_is_reported_as_da
 @pytest.mark.slow
 @examples(50, 500)
 @given(st.lists(offers(), min_size=1, max_size=8).map(tuple), st.sets(st.sampled_from(KEYS), max_size=1))
-def test_fast_path_clears_the_same_batches_for_proposal_compiled_and_interpreted(
+def test_fast_path_conflict_check_before_proposing_is_identical_compiled_and_interpreted(
     interpreted: ModuleType, found: tuple[Any, ...], written: set[bytes]
 ) -> None:
     records = {key: history(3, deleted=False, lease=0) for key in KEYS}

@@ -83,7 +83,7 @@ async def test_data_directory_with_an_unknown_format_version_is_rejected() -> No
         await claim(storage, "memory", cluster="c", node=ONE, create=True)
 
 
-async def test_corruption_of_any_identity_byte_is_detected() -> None:
+async def test_corruption_of_any_byte_of_a_data_directorys_identity_record_is_detected() -> None:
     storage = MemoryStorage()
     await claim(storage, "memory", cluster="c", node=ONE, create=True)
     raw = storage.get(IDENTITY)

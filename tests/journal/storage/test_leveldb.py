@@ -86,7 +86,7 @@ def test_synced_write_survives_a_process_kill(tmp_path: Path) -> None:
     storage.close()
 
 
-def test_size_ignores_a_file_deleted_during_the_scan(tmp_path: Path) -> None:
+def test_disk_usage_ignores_a_file_deleted_while_the_directory_is_listed(tmp_path: Path) -> None:
     storage = LevelDBStorage(tmp_path / "db")
     (tmp_path / "db" / "gone").symlink_to(tmp_path / "nowhere")
     assert storage.size_bytes() > 0

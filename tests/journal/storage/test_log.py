@@ -72,7 +72,7 @@ async def test_promise_and_values_are_recovered(storage: Storage) -> None:
     assert log.recover(Slot(5), FIRST, 32).accepted == ()
 
 
-async def test_effects_without_a_promise_or_accepted_value_produce_no_writes(storage: Storage) -> None:
+async def test_paxos_step_without_a_promise_or_accepted_value_produces_no_writes(storage: Storage) -> None:
     assert LogStore(storage, Limits()).writes_for(Effects()) == []
 
 

@@ -158,7 +158,7 @@ def test_space_reserving_file_does_not_grow_after_a_failed_fsync(tmp_path, monke
     assert Ballast(tmp_path).size == 0
 
 
-def test_fsync_does_not_block_measuring_free_space_and_later_writes_grow_the_reserve_file(
+def test_resizing_the_space_reserving_file_during_an_fsync_leaves_its_growth_to_later_writes(
     tmp_path, monkeypatch
 ):
     free, sizes = [], []
@@ -188,7 +188,7 @@ def test_space_reserving_file_stops_growing_while_a_write_is_waiting(tmp_path, m
         assert Ballast(tmp_path).size == ballast_bytes(storage.capacity_bytes(), 0)
 
 
-def test_shrinking_the_space_reserving_file_to_a_larger_size_changes_nothing(tmp_path):
+def test_shrink_never_grows_the_space_reserving_file(tmp_path):
     ballast = Ballast(tmp_path)
     ballast.resize(3 * MIB)
     ballast.shrink(MIB)
