@@ -24,6 +24,7 @@ _STREAM_MAX = 2**31 - 1
 """The highest stream id. A client uses the odd ones."""
 _UNAVAILABLE, _INTERNAL = 14, 13
 """gRPC status codes."""
+_FAILURE_STATUSES = {str(status): status for status in range(1, 17)}
 
 
 class Failure(NamedTuple):
@@ -134,10 +135,9 @@ class Http2Client(Http2End):
 
     def begin(self) -> None:
         """Send the connection preface, settings and initial window."""
-        windows = {frames.INITIAL_WINDOW_SIZE: STREAM_WINDOW_BYTES}
         self._write(
             frames.PREFACE
-            + frames.settings(windows)
+            + frames.settings({frames.ENABLE_PUSH: 0, frames.INITIAL_WINDOW_SIZE: STREAM_WINDOW_BYTES})
             + frames.window_update(0, RECEIVE_WINDOW_BYTES - frames.DEFAULT_WINDOW_BYTES)
         )
 
@@ -177,8 +177,7 @@ class Http2Client(Http2End):
     def taken(self, call: ClientCall, message: bytes) -> None:
         """Report that a message of a paced response has been consumed."""
         call.untaken -= len(message) + MESSAGE_PREFIX_BYTES
-        if call.stream in self._calls:
-            self._open_window(call)
+        self._open_window(call)
 
     def cancel(self, call: ClientCall) -> None:
         """Cancel a call: reset its stream, and invoke none of its callbacks."""
@@ -304,6 +303,8 @@ class Http2Client(Http2End):
             call.part += data
             for message in frames.messages(call.part):
                 self._hand_on(call, message)
+                if stream not in self._calls:  # the callback has cancelled the call
+                    return
         self._open_window(call)
         if flags & frames.END_STREAM:
             self._end_answered(call, Failure(_INTERNAL, "the reply has no trailers"))
@@ -317,7 +318,7 @@ class Http2Client(Http2End):
     def _open_window(self, call: ClientCall) -> None:
         """Send a window update once half of the stream's window has been consumed."""
         more = call.received - call.untaken
-        if more > STREAM_WINDOW_BYTES // 2:
+        if more > STREAM_WINDOW_BYTES // 2 and call.stream in self._calls:
             call.received -= more
             self._write(frames.window_update(call.stream, more))
 
@@ -334,9 +335,13 @@ class Http2Client(Http2End):
         if status != "200":
             self._end_answered(call, Failure(_UNAVAILABLE, f"HTTP status {status}"), is_whole=is_whole)
         elif is_whole:
-            self._end_answered(call, _failure(head))
+            truncated = (
+                Failure(_INTERNAL, "the reply ended in the middle of a message") if call.part else None
+            )
+            self._end_answered(call, _failure(head) or truncated)
         elif call.accepted is not None:
-            call.accepted(head)
+            accepted, call.accepted = call.accepted, None
+            accepted(head)
 
     def _head_of(self, headers: list[Header]) -> Mapping[str, str]:
         return {name.decode("latin-1"): value.decode("latin-1") for name, value in headers}
@@ -367,7 +372,7 @@ def _failure(head: Mapping[str, str]) -> Failure | None:
     status = head.get("grpc-status", "")
     if status == "0":
         return None
-    number = int(status) if status.isascii() and status.isdigit() else _INTERNAL
+    number = _FAILURE_STATUSES.get(status, _INTERNAL)
     text = frames.percent_decoded(head.get("grpc-message", ""))
     trailers = tuple((name, frames.metadata_of(name, value)) for name, value in head.items())
     return Failure(number, text, trailers)

@@ -107,7 +107,7 @@ def reset(stream: int, code: Code) -> bytes:
 
 
 def goaway(last_stream: int, code: Code, why: str = "") -> bytes:
-    payload = last_stream.to_bytes(4, "big") + code.to_bytes(4, "big") + why.encode()
+    payload = last_stream.to_bytes(4, "big") + code.to_bytes(4, "big") + why.encode()[:_TEXT_BYTES_MAX]
     return frame(GOAWAY, 0, 0, payload)
 
 

@@ -69,7 +69,8 @@ class Connection(Http2End, asyncio.Protocol):
         """Buffered stream bytes: responses blocked by flow control, and requests not yet consumed."""
         self._refused: set[int] = set()  # streams answered before their request body, which may still come
         self._unfinished: set[int] = set()  # streams with incomplete requests at the last ``end_unfinished``
-        self._is_paused = self._is_leaving = False
+        self._is_paused = False
+        self._last_served: int | None = None  # the stream id in the GOAWAY that ``leave`` sent
         self._timer: asyncio.TimerHandle | None = None
         self.caller = NOBODY
         """The client's address and identity."""
@@ -338,7 +339,7 @@ class Connection(Http2End, asyncio.Protocol):
         if not stream & 1:
             raise Http2Error(Code.PROTOCOL_ERROR, f"a client may not open stream {stream}")
         self._last_stream = stream
-        if self._is_leaving:
+        if self._last_served is not None:
             return  # the GOAWAY has told the client that this stream is not served
         if self._is_full:
             self._write(frames.reset(stream, Code.REFUSED_STREAM))
@@ -500,6 +501,12 @@ class Connection(Http2End, asyncio.Protocol):
         """See ``Call.end``."""
         stream = call.stream
         self._finish(call)
+        if (unsent := self._unsent.get(stream)) is not None:  # the trailers must wait for this message
+            self._forget(stream)
+            unsent.is_last = True
+            self._keep(unsent)
+            self._dispatcher.unread(len(unsent.data))
+            return
         if not call.has_begun:
             self._write(self._with_table_update(frames.reply_head(stream)))
         self._write(self._with_table_update(frames.reply_tail(stream)))
@@ -605,8 +612,8 @@ class Connection(Http2End, asyncio.Protocol):
         """Ask the client to reconnect: send GOAWAY, and let it close once its open calls have ended.
         Closing from this end could discard data already sent, so that happens only after
         ``GOAWAY_GRACE_S``."""
-        if not (self._is_closing or self._is_leaving):
-            self._is_leaving = True
+        if not self._is_closing and self._last_served is None:
+            self._last_served = self._last_stream
             self._write(frames.goaway(self._last_stream, Code.NO_ERROR, why))
             self._stop_timer()
             self._timer = self._loop.call_later(GOAWAY_GRACE_S, self.dismiss, _UNAVAILABLE, why)
@@ -620,7 +627,8 @@ class Connection(Http2End, asyncio.Protocol):
 
     def _close_with_goaway(self, code: Code, why: str) -> None:
         self._is_closing = True
-        self._out.append(frames.goaway(self._last_stream, code, why))
+        last_served = self._last_stream if self._last_served is None else self._last_served
+        self._out.append(frames.goaway(last_served, code, why))
         self._flush()
         if self._transport is not None:
             self._transport.close()

@@ -105,6 +105,20 @@ def test_invalid_preface_closes_the_connection(begin: bytes) -> None:
 
 
 @guest
+async def test_second_goaway_does_not_claim_a_stream_that_the_first_declared_unserved() -> None:
+    """The client may have retried that call elsewhere (RFC 9113, 6.8)."""
+    async with served() as here, client_of(here) as client:
+        await client.send(frame(PING, 0, 0, bytes(8)))
+        assert (await client.frame())[0] == PING
+        (connection,) = others_of(here)
+        connection.leave("reconnect")
+        await client.send(call(1), frame(PING, 0, 0, b"short"))
+        for code in (Code.NO_ERROR, Code.FRAME_SIZE_ERROR):
+            kind, _flags, _stream, payload = await client.frame()
+            assert (kind, payload[:8]) == (GOAWAY, bytes(4) + code.to_bytes(4, "big"))
+
+
+@guest
 async def test_client_that_sends_no_settings_is_disconnected() -> None:
     before, connection_module.PREFACE_S = connection_module.PREFACE_S, 0.01
     try:

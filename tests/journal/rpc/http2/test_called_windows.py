@@ -236,6 +236,21 @@ async def test_reset_frees_a_response_blocked_by_flow_control() -> None:
 
 
 @guest
+async def test_stream_ended_while_its_message_is_blocked_sends_the_message_before_the_trailers() -> None:
+    no_window = frames.settings({frames.INITIAL_WINDOW_SIZE: 0})
+    async with served() as here, client_of(here, frames.PREFACE + no_window) as client:
+        await client.send(frame(HEADERS, END_HEADERS, 1, head()), frame(PING, 0, 0, bytes(8)))
+        assert (await client.frame())[0] == PING
+        (connection,) = others_of(here)
+        open_call = connection._calls[1]
+        assert not open_call.send(b"last message")
+        open_call.end()
+        await client.send(more(1, 100))
+        assert await client.reply(1) == (b"last message", "0")
+        assert connection.stream_bytes == connection.unread_bytes == 0
+
+
+@guest
 async def test_client_that_does_not_read_is_disconnected() -> None:
     async with served(edge=EdgeLimits(direct_unread_bytes_max=1_000_000)) as here:
         await here.put(b"key", VALUE)

@@ -34,12 +34,14 @@ from tests.journal.rpc.harness import Counted
 from tests.support.journal.http2_server import BLOCK, SETTLED, CallerUnderTest, framed
 
 
-def test_client_first_sends_the_preface_and_settings() -> None:
+def test_client_first_sends_the_preface_and_settings_that_disable_push() -> None:
     wire = CallerUnderTest()
     wire.caller.begin()
     assert wire.out.startswith(frames.PREFACE)
     wire.out = wire.out[len(frames.PREFACE) :]
-    assert [kind for kind, *_rest in wire.frames()] == [SETTINGS, WINDOW_UPDATE]
+    settings, window_update = wire.frames()
+    assert (settings[0], window_update[0]) == (SETTINGS, WINDOW_UPDATE)
+    assert dict(frames.unpack_settings(settings[3]))[frames.ENABLE_PUSH] == 0
 
 
 def test_unary_call_is_headers_and_one_message_with_end_stream() -> None:
@@ -145,6 +147,57 @@ def test_abnormal_end_of_a_call_reports_whether_it_was_certainly_unprocessed(
     wire.hear(answer(stream))
     failure = wire.ended[stream]
     assert failure is not None and failure.status != 0 and failure.is_unserved is is_unserved
+
+
+@pytest.mark.parametrize("status", [b"00", b"17", b"-1", b"9" * 5_000], ids=["00", "17", "-1", "long"])
+def test_invalid_grpc_status_fails_the_call_as_internal(status: bytes) -> None:
+    wire = CallerUnderTest(SETTLED)
+    stream = wire.call(b"")
+    wire.hear(frames.headers(stream, frames.pack_headers([(b"grpc-status", status)]), is_last=True))
+    failure = wire.ended[stream]
+    assert failure is not None and failure.status == 13
+
+
+def test_response_that_ends_with_status_ok_in_the_middle_of_a_message_fails_the_call() -> None:
+    wire = CallerUnderTest(SETTLED)
+    stream = wire.call(b"")
+    wire.hear(
+        frames.reply_head(stream), frame(DATA, 0, stream, framed(b"reply")[:-1]), frames.reply_tail(stream)
+    )
+    assert wire.ended == {stream: Failure(13, "the reply ended in the middle of a message")}
+
+
+def test_repeated_response_headers_invoke_the_accepted_callback_once() -> None:
+    wire = CallerUnderTest(SETTLED)
+    stream = wire.call(b"")
+    wire.hear(frames.reply_head(stream) * 2)
+    assert wire.accepted == [stream]
+
+
+@pytest.mark.parametrize("messages", [1, 2])
+def test_call_cancelled_by_its_message_callback_gets_no_more_messages_and_no_window_update(
+    messages: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(caller_module, "STREAM_WINDOW_BYTES", 100)
+    wire = CallerUnderTest(SETTLED)
+    received: list[bytes] = []
+
+    def cancel(message: bytes) -> None:
+        received.append(message)
+        wire.caller.cancel(call)
+
+    call = wire.caller.call(BLOCK, b"", cancel, lambda _failure: None)
+    wire.frames()
+    wire.hear(frames.reply_head(call.stream), frame(DATA, 0, call.stream, framed(bytes(60)) * messages))
+    assert len(received) == 1 and [kind for kind, *_rest in wire.frames()] == [RST_STREAM]
+
+
+def test_goaway_with_a_long_hpack_error_fits_into_one_frame() -> None:
+    """The error's text quotes the invalid header block."""
+    wire = CallerUnderTest(SETTLED)
+    wire.hear(frame(HEADERS, END_HEADERS, wire.call(b""), b"\0" + b"\xff" * 9_000))
+    kind, _flags, _stream, payload = wire.frames()[-1]
+    assert kind == GOAWAY and len(payload) <= frames.FRAME_BYTES_MAX
 
 
 def test_after_goaway_accepted_calls_finish_and_no_new_ones_start() -> None:
