@@ -4,12 +4,10 @@ It runs in its caller's event loop, and spends less CPU time on a call than grpc
 docs/concepts/performance.md.
 
 * ``frames``: encoding of frames, settings and error codes. ``table``: the HPACK table size. No I/O.
-* ``end``: frame handling common to client and server. No I/O.
+* ``end``: frame handling common to both ends of a connection. No I/O.
 * ``client``: the client side. No I/O. ``on_asyncio`` runs it on a socket for peers, ``on_trio`` for clients.
 * ``tls``: TLS on memory buffers. No I/O. ``tls_transport`` wraps it as an asyncio transport.
 * ``deferral``: how a busy node defers a TLS handshake. No I/O.
 * ``server``: the server side, with flow control. ``call`` and ``streams``: one call, and its streams as
-  a handler sees them. ``compression``: decompression of messages.
-
-``rpc.server.dispatch`` dispatches calls to their handlers.
+  a handler sees them. ``compression``: decompression of messages. ``rpc.server.dispatch`` picks the handler.
 """

@@ -29,15 +29,15 @@ class RequestHead(NamedTuple):
     """A call's parsed request headers."""
 
     route: Any
-    """The acceptor's routing decision."""
+    """How the dispatcher will handle the call: the result of ``CallDispatcher.route``."""
     http_status: int
     """The HTTP error status for a request that is not a gRPC call; otherwise 0."""
     encoding: str
-    """The ``grpc-encoding`` of its compressed messages."""
+    """The call's ``grpc-encoding`` header: the algorithm of its compressed messages."""
 
 
 class CallConnection(Protocol):
-    """The connection as a call uses it. Each method implements the ``Call`` method of the same name."""
+    """The server connection, to which each ``Call`` method of the same name delegates."""
 
     caller: Caller
 
@@ -91,7 +91,7 @@ class Call:
         self.part: bytearray | None = None
         """The bytes received so far of a message that spans several frames."""
         self.held = 0
-        """Buffered request bytes, as counted by the acceptor."""
+        """Buffered request bytes, as counted against the dispatcher's limit."""
         self.has_request_data = False
         """True once any of the request body has arrived."""
         self.is_complete = False
@@ -113,7 +113,7 @@ class Call:
         self.gone: Callable[[], None] | None = None
         """Called when the client abandons a streamed request."""
         self.is_paced = False
-        """If true, the receive window reopens only for ``taken`` messages, which gives backpressure."""
+        """If true, the receive window reopens only as the handler consumes messages (backpressure)."""
         self.received = 0
         """Bytes received on the stream since its last window update."""
         self.room: asyncio.Future[None] | None = None
@@ -121,7 +121,6 @@ class Call:
 
     @property
     def caller(self) -> Caller:
-        """The client that made the call."""
         return self.connection.caller
 
     def accept(
@@ -135,18 +134,18 @@ class Call:
         self.begin(metadata)
 
     def pace(self, receive: Callable[[bytes], None], finished: Callable[[], None]) -> None:
-        """Accept a streamed request with backpressure. Messages are delivered with their prefixes, and each
-        must be reported as ``taken``."""
+        """Accept a streamed request with backpressure. ``receive`` gets each message with its length prefix;
+        the client may send more only as the handler passes them to ``taken``."""
         self.receive, self.finished, self.is_paced = receive, finished, True
 
     def taken(self, message: bytes) -> None:
-        """Report that a message of a paced stream has been consumed."""
+        """Report a request message from ``pace`` as consumed, which reopens the stream's receive window."""
         if not self.is_over:
             self.connection.taken(self, len(message))
 
     def hold(self, more: int) -> bool:
-        """Count ``more`` buffered request bytes against the acceptor's limit until the call ends. Return
-        False if the call is over, for instance because this exceeded the limit."""
+        """Count ``more`` buffered request bytes against the dispatcher's limit until the call ends.
+        Return False if the call is over, for instance because this exceeded the limit."""
         return not self.is_over and self.connection.hold(self, more)
 
     def begin(self, metadata: Iterable[tuple[str, str]] = ()) -> None:
@@ -155,14 +154,12 @@ class Call:
             self.connection.begin(self, metadata)
 
     def send(self, message: bytes) -> bool:
-        """Send a message of a streamed response; return whether flow control allows another one.
-
-        Does nothing if the call is over.
-        """
+        """Send a message of a streamed response, unless the call is over. If this returns False, await
+        ``drained`` before sending another."""
         return self.is_over or self.connection.send(self, message)
 
     async def drained(self) -> None:
-        """Wait until flow control allows another message."""
+        """Wait until flow control and the write buffer allow another response message."""
         if not self.is_over:
             await self.connection.drained(self)
 
@@ -222,14 +219,15 @@ class CallDispatcher(Protocol[Connected]):
         """Start serving a call, and respond now or later. Must not raise."""
 
     def unpack(self, call: Call, message: bytes) -> None:
-        """Like ``serve``, for a compressed message."""
+        """Decompress a call's request message, and then ``serve`` it."""
 
     def hold(self, call: Call, more: int) -> None:
         """Count ``more`` bytes of an incomplete or compressed request, and fail the call if over the limit.
         ``more`` is negative when they are released."""
 
     def unread(self, more: int) -> None:
-        """Count ``more`` possibly unread response bytes, and disconnect a client if over the limit."""
+        """Note up to ``more`` response bytes that a client has not read. If all clients together exceed the
+        limit on unread bytes, disconnect the one with the most."""
 
     def count_stream_bytes(self, more: int) -> None:
         """Count ``more`` buffered stream bytes, in either direction, and fail streams if over the limit.

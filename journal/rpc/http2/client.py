@@ -16,14 +16,12 @@ from journal.rpc.http2.frames import MESSAGE_PREFIX_BYTES, Code, Header, Http2Er
 RECEIVE_WINDOW_BYTES = 64 * 1024 * 1024
 """The receive window of the whole connection."""
 STREAM_WINDOW_BYTES = 4 * 1024 * 1024
-"""The receive window of one call. For a paced response it reopens only as messages are ``taken``."""
+"""The receive window of one call. With ``is_paced`` it reopens only as the caller consumes messages."""
 _TRANSFER_GAP_S_MAX, _TRANSFER_BYTES_PER_S_MIN = 1.0, 4000
 _DEFAULT_STREAMS_MAX = 100
 """Limit on concurrent calls until the node's SETTINGS give another."""
-_STREAM_MAX = 2**31 - 1
-"""The highest stream id. A client uses the odd ones."""
-_UNAVAILABLE, _INTERNAL = 14, 13
-"""gRPC status codes."""
+_STREAM_MAX = 2**31 - 1  # the highest stream id
+_UNAVAILABLE, _INTERNAL = 14, 13  # gRPC status codes
 _FAILURE_STATUSES = {str(status): status for status in range(1, 17)}
 
 
@@ -39,8 +37,7 @@ class Failure(NamedTuple):
 
 
 class ClientCall:
-    """One outgoing call. Its callbacks run inside ``Http2Client.data_received`` and ``Http2Client.lost``, and
-    must not raise."""
+    """One outgoing gRPC call. Its callbacks run in ``Http2Client``'s input methods and must not raise."""
 
     __slots__ = (
         "accepted",
@@ -86,12 +83,12 @@ class ClientCall:
 
 
 class Http2Client(Http2End):
-    """One client connection to a node. Call ``begin`` first."""
+    """The client side of one HTTP/2 connection to a node, without I/O. Call ``begin`` first."""
 
     receive_window_bytes = RECEIVE_WINDOW_BYTES
 
     def __init__(self, write: Callable[[bytes], None], closing: Callable[[str], None]) -> None:
-        """``closing`` receives the reason when the socket must be closed; its owner then calls ``lost``."""
+        """``closing`` gets the reason for a protocol error; it must close the socket and call ``lost``."""
         super().__init__()
         self._has_begun = True
         self._write_out = write
@@ -125,7 +122,7 @@ class Http2Client(Http2End):
 
     @property
     def is_mid_frame(self) -> bool:
-        """True if only part of a frame has arrived. The delay is then the network's, not the node's."""
+        """True if only part of a frame has arrived: the node has responded, and the network is the delay."""
         return bool(self._rest)
 
     @property
@@ -175,7 +172,7 @@ class Http2Client(Http2End):
         self._send(call, message, b"", is_last=False)
 
     def taken(self, call: ClientCall, message: bytes) -> None:
-        """Report that a message of a paced response has been consumed."""
+        """Report a response message of an ``is_paced`` call as consumed, so that the node may send more."""
         call.untaken -= len(message) + MESSAGE_PREFIX_BYTES
         self._open_window(call)
 
@@ -196,7 +193,7 @@ class Http2Client(Http2End):
             call.ended(failure)
         self.freed()
 
-    # -- out ------------------------------------------------------------------------------------------
+    # -- sending ----------------------------------------------------------------------------------
 
     def _send(self, call: ClientCall, message: bytes, before: bytes, *, is_last: bool) -> None:
         data = frames.message_prefix(len(message)) + message
@@ -237,7 +234,7 @@ class Http2Client(Http2End):
         if not self._is_closing:
             self._write_out(data)
 
-    # -- in -------------------------------------------------------------------------------------------
+    # -- receiving --------------------------------------------------------------------------------
 
     def _begin(self, data: bytes) -> int:
         return 0
@@ -348,12 +345,13 @@ class Http2Client(Http2End):
 
 
 def transfer_s(waited_s: float, received_bytes: int) -> float:
-    """Return how much of a mid-frame wait counts as transfer time; bounded, so a stalled link times out."""
+    """Return how much of a wait for the rest of a frame is transfer time, by which callers extend their
+    timeouts. It is capped, so that a call on a stalled link still times out."""
     return min(waited_s, _TRANSFER_GAP_S_MAX, received_bytes / _TRANSFER_BYTES_PER_S_MIN)
 
 
 def headers_of(path: str, authority: str, metadata: Iterable[tuple[str, str]]) -> bytes:
-    """Return the header block of a call."""
+    """Return the HPACK-encoded request headers of a gRPC call to the method at ``path``."""
     return frames.pack_headers(
         [
             (b":method", b"POST"),

@@ -18,8 +18,7 @@ PLAIN = "identity"
 _WINDOW_BITS = {"deflate": zlib.MAX_WBITS, "gzip": 16 + zlib.MAX_WBITS}
 ENCODINGS = (PLAIN, *_WINDOW_BITS)
 """The supported values of ``grpc-encoding``."""
-_RESOURCE_EXHAUSTED, _INTERNAL = 8, 13
-"""gRPC status codes."""
+_RESOURCE_EXHAUSTED, _INTERNAL = 8, 13  # gRPC status codes
 
 
 class DecompressionError(Exception):

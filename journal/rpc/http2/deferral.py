@@ -13,14 +13,15 @@ from journal.fleet import DEFERRAL_S_MAX
 
 DEFERRABLE = "synod-deferrable"
 DEFERRED_S_MAX = 8 * DEFERRAL_S_MAX
-"""Cap on a client's consecutive delays. Well above the largest fleet's lease TTL, so a fleet stays paced."""
+"""Total delay after which a client makes one handshake that cannot be deferred. Well above the lease TTL of
+the largest fleet, so that the handshakes of a whole fleet stay spread out."""
 
 _ALERT = bytes.fromhex("15 0303 0002 02 50")  # fatal: internal_error
 _DELAY_MS = struct.Struct(">I")
 
 
 def is_deferrable(hello: bytes) -> bool:
-    """Return whether the first bytes of a connection come from a client that can wait."""
+    """Return whether a TLS ClientHello says that its client accepts being told to retry later."""
     return DEFERRABLE.encode() in hello
 
 
@@ -29,7 +30,7 @@ def pack_deferral(delay_s: float) -> bytes:
 
 
 def unpack_deferral(response: bytes) -> float | None:
-    """Return the delay that a node's first bytes ask for; None if they are anything else."""
+    """Return the retry delay in seconds if a node's response to a ClientHello is a deferral, else None."""
     if not response.startswith(_ALERT) or len(response) != len(_ALERT) + _DELAY_MS.size:
         return None
     delay_ms: int = _DELAY_MS.unpack_from(response, len(_ALERT))[0]
@@ -37,10 +38,10 @@ def unpack_deferral(response: bytes) -> float | None:
 
 
 class Deferrals:
-    """A client's deferrals by one node since its last handshake there.
+    """The total time for which one busy node has told this client to postpone its TLS handshake.
 
-    An attacker can fill the node's window with hellos that stall. So a client that has been deferred for too
-    long makes one attempt as an ordinary client.
+    An attacker can keep a node busy with handshakes that stall. So a client that has been deferred for too
+    long makes one attempt that the node cannot defer.
     """
 
     def __init__(self) -> None:
@@ -50,7 +51,7 @@ class Deferrals:
         self._total_s += delay_s
 
     def begin_attempt(self) -> bool:
-        """Return whether this attempt is to be deferrable."""
+        """Return whether the next handshake may be deferred; once per ``DEFERRED_S_MAX`` it may not."""
         if self._total_s < DEFERRED_S_MAX:
             return True
         self._total_s = 0.0

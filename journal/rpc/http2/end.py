@@ -1,7 +1,4 @@
-"""HTTP/2 logic common to client and server: frame parsing, header decoding and flow control. No I/O.
-
-``server`` and ``client`` subclass it.
-"""
+"""HTTP/2 logic common to client and server: frame parsing, header decoding and flow control. No I/O."""
 
 from __future__ import annotations
 
@@ -20,29 +17,26 @@ _KNOWN_BLOCKS_MAX, _KNOWN_BLOCK_BYTES_MAX = 64, 512
 
 
 class Http2End:
-    """One end of a connection. Subclasses implement the methods that raise ``NotImplementedError``."""
+    """The base class of an HTTP/2 connection's client and server: parses frames and calls their handlers."""
 
     receive_window_bytes: int
     """The receive window of the whole connection."""
 
     def __init__(self) -> None:
-        self._rest = b""
+        self._rest = b""  # the start of a frame whose remainder has not arrived
         self._has_begun = False
         self._has_settings = False
-        self._silent_checks = 0
-        """Liveness checks without input. A subclass increments it; any received data resets it."""
+        self._silent_checks = 0  # the server's liveness checks since data last arrived
         self._is_closing = False
         self._decoder = Decoder(HEADERS_BYTES_MAX)
         self._table_size = TableSize()
         self._heads: dict[bytes, Any] = {}  # by header block; valid until the HPACK table changes
         self._block: tuple[int, int, bytes] | None = None  # stream, flags, and a header block's first part
-        self._last_stream = 0
-        """The highest stream id that the client has opened."""
+        self._last_stream = 0  # the highest stream id that the client has opened
         self._received = 0  # bytes since the connection's last window update
         self._window = frames.DEFAULT_WINDOW_BYTES
         self._stream_window = frames.DEFAULT_WINDOW_BYTES
-        self._windows_changed = False
-        """True if the send windows of all streams have changed since the last ``_send_blocked``."""
+        self._windows_changed = False  # a change that affects all streams awaits ``_send_blocked``
 
     # -- implemented by subclasses ----------------------------------------------------------------
 
@@ -58,7 +52,7 @@ class Http2End:
         raise NotImplementedError
 
     def _take_data(self, flags: int, stream: int, payload: bytes) -> None:
-        """Handle a DATA frame. The connection's window is already accounted for."""
+        """Handle a DATA frame, which has already been charged to the connection's receive window."""
         raise NotImplementedError
 
     def _take_block(self, stream: int, flags: int, block: bytes) -> None:
@@ -66,7 +60,7 @@ class Http2End:
         raise NotImplementedError
 
     def _head_of(self, headers: list[Header]) -> Any:
-        """Interpret decoded headers. The result is cached for identical blocks."""
+        """Convert decoded headers to the form that the subclass uses, which is cached by header block."""
         raise NotImplementedError
 
     def _take_reset(self, stream: int, payload: bytes) -> None:
@@ -87,8 +81,7 @@ class Http2End:
         raise NotImplementedError
 
     def _send_blocked(self) -> None:
-        """Send blocked data after a change to the windows of all streams. Called once per read, because
-        it visits every stream."""
+        """Send data that flow control had blocked. Runs at most once per read: it visits every stream."""
         raise NotImplementedError
 
     def _with_table_update(self, data: bytes) -> bytes:
@@ -205,7 +198,7 @@ class Http2End:
             self._block = (stream, first_flags, block)
 
     def _head(self, block: bytes) -> Any:
-        """Decode a header block. Equal bytes decode equally until the HPACK table changes, so cache them."""
+        """Decode a header block. The result is cached until the HPACK dynamic table changes."""
         head = self._heads.get(block)
         if head is not None:
             return head
@@ -220,8 +213,8 @@ class Http2End:
         return head
 
     def _table(self) -> tuple[object, tuple[int, int]]:
-        """Return the HPACK table's newest entry, length and capacity. Any change to the table alters one of
-        them, because even an entry equal to the newest is a different object."""
+        """Return the HPACK dynamic table's newest entry, length and capacity, to detect a change to it.
+        Compare entries by identity: a new entry may equal the one before it."""
         table = self._decoder.header_table
         entries = table.dynamic_entries
         return (entries[0] if entries else None), (len(entries), table.maxsize)

@@ -35,14 +35,14 @@ WITH_PRIORITY = 0x20
 
 HEADER_TABLE_SIZE, ENABLE_PUSH, MAX_CONCURRENT_STREAMS = 1, 2, 3
 INITIAL_WINDOW_SIZE, MAX_FRAME_SIZE, MAX_HEADER_LIST_SIZE = 4, 5, 6
-"""Settings."""
+"""The identifiers of SETTINGS parameters."""
 
 MESSAGE_PREFIX_BYTES = 5
 """Size of a gRPC message's prefix: a compression flag and the length."""
 
 
 class Code(IntEnum):
-    """HTTP/2's error codes, of a stream or of a connection."""
+    """The HTTP/2 error codes in RST_STREAM and GOAWAY frames."""
 
     NO_ERROR = 0
     PROTOCOL_ERROR = 1
@@ -73,19 +73,17 @@ _SETTINGS_BOUNDS = {
 
 
 def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
-    """Return one frame."""
     length = len(payload)
     return HEADER.pack(length >> 8, length & 0xFF, kind, flags, stream) + payload
 
 
 def settings(values: dict[int, int]) -> bytes:
-    """Return a SETTINGS frame."""
     packed = b"".join(key.to_bytes(2, "big") + value.to_bytes(4, "big") for key, value in values.items())
     return frame(SETTINGS, 0, 0, packed)
 
 
 def unpack_settings(payload: bytes) -> Iterator[tuple[int, int]]:
-    """Yield (setting, value). Raises ``Http2Error``."""
+    """Yield each (identifier, value) of a SETTINGS frame. Raises ``Http2Error`` for an invalid one."""
     if len(payload) % 6:
         raise Http2Error(Code.FRAME_SIZE_ERROR, "SETTINGS has a wrong length")
     for offset in range(0, len(payload), 6):
@@ -127,7 +125,7 @@ def pack_headers(fields: Iterable[Header]) -> bytes:
 
 
 def headers(stream: int, block: bytes, *, is_last: bool) -> bytes:
-    """Split a header block into frames. The first leaves space for ``with_updates``."""
+    """Split a header block into HEADERS and CONTINUATION frames, leaving room for HPACK size updates."""
     size = FRAME_BYTES_MAX - UPDATES_BYTES_MAX
     parts = [block[offset : offset + size] for offset in range(0, len(block), size)] or [b""]
     last = len(parts) - 1
@@ -143,14 +141,14 @@ def headers(stream: int, block: bytes, *, is_last: bool) -> bytes:
 
 
 def with_updates(updates: bytes, data: bytes) -> bytes:
-    """Return ``data``, frames that begin with a header block, with ``updates`` at the front of that block."""
+    """Insert HPACK table size ``updates`` at the start of the HEADERS frame that ``data`` begins with."""
     upper, lower, kind, flags, stream = HEADER.unpack_from(data)
     length = (upper << 8 | lower) + len(updates)
     return HEADER.pack(length >> 8, length & 0xFF, kind, flags, stream) + updates + data[HEADER_BYTES:]
 
 
 def pieces(stream: int, data: bytes | memoryview, *, is_last: bool) -> bytes:
-    """Return DATA frames with all of ``data``, which must not be empty."""
+    """Split ``data``, which must not be empty, into DATA frames. ``is_last`` sets END_STREAM on the last."""
     parts: list[bytes | memoryview] = []
     size, view = len(data), memoryview(data)  # copied once: it may be large
     for offset in range(0, size, FRAME_BYTES_MAX):
@@ -175,21 +173,21 @@ Headers of 8 KiB or more make the client end the call, or the connection and all
 
 
 def is_one_message(data: bytes) -> bool:
-    """Return whether ``data`` is one message with its prefix."""
+    """Return whether ``data`` is exactly one gRPC message, with its five-byte length prefix."""
     length = len(data) - MESSAGE_PREFIX_BYTES
     return length >= 0 and int.from_bytes(data[1:MESSAGE_PREFIX_BYTES], "big") == length
 
 
 def plain(data: bytes | memoryview) -> bytes:
-    """Strip the prefix from one message. Raises ``Http2Error`` if the message is compressed."""
+    """Strip the length prefix from a gRPC message. Raises ``Http2Error`` if the message is compressed."""
     if data[0]:
         raise Http2Error(Code.INTERNAL_ERROR, "the message is compressed, but no encoding was declared")
     return bytes(data[MESSAGE_PREFIX_BYTES:])
 
 
 def messages(part: bytearray, take: Callable[[memoryview], bytes] = plain) -> Iterator[bytes]:
-    """Remove and yield the complete messages at the front of ``part``. ``take`` converts the bytes of
-    each, prefix included, to the yielded value. Raises ``Http2Error``."""
+    """Remove and yield the complete gRPC messages at the front of the buffer ``part``. ``take`` converts
+    each, length prefix included, to the yielded value. Raises ``Http2Error``."""
     while len(part) >= MESSAGE_PREFIX_BYTES:
         end = MESSAGE_PREFIX_BYTES + int.from_bytes(part[1:MESSAGE_PREFIX_BYTES], "big")
         if len(part) < end:
@@ -201,7 +199,7 @@ def messages(part: bytearray, take: Callable[[memoryview], bytes] = plain) -> It
 
 
 def message_prefix(length: int) -> bytes:
-    """Return the prefix of an uncompressed message of ``length`` bytes."""
+    """Return the five-byte prefix of an uncompressed gRPC message of ``length`` bytes."""
     return b"\0" + length.to_bytes(4, "big")
 
 
@@ -219,7 +217,7 @@ def reply_tail(stream: int) -> bytes:
 
 
 def whole_reply(stream: int, message: bytes) -> bytes:
-    """Return all three frames of a successful response whose message fits into one DATA frame."""
+    """Return the headers, DATA and trailers frames of a unary response whose message fits into one frame."""
     number, length = stream.to_bytes(4, "big"), len(message)
     size = length + MESSAGE_PREFIX_BYTES
     return b"".join(
@@ -237,7 +235,7 @@ def whole_reply(stream: int, message: bytes) -> bytes:
 
 
 def whole_message(stream: int, message: bytes) -> bytes:
-    """Return a message of a stream, in as many DATA frames as it takes."""
+    """Return the DATA frames that carry one message of a streamed response, with its length prefix."""
     length = len(message)
     size = min(length + MESSAGE_PREFIX_BYTES, FRAME_BYTES_MAX)
     end = size - MESSAGE_PREFIX_BYTES
@@ -256,9 +254,8 @@ def failure(
     *,
     has_begun: bool = False,
 ) -> bytes:
-    """Return the frames that fail a call with a gRPC status: the trailers, and also the response headers
-    unless the response ``has_begun``. An overlong message is truncated, and overlong trailers are
-    omitted."""
+    """Return the frames that fail a call with a gRPC status: the trailers, plus the response headers unless
+    those are sent (``has_begun``). An overlong message is truncated, and overlong trailers are omitted."""
     text = message.encode()[:_TEXT_BYTES_MAX].decode(errors="ignore")
     fields = [
         *(() if has_begun else _HEAD),
@@ -281,7 +278,6 @@ def http_failure(stream: int, status: int) -> bytes:
 
 
 def _percent_encoded(text: str) -> bytes:
-    """Percent-encode a ``grpc-message``."""
     return b"".join(
         bytes((byte,)) if 0x20 <= byte <= 0x7E and byte != 0x25 else b"%%%02X" % byte
         for byte in text.encode()
@@ -292,7 +288,7 @@ def percent_decoded(text: str) -> str:
     """Decode a ``grpc-message``, leaving invalid escapes as they are."""
     if "%" not in text:
         return text
-    from urllib.parse import unquote  # a command that succeeds never needs it
+    from urllib.parse import unquote  # imported late: only a failed call needs it
 
     return unquote(text, errors="replace")
 

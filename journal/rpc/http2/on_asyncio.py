@@ -21,12 +21,12 @@ _TCP_NOTSENT_LOWAT = getattr(socket, "TCP_NOTSENT_LOWAT", 25)  # conda-forge's P
 
 
 class AsyncioConnection(asyncio.Protocol):
-    """An outgoing connection. All methods must be called in its event loop."""
+    """An HTTP/2 client connection on an asyncio socket. Not thread-safe."""
 
     def __init__(self) -> None:
         self.caller = Http2Client(self._write, self._close_for)
         self.on_ready: Callable[[], None] = lambda: None
-        """Called when the connection is ready again."""
+        """Called when neither the write buffer nor flow control holds data back any more."""
         self._transport: asyncio.Transport | None = None
         self._is_paused = False
         self._why = ""
@@ -35,14 +35,14 @@ class AsyncioConnection(asyncio.Protocol):
 
     @classmethod
     async def to(cls, host: str, port: int) -> AsyncioConnection:
-        """Connect. Raises ``OSError``."""
+        """Open a plaintext connection. Raises ``OSError``."""
         loop = asyncio.get_running_loop()
         _transport, dialed = await loop.create_connection(cls, host, port)
         return dialed
 
     @classmethod
     async def through(cls, tunnel: ClientTlsSession, endpoint: str) -> AsyncioConnection:
-        """Connect over TLS. Raises ``OSError``, ``PlaintextServer`` or ``NotTrusted``."""
+        """Open a TLS connection. Raises ``OSError``, ``PlaintextServer`` or ``NotTrusted``."""
         loop = asyncio.get_running_loop()
         handshake: asyncio.Future[None] = loop.create_future()
 

@@ -17,15 +17,13 @@ from journal.rpc.http2.client import Http2Client, transfer_s
 if TYPE_CHECKING:
     from journal.rpc.http2.tls import ClientTlsSession
 
-_READ_BYTES = 256 * 1024
-_TLS_READ_BYTES = 64 * 1024
-"""The read size over TLS."""
+_READ_BYTES, _TLS_READ_BYTES = 256 * 1024, 64 * 1024
 
 _log = logging.getLogger("journal.client")
 
 
 class TrioConnection:
-    """An outgoing connection, created by ``open``. It lasts until ``close`` or until the remote end goes."""
+    """An HTTP/2 client connection under trio. It lasts from ``open`` until either side closes it."""
 
     def __init__(
         self,
@@ -46,7 +44,7 @@ class TrioConnection:
         self.on_ready: Callable[[], object] = lambda: None
         """Called when another call can be started."""
         self.waited_for_link: Callable[[float], None] = lambda _seconds: None
-        """Called with the time that it took for more of a frame to arrive."""
+        """Called with the seconds spent waiting for the rest of a frame, so that timeouts can be extended."""
         self.caller = Http2Client(self._write if tunnel is None else self._write_encrypted, self._close_for)
         self.caller.freed = self._freed
 
@@ -116,7 +114,7 @@ class TrioConnection:
         self.close()
 
     async def _run(self, advanced: Callable[[], None]) -> None:
-        """Read until the connection ends. Raises nothing: it is a system task."""
+        """Read until the connection ends. Must not raise: an error in a trio system task ends the program."""
         tunnel = self._tunnel
         mid_frame_since: float | None = None
         try:
@@ -135,7 +133,7 @@ class TrioConnection:
                 if tunnel is not None:
                     data = self._decrypt(tunnel, data)
                 self.caller.data_received(data)
-                # No data: TLS has only a part of a record.
+                # Empty ``data`` means that only part of a TLS record has arrived.
                 mid_frame_since = trio.current_time() if self.caller.is_mid_frame or not data else None
                 if self.caller.has_settings:
                     self._settled.set()

@@ -1,8 +1,8 @@
 """The server side of a built-in HTTP/2 connection, which turns frames into calls and responses into frames.
 
 It hands each complete request to its ``CallDispatcher``, and writes the responses of one loop iteration
-together. Memory is bounded: the acceptor limits calls and buffered requests across all connections, clients
-that do not read their responses are disconnected, and HTTP/2 flow control bounds the rest.
+together. Memory is bounded: the dispatcher limits calls and buffered requests across all connections,
+clients that do not read their responses are disconnected, and HTTP/2 flow control bounds the rest.
 """
 
 from __future__ import annotations
@@ -30,7 +30,6 @@ LINGER_S = 1.0
 GOAWAY_GRACE_S = 10.0
 """Grace period for open calls after a GOAWAY that asks the client to reconnect."""
 _INVALID_ARGUMENT, _DEADLINE_EXCEEDED, _RESOURCE_EXHAUSTED, _INTERNAL, _UNAVAILABLE = 3, 4, 8, 13, 14
-"""gRPC status codes."""
 _HTTP_METHOD_NOT_ALLOWED, _HTTP_NOT_GRPC = 405, 415
 _UNREAD_BYTES = 256 * 1024
 """Backpressure: no requests are read from a client while this many response bytes are unread."""
@@ -49,7 +48,7 @@ class _Unsent:
 
 
 class Connection(Http2End, asyncio.Protocol):
-    """One client's connection to this node. All methods must be called in its event loop."""
+    """The server side of one HTTP/2 connection; implements ``CallConnection``. Not thread-safe."""
 
     receive_window_bytes = RECEIVE_WINDOW_BYTES
 
@@ -63,7 +62,7 @@ class Connection(Http2End, asyncio.Protocol):
         self._out: list[bytes] = []
         self._is_flush_due = False
         self._unsent: dict[int, _Unsent] = {}
-        self._unsent_replies = 0  # entries of _unsent that are unary responses, whose calls are over
+        self._unsent_replies = 0  # entries of _unsent that are the last message of a finished call
         self._unsent_bytes = 0  # their total size
         self.stream_bytes = 0
         """Buffered stream bytes: responses blocked by flow control, and requests not yet consumed."""
@@ -91,7 +90,7 @@ class Connection(Http2End, asyncio.Protocol):
         return sum(map(len, self._out))
 
     def end_unfinished(self) -> None:
-        """Fail the calls whose requests were incomplete at the previous check and still are."""
+        """Fail the calls whose single request message has been incomplete since this method last ran."""
         unfinished = {
             call.stream
             for call in self._calls.values()
@@ -111,7 +110,7 @@ class Connection(Http2End, asyncio.Protocol):
             self.abort()
 
     def largest_stream(self) -> Call:
-        """Return the call with the most of ``stream_bytes``."""
+        """Return the streaming call that buffers the most bytes, of requests and responses together."""
         waiting = {call: call.held for call in self._calls.values() if call.is_paced}
         for unsent in self._unsent.values():
             if not unsent.is_last:
@@ -211,7 +210,7 @@ class Connection(Http2End, asyncio.Protocol):
         self._take_request(call, data, len(payload), is_last=bool(flags & frames.END_STREAM))
 
     def _take_request(self, call: Call, data: bytes, size: int, *, is_last: bool) -> None:
-        """Handle more of a request's body. ``size`` is its length including padding."""
+        """Handle the next part of a request's body. ``size`` is the length of ``data`` plus its padding."""
         call.is_complete = is_last
         call.has_request_data = True
         if call.receive is not None:
@@ -243,7 +242,7 @@ class Connection(Http2End, asyncio.Protocol):
     ) -> None:
         """Deliver each complete message of a streamed request."""
         call.received += size
-        # Peers' streams are not counted, so that data left unread by clients cannot get them failed.
+        # Peers' streams are unpaced, and exempt from the buffer limit, so that clients cannot make them fail.
         if call.is_paced and not self.hold(call, len(data)):
             return
         try:
@@ -276,7 +275,6 @@ class Connection(Http2End, asyncio.Protocol):
             self._refuse_size(call, _length_of(part))
 
     def taken(self, call: Call, size: int) -> None:
-        """See ``Call.taken``."""
         self.hold(call, -size)
         if not call.is_complete:
             self._open_window(call)
@@ -290,7 +288,6 @@ class Connection(Http2End, asyncio.Protocol):
             self._write(frames.window_update(call.stream, more))
 
     def hold(self, call: Call, more: int) -> bool:
-        """See ``Call.hold``."""
         call.held += more
         if call.is_paced:
             self.stream_bytes += more
@@ -300,13 +297,12 @@ class Connection(Http2End, asyncio.Protocol):
         return not call.is_over
 
     def _release_request(self, call: Call) -> None:
-        """Release a request's buffered bytes."""
         call.part = None
         if call.held:
             self.hold(call, -call.held)
 
     def _serve(self, call: Call, data: bytes) -> None:
-        """Serve a request, which must be one message with its prefix. END_STREAM may still follow."""
+        """Dispatch a request that must be exactly one gRPC message, without waiting for END_STREAM."""
         call.is_served = True
         length = len(data) - MESSAGE_PREFIX_BYTES
         if not frames.is_one_message(data):
@@ -357,7 +353,7 @@ class Connection(Http2End, asyncio.Protocol):
 
     @property
     def _is_full(self) -> bool:
-        """True if the limit on open calls is reached, counting those whose response is still blocked."""
+        """True if the limit on open calls is reached. A response blocked by flow control counts as one."""
         return len(self._calls) + self._unsent_replies >= self._dispatcher.streams_max
 
     def _head_of(self, headers: list[Header]) -> RequestHead:
@@ -409,7 +405,7 @@ class Connection(Http2End, asyncio.Protocol):
         self._forget(stream)
 
     def _keep(self, unsent: _Unsent) -> None:
-        """Buffer a message until the window opens."""
+        """Buffer a response message until the client's flow-control window opens."""
         self._unsent[unsent.call.stream] = unsent
         if unsent.is_last:
             self._unsent_replies += 1
@@ -419,7 +415,7 @@ class Connection(Http2End, asyncio.Protocol):
             self._dispatcher.count_stream_bytes(len(unsent.data))
 
     def _forget(self, stream: int) -> None:
-        """Discard a stream's buffered message, if any."""
+        """Discard the response message that flow control has blocked on a stream, if any."""
         unsent = self._unsent.pop(stream, None)
         if unsent is None:
             return
@@ -454,7 +450,6 @@ class Connection(Http2End, asyncio.Protocol):
     # -- replies ------------------------------------------------------------------------------------
 
     def reply(self, call: Call, message: bytes) -> None:
-        """See ``Call.reply``."""
         self._finish(call)
         size = len(message) + MESSAGE_PREFIX_BYTES
         if size <= frames.FRAME_BYTES_MAX and size <= min(self._window, self._stream_window + call.credit):
@@ -466,12 +461,10 @@ class Connection(Http2End, asyncio.Protocol):
         self._send_later(call, message, is_last=True)
 
     def begin(self, call: Call, metadata: Iterable[tuple[str, str]] = ()) -> None:
-        """See ``Call.begin``."""
         call.has_begun = True
         self._write(self._with_table_update(frames.reply_head(call.stream, metadata)))
 
     def send(self, call: Call, message: bytes) -> bool:
-        """See ``Call.send``."""
         if not call.has_begun:
             self.begin(call)
         size = len(message) + MESSAGE_PREFIX_BYTES
@@ -492,13 +485,11 @@ class Connection(Http2End, asyncio.Protocol):
             self._dispatcher.unread(len(unsent.data))
 
     async def drained(self, call: Call) -> None:
-        """See ``Call.drained``."""
         while not call.is_over and (self._is_paused or call.stream in self._unsent):
             call.room = self._loop.create_future()
             await call.room
 
     def end(self, call: Call) -> None:
-        """See ``Call.end``."""
         stream = call.stream
         self._finish(call)
         if (unsent := self._unsent.get(stream)) is not None:  # the trailers must wait for this message
@@ -513,7 +504,6 @@ class Connection(Http2End, asyncio.Protocol):
         self._stop_request(call)
 
     def fail(self, call: Call, status: int, text: str, trailers: Trailers) -> None:
-        """See ``Call.fail``."""
         self._finish(call)
         self._forget(call.stream)
         reply = frames.failure(call.stream, status, text, trailers, has_begun=call.has_begun)
@@ -530,24 +520,22 @@ class Connection(Http2End, asyncio.Protocol):
             self._refuse(call.stream)
 
     def _refuse(self, stream: int) -> None:
-        """Note a stream answered before its request body arrived. Most bodies are small and already in
-        flight, and curl reports a reset that crosses one as a failure. So reset only if more follows."""
+        """Remember a stream that was answered before its request body arrived. It is reset only if the body
+        exceeds one frame: a small body is already in flight, and curl fails if a reset crosses it."""
         if len(self._refused) >= self._dispatcher.streams_max:
             self._write(frames.reset(self._refused.pop(), Code.NO_ERROR))
         self._refused.add(stream)
 
     def _take_refused(self, stream: int, *, is_last: bool) -> None:
-        """Handle request frames of a call that is over.
-
-        curl 7.88 notices that its last frame has closed a stream only on its next read, so send it a ping.
-        """
+        """Handle the request body of a call that was answered early: reset the stream if more is to come.
+        Otherwise send a PING, because curl 7.88 notices that the stream has closed only on its next read."""
         if stream in self._refused:
             self._refused.discard(stream)
             ping = frames.frame(frames.PING, 0, 0, bytes(8))
             self._write(ping if is_last else frames.reset(stream, Code.NO_ERROR))
 
     def _send_blocked(self) -> None:
-        """Send as much of the blocked responses as the windows allow, oldest first."""
+        """Send as much of the buffered responses as flow control now allows, oldest first."""
         for unsent in list(self._unsent.values()):
             if self._window <= 0:
                 return
@@ -591,7 +579,7 @@ class Connection(Http2End, asyncio.Protocol):
     # -- closing ------------------------------------------------------------------------------------
 
     def abort(self) -> None:
-        """Close at once; calls in flight get no response."""
+        """Close the connection at once, without GOAWAY; calls in flight get no response."""
         self._is_closing = True
         self._drop_all()
         if self._transport is not None:
@@ -609,9 +597,8 @@ class Connection(Http2End, asyncio.Protocol):
         self.abort()
 
     def leave(self, why: str) -> None:
-        """Ask the client to reconnect: send GOAWAY, and let it close once its open calls have ended.
-        Closing from this end could discard data already sent, so that happens only after
-        ``GOAWAY_GRACE_S``."""
+        """Ask the client to reconnect: send GOAWAY, and let it close once its open calls have ended. The
+        server closes only after ``GOAWAY_GRACE_S``, because that could discard data already sent."""
         if not self._is_closing and self._last_served is None:
             self._last_served = self._last_stream
             self._write(frames.goaway(self._last_stream, Code.NO_ERROR, why))

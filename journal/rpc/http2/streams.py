@@ -16,7 +16,7 @@ from journal.security.policy import Caller
 
 
 class ResponseWriter:
-    """A streamed response; implements ``edge.Writer``."""
+    """The object through which a handler writes a streamed response; implements ``edge.Writer``."""
 
     def __init__(self, call: Call) -> None:
         self._call = call
@@ -64,7 +64,7 @@ class Http2BidiStream(ResponseWriter):
         self._call.begin(metadata)
 
     async def read(self) -> Any:
-        """Return the next message, decoded, or ``grpc.aio.EOF``."""
+        """Return the next request message, decoded, or ``grpc.aio.EOF`` once the client has sent its last."""
         if self._messages:
             await asyncio.sleep(0)  # yield to other tasks even if messages are buffered
         while not self._messages:

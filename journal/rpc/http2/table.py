@@ -7,13 +7,13 @@ expects the next block to begin with a size update, and closes the connection ot
 from __future__ import annotations
 
 DEFAULT_TABLE_BYTES = 4_096
-"""The default size, until the remote SETTINGS give another. We never use more."""
+"""The HPACK table size until the remote SETTINGS give another. We never announce a larger one."""
 UPDATES_BYTES_MAX = 6
 """Maximum length of the result of ``TableSize.updates``."""
 
 
 class TableSize:
-    """The table size that the remote end allows, and the size last announced to its decoder."""
+    """The HPACK table size that the remote end allows, and the size last announced to its decoder."""
 
     def __init__(self) -> None:
         self._told = self._least = self._size = DEFAULT_TABLE_BYTES
@@ -21,14 +21,14 @@ class TableSize:
         """True if the next header block must begin with ``updates``."""
 
     def allow(self, size: int) -> None:
-        """Record the table size from the remote SETTINGS."""
+        """Record the remote end's SETTINGS_HEADER_TABLE_SIZE."""
         self._size = min(size, DEFAULT_TABLE_BYTES)
         self._least = min(self._least, self._size)
         self.needs_update = self._least != self._told or self._size != self._told
 
     def updates(self) -> bytes:
-        """Return the size updates for the next header block, and mark them as sent: the minimum since the
-        last block, if it is below both the old and the new size, and then the new size."""
+        """Return the HPACK size updates that must open the next header block, and mark them as sent: the
+        smallest size since the last block, if below both the old and the new size, and then the new size."""
         sizes = [self._size] if self.needs_update else []
         if self._least < min(self._told, self._size):
             sizes.insert(0, self._least)

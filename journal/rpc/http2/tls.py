@@ -26,7 +26,7 @@ _ABOUT_CERTIFICATES = ("CERTIFICATE", "UNKNOWN_CA", "ACCESS_DENIED")
 
 
 class TlsSession:
-    """One end of a TLS session. After each operation, send ``unsent`` to the remote end."""
+    """One end of a TLS session, without I/O. After each operation, write ``unsent`` to the socket."""
 
     def __init__(self, context: ssl.SSLContext, server_hostname: str | None = None) -> None:
         """``server_hostname`` is the name expected in the server's certificate; None on the server side."""
@@ -82,7 +82,7 @@ class PlaintextServer(Exception):
     """The server did not respond with TLS."""
 
     def __init__(self, address: str, is_sure: bool) -> None:
-        """``address``: its IP address. ``is_sure``: it sent non-TLS bytes, rather than just closing."""
+        """``address`` is the server's IP. ``is_sure``: it sent non-TLS bytes, and did not just close."""
         super().__init__(
             "it has no TLS" if is_sure else "it closed the connection at the start of the TLS handshake"
         )
@@ -128,12 +128,13 @@ class ClientTlsSession(TlsSession):
         return self._hello
 
     def rewind(self) -> None:
-        """Reuse the ClientHello on the next connection. Valid only after a deferral, which TLS never saw."""
+        """Resend the same ClientHello on a new connection. Valid only after the node has deferred the
+        handshake, because OpenSSL never saw that response."""
         self._has_begun = self._has_answered = False
 
     @property
     def has_answered(self) -> bool:
-        """True once the node has responded to the ClientHello."""
+        """True once the node has responded to the ClientHello with a TLS record."""
         return self._has_answered
 
     def received(self, data: bytes) -> bytes:

@@ -18,7 +18,7 @@ LINGER_S = 1.0
 """Time allowed for a rejected remote end to read the alert."""
 
 Turn = Callable[[Callable[[], None]], None]
-"""Runs a handshake step, at once or later."""
+"""A scheduler of TLS handshake steps: it runs the given function, at once or later."""
 
 
 class TlsTransport(asyncio.Protocol, asyncio.Transport):
@@ -86,8 +86,8 @@ class TlsTransport(asyncio.Protocol, asyncio.Transport):
             self._protocol.data_received(plaintext)
 
     def _give_up(self, error: Exception) -> None:
-        """Send the alert that gives the reason. Closing a socket with unread input may discard sent data,
-        so give the remote end time to close first."""
+        """Close after a TLS error. A failed handshake sends its alert, and lets the remote end close first,
+        because closing a socket with unread input may discard sent data."""
         assert self._transport is not None
         self._has_failed = True
         if self._has_begun:  # the remote end aborted the session
