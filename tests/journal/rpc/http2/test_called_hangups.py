@@ -110,7 +110,7 @@ async def test_second_goaway_does_not_claim_a_stream_that_the_first_declared_uns
     async with served() as here, client_of(here) as client:
         await client.send(frame(PING, 0, 0, bytes(8)))
         assert (await client.frame())[0] == PING
-        (connection,) = others_of(here)
+        (connection,) = other_connections(here)
         connection.leave("reconnect")
         await client.send(call(1), frame(PING, 0, 0, b"short"))
         for code in (Code.NO_ERROR, Code.FRAME_SIZE_ERROR):

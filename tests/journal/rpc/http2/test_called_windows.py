@@ -241,7 +241,7 @@ async def test_stream_ended_while_its_message_is_blocked_sends_the_message_befor
     async with served() as here, client_of(here, frames.PREFACE + no_window) as client:
         await client.send(frame(HEADERS, END_HEADERS, 1, head()), frame(PING, 0, 0, bytes(8)))
         assert (await client.frame())[0] == PING
-        (connection,) = others_of(here)
+        (connection,) = other_connections(here)
         open_call = connection._calls[1]
         assert not open_call.send(b"last message")
         open_call.end()
