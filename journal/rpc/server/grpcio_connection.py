@@ -80,7 +80,7 @@ class GrpcioConnection:
         self._calls: dict[_GrpcioCall, None] = {}  # those that are not over
         self._serving = 0  # also counts calls whose responses are still being written
         self._idle_timer: asyncio.TimerHandle | None = None
-        self._previous_reader: asyncio.Task[None] | None = None  # of the latest call that must keep its order
+        self._ordered: dict[_GrpcioCall, bytes | None] = {}  # calls not yet served, with their requests
         self._closed_because = "" if dispatcher.opened(self) else "the node is stopping"
 
     @property
@@ -106,7 +106,9 @@ class GrpcioConnection:
                 return
             self._dispatcher.begun(call)
             if not call.is_over:
-                reader = self._start_reader(call)
+                if route.is_ordered:
+                    self._ordered[call] = None
+                reader = self._loop.create_task(self._read(call))
             await self._write(call)
         finally:
             if reader is not None:
@@ -115,21 +117,16 @@ class GrpcioConnection:
             self._serving -= 1
             self._note_if_idle()
 
-    def _start_reader(self, call: _GrpcioCall) -> asyncio.Task[None]:
-        previous = self._previous_reader if call.route.is_ordered else None
-        reader = self._loop.create_task(self._read(call, previous))
-        if call.route.is_ordered:
-            self._previous_reader = reader
-        return reader
-
-    async def _read(self, call: _GrpcioCall, previous: asyncio.Task[None] | None) -> None:
-        """Deliver a call's requests. Reads complete in any order, so ``previous`` must finish first."""
+    async def _read(self, call: _GrpcioCall) -> None:
+        """Deliver a call's requests to its handler."""
         while (message := await call.context.read()) is not grpc.aio.EOF and not call.is_over:
             if call.receive is None:
-                if previous is not None and not previous.done():
-                    await asyncio.wait([previous])
                 call.is_served = True
-                if not call.is_over:
+                if call in self._ordered:
+                    self._ordered[call] = message
+                    self._dispatcher.hold(call, len(message))
+                    self._serve_in_order()
+                else:
                     self._dispatcher.serve(call, message)
                 return
             if not call.is_paced:
@@ -143,6 +140,18 @@ class GrpcioConnection:
         elif not call.is_over:
             (call.finished or call.end)()
 
+    def _serve_in_order(self) -> None:
+        """Serve ordered calls up to the first whose request is missing: reads complete in any order."""
+        while self._ordered:
+            call, message = next(iter(self._ordered.items()))
+            if message is None:
+                return
+            self._leave_order(call)
+            self._dispatcher.serve(call, message)
+
+    def _leave_order(self, call: _GrpcioCall) -> None:
+        self._dispatcher.hold(call, -len(self._ordered.pop(call) or b""))
+
     async def _write(self, call: _GrpcioCall) -> None:
         while call.output or not call.is_over:
             if not call.output:
@@ -153,8 +162,9 @@ class GrpcioConnection:
             write = call.context.write if isinstance(item, bytes) else call.context.send_initial_metadata
             try:
                 await write(item)
-            except (grpc.aio.BaseError, RuntimeError):  # the client has gone
-                return
+            except (grpc.aio.BaseError, RuntimeError):
+                # The client has gone. On a return, grpcio would try to send a status, and log its failure.
+                raise asyncio.CancelledError from None
             self._release(call, call.output.popleft())
             call.wake_handler()
 
@@ -245,6 +255,9 @@ class GrpcioConnection:
         call.wake_handler()
         self.hold(call, -call.held)
         self._count_unsent(call, -call.unsent_bytes)
+        if call in self._ordered:
+            self._leave_order(call)
+            self._loop.call_soon(self._serve_in_order)
         del self._calls[call]
         self._dispatcher.ended(call)
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import math
 import socket
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -52,7 +52,7 @@ class GrpcioPort(grpc.GenericRpcHandler):
         self._port = 0
         self._connections: dict[tuple[str, bytes], GrpcioConnection] = {}
         self._to_close: set[str] = set()  # client addresses
-        self._closes_unregistered = False
+        self._close_all_but: set[str] | None = None  # client addresses; None closes nothing
         self._closer: asyncio.Task[None] | None = None
         self._stopping: asyncio.Task[None] | None = None
 
@@ -107,7 +107,8 @@ class GrpcioPort(grpc.GenericRpcHandler):
     # -- closing sockets --------------------------------------------------------------------------
 
     def close_unregistered(self) -> None:
-        self._closes_unregistered = True
+        # Chosen now: a connection must not escape by making its first call before the sockets are closed.
+        self._close_all_but = {address for address, _pem in self._connections}
         self._start_closer()
 
     def _close_socket(self, address: str) -> None:
@@ -120,21 +121,19 @@ class GrpcioPort(grpc.GenericRpcHandler):
 
     async def _close_in_batches(self) -> None:
         """Close the requested sockets, in batches, because finding one takes a pass over all open files."""
-        while self._to_close or self._closes_unregistered:
+        while self._to_close or self._close_all_but is not None:
+            spared, self._close_all_but = self._close_all_but, None
+            if spared is not None:
+                await asyncio.to_thread(_shut_down_sockets, self._port, spared, invert=True)
             chosen, self._to_close = self._to_close, set()
-            closes_unregistered, self._closes_unregistered = self._closes_unregistered, False
-            await asyncio.sleep(LINGER_S)  # for clients to read the final statuses
-            registered = {address for address, _pem in self._connections} if closes_unregistered else None
-            await asyncio.to_thread(_shut_down_sockets, self._port, partial(_is_chosen, chosen, registered))
+            if chosen:
+                await asyncio.sleep(LINGER_S)  # for clients to read the final statuses
+                await asyncio.to_thread(_shut_down_sockets, self._port, chosen)
         self._closer = None
 
 
-def _is_chosen(chosen: set[str], registered: set[str] | None, address: str) -> bool:
-    return address in chosen or (registered is not None and address not in registered)
-
-
-def _shut_down_sockets(port: int, is_chosen: Callable[[str], bool]) -> None:
-    """Shut down this process's TCP connections on a local port, chosen by their remote address."""
+def _shut_down_sockets(port: int, addresses: set[str], *, invert: bool = False) -> None:
+    """Shut down the connections to a local port from ``addresses``, or with ``invert`` from all others."""
     with suppress(OSError):  # without /proc the sockets stay open, and their calls are refused
         for file in Path("/proc/self/fd").iterdir():
             with suppress(OSError):  # closed meanwhile, or not connected
@@ -144,6 +143,7 @@ def _shut_down_sockets(port: int, is_chosen: Callable[[str], bool]) -> None:
                 # A copy cannot become another socket between the check and the shutdown.
                 with socket.fromfd(int(file.name), socket.AF_INET6, socket.SOCK_STREAM) as copy:
                     local, remote = copy.getsockname(), copy.getpeername()
-                    is_on_port = isinstance(local, tuple) and local[1] == port
-                    if is_on_port and is_chosen(endpoint_of(remote[0].removeprefix("::ffff:"), remote[1])):
+                    if not isinstance(local, tuple) or local[1] != port:
+                        continue
+                    if (endpoint_of(remote[0].removeprefix("::ffff:"), remote[1]) in addresses) != invert:
                         copy.shutdown(socket.SHUT_RDWR)

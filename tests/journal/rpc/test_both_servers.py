@@ -140,6 +140,7 @@ def test_valid_request_gets_the_same_response_on_both_servers(method: Method) ->
         async with served(transport=GRPCIO) as here:
             await here.put(b"a")
             await here.put(b"b")
+            await here.connection.aclose()  # with its Submit stream, so that the server can become idle
             for ends in (True, False):
                 stays = method in ENDLESS or (method.client_streams and not ends)
                 outcomes = [

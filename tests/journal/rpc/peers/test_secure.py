@@ -22,6 +22,7 @@ from journal.security.access import Access
 from journal.security.authority import Authority
 from journal.security.credentials import Tls
 from journal.types import NodeId
+from journal.util.transports import BUILTIN
 from tests.journal.rpc.harness import CLUSTER, guest, on_both
 from tests.journal.rpc.secure import made
 from tests.support.journal.dispatcher import is_idle
@@ -123,11 +124,11 @@ async def test_a_peer_is_dialled_again_after_an_unexpected_error(monkeypatch):
         assert len(one.log.named("peer.failed")) == 1
 
 
-@on_both
-def test_wrong_certificate_cannot_impersonate_a_node(tmp_path, authority):
+def test_wrong_certificate_cannot_impersonate_a_node(tmp_path, authority, both_transports):
     """An agent's certificate, another node's, or one from another CA, at either end of a stream."""
     first = Access(made(tmp_path / "1", authority, "node", "1"), Tls.REQUIRE)
-    false = {
+    distrusting = ("node/1", "node/2") if both_transports == BUILTIN else ("this client",) * 2
+    impostors = {
         "agent/2": made(tmp_path / "agent", authority, "agent", "2"),
         "node/3": made(tmp_path / "3", authority, "node", "3"),
         "foreign": made(tmp_path / "foreign", Authority.new(CLUSTER), "node", "2"),
@@ -135,7 +136,7 @@ def test_wrong_certificate_cannot_impersonate_a_node(tmp_path, authority):
 
     @guest
     async def run():
-        for name, credentials in false.items():
+        for name, credentials in impostors.items():
             with pytest.MonkeyPatch.context() as patch:
                 patch.setattr(link, "_REFUSED_RETRY_S", 0.01)
                 async with nodes(first, Access(credentials, Tls.REQUIRE)) as (one, two):
@@ -147,7 +148,7 @@ def test_wrong_certificate_cannot_impersonate_a_node(tmp_path, authority):
                     expected = {
                         "agent/2": ("its certificate has another role", "agent/2 may not act as node 2"),
                         "node/3": ("node/3, expected node 2", "node/3 may not act as node 2"),
-                        "foreign": ("is not trusted by node/1", "is not trusted by node/2"),
+                        "foreign": [f"is not trusted by {name}" for name in distrusting],
                     }[name]
                     assert expected[0] in here["reason"] and expected[1] in there["reason"]
                     assert not (one.got or two.got or opened_streams(one) or opened_streams(two))

@@ -21,7 +21,7 @@ from journal.rpc.methods import Method
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server.edge import EdgeLimits
 from journal.rpc.server.generic import HEALTH_CHECK
-from journal.util.transports import BUILTIN
+from journal.util.transports import BUILTIN, GRPCIO
 from tests.journal.rpc.harness import Default, FakeNode, Served, guest, on_both, served, served_fake
 from tests.support.journal.dispatcher import SUBMIT, connections_of, dispatcher_of, is_idle
 from tests.support.waiting import eventually
@@ -278,16 +278,19 @@ async def test_a_port_that_is_closed_takes_no_more_calls() -> None:
 
 
 @guest
-async def test_connection_accepted_just_as_the_port_closes_is_closed() -> None:
+async def test_connection_accepted_just_as_the_port_closes_is_closed(both_transports: str) -> None:
     async with served_fake() as (_node, here):
-        listener = dispatcher_of(here.server)
+        dispatcher = dispatcher_of(here.server)
 
         async def close() -> bytes:
             with socket.create_connection(("127.0.0.1", here.server.port), timeout=5) as late:
                 late.setblocking(False)
                 for _turn in range(2):  # just enough loop iterations to accept it
                     await asyncio.sleep(0)
-                await listener.aclose()
+                await dispatcher.aclose()
+                if both_transports == GRPCIO:  # it sends its settings first, and closes from another thread
+                    while await asyncio.get_running_loop().sock_recv(late, 1_000):
+                        pass
                 return late.recv(1)
 
         with suppress(ConnectionResetError):

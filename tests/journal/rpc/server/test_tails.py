@@ -462,7 +462,7 @@ async def test_exception_in_the_with_block_propagates_unwrapped() -> None:
 async def test_tail_of_an_unreachable_node_is_unavailable(dead_endpoint) -> None:
     async with served() as here:
         unreachable = await here.connector.connect(dead_endpoint)
-        with pytest.raises(Unavailable, match=r"127\.0\.0\.1:1: "):
+        with pytest.raises(Unavailable, match=f"{dead_endpoint}: "):
             async with unreachable.tail(ZERO, []) as tail:
                 await anext(tail)
 
