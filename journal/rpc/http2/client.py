@@ -236,22 +236,16 @@ class Http2Client(Http2End):
 
     # -- receiving --------------------------------------------------------------------------------
 
-    def _begin(self, data: bytes) -> int:
-        return 0
-
     def _close_with_goaway(self, code: Code, why: str) -> None:
         self._write(frames.goaway(0, code, why))
         self._is_closing = True
         self._closing(f"{why} ({code.name})")
 
-    def _on_first_settings(self) -> None:
-        pass
-
-    def _take_setting(self, setting: int, value: int) -> None:
+    def _on_setting(self, setting: int, value: int) -> None:
         if setting == frames.MAX_CONCURRENT_STREAMS:
             self._streams_max = value
 
-    def _take_window(self, stream: int, more: int) -> None:
+    def _on_stream_window(self, stream: int, more: int) -> None:
         self._check_was_open(stream)
         call = self._calls.get(stream)
         if call is not None:
@@ -260,14 +254,14 @@ class Http2Client(Http2End):
                 raise Http2Error(Code.FLOW_CONTROL_ERROR, "a window of more than 2 GiB")
             self._send_rest(call)
 
-    def _take_goaway(self, payload: bytes) -> None:
+    def _on_goaway(self, payload: bytes) -> None:
         self._is_leaving = True
         last = int.from_bytes(payload[:4], "big") & 0x7FFFFFFF
         why = payload[8:].decode("utf-8", "replace") or "the node accepts no more calls on this connection"
         for stream in [stream for stream in self._calls if stream > last]:
             self._end(stream, Failure(_UNAVAILABLE, why, is_unserved=True))
 
-    def _take_reset(self, stream: int, payload: bytes) -> None:
+    def _on_reset(self, stream: int, payload: bytes) -> None:
         self._check_was_open(stream)
         code = int.from_bytes(payload, "big")
         is_unserved = code == Code.REFUSED_STREAM
@@ -287,7 +281,7 @@ class Http2Client(Http2End):
             call.ended(failure)
             self.freed()
 
-    def _take_data(self, flags: int, stream: int, payload: bytes) -> None:
+    def _on_data(self, flags: int, stream: int, payload: bytes) -> None:
         call = self._calls.get(stream)
         if call is None:
             self._check_was_open(stream)
@@ -295,11 +289,11 @@ class Http2Client(Http2End):
         data = frames.unpadded(flags, payload)
         call.received += len(payload)
         if not call.part and frames.is_one_message(data):
-            self._hand_on(call, frames.plain(data))
+            self._deliver(call, frames.plain(data))
         else:
             call.part += data
             for message in frames.messages(call.part):
-                self._hand_on(call, message)
+                self._deliver(call, message)
                 if stream not in self._calls:  # the callback has cancelled the call
                     return
         self._open_window(call)
@@ -307,7 +301,7 @@ class Http2Client(Http2End):
             self._end_answered(call, Failure(_INTERNAL, "the reply has no trailers"))
 
     @staticmethod
-    def _hand_on(call: ClientCall, message: bytes) -> None:
+    def _deliver(call: ClientCall, message: bytes) -> None:
         if call.is_paced:
             call.untaken += len(message) + MESSAGE_PREFIX_BYTES
         call.message(message)
@@ -319,8 +313,8 @@ class Http2Client(Http2End):
             call.received -= more
             self._write(frames.window_update(call.stream, more))
 
-    def _take_block(self, stream: int, flags: int, block: bytes) -> None:
-        head: Mapping[str, str] = self._head(block)
+    def _on_header_block(self, stream: int, flags: int, block: bytes) -> None:
+        head: Mapping[str, str] = self._decode_headers(block)
         call = self._calls.get(stream)
         if call is None:
             self._check_was_open(stream)
@@ -340,7 +334,7 @@ class Http2Client(Http2End):
             accepted, call.accepted = call.accepted, None
             accepted(head)
 
-    def _head_of(self, headers: list[Header]) -> Mapping[str, str]:
+    def _parse_headers(self, headers: list[Header]) -> Mapping[str, str]:
         return {name.decode("latin-1"): value.decode("latin-1") for name, value in headers}
 
 

@@ -37,15 +37,15 @@ def unpacked(encoding: str, data: bytes | memoryview, bytes_max: int) -> bytes:
         )
     if not data:
         return b""
-    unpacker = zlib.decompressobj(_WINDOW_BITS[encoding])
+    decompressor = zlib.decompressobj(_WINDOW_BITS[encoding])
     try:
-        message = unpacker.decompress(data, bytes_max + 1)
+        message = decompressor.decompress(data, bytes_max + 1)
     except zlib.error as error:
         raise DecompressionError(_INTERNAL, f"a message is invalid {encoding}: {error}") from None
     if len(message) > bytes_max:
         why = f"a message unpacks to more than the {bytes_max} bytes that are allowed"
         raise DecompressionError(_RESOURCE_EXHAUSTED, why)
-    if not unpacker.eof or unpacker.unused_data:
+    if not decompressor.eof or decompressor.unused_data:
         raise DecompressionError(
             _INTERNAL, f"a message is invalid {encoding}: truncated, or with trailing data"
         )
@@ -77,12 +77,12 @@ class Decompressor:
         while self._waiting:
             call, data, done = self._waiting.popleft()
             if not call.is_over:
-                self._unpack(call, data, done)
+                self._decompress(call, data, done)
                 break
         if self._waiting:
             self._schedule_next()
 
-    def _unpack(self, call: Call, data: bytes, done: Callable[[bytes], None]) -> None:
+    def _decompress(self, call: Call, data: bytes, done: Callable[[bytes], None]) -> None:
         try:
             with memoryview(data) as view:
                 message = unpacked(call.encoding, view[MESSAGE_PREFIX_BYTES:], self._bytes_max)

@@ -12,7 +12,7 @@ from journal.rpc.http2.table import TableSize
 
 HEADERS_BYTES_MAX = 16 * 1024
 """Limit on the headers of one call, both encoded and decoded."""
-_KNOWN_BLOCKS_MAX, _KNOWN_BLOCK_BYTES_MAX = 64, 512
+_CACHED_BLOCKS_MAX, _CACHED_BLOCK_BYTES_MAX = 64, 512
 """Limits of a connection's cache of decoded header blocks: entries, and bytes per block."""
 
 
@@ -30,8 +30,8 @@ class Http2End:
         self._is_closing = False
         self._decoder = Decoder(HEADERS_BYTES_MAX)
         self._table_size = TableSize()
-        self._heads: dict[bytes, Any] = {}  # by header block; valid until the HPACK table changes
-        self._block: tuple[int, int, bytes] | None = None  # stream, flags, and a header block's first part
+        self._header_cache: dict[bytes, Any] = {}  # by header block; valid until the HPACK table changes
+        self._partial_block: tuple[int, int, bytes] | None = None  # stream, flags, header bytes so far
         self._last_stream = 0  # the highest stream id that the client has opened
         self._received = 0  # bytes since the connection's last window update
         self._window = frames.DEFAULT_WINDOW_BYTES
@@ -40,8 +40,8 @@ class Http2End:
 
     # -- implemented by subclasses ----------------------------------------------------------------
 
-    def _begin(self, data: bytes) -> int:
-        """Consume the connection preface and return the offset of the first frame. Sets ``_has_begun``."""
+    def _on_preface(self, data: bytes) -> int:
+        """Consume the client's preface and return the offset of the first frame. Sets ``_has_begun``."""
         raise NotImplementedError
 
     def _write(self, data: bytes) -> None:
@@ -51,34 +51,33 @@ class Http2End:
         """Close the connection with GOAWAY. Sets ``_is_closing``."""
         raise NotImplementedError
 
-    def _take_data(self, flags: int, stream: int, payload: bytes) -> None:
+    def _on_data(self, flags: int, stream: int, payload: bytes) -> None:
         """Handle a DATA frame, which has already been charged to the connection's receive window."""
         raise NotImplementedError
 
-    def _take_block(self, stream: int, flags: int, block: bytes) -> None:
-        """Handle a complete header block. Must always call ``_head``, to keep the HPACK table in sync."""
+    def _on_header_block(self, stream: int, flags: int, block: bytes) -> None:
+        """Handle a complete header block. Must always decode it, to keep the HPACK table in sync."""
         raise NotImplementedError
 
-    def _head_of(self, headers: list[Header]) -> Any:
+    def _parse_headers(self, headers: list[Header]) -> Any:
         """Convert decoded headers to the form that the subclass uses, which is cached by header block."""
         raise NotImplementedError
 
-    def _take_reset(self, stream: int, payload: bytes) -> None:
+    def _on_reset(self, stream: int, payload: bytes) -> None:
         raise NotImplementedError
 
-    def _take_window(self, stream: int, more: int) -> None:
+    def _on_stream_window(self, stream: int, more: int) -> None:
         """Handle a stream's window update, and send the data that it unblocks."""
         raise NotImplementedError
 
-    def _take_goaway(self, payload: bytes) -> None:
-        raise NotImplementedError
+    def _on_goaway(self, payload: bytes) -> None:
+        """Handle a GOAWAY frame. The server ignores it: the client will just open no more calls."""
 
     def _on_first_settings(self) -> None:
-        """Handle the arrival of the first SETTINGS."""
-        raise NotImplementedError
+        """Handle the remote end's first SETTINGS frame, which completes its preface."""
 
-    def _take_setting(self, setting: int, value: int) -> None:
-        raise NotImplementedError
+    def _on_setting(self, setting: int, value: int) -> None:
+        """Handle a setting other than the window and table sizes. None of those affects the server."""
 
     def _send_blocked(self) -> None:
         """Send data that flow control had blocked. Runs at most once per read: it visits every stream."""
@@ -87,9 +86,8 @@ class Http2End:
     def _with_table_update(self, data: bytes) -> bytes:
         """Add any pending HPACK table size update to ``data``, frames that start with a header block.
         Every outgoing header block must pass through here."""
-        return (
-            frames.with_updates(self._table_size.updates(), data) if self._table_size.needs_update else data
-        )
+        table = self._table_size
+        return frames.with_updates(table.updates(), data) if table.needs_update else data
 
     def _check_was_open(self, stream: int) -> None:
         """Raise if a stream was never opened. Late frames on a closed stream are legal."""
@@ -104,9 +102,9 @@ class Http2End:
         self._silent_checks = 0
         data = self._rest + data if self._rest else data
         try:
-            offset = 0 if self._has_begun else self._begin(data)
+            offset = 0 if self._has_begun else self._on_preface(data)
             if self._has_begun:
-                offset = self._take_all(data, offset)
+                offset = self._on_frames(data, offset)
             self._rest = data[offset:] if offset < len(data) else b""
             if self._windows_changed:
                 self._windows_changed = False
@@ -116,7 +114,7 @@ class Http2End:
         except HPACKError as error:
             self._close_with_goaway(Code.COMPRESSION_ERROR, str(error))
 
-    def _take_all(self, data: bytes, offset: int) -> int:
+    def _on_frames(self, data: bytes, offset: int) -> int:
         """Handle the complete frames in ``data`` from ``offset`` on; return the offset of the remainder."""
         unpack, size = frames.HEADER.unpack_from, len(data)
         while size - offset >= HEADER_BYTES:
@@ -128,13 +126,13 @@ class Http2End:
             offset = begin + length
             if offset > size:
                 return begin - HEADER_BYTES
-            self._take(kind, flags, stream & 0x7FFFFFFF, data[begin:offset])
+            self._on_frame(kind, flags, stream & 0x7FFFFFFF, data[begin:offset])
             if self._is_closing:
                 return size
         return offset
 
-    def _take(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
-        if self._block is not None and (kind != frames.CONTINUATION or stream != self._block[0]):
+    def _on_frame(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
+        if self._partial_block and (kind != frames.CONTINUATION or stream != self._partial_block[0]):
             raise Http2Error(Code.PROTOCOL_ERROR, "a frame in the middle of headers")
         if not self._has_settings and (kind != frames.SETTINGS or flags & frames.ACK):
             raise Http2Error(Code.PROTOCOL_ERROR, "expected SETTINGS first")
@@ -143,21 +141,21 @@ class Http2End:
             if self._received > self.receive_window_bytes // 2:
                 self._write(frames.window_update(0, self._received))
                 self._received = 0
-            self._take_data(flags, stream, payload)
+            self._on_data(flags, stream, payload)
         elif kind == frames.HEADERS:
-            self._take_headers(flags, stream, payload)
+            self._on_headers(flags, stream, payload)
         elif kind == frames.CONTINUATION:
-            self._take_continuation(flags, payload)
+            self._on_continuation(flags, payload)
         elif kind == frames.WINDOW_UPDATE:
-            self._take_window_update(stream, payload)
+            self._on_window_update(stream, payload)
         elif kind == frames.RST_STREAM:
             if len(payload) != 4:
                 raise Http2Error(Code.FRAME_SIZE_ERROR, "RST_STREAM has a wrong length")
-            self._take_reset(stream, payload)
+            self._on_reset(stream, payload)
         elif kind == frames.SETTINGS:
-            self._take_settings(flags, stream, payload)
+            self._on_settings(flags, stream, payload)
         elif kind == frames.PING:
-            _check_is_of_connection(stream)
+            _check_is_stream_zero(stream)
             if len(payload) != 8:
                 raise Http2Error(Code.FRAME_SIZE_ERROR, "PING has a wrong length")
             if not flags & frames.ACK:
@@ -165,54 +163,54 @@ class Http2End:
         elif kind == frames.PUSH_PROMISE:
             raise Http2Error(Code.PROTOCOL_ERROR, "an unexpected PUSH_PROMISE")
         elif kind == frames.GOAWAY:
-            _check_is_of_connection(stream)
+            _check_is_stream_zero(stream)
             if len(payload) < 8:
                 raise Http2Error(Code.FRAME_SIZE_ERROR, "GOAWAY has a wrong length")
-            self._take_goaway(payload)
+            self._on_goaway(payload)
         # PRIORITY and unknown frame types are ignored.
 
     # -- headers ----------------------------------------------------------------------------------
 
-    def _take_headers(self, flags: int, stream: int, payload: bytes) -> None:
+    def _on_headers(self, flags: int, stream: int, payload: bytes) -> None:
         block = frames.unpadded(flags, payload)
         if flags & frames.WITH_PRIORITY:
             if len(block) < 5:
                 raise Http2Error(Code.FRAME_SIZE_ERROR, "headers without their priority")
             block = block[5:]
         if flags & frames.END_HEADERS:
-            self._take_block(stream, flags, block)
+            self._on_header_block(stream, flags, block)
         else:
-            self._block = (stream, flags, block)
+            self._partial_block = (stream, flags, block)
 
-    def _take_continuation(self, flags: int, payload: bytes) -> None:
-        if self._block is None:
+    def _on_continuation(self, flags: int, payload: bytes) -> None:
+        if self._partial_block is None:
             raise Http2Error(Code.PROTOCOL_ERROR, "CONTINUATION without HEADERS")
-        stream, first_flags, block = self._block
+        stream, first_flags, block = self._partial_block
         block += payload
         if len(block) > HEADERS_BYTES_MAX:
             raise Http2Error(Code.ENHANCE_YOUR_CALM, f"headers of more than {HEADERS_BYTES_MAX} bytes")
         if flags & frames.END_HEADERS:
-            self._block = None
-            self._take_block(stream, first_flags, block)
+            self._partial_block = None
+            self._on_header_block(stream, first_flags, block)
         else:
-            self._block = (stream, first_flags, block)
+            self._partial_block = (stream, first_flags, block)
 
-    def _head(self, block: bytes) -> Any:
+    def _decode_headers(self, block: bytes) -> Any:
         """Decode a header block. The result is cached until the HPACK dynamic table changes."""
-        head = self._heads.get(block)
+        head = self._header_cache.get(block)
         if head is not None:
             return head
-        newest, size = self._table()
-        head = self._head_of([(name, value) for name, value in self._decoder.decode(block, raw=True)])
-        newest_now, size_now = self._table()
+        newest, size = self._table_state()
+        head = self._parse_headers([(name, value) for name, value in self._decoder.decode(block, raw=True)])
+        newest_now, size_now = self._table_state()
         is_changed = newest_now is not newest or size_now != size
-        if is_changed or len(self._heads) >= _KNOWN_BLOCKS_MAX:
-            self._heads.clear()
-        if not is_changed and len(block) <= _KNOWN_BLOCK_BYTES_MAX:
-            self._heads[block] = head
+        if is_changed or len(self._header_cache) >= _CACHED_BLOCKS_MAX:
+            self._header_cache.clear()
+        if not is_changed and len(block) <= _CACHED_BLOCK_BYTES_MAX:
+            self._header_cache[block] = head
         return head
 
-    def _table(self) -> tuple[object, tuple[int, int]]:
+    def _table_state(self) -> tuple[object, tuple[int, int]]:
         """Return the HPACK dynamic table's newest entry, length and capacity, to detect a change to it.
         Compare entries by identity: a new entry may equal the one before it."""
         table = self._decoder.header_table
@@ -221,8 +219,8 @@ class Http2End:
 
     # -- settings and windows -----------------------------------------------------------------------
 
-    def _take_settings(self, flags: int, stream: int, payload: bytes) -> None:
-        _check_is_of_connection(stream)
+    def _on_settings(self, flags: int, stream: int, payload: bytes) -> None:
+        _check_is_stream_zero(stream)
         if flags & frames.ACK and payload:
             raise Http2Error(Code.FRAME_SIZE_ERROR, "a SETTINGS ACK with a payload")
         if not self._has_settings:
@@ -236,11 +234,11 @@ class Http2End:
             elif setting == frames.HEADER_TABLE_SIZE:
                 self._table_size.allow(value)
             else:
-                self._take_setting(setting, value)
+                self._on_setting(setting, value)
         self._windows_changed = True
         self._write(frames.frame(frames.SETTINGS, frames.ACK, 0))
 
-    def _take_window_update(self, stream: int, payload: bytes) -> None:
+    def _on_window_update(self, stream: int, payload: bytes) -> None:
         if len(payload) != 4:
             raise Http2Error(Code.FRAME_SIZE_ERROR, "WINDOW_UPDATE has a wrong length")
         more = int.from_bytes(payload, "big") & 0x7FFFFFFF
@@ -252,9 +250,9 @@ class Http2End:
                 raise Http2Error(Code.FLOW_CONTROL_ERROR, "a window of more than 2 GiB")
             self._windows_changed = True
         else:
-            self._take_window(stream, more)
+            self._on_stream_window(stream, more)
 
 
-def _check_is_of_connection(stream: int) -> None:
+def _check_is_stream_zero(stream: int) -> None:
     if stream:
         raise Http2Error(Code.PROTOCOL_ERROR, f"a connection-level frame came on stream {stream}")

@@ -161,10 +161,10 @@ def pieces(stream: int, data: bytes | memoryview, *, is_last: bool) -> bytes:
 # -- gRPC responses -------------------------------------------------------------------------
 
 _HEAD = [(b":status", b"200"), (b"content-type", b"application/grpc")]
-_OK = pack_headers(_HEAD)
-_DONE = pack_headers([(b"grpc-status", b"0")])
-_REPLY_HEAD = HEADER.pack(len(_OK) >> 8, len(_OK) & 0xFF, HEADERS, END_HEADERS, 0)[:5], _OK
-_REPLY_TAIL = HEADER.pack(len(_DONE) >> 8, len(_DONE) & 0xFF, HEADERS, END_HEADERS | END_STREAM, 0)[:5], _DONE
+_HEAD_BLOCK = pack_headers(_HEAD)
+_OK_BLOCK = pack_headers([(b"grpc-status", b"0")])
+_REPLY_HEAD = frame(HEADERS, END_HEADERS, 0, _HEAD_BLOCK)[:5], _HEAD_BLOCK  # before and after the stream id
+_REPLY_TAIL = frame(HEADERS, END_HEADERS | END_STREAM, 0, _OK_BLOCK)[:5], _OK_BLOCK
 _DATA_HEAD = Struct(">HBBBIBI")
 """A DATA frame's header, and the prefix of the message in it."""
 _TEXT_BYTES_MAX, _TRAILERS_BYTES_MAX = 1_024, 4 * 1_024
@@ -207,13 +207,13 @@ def reply_head(stream: int, metadata: Iterable[tuple[str, str]] = ()) -> bytes:
     """Return the frames of a response's initial headers."""
     more = [(name.encode(), _metadata_value(name, value)) for name, value in metadata]
     if not more:
-        return frame(HEADERS, END_HEADERS, stream, _OK)
+        return frame(HEADERS, END_HEADERS, stream, _HEAD_BLOCK)
     return headers(stream, pack_headers([*_HEAD, *more]), is_last=False)
 
 
 def reply_tail(stream: int) -> bytes:
     """Return the trailers frame of a successful call."""
-    return frame(HEADERS, END_HEADERS | END_STREAM, stream, _DONE)
+    return frame(HEADERS, END_HEADERS | END_STREAM, stream, _OK_BLOCK)
 
 
 def whole_reply(stream: int, message: bytes) -> bytes:

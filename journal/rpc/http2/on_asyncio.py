@@ -37,8 +37,8 @@ class AsyncioConnection(asyncio.Protocol):
     async def to(cls, host: str, port: int) -> AsyncioConnection:
         """Open a plaintext connection. Raises ``OSError``."""
         loop = asyncio.get_running_loop()
-        _transport, dialed = await loop.create_connection(cls, host, port)
-        return dialed
+        _transport, connection = await loop.create_connection(cls, host, port)
+        return connection
 
     @classmethod
     async def through(cls, tunnel: ClientTlsSession, endpoint: str) -> AsyncioConnection:
@@ -55,9 +55,10 @@ class AsyncioConnection(asyncio.Protocol):
                 handshake.set_exception(error)
                 handshake.exception()  # or asyncio logs it if the dial was cancelled
 
-        dialed = cls()
+        connection = cls()
         host, port = host_of(endpoint), int(endpoint.rpartition(":")[2])
-        transport, _ = await loop.create_connection(lambda: TlsTransport(tunnel, dialed, settle), host, port)
+        tls = TlsTransport(tunnel, connection, settle)
+        transport, _ = await loop.create_connection(lambda: tls, host, port)
         address = (transport.get_extra_info("peername") or ("",))[0]  # None after a reset
         try:
             await handshake
@@ -67,7 +68,7 @@ class AsyncioConnection(asyncio.Protocol):
         finally:
             if not tunnel.is_open:
                 transport.abort()
-        return dialed
+        return connection
 
     @property
     def certificate(self) -> dict[str, Any] | None:
@@ -110,9 +111,9 @@ class AsyncioConnection(asyncio.Protocol):
         self.caller.lost(self._why or f"the connection was lost{f': {error}' if error else ''}")
 
     def data_received(self, data: bytes) -> None:
-        waited = self.caller.has_unsent
+        was_blocked = self.caller.has_unsent
         self.caller.data_received(data)
-        if waited and self.is_ready:
+        if was_blocked and self.is_ready:
             self.on_ready()
 
     def pause_writing(self) -> None:

@@ -34,12 +34,12 @@ class TrioConnection:
         """``lost`` is called when the connection has ended, before its calls fail."""
         self._socket = connected
         self._lost = lost
-        self._tunnel = tunnel
+        self._tls = tunnel
         self._refusal: NotTrusted | Deferred | None = None
         self._is_retired = False
         self._unwritten = bytearray()
         self._why = ""
-        self._settled = trio.Event()
+        self._open_or_failed = trio.Event()
         self.is_closed = False
         self.on_ready: Callable[[], object] = lambda: None
         """Called when another call can be started."""
@@ -78,7 +78,7 @@ class TrioConnection:
             opened._write(tunnel.unsent)
         trio.lowlevel.spawn_system_task(opened._run, advanced, name="synod direct port")
         try:
-            await opened._settled.wait()
+            await opened._open_or_failed.wait()
         except BaseException:
             opened.close()
             raise
@@ -115,7 +115,7 @@ class TrioConnection:
 
     async def _run(self, advanced: Callable[[], None]) -> None:
         """Read until the connection ends. Must not raise: an error in a trio system task ends the program."""
-        tunnel = self._tunnel
+        tunnel = self._tls
         mid_frame_since: float | None = None
         try:
             while not self.is_closed:
@@ -136,7 +136,7 @@ class TrioConnection:
                 # Empty ``data`` means that only part of a TLS record has arrived.
                 mid_frame_since = trio.current_time() if self.caller.is_mid_frame or not data else None
                 if self.caller.has_settings:
-                    self._settled.set()
+                    self._open_or_failed.set()
         except (OSError, trio.ClosedResourceError) as error:
             self._why = self._why or str(error)
         except (NotTrusted, Deferred) as error:
@@ -145,7 +145,7 @@ class TrioConnection:
             _log.exception("internal error of the client")
         finally:
             self.close()
-            self._settled.set()
+            self._open_or_failed.set()
             self._lost(self)
             self.caller.lost(f"the connection was lost{f' ({self._why})' if self._why else ''}")
 
@@ -163,8 +163,8 @@ class TrioConnection:
     # -- bytes out --------------------------------------------------------------------------------
 
     def _write_encrypted(self, data: bytes) -> None:
-        assert self._tunnel is not None
-        self._write(self._tunnel.seal(data))
+        assert self._tls is not None
+        self._write(self._tls.seal(data))
 
     def _write(self, data: bytes) -> None:
         if self.is_closed:
@@ -180,10 +180,10 @@ class TrioConnection:
             if sent == len(data):
                 return
             data = data[sent:]
-            trio.lowlevel.spawn_system_task(self._write_on, name="synod direct port, writing")
+            trio.lowlevel.spawn_system_task(self._write_buffered, name="synod direct port, writing")
         self._unwritten += data
 
-    async def _write_on(self) -> None:
+    async def _write_buffered(self) -> None:
         try:
             while self._unwritten:  # ``close`` empties it
                 await trio.lowlevel.wait_writable(self._socket)

@@ -38,13 +38,13 @@ _UNREAD_BYTES = 256 * 1024
 class _Unsent:
     """A response message blocked by flow control, and the offset up to which it has been sent."""
 
-    __slots__ = ("at", "call", "data", "is_last")
+    __slots__ = ("call", "data", "is_last", "offset")
 
     def __init__(self, call: Call, data: bytes, *, is_last: bool) -> None:
         self.call = call
         self.data = data
         self.is_last = is_last
-        self.at = 0
+        self.offset = 0
 
 
 class Connection(Http2End, asyncio.Protocol):
@@ -57,7 +57,8 @@ class Connection(Http2End, asyncio.Protocol):
         self._dispatcher = acceptor
         self._loop = loop
         self._transport: asyncio.Transport | None = None
-        self._wanted = max(acceptor.request_bytes_max + MESSAGE_PREFIX_BYTES, frames.DEFAULT_WINDOW_BYTES)
+        message_bytes_max = acceptor.request_bytes_max + MESSAGE_PREFIX_BYTES
+        self._receive_window = max(message_bytes_max, frames.DEFAULT_WINDOW_BYTES)  # of each stream
         self._calls: dict[int, Call] = {}
         self._out: list[bytes] = []
         self._is_flush_due = False
@@ -143,7 +144,7 @@ class Connection(Http2End, asyncio.Protocol):
             frames.settings(
                 {
                     frames.MAX_CONCURRENT_STREAMS: self._dispatcher.streams_max,
-                    frames.INITIAL_WINDOW_SIZE: self._wanted,
+                    frames.INITIAL_WINDOW_SIZE: self._receive_window,
                     frames.MAX_HEADER_LIST_SIZE: HEADERS_BYTES_MAX,
                 }
             )
@@ -181,7 +182,7 @@ class Connection(Http2End, asyncio.Protocol):
     def eof_received(self) -> bool:
         return False  # treat a half-close as a disconnect
 
-    def _begin(self, data: bytes) -> int:
+    def _on_preface(self, data: bytes) -> int:
         preface = frames.PREFACE
         if not preface.startswith(data[: len(preface)]):
             is_http1 = data[:1].isupper() and not data.startswith(preface[:3])
@@ -195,11 +196,11 @@ class Connection(Http2End, asyncio.Protocol):
         self._flush()
         return len(preface)
 
-    def _take_data(self, flags: int, stream: int, payload: bytes) -> None:
+    def _on_data(self, flags: int, stream: int, payload: bytes) -> None:
         call = self._calls.get(stream)
         if call is None:
             self._check_was_open(stream)
-            self._take_refused(stream, is_last=bool(flags & frames.END_STREAM))
+            self._on_refused_body(stream, is_last=bool(flags & frames.END_STREAM))
             return
         if call.is_complete:
             raise Http2Error(Code.STREAM_CLOSED, "data after the end of a request")
@@ -207,14 +208,14 @@ class Connection(Http2End, asyncio.Protocol):
         if len(data) < len(payload) and call.receive is None and not flags & frames.END_STREAM:
             # The window fits the largest message, but not padding between its parts, so refund that.
             self._write(frames.window_update(stream, len(payload) - len(data)))
-        self._take_request(call, data, len(payload), is_last=bool(flags & frames.END_STREAM))
+        self._on_request(call, data, len(payload), is_last=bool(flags & frames.END_STREAM))
 
-    def _take_request(self, call: Call, data: bytes, size: int, *, is_last: bool) -> None:
+    def _on_request(self, call: Call, data: bytes, size: int, *, is_last: bool) -> None:
         """Handle the next part of a request's body. ``size`` is the length of ``data`` plus its padding."""
         call.is_complete = is_last
         call.has_request_data = True
         if call.receive is not None:
-            self._take_stream(call, call.receive, data, size, is_last=is_last)
+            self._on_request_stream(call, call.receive, data, size, is_last=is_last)
         elif call.is_served:
             if data:  # the first message is being served, so the status must not imply that it had no effect
                 call.abandon(_INTERNAL, "expected one message, got a second")
@@ -237,7 +238,7 @@ class Connection(Http2End, asyncio.Protocol):
         elif length > self._dispatcher.request_bytes_max:
             self._refuse_size(call, length)
 
-    def _take_stream(
+    def _on_request_stream(
         self, call: Call, receive: Callable[[bytes], None], data: bytes, size: int, *, is_last: bool
     ) -> None:
         """Deliver each complete message of a streamed request."""
@@ -246,7 +247,7 @@ class Connection(Http2End, asyncio.Protocol):
         if call.is_paced and not self.hold(call, len(data)):
             return
         try:
-            self._take_messages(call, receive, data)
+            self._deliver_messages(call, receive, data)
         except Http2Error as error:
             call.abandon(_INTERNAL, str(error))
         if call.is_over:
@@ -258,7 +259,7 @@ class Connection(Http2End, asyncio.Protocol):
         else:
             call.abandon(_INVALID_ARGUMENT, "request: ended in the middle of a message")
 
-    def _take_messages(self, call: Call, receive: Callable[[bytes], None], data: bytes) -> None:
+    def _deliver_messages(self, call: Call, receive: Callable[[bytes], None], data: bytes) -> None:
         take = bytes if call.is_paced else frames.plain
         if call.part is None and frames.is_one_message(data):
             receive(take(data))
@@ -283,7 +284,7 @@ class Connection(Http2End, asyncio.Protocol):
         """Send a window update once half of the stream's window has been consumed."""
         untaken = call.held - len(call.part or b"") if call.is_paced else 0
         more = call.received - untaken
-        if more > self._wanted // 2:
+        if more > self._receive_window // 2:
             call.received -= more
             self._write(frames.window_update(call.stream, more))
 
@@ -321,16 +322,16 @@ class Connection(Http2End, asyncio.Protocol):
 
     # -- headers ----------------------------------------------------------------------------------
 
-    def _take_block(self, stream: int, flags: int, block: bytes) -> None:
-        head: RequestHead = self._head(block)  # decode it for any stream, to keep the HPACK table in sync
+    def _on_header_block(self, stream: int, flags: int, block: bytes) -> None:
+        head: RequestHead = self._decode_headers(block)  # for any stream, to keep the HPACK table in sync
         call = self._calls.get(stream)
         if call is not None:  # request trailers, whose content is ignored
             if not flags & frames.END_STREAM or call.is_complete:
                 raise Http2Error(Code.PROTOCOL_ERROR, "headers in the middle of a request, or after it")
-            self._take_request(call, b"", 0, is_last=True)
+            self._on_request(call, b"", 0, is_last=True)
             return
         if stream <= self._last_stream and stream & 1:  # trailers of a finished call
-            self._take_refused(stream, is_last=True)
+            self._on_refused_body(stream, is_last=True)
             return
         if not stream & 1:
             raise Http2Error(Code.PROTOCOL_ERROR, f"a client may not open stream {stream}")
@@ -349,14 +350,14 @@ class Connection(Http2End, asyncio.Protocol):
         call.is_complete = bool(flags & frames.END_STREAM)
         self._dispatcher.begun(call)
         if call.is_complete and not call.is_over:
-            self._take_request(call, b"", 0, is_last=True)
+            self._on_request(call, b"", 0, is_last=True)
 
     @property
     def _is_full(self) -> bool:
         """True if the limit on open calls is reached. A response blocked by flow control counts as one."""
         return len(self._calls) + self._unsent_replies >= self._dispatcher.streams_max
 
-    def _head_of(self, headers: list[Header]) -> RequestHead:
+    def _parse_headers(self, headers: list[Header]) -> RequestHead:
         path, method, content_type = "", b"", b""
         metadata = {}
         for name, value in headers:
@@ -379,13 +380,7 @@ class Connection(Http2End, asyncio.Protocol):
     def _on_first_settings(self) -> None:
         self._stop_timer()
 
-    def _take_setting(self, setting: int, value: int) -> None:
-        pass  # no other client setting affects this server
-
-    def _take_goaway(self, payload: bytes) -> None:
-        pass  # the client will just open no more calls
-
-    def _take_window(self, stream: int, more: int) -> None:
+    def _on_stream_window(self, stream: int, more: int) -> None:
         unsent = self._unsent.get(stream)
         call = unsent.call if unsent is not None else self._calls.get(stream)
         if call is None:
@@ -397,14 +392,14 @@ class Connection(Http2End, asyncio.Protocol):
         if unsent is not None:
             self._send_rest(unsent)
 
-    def _take_reset(self, stream: int, payload: bytes) -> None:
+    def _on_reset(self, stream: int, payload: bytes) -> None:
         self._check_was_open(stream)
         if (call := self._calls.get(stream)) is not None:
             self._drop(call)
         self._refused.discard(stream)
-        self._forget(stream)
+        self._drop_unsent(stream)
 
-    def _keep(self, unsent: _Unsent) -> None:
+    def _buffer(self, unsent: _Unsent) -> None:
         """Buffer a response message until the client's flow-control window opens."""
         self._unsent[unsent.call.stream] = unsent
         if unsent.is_last:
@@ -414,7 +409,7 @@ class Connection(Http2End, asyncio.Protocol):
             self.stream_bytes += len(unsent.data)
             self._dispatcher.count_stream_bytes(len(unsent.data))
 
-    def _forget(self, stream: int) -> None:
+    def _drop_unsent(self, stream: int) -> None:
         """Discard the response message that flow control has blocked on a stream, if any."""
         unsent = self._unsent.pop(stream, None)
         if unsent is None:
@@ -437,7 +432,7 @@ class Connection(Http2End, asyncio.Protocol):
         for call in list(self._calls.values()):
             self._drop(call)
         for stream in list(self._unsent):
-            self._forget(stream)
+            self._drop_unsent(stream)
         self._out.clear()
 
     def _finish(self, call: Call) -> None:
@@ -480,7 +475,7 @@ class Connection(Http2End, asyncio.Protocol):
         assert call.stream not in self._unsent, "one message at a time"
         unsent = _Unsent(call, frames.message_prefix(len(message)) + message, is_last=is_last)
         if not self._send_part(unsent):
-            self._keep(unsent)
+            self._buffer(unsent)
         if is_last:
             self._dispatcher.unread(len(unsent.data))
 
@@ -493,9 +488,9 @@ class Connection(Http2End, asyncio.Protocol):
         stream = call.stream
         self._finish(call)
         if (unsent := self._unsent.get(stream)) is not None:  # the trailers must wait for this message
-            self._forget(stream)
+            self._drop_unsent(stream)
             unsent.is_last = True
-            self._keep(unsent)
+            self._buffer(unsent)
             self._dispatcher.unread(len(unsent.data))
             return
         if not call.has_begun:
@@ -505,7 +500,7 @@ class Connection(Http2End, asyncio.Protocol):
 
     def fail(self, call: Call, status: int, text: str, trailers: Trailers) -> None:
         self._finish(call)
-        self._forget(call.stream)
+        self._drop_unsent(call.stream)
         reply = frames.failure(call.stream, status, text, trailers, has_begun=call.has_begun)
         self._write(self._with_table_update(reply))
         self._stop_request(call)
@@ -526,7 +521,7 @@ class Connection(Http2End, asyncio.Protocol):
             self._write(frames.reset(self._refused.pop(), Code.NO_ERROR))
         self._refused.add(stream)
 
-    def _take_refused(self, stream: int, *, is_last: bool) -> None:
+    def _on_refused_body(self, stream: int, *, is_last: bool) -> None:
         """Handle the request body of a call that was answered early: reset the stream if more is to come.
         Otherwise send a PING, because curl 7.88 notices that the stream has closed only on its next read."""
         if stream in self._refused:
@@ -543,18 +538,18 @@ class Connection(Http2End, asyncio.Protocol):
 
     def _send_rest(self, unsent: _Unsent) -> None:
         if self._send_part(unsent):
-            self._forget(unsent.call.stream)
+            self._drop_unsent(unsent.call.stream)
 
     def _send_part(self, unsent: _Unsent) -> bool:
         """Send as much of a message as the windows allow; return whether it is now fully sent."""
         data, stream = unsent.data, unsent.call.stream
-        while unsent.at < len(data):
+        while unsent.offset < len(data):
             room = min(self._window, self._stream_window + unsent.call.credit, frames.FRAME_BYTES_MAX)
             if room <= 0:
                 return False
-            part = data[unsent.at : unsent.at + room]
+            part = data[unsent.offset : unsent.offset + room]
             self._write(frames.frame(frames.DATA, 0, stream, part))
-            unsent.at += len(part)
+            unsent.offset += len(part)
             unsent.call.credit -= len(part)
             self._window -= len(part)
         if unsent.is_last:

@@ -74,9 +74,9 @@ class Http2BidiStream(ResponseWriter):
             await self._wakeup
         data = self._messages.popleft()
         self._call.taken(data)
-        return self._decode(await self._unpacked(data) if data[0] else data[MESSAGE_PREFIX_BYTES:])
+        return self._decode(await self._decompress(data) if data[0] else data[MESSAGE_PREFIX_BYTES:])
 
-    async def _unpacked(self, data: bytes) -> bytes:
+    async def _decompress(self, data: bytes) -> bytes:
         unpacked: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
 
         def done(message: bytes) -> None:

@@ -16,23 +16,23 @@ class TableSize:
     """The HPACK table size that the remote end allows, and the size last announced to its decoder."""
 
     def __init__(self) -> None:
-        self._told = self._least = self._size = DEFAULT_TABLE_BYTES
+        self._announced = self._smallest = self._size = DEFAULT_TABLE_BYTES
         self.needs_update = False
         """True if the next header block must begin with ``updates``."""
 
     def allow(self, size: int) -> None:
         """Record the remote end's SETTINGS_HEADER_TABLE_SIZE."""
         self._size = min(size, DEFAULT_TABLE_BYTES)
-        self._least = min(self._least, self._size)
-        self.needs_update = self._least != self._told or self._size != self._told
+        self._smallest = min(self._smallest, self._size)
+        self.needs_update = self._smallest != self._announced or self._size != self._announced
 
     def updates(self) -> bytes:
         """Return the HPACK size updates that must open the next header block, and mark them as sent: the
         smallest size since the last block, if below both the old and the new size, and then the new size."""
         sizes = [self._size] if self.needs_update else []
-        if self._least < min(self._told, self._size):
-            sizes.insert(0, self._least)
-        self._told = self._least = self._size
+        if self._smallest < min(self._announced, self._size):
+            sizes.insert(0, self._smallest)
+        self._announced = self._smallest = self._size
         self.needs_update = False
         return b"".join(map(_update, sizes))
 

@@ -111,7 +111,7 @@ class ClientTlsSession(TlsSession):
             context = credentials.unexpired().client_context(*[DEFERRABLE] * is_deferrable)
         except CredentialsUnusable as error:
             raise NotTrusted(str(error)) from None
-        self._who = f"{credentials.identity.short} ({credentials.folder})"
+        self._identity = f"{credentials.identity.short} ({credentials.folder})"
         self._is_deferrable = is_deferrable
         self._hello = b""
         self._has_begun = self._has_answered = self._is_plain = False
@@ -149,7 +149,7 @@ class ClientTlsSession(TlsSession):
         try:
             return super().received(data)
         except ssl.SSLError as error:
-            why = self._distrust(error)
+            why = self._describe_rejection(error)
             if not why:
                 raise
             raise NotTrusted(f"{self._endpoint}: {why}") from None
@@ -159,13 +159,14 @@ class ClientTlsSession(TlsSession):
         if not self._has_answered:
             raise PlaintextServer(address, self._is_plain)
 
-    def _distrust(self, error: ssl.SSLError) -> str:
+    def _describe_rejection(self, error: ssl.SSLError) -> str:
         """Describe which side rejected the other's certificate and why; empty for any other error."""
         reason = error.reason or ""
         if isinstance(error, ssl.SSLCertVerificationError):
             if error.verify_code == _HOSTNAME_MISMATCH:
                 return "the server there is not a node: its certificate has another role"
-            return f"its certificate is not trusted by {self._who}: {error.verify_message}"
+            return f"its certificate is not trusted by {self._identity}: {error.verify_message}"
         if "ALERT" in reason and any(word in reason for word in _ABOUT_CERTIFICATES):
-            return f"it does not accept the certificate of {self._who}: {reason.lower().replace('_', ' ')}"
+            alert = reason.lower().replace("_", " ")
+            return f"it does not accept the certificate of {self._identity}: {alert}"
         return ""

@@ -40,7 +40,7 @@ class TlsTransport(asyncio.Protocol, asyncio.Transport):
         self._handshake_done: Callable[[Exception | None], None] | None = handshake_done
         self._turn = turn
         self._has_begun = self._has_failed = False
-        self._trouble: Exception | None = None
+        self._error: Exception | None = None
         self._transport: asyncio.Transport | None = None
 
     # -- the socket's side ------------------------------------------------------------------------
@@ -51,7 +51,7 @@ class TlsTransport(asyncio.Protocol, asyncio.Transport):
 
     def data_received(self, data: bytes) -> None:
         if self._has_begun:
-            self._take(data)
+            self._decrypt(data)
         elif self._transport is not None:
             self._transport.pause_reading()  # one handshake step at a time
             self._turn(partial(self._handshake_step, data))
@@ -61,44 +61,44 @@ class TlsTransport(asyncio.Protocol, asyncio.Transport):
         if transport is None or transport.is_closing():
             return
         transport.resume_reading()
-        self._take(data)
+        self._decrypt(data)
 
-    def _take(self, data: bytes) -> None:
+    def _decrypt(self, data: bytes) -> None:
         if self._has_failed or self._transport is None:
             return
-        seal = self._session
+        session = self._session
         try:
-            plaintext = seal.received(data)
+            plaintext = session.received(data)
         except (OSError, JournalError) as error:
-            self._give_up(error)
+            self._fail(error)
             return
         if self._has_begun and plaintext:  # any TLS-level response goes out with the next write
             if not self._transport.is_closing():
                 self._protocol.data_received(plaintext)
             return
-        if unsent := seal.unsent:
+        if unsent := session.unsent:
             self._transport.write(unsent)
-        if seal.is_open and not self._has_begun:
-            self._tell(None)
+        if session.is_open and not self._has_begun:
+            self._report_handshake(None)
             self._has_begun = True
             self._protocol.connection_made(self)
         if plaintext and not self._transport.is_closing():
             self._protocol.data_received(plaintext)
 
-    def _give_up(self, error: Exception) -> None:
+    def _fail(self, error: Exception) -> None:
         """Close after a TLS error. A failed handshake sends its alert, and lets the remote end close first,
         because closing a socket with unread input may discard sent data."""
         assert self._transport is not None
         self._has_failed = True
         if self._has_begun:  # the remote end aborted the session
-            self._trouble = error
+            self._error = error
             self._transport.abort()
             return
         self._transport.write(self._session.unsent)
         asyncio.get_running_loop().call_later(LINGER_S, self._transport.abort)
-        self._tell(error)
+        self._report_handshake(error)
 
-    def _tell(self, error: Exception | None) -> None:
+    def _report_handshake(self, error: Exception | None) -> None:
         if self._handshake_done is not None:
             handshake_done, self._handshake_done = self._handshake_done, None
             handshake_done(error)
@@ -109,9 +109,9 @@ class TlsTransport(asyncio.Protocol, asyncio.Transport):
     def connection_lost(self, error: Exception | None) -> None:
         self._transport = None
         if self._has_begun:
-            self._protocol.connection_lost(self._trouble or error)
+            self._protocol.connection_lost(self._error or error)
         else:
-            self._tell(error or ConnectionResetError("the peer disconnected"))
+            self._report_handshake(error or ConnectionResetError("the peer disconnected"))
 
     def pause_writing(self) -> None:
         if self._has_begun:

@@ -114,7 +114,7 @@ async def test_connection_is_replaced_after_goaway_and_finishes_its_calls() -> N
         await node.submissions(1)
         draining = client_socket(here)
         assert draining is not None
-        draining.caller._take_goaway((2**31 - 1).to_bytes(4, "big") + bytes(4))
+        draining.caller._on_goaway((2**31 - 1).to_bytes(4, "big") + bytes(4))
         nursery.start_soon(here.connection.submit, batch(A_PUT))
         await node.submissions(2)
         assert client_socket(here) is not draining and not draining.is_closed

@@ -83,7 +83,7 @@ class Exchange:
 
 
 class Session:
-    """What both roles share: h2's side, the bytes in flight, and the checks on the frames that we write."""
+    """A random HTTP/2 session with h2: its side, the bytes in flight, and checks on the frames we write."""
 
     ours: Http2End
 
@@ -179,7 +179,7 @@ class Session:
         return [exchange for exchange in self.exchanges.values() if not exchange.is_over]
 
     def new_exchange(self, kind: str, from_h2: int, from_us: int) -> Exchange:
-        """Plan a call with that many messages in each direction."""
+        """Plan a call in which h2 sends ``from_h2`` random messages, and our side ``from_us``."""
         rng = self.rng
         metadata = {f"x-{rng.randrange(4)}": rng.choice("ab") * rng.choice((1, 1, 130, 1_500)) for _ in "ab"}
         h2s, ours = ([rng.randbytes(rng.choice(MESSAGE_SIZES)) for _ in range(n)] for n in (from_h2, from_us))
@@ -190,8 +190,8 @@ class Session:
 
     def check_buffers(self) -> None:
         assert len(self.ours._rest) < 9 + 16_384
-        assert self.ours._block is None or len(self.ours._block[2]) <= HEADERS_BYTES_MAX
-        assert len(self.ours._heads) <= 64
+        assert self.ours._partial_block is None or len(self.ours._partial_block[2]) <= HEADERS_BYTES_MAX
+        assert len(self.ours._header_cache) <= 64
         for exchange in () if self.corrupt else self.open_calls():  # backpressure, if h2 obeys our windows
             all_but_largest = sorted(map(len, exchange.unconsumed))[:-1]
             assert sum(all_but_largest) <= 1.5 * self.h2.remote_settings.initial_window_size
@@ -601,7 +601,7 @@ class ServerSession(Session):
 
 
 class ClientSession(Session):
-    """Our client calls h2."""
+    """A session in which the built-in client calls h2, which acts as a gRPC server."""
 
     ours: Http2Client
 
@@ -712,7 +712,7 @@ class ClientSession(Session):
             assert exchange.metadata.items() <= self._accepted[exchange.stream].items()
 
     def settle(self) -> None:
-        """Also check that every byte that h2 has sent, padding included, will be credited back to it."""
+        """Deliver everything in flight; check that our client will credit h2 every byte, padding too."""
         super().settle()
         for exchange in () if self.corrupt else filter(self.is_open_in_h2, self.open_calls()):
             window = self.h2.streams[exchange.stream].outbound_flow_control_window

@@ -134,7 +134,7 @@ def random_headers(rng: random.Random) -> list[Header]:
 class CachingDecoder(Http2End):
     """The header decoding of a connection, with its cache of decoded blocks."""
 
-    def _head_of(self, headers: list[Header]) -> list[Header]:
+    def _parse_headers(self, headers: list[Header]) -> list[Header]:
         return headers
 
 
@@ -155,10 +155,10 @@ def test_header_cache_decodes_like_a_plain_hpack_decoder(seeds: range) -> None:
                 expected = reference.decode(block, raw=True)
             except HPACKError:
                 with pytest.raises(HPACKError):
-                    ours._head(block)
-                ours._heads.clear()  # a real connection ends here
+                    ours._decode_headers(block)
+                ours._header_cache.clear()  # a real connection ends here
             else:
-                assert ours._head(block) == expected
+                assert ours._decode_headers(block) == expected
 
     for_each(seeds, check)
 

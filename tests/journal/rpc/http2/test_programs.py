@@ -29,12 +29,12 @@ LARGE = bytes(range(256)) * 2_000
 GRPC = ("-H", "content-type: application/grpc", "-H", "te: trailers")
 
 
-async def run(*command: str | Path, said: bytes = b"") -> bytes:
+async def run(*command: str | Path, stdin: bytes = b"") -> bytes:
     """Run a program, assert that it exits with 0, and return its stdout and stderr."""
     environment = {**os.environ, "NODE_PATH": str(PACKAGES)}
     done = await trio.run_process(
         [str(part) for part in command],
-        stdin=said,
+        stdin=stdin,
         capture_stdout=True,
         stderr=subprocess.STDOUT,
         check=False,
@@ -44,12 +44,12 @@ async def run(*command: str | Path, said: bytes = b"") -> bytes:
     return done.stdout
 
 
-def at(here: Served) -> str:
+def address_of(here: Served) -> str:
     return f"127.0.0.1:{here.server.direct_port}"
 
 
 def url(here: Served, method: Method = methods.GET) -> str:
-    return f"http://{at(here)}{method.path}"
+    return f"http://{address_of(here)}{method.path}"
 
 
 def put(key: bytes, value: bytes, number: int = 0) -> bytes:
@@ -57,7 +57,7 @@ def put(key: bytes, value: bytes, number: int = 0) -> bytes:
     return pb.SubmitRequest(id=number, batch=pb.Batch(offers=[offer])).SerializeToString()
 
 
-def asked(method: Method, *requests: bytes, take: int = 0) -> dict[str, object]:
+def planned_call(method: Method, *requests: bytes, take: int = 0) -> dict[str, object]:
     return {
         "path": method.path,
         "requests": [base64.b64encode(request).decode() for request in requests],
@@ -71,21 +71,23 @@ def asked(method: Method, *requests: bytes, take: int = 0) -> dict[str, object]:
     [(HERE / "calls",), ("node", HERE / "grpc-js.js"), ("node", HERE / "http2.js")],
     ids=["go", "grpc-js", "node"],
 )
-def test_calls_streams_large_messages_and_errors(command: tuple[str | Path, ...]) -> None:
+def test_go_and_node_clients_get_unary_and_streamed_responses_large_messages_and_errors(
+    command: tuple[str | Path, ...],
+) -> None:
     @guest
     async def check() -> None:
         async with served() as here:
             calls = [
-                asked(methods.SUBMIT_ONCE, put(b"large", LARGE)),
-                asked(methods.GET, pb.GetRequest(keys=[b"large"]).SerializeToString()),
-                asked(
+                planned_call(methods.SUBMIT_ONCE, put(b"large", LARGE)),
+                planned_call(methods.GET, pb.GetRequest(keys=[b"large"]).SerializeToString()),
+                planned_call(
                     methods.SUBMIT, *(put(b"%d" % number, LARGE[:100_000], number) for number in range(20))
                 ),
-                asked(methods.TAIL, pb.TailRequest().SerializeToString(), take=3),
-                asked(methods.GET, b"\xff\xff"),
-                asked(methods.TAIL, pb.TailRequest(after=99).SerializeToString()),
+                planned_call(methods.TAIL, pb.TailRequest().SerializeToString(), take=3),
+                planned_call(methods.GET, b"\xff\xff"),
+                planned_call(methods.TAIL, pb.TailRequest(after=99).SerializeToString()),
             ]
-            answers = json.loads(await run(*command, at(here), said=json.dumps(calls).encode()))
+            answers = json.loads(await run(*command, address_of(here), stdin=json.dumps(calls).encode()))
             once, get, submit, tail, invalid, future = answers
             replies = [[base64.b64decode(reply) for reply in answer["replies"] or ()] for answer in answers]
             assert [answer["status"] for answer in (once, get, submit, tail)] == [0] * 4, answers
@@ -109,7 +111,7 @@ def test_calls_streams_large_messages_and_errors(command: tuple[str | Path, ...]
 
 
 @guest
-async def test_curl(tmp_path: Path) -> None:
+async def test_curl_gets_a_large_response_a_grpc_error_and_an_http_error(tmp_path: Path) -> None:
     async with served() as here:
         await here.put(b"key", LARGE)
         (tmp_path / "request").write_bytes(GET_REQUEST)
@@ -121,7 +123,7 @@ async def test_curl(tmp_path: Path) -> None:
         data = got.read_bytes()
         assert data[:5] == frames.message_prefix(len(data) - 5)
         assert pb.GetReply.FromString(data[5:]).records[0].value == LARGE
-        await run(*curl, "-o", got, "-D", head, f"http://{at(here)}/no/method")
+        await run(*curl, "-o", got, "-D", head, f"http://{address_of(here)}/no/method")
         assert "grpc-status: 12" in head.read_text().lower()
         status = await run("curl", "-sS", "--http2-prior-knowledge", "-w", "%{http_code}", url(here))
         assert status == b"405"
@@ -137,7 +139,9 @@ async def test_curl(tmp_path: Path) -> None:
     ],
     ids=" ".join,
 )
-def test_nghttp(options: tuple[str, ...], tmp_path: Path) -> None:
+def test_nghttp_sees_no_protocol_error_with_unusual_table_sizes_windows_and_padding(
+    options: tuple[str, ...], tmp_path: Path
+) -> None:
     """nghttp validates each frame from the node, and closes the connection on a protocol violation."""
 
     @guest
@@ -155,7 +159,7 @@ def test_nghttp(options: tuple[str, ...], tmp_path: Path) -> None:
 
 
 @guest
-async def test_h2load(tmp_path: Path) -> None:
+async def test_h2load_completes_500_calls_on_five_connections_without_an_error(tmp_path: Path) -> None:
     async with served() as here:
         await here.put(b"key", b"value")
         (tmp_path / "request").write_bytes(GET_REQUEST)

@@ -1,9 +1,9 @@
-// The same as calls.go, by @grpc/grpc-js.
+// Makes the gRPC calls that test_programs.py lists on stdin, with @grpc/grpc-js.
 const grpc = require('@grpc/grpc-js')
 
 const same = (bytes) => bytes
 
-/** Makes one call; resolves to what became of it. */
+/** Makes one call; resolves to its status and responses. */
 function made(client, { path, requests, streams, take }) {
   return new Promise((resolve) => {
     const replies = []

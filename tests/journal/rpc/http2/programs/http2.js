@@ -1,4 +1,5 @@
-// The same as calls.go, by Node's own HTTP/2. Its table of headers has another size at each call.
+// Makes the gRPC calls that test_programs.py lists on stdin, with Node's HTTP/2.
+// The HPACK table size changes at each call.
 const http2 = require('http2')
 
 const SIZES = [0, 4096, 100, 65536]
@@ -14,7 +15,7 @@ function unpacked(data) {
   return messages
 }
 
-/** Makes one call; resolves to what became of it. */
+/** Makes one call; resolves to its status and responses. */
 function made(session, { path, requests, take }) {
   return new Promise((resolve, reject) => {
     const head = { ':method': 'POST', ':path': path, 'content-type': 'application/grpc', te: 'trailers' }

@@ -30,7 +30,7 @@ from tests.support.waiting import eventually
 
 
 @guest
-async def test_the_settings_come_first_and_are_acknowledged() -> None:
+async def test_server_sends_its_settings_first_and_then_acknowledges_the_clients() -> None:
     async with served() as here, client_of(here) as client:
         kind, flags, stream, payload = await client.frame(but=())
         assert (kind, flags, stream) == (SETTINGS, 0, 0)
@@ -43,7 +43,7 @@ async def test_the_settings_come_first_and_are_acknowledged() -> None:
 
 
 @guest
-async def test_a_request_may_come_byte_by_byte() -> None:
+async def test_request_that_arrives_one_byte_at_a_time_is_served() -> None:
     async with served() as here, client_of(here, BEGIN[:1]) as client:
         await here.put(b"key", b"value")
         for byte in BEGIN[1:] + call(1):
@@ -73,7 +73,7 @@ async def test_request_may_use_any_valid_http2_framing() -> None:
 
 
 @guest
-async def test_trailers_end_a_request() -> None:
+async def test_request_that_ends_with_trailers_is_served() -> None:
     async with served() as here, client_of(here) as client:
         await here.put(b"key", b"value")
         trailers = frame(HEADERS, END_HEADERS | END_STREAM, 1, pack_headers([(b"x", b"y")]))
@@ -105,7 +105,7 @@ async def test_cached_header_block_is_decoded_again_after_the_hpack_table_change
 
 
 @guest
-async def test_repeated_header_block_adds_to_the_hpack_table_each_time() -> None:
+async def test_identical_header_blocks_each_add_their_entry_to_the_hpack_table() -> None:
     async with served() as here, client_of(here) as client:
         await here.put(b"key", b"value")
         rest = pack_headers([(b":method", b"POST"), (b"content-type", b"application/grpc")])

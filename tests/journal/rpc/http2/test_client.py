@@ -10,7 +10,7 @@ from hpack import Decoder, Encoder
 
 from journal.errors import NotLeader
 from journal.rpc.errors import trailers
-from journal.rpc.http2 import client as caller_module
+from journal.rpc.http2 import client as client_module
 from journal.rpc.http2 import frames
 from journal.rpc.http2.client import Failure, Http2Client
 from journal.rpc.http2.frames import (
@@ -78,7 +78,7 @@ def test_response_may_be_split_at_any_byte() -> None:
     assert wire.got[stream] == [message] and wire.ended == {stream: None}
 
 
-def test_a_failure_has_its_status_text_and_trailers() -> None:
+def test_failed_call_reports_the_servers_status_message_and_trailers() -> None:
     wire = CallerUnderTest(SETTLED)
     stream = wire.call(b"")
     error = NotLeader(None, None)
@@ -90,11 +90,11 @@ def test_a_failure_has_its_status_text_and_trailers() -> None:
     assert not wire.got[stream]
 
 
-def test_failure_is_truncated_to_fit_the_header_size_limit() -> None:
+def test_servers_long_error_message_is_truncated_to_fit_the_header_size_limit() -> None:
     wire = CallerUnderTest(SETTLED)
     stream = wire.call(b"")
     reply = frames.failure(stream, 9, "ä" * 100_000, [("long-bin", bytes(100_000)), ("retry-after-ms", "50")])
-    assert len(reply) < 8 * 1024, "gRPC's own clients take no more"
+    assert len(reply) < 8 * 1024, "the limit of gRPC's own clients"
     wire.hear(reply)
     failure = wire.ended[stream]
     assert failure is not None and not wire.closing
@@ -106,7 +106,7 @@ def test_headers_on_a_closed_stream_still_update_the_hpack_table() -> None:
     status, message = (b"grpc-status", b"5"), (b"grpc-message", b"said before")
     first = encoder.encode([status, message])
     second = encoder.encode([status, message])
-    assert len(second) < len(first), "the second is two places in the table"
+    assert len(second) < len(first), "the second block is two table indexes"
     wire = CallerUnderTest(SETTLED)
     over, stream = wire.call(b""), wire.call(b"")
     wire.hear(frames.reset(over, Code.CANCEL))
@@ -116,7 +116,7 @@ def test_headers_on_a_closed_stream_still_update_the_hpack_table() -> None:
     assert failure is not None and (failure.status, failure.text) == (5, "said before")
 
 
-def test_failure_split_across_continuation_frames_is_decoded() -> None:
+def test_error_trailers_split_across_continuation_frames_are_decoded() -> None:
     wire = CallerUnderTest(SETTLED)
     stream = wire.call(b"")
     block = frames.pack_headers([(b":status", b"200"), (b"grpc-status", b"14")])
@@ -178,7 +178,7 @@ def test_repeated_response_headers_invoke_the_accepted_callback_once() -> None:
 def test_call_cancelled_by_its_message_callback_gets_no_more_messages_and_no_window_update(
     messages: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(caller_module, "STREAM_WINDOW_BYTES", 100)
+    monkeypatch.setattr(client_module, "STREAM_WINDOW_BYTES", 100)
     wire = CallerUnderTest(SETTLED)
     received: list[bytes] = []
 
@@ -210,7 +210,7 @@ def test_after_goaway_accepted_calls_finish_and_no_new_ones_start() -> None:
     assert wire.ended[first] is None
 
 
-def test_all_calls_end_with_the_connection() -> None:
+def test_all_calls_fail_as_unavailable_when_the_connection_is_lost() -> None:
     wire = CallerUnderTest(frames.settings({frames.INITIAL_WINDOW_SIZE: 10}))
     streams = [wire.call(bytes(20)), wire.call(None)]
     assert wire.caller.has_unsent
@@ -232,7 +232,7 @@ def test_client_respects_max_concurrent_streams() -> None:
 # -- windows ---------------------------------------------------------------------------------------
 
 
-def test_a_message_waits_for_the_streams_window() -> None:
+def test_request_is_sent_in_parts_as_the_stream_window_opens() -> None:
     wire = CallerUnderTest(frames.settings({frames.INITIAL_WINDOW_SIZE: 10}))
     stream = wire.call(bytes(20))
     assert wire.data() == (framed(bytes(20))[:10], False) and wire.caller.has_unsent
@@ -261,14 +261,14 @@ def test_messages_wait_for_the_connections_window_and_keep_their_order() -> None
     assert (DATA, END_STREAM, second, framed(b"other")) in sent
 
 
-@pytest.mark.parametrize("of_call", [False, True])
-def test_flood_of_window_updates_scans_blocked_calls_at_most_once(of_call: bool) -> None:
+@pytest.mark.parametrize("is_for_stream", [False, True])
+def test_flood_of_window_updates_scans_blocked_calls_at_most_once(is_for_stream: bool) -> None:
     wire = CallerUnderTest(frames.settings({frames.INITIAL_WINDOW_SIZE: 0}))
     streams = [wire.call(bytes(1_000)) for _ in range(10)]
     unsent = wire.caller._unsent = Counted(wire.caller._unsent)
-    wire.hear(*[frames.window_update(streams[0] * of_call, 1)] * 100)
+    wire.hear(*[frames.window_update(streams[0] * is_for_stream, 1)] * 100)
     assert len(unsent) == 10 and unsent.walks <= 1
-    assert len(wire.data()[0]) == 100 * of_call
+    assert len(wire.data()[0]) == 100 * is_for_stream
 
 
 def test_smaller_initial_window_applies_to_open_streams() -> None:
@@ -284,8 +284,10 @@ def test_smaller_initial_window_applies_to_open_streams() -> None:
     assert len(wire.data()[0]) == 1
 
 
-def test_a_stream_may_carry_more_than_a_window_can_hold(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A peer's stream lasts for days, and 2 GiB of parcels are soon sent."""
+def test_window_updates_may_total_more_than_the_maximum_window_over_a_streams_life(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A peer's stream lasts for days, and soon carries more than 2 GiB."""
     monkeypatch.setattr(frames, "WINDOW_MAX", 100_000)
     wire = CallerUnderTest(frames.settings({frames.INITIAL_WINDOW_SIZE: 1_000}))
     stream = wire.call(None)
@@ -309,7 +311,7 @@ def test_received_data_replenishes_the_connection_window(monkeypatch: pytest.Mon
 
 
 def test_received_data_replenishes_the_stream_window(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(caller_module, "STREAM_WINDOW_BYTES", 100)
+    monkeypatch.setattr(client_module, "STREAM_WINDOW_BYTES", 100)
     wire = CallerUnderTest(SETTLED)
     stream = wire.call(b"")
     wire.frames()
@@ -319,10 +321,10 @@ def test_received_data_replenishes_the_stream_window(monkeypatch: pytest.MonkeyP
     assert wire.frames() == [(WINDOW_UPDATE, 0, stream, (65).to_bytes(4, "big"))]
 
 
-def test_paced_call_replenishes_its_window_only_as_messages_are_consumed(
+def test_call_with_backpressure_reopens_its_window_only_as_messages_are_consumed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(caller_module, "STREAM_WINDOW_BYTES", 100)
+    monkeypatch.setattr(client_module, "STREAM_WINDOW_BYTES", 100)
     wire = CallerUnderTest(SETTLED)
     got: list[bytes] = []
     call = wire.caller.call(BLOCK, b"", got.append, lambda _failure: None, is_paced=True)
@@ -345,7 +347,7 @@ def test_paced_call_replenishes_its_window_only_as_messages_are_consumed(
     wire.frames()
     wire.caller.taken(call, got[2])
     wire.caller.taken(call, got[3])
-    assert not wire.frames(), "there is nothing more to come"
+    assert not wire.frames(), "a finished call needs no window update"
 
 
 def test_client_resets_a_call_that_fails_before_its_request_is_complete() -> None:
@@ -362,7 +364,7 @@ def test_client_resets_a_call_that_fails_before_its_request_is_complete() -> Non
     assert not wire.frames()
 
 
-def test_informational_response_is_ignored() -> None:
+def test_http_1xx_response_is_ignored() -> None:
     wire = CallerUnderTest(SETTLED)
     stream = wire.call(b"")
     wire.hear(frames.headers(stream, frames.pack_headers([(b":status", b"103")]), is_last=False))
@@ -383,7 +385,7 @@ def test_cancelled_call_is_reset_and_its_late_frames_are_ignored() -> None:
     assert not wire.out and not wire.got[stream] and not wire.ended and not wire.caller.has_unsent
 
 
-def test_reset_call_discards_its_unsent_data() -> None:
+def test_call_reset_by_the_server_discards_its_unsent_data() -> None:
     wire = CallerUnderTest(frames.settings({frames.INITIAL_WINDOW_SIZE: 10}))
     stream = wire.call(bytes(20))
     wire.hear(frames.reset(stream, Code.CANCEL))
@@ -398,14 +400,14 @@ def test_reset_call_discards_its_unsent_data() -> None:
 # -- protocol violations and limits --------------------------------------------------------------
 
 
-def test_a_ping_is_answered() -> None:
+def test_ping_is_acknowledged_and_ping_ack_is_ignored() -> None:
     wire = CallerUnderTest(SETTLED)
     wire.hear(frame(PING, 0, 0, b"12345678"), frame(PING, ACK, 0, b"87654321"))
     assert wire.frames() == [(PING, ACK, 0, b"12345678")]
 
 
 @pytest.mark.parametrize(
-    "heard",
+    "received",
     [
         frame(PING, 0, 0, b"1"),
         frame(PUSH_PROMISE, END_HEADERS, 1, bytes(4)),
@@ -429,13 +431,13 @@ def test_a_ping_is_answered() -> None:
     ],
     ids=range(14),
 )
-def test_protocol_violation_closes_the_connection(heard: bytes) -> None:
+def test_protocol_violation_closes_the_connection(received: bytes) -> None:
     wire = CallerUnderTest(SETTLED)
     stream = wire.call(None)
-    wire.hear(heard)
+    wire.hear(received)
     assert len(wire.closing) == 1 and [kind for kind, *_rest in wire.frames()][-1] == GOAWAY
     wire.hear(frames.whole_reply(stream, b"more"))
-    assert not wire.got[stream] and not wire.ended, "what comes behind it is not looked at"
+    assert not wire.got[stream] and not wire.ended, "later frames are ignored"
     wire.caller.lost(wire.closing[0])
     assert wire.ended[stream] is not None
 
@@ -456,7 +458,7 @@ def test_connection_with_exhausted_stream_ids_takes_no_more_calls() -> None:
     assert wire.got[stream] == [b"reply"]
 
 
-def test_call_frees_its_stream_however_it_ends() -> None:
+def test_freed_callback_runs_after_a_call_succeeds_or_is_reset_cancelled_or_disconnected() -> None:
     wire = CallerUnderTest(frames.settings({frames.MAX_CONCURRENT_STREAMS: 1}))
     freed: list[bool] = []
     wire.caller.freed = lambda: freed.append(wire.caller.is_full)
@@ -476,6 +478,6 @@ def test_call_frees_its_stream_however_it_ends() -> None:
 
 def test_default_stream_limit_applies_before_the_servers_settings() -> None:
     wire = CallerUnderTest()
-    for _ in range(caller_module._DEFAULT_STREAMS_MAX):
+    for _ in range(client_module._DEFAULT_STREAMS_MAX):
         wire.call(None)
     assert wire.caller.call(BLOCK, None, lambda _m: None, lambda _f: None) is None

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from journal.rpc.http2 import frames
-from journal.rpc.http2 import server as connection_module
+from journal.rpc.http2 import server as server_module
 from journal.rpc.http2.frames import (
     ACK,
     CONTINUATION,
@@ -120,26 +120,26 @@ async def test_second_goaway_does_not_claim_a_stream_that_the_first_declared_uns
 
 @guest
 async def test_client_that_sends_no_settings_is_disconnected() -> None:
-    before, connection_module.PREFACE_S = connection_module.PREFACE_S, 0.01
+    before, server_module.PREFACE_S = server_module.PREFACE_S, 0.01
     try:
         async with served() as here, client_of(here, frames.PREFACE) as client:
             with pytest.raises((EOFError, trio.BrokenResourceError)):
                 await client.frame()
     finally:
-        connection_module.PREFACE_S = before
+        server_module.PREFACE_S = before
 
 
 @guest
-async def test_idle_connection_stays_open_after_the_preface() -> None:
+async def test_preface_timeout_is_cancelled_once_the_clients_settings_arrive() -> None:
     async with served() as here, client_of(here) as client:
         await client.send(frame(PING, 0, 0, bytes(8)))
         assert (await client.frame())[0] == PING
         (connection,) = other_connections(here)
-        assert connection._timer is None, "nothing ends it by itself"
+        assert connection._timer is None, "an idle connection stays open"
 
 
 @guest
-async def test_corrupted_sessions_do_not_affect_other_clients() -> None:
+async def test_connections_that_send_corrupted_frames_do_not_affect_other_clients() -> None:
     """Fuzz 300 sessions by changing, deleting or duplicating bytes; a valid client is still served."""
     rng = random.Random(11)
     async with served() as here:

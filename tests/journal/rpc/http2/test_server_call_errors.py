@@ -43,7 +43,7 @@ def test_body_that_is_not_exactly_one_message_fails_only_its_call(body: bytes, s
 
 
 @guest
-async def test_request_is_answered_without_end_stream() -> None:
+async def test_unary_request_is_answered_as_soon_as_its_message_is_complete_without_end_stream() -> None:
     async with served() as here, client_of(here) as client:
         await here.put(b"key", b"value")
         for stream, parts in ((1, (GET_REQUEST,)), (3, (GET_REQUEST[:7], GET_REQUEST[7:]))):
@@ -68,7 +68,7 @@ async def test_second_message_fails_a_unary_call_in_progress() -> None:
 
 
 @guest
-async def test_a_call_without_a_body_fails() -> None:
+async def test_call_without_a_request_body_fails_with_invalid_argument() -> None:
     async with served() as here, client_of(here) as client:
         await client.send(frame(HEADERS, END_HEADERS | END_STREAM, 1, head()))
         assert await client.reply(1) == (b"", "3")
@@ -79,7 +79,7 @@ async def test_a_call_without_a_body_fails() -> None:
     [(b"\0\x7f\xff\xff\xff" + bytes(100), "8"), (GET_REQUEST + b"\0", "3")],
     ids=["too large", "more than one"],
 )
-def test_invalid_request_is_refused_before_it_is_complete(body: bytes, status: str) -> None:
+def test_oversized_or_extra_message_fails_the_call_before_the_request_ends(body: bytes, status: str) -> None:
     @guest
     async def run() -> None:
         async with served() as here, client_of(here) as client:
@@ -95,7 +95,7 @@ def test_invalid_request_is_refused_before_it_is_complete(body: bytes, status: s
     ("block", "status"),
     [(head(method="GET"), "405"), (head(content_type="text/html"), "415")],
 )
-def test_non_grpc_request_gets_an_http_status(block: bytes, status: str) -> None:
+def test_non_grpc_request_gets_http_status_405_or_415(block: bytes, status: str) -> None:
     @guest
     async def run() -> None:
         async with served() as here, client_of(here) as client:
@@ -114,7 +114,7 @@ def test_non_grpc_request_gets_an_http_status(block: bytes, status: str) -> None
 
 
 @guest
-async def test_refused_streams_that_wait_for_their_body_are_bounded() -> None:
+async def test_rejected_streams_whose_body_has_not_arrived_are_reset_beyond_the_stream_limit() -> None:
     async with served(edge=EdgeLimits(streams_per_connection_max=2)) as here, client_of(here) as client:
         refused = [frame(HEADERS, END_HEADERS, stream, head("/no/method")) for stream in (1, 3, 5)]
         await client.send(*refused)
@@ -128,8 +128,8 @@ async def test_refused_streams_that_wait_for_their_body_are_bounded() -> None:
 async def test_responses_blocked_by_flow_control_count_toward_the_stream_limit() -> None:
     async with served(edge=EdgeLimits(streams_per_connection_max=2)) as here:
         await here.put(b"key", VALUE)
-        none = frames.settings({frames.INITIAL_WINDOW_SIZE: 0})
-        async with client_of(here, frames.PREFACE + none) as client:
+        no_window = frames.settings({frames.INITIAL_WINDOW_SIZE: 0})
+        async with client_of(here, frames.PREFACE + no_window) as client:
             await client.send(call(1), call(3))
             assert [(await client.frame())[0] for _ in range(2)] == [HEADERS, HEADERS]
             await client.send(call(5))
@@ -137,7 +137,7 @@ async def test_responses_blocked_by_flow_control_count_toward_the_stream_limit()
 
 
 @guest
-async def test_streams_past_the_limit_are_refused() -> None:
+async def test_stream_over_the_connections_limit_is_reset_with_refused_stream() -> None:
     async with (
         served_fake(edge=EdgeLimits(streams_per_connection_max=2)) as (node, here),
         client_of(here) as client,

@@ -10,7 +10,7 @@ import trio
 
 from journal.rpc import methods
 from journal.rpc.http2 import frames
-from journal.rpc.http2 import server as connection_module
+from journal.rpc.http2 import server as server_module
 from journal.rpc.http2.frames import (
     DATA,
     END_HEADERS,
@@ -24,7 +24,7 @@ from journal.rpc.http2.frames import (
     frame,
 )
 from journal.rpc.pb import journal_pb2 as pb
-from journal.rpc.server import dispatch as listener_module
+from journal.rpc.server import dispatch as dispatch_module
 from journal.rpc.server.edge import EdgeLimits
 from tests.journal.rpc.harness import Counted, guest, served
 from tests.support.journal.dispatcher import is_idle, other_connections
@@ -75,11 +75,11 @@ async def test_response_is_sent_in_parts_as_the_stream_window_opens() -> None:
 
 
 @guest
-async def test_window_update_before_the_response_applies_to_it() -> None:
+async def test_window_update_that_arrives_before_the_response_starts_is_honored() -> None:
     async with served() as here:
         await here.put(b"key", VALUE)
-        none = frames.settings({frames.INITIAL_WINDOW_SIZE: 0})
-        async with client_of(here, frames.PREFACE + none) as client:
+        no_window = frames.settings({frames.INITIAL_WINDOW_SIZE: 0})
+        async with client_of(here, frames.PREFACE + no_window) as client:
             body = frame(DATA, END_STREAM, 1, GET_REQUEST)
             await client.send(frame(HEADERS, END_HEADERS, 1, head()), more(1, 1 << 20), body)
             assert await client.value(1) == VALUE
@@ -136,7 +136,7 @@ async def test_small_responses_also_consume_the_connection_window() -> None:
         lambda _number: more(1, 1),
         lambda number: frame(HEADERS, END_HEADERS, 2 * number + 101, head()),
     ],
-    ids=["settings", "window", "window of a call", "call too many"],
+    ids=["settings", "window", "stream window", "refused stream"],
 )
 def test_flood_of_small_frames_scans_blocked_responses_at_most_once(
     one_frame: Callable[[int], bytes],
@@ -147,8 +147,8 @@ def test_flood_of_small_frames_scans_blocked_responses_at_most_once(
     async def run() -> None:
         async with served(edge=EdgeLimits(streams_per_connection_max=10)) as here:
             await here.put(b"key", VALUE)
-            none = frames.settings({frames.INITIAL_WINDOW_SIZE: 0})
-            async with client_of(here, frames.PREFACE + none) as client:
+            no_window = frames.settings({frames.INITIAL_WINDOW_SIZE: 0})
+            async with client_of(here, frames.PREFACE + no_window) as client:
                 await client.send(*(call(stream) for stream in range(1, 21, 2)))
                 for _ in range(10):
                     assert (await client.frame())[0] == HEADERS
@@ -163,7 +163,7 @@ def test_flood_of_small_frames_scans_blocked_responses_at_most_once(
 
 @guest
 async def test_incomplete_request_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(listener_module, "REQUEST_S", 0.01)
+    monkeypatch.setattr(dispatch_module, "REQUEST_S", 0.01)
     async with served() as here, client_of(here) as client:
         await client.send(A_TAIL, frame(HEADERS, END_HEADERS, 3, head()), frame(DATA, 0, 3, GET_REQUEST[:7]))
         status = {}
@@ -199,7 +199,7 @@ async def test_connection_window_is_replenished_as_requests_are_read() -> None:
                     granted += int.from_bytes(payload, "big")
                 ended = kind == HEADERS and bool(flags & END_STREAM)
         window = 65_535 + granted - sent
-        assert connection_module.RECEIVE_WINDOW_BYTES // 2 <= window <= connection_module.RECEIVE_WINDOW_BYTES
+        assert server_module.RECEIVE_WINDOW_BYTES // 2 <= window <= server_module.RECEIVE_WINDOW_BYTES
 
 
 @guest
@@ -224,8 +224,8 @@ async def test_padding_is_credited_back_to_the_stream_window() -> None:
 async def test_reset_frees_a_response_blocked_by_flow_control() -> None:
     async with served() as here:
         await here.put(b"key", VALUE)
-        none = frames.settings({frames.INITIAL_WINDOW_SIZE: 0})
-        async with client_of(here, frames.PREFACE + none) as client:
+        no_window = frames.settings({frames.INITIAL_WINDOW_SIZE: 0})
+        async with client_of(here, frames.PREFACE + no_window) as client:
             await client.send(call(1))
             assert (await client.frame())[0] == HEADERS
             (connection,) = other_connections(here)
@@ -251,7 +251,7 @@ async def test_stream_ended_while_its_message_is_blocked_sends_the_message_befor
 
 
 @guest
-async def test_client_that_does_not_read_is_disconnected() -> None:
+async def test_client_whose_unread_responses_exceed_the_limit_is_disconnected() -> None:
     async with served(edge=EdgeLimits(direct_unread_bytes_max=1_000_000)) as here:
         await here.put(b"key", VALUE)
         wide = frames.settings({frames.INITIAL_WINDOW_SIZE: 1 << 30}) + more(0, 1 << 30)
@@ -266,11 +266,11 @@ async def test_client_that_does_not_read_is_disconnected() -> None:
 
 
 @guest
-async def test_client_that_opens_no_window_is_disconnected() -> None:
+async def test_client_with_a_zero_window_is_disconnected_once_blocked_responses_exceed_the_limit() -> None:
     async with served(edge=EdgeLimits(direct_unread_bytes_max=1_000_000)) as here:
         await here.put(b"key", VALUE)
-        none = frames.settings({frames.INITIAL_WINDOW_SIZE: 0})
-        async with client_of(here, frames.PREFACE + none) as client:
+        no_window = frames.settings({frames.INITIAL_WINDOW_SIZE: 0})
+        async with client_of(here, frames.PREFACE + no_window) as client:
             await client.send(*(call(stream) for stream in range(1, 61, 2)))
             with pytest.raises((EOFError, trio.BrokenResourceError)):
                 while True:
@@ -279,7 +279,7 @@ async def test_client_that_opens_no_window_is_disconnected() -> None:
 
 
 @guest
-async def test_server_pauses_reading_until_the_client_reads() -> None:
+async def test_server_stops_reading_requests_until_the_client_reads_its_responses() -> None:
     calls = 400
     async with served() as here:
         await here.put(b"key", VALUE)
