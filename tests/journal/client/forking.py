@@ -48,7 +48,7 @@ def fails():
     journal.get(b"a", at=10**9)
 
 
-# Closed before the fork. The trio client has started gRPC's library, unless it has an identity.
+# Closed before the fork. With SYNOD_TRANSPORT=grpcio, the trio client has started grpcio's threads.
 own()
 gc.disable()
 own_under_trio()

@@ -2,5 +2,4 @@
 
 from __future__ import annotations
 
-from tests.journal.rpc.conftest import _patient as _patient
 from tests.synod.cli.conftest import synod as synod

@@ -178,6 +178,11 @@ class Served(SimpleNamespace):
     """The grpcio channel to the direct port."""
     log: Log
 
+    @property
+    def direct_endpoint(self) -> str:
+        """The address of the direct port, which is always on the built-in server."""
+        return f"127.0.0.1:{self.server.direct_port}"
+
     async def call(
         self, method: Method, request: Message, metadata: Any = (), *, direct_port: bool = False
     ) -> Any:
@@ -279,7 +284,10 @@ async def reachable(
     side = bridge.host()
     await side.run(server.start)
     endpoint = f"127.0.0.1:{server.port}"
-    connector = connector_of(server._transport.implementation, access=client)
+    transport, client_endpoint = server._transport.implementation, endpoint
+    if transport == GRPCIO and server.tls != "off" and client is None:  # grpcio's server takes only TLS then
+        transport, client_endpoint = BUILTIN, f"127.0.0.1:{server.direct_port}"
+    connector = connector_of(transport, access=client)
     channel = grpc.aio.insecure_channel(endpoint, options=channel_options())
     direct = grpc.aio.insecure_channel(f"127.0.0.1:{server.direct_port}", options=channel_options())
     try:
@@ -288,7 +296,7 @@ async def reachable(
             server=server,
             endpoint=endpoint,
             connector=connector,
-            connection=await connector.connect(endpoint),
+            connection=await connector.connect(client_endpoint),
             channel=channel,
             direct=direct,
             log=log,

@@ -17,13 +17,15 @@ from journal.rpc.pb import journal_pb2 as pb
 from journal.security.access import Access
 from journal.security.authority import Authority
 from journal.security.credentials import Tls
-from tests.journal.rpc.harness import CLUSTER, batch, guest, served
+from journal.util.transports import GRPCIO
+from tests.journal.rpc.harness import CLUSTER, Default, batch, connector_of, guest, on_both, served
 from tests.journal.rpc.secure import made
 from tests.support.journal.tcp import tcp_server
 
 A_PUT = Offer(mutations=(Put(b"key", b"value"),))
 
 
+@on_both
 def test_every_kind_of_call_works_over_tls(tmp_path):
     authority = Authority.new(CLUSTER)
     node = made(tmp_path / "node", authority, "node", "1")
@@ -32,7 +34,7 @@ def test_every_kind_of_call_works_over_tls(tmp_path):
     @guest
     async def run():
         async with served(access=Access(node, Tls.REQUIRE)) as here:
-            connector = Http2Connector(Access(agent, Tls.REQUIRE))
+            connector = connector_of(Default.transport, access=Access(agent, Tls.REQUIRE))
             connection = await connector.connect(here.endpoint)
             assert await connection.submit(batch(A_PUT)) == [1]
             reply = await connection.get([b"key"], at=None, consistency=LINEARIZABLE)
@@ -94,9 +96,8 @@ def test_client_falls_back_to_plaintext_unless_tls_is_required(tmp_path):
 
     @guest
     async def run():
-        async with served() as here:
-            # Both ports, without TLS, as on nodes of an earlier version.
-            for endpoint in (here.endpoint, f"127.0.0.1:{here.server.direct_port}"):
+        async with served(transport=GRPCIO) as here:
+            for endpoint in (here.endpoint, here.direct_endpoint):  # grpcio's server, then the built-in one
                 for tls in (Tls.ALLOW, Tls.LOCAL):
                     connector = Http2Connector(Access(agent, tls))
                     connection = await connector.connect(endpoint)

@@ -89,7 +89,7 @@ async def until_closed(client):
 async def store_large_value(here):
     """Store 100 kB under ``key`` through the built-in server, which leaves grpcio's without connections."""
     async with aclosing(connector_of(BUILTIN)) as connector:
-        connection = await connector.connect(f"127.0.0.1:{here.server.direct_port}")
+        connection = await connector.connect(here.direct_endpoint)
         await connection.submit(batch(Offer((Put(b"key", bytes(100_000)),))))
     await eventually(lambda: not connections_of(here.server))
 

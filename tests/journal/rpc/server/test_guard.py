@@ -31,15 +31,15 @@ from journal.security.authority import Authority
 from journal.security.credentials import OWN, Credentials, Tls, host_name_of
 from journal.security.identity import Role, identity, owner_of
 from journal.types import Revision
-from tests.journal.rpc.harness import CLUSTER, Served, guest, served
+from tests.journal.rpc.harness import CLUSTER, Served, guest, on_both, served
 from tests.journal.rpc.secure import made
 from tests.journal.security import roles_page
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, on_both]
 
 NAME = "a1"
 DENIED = grpc.StatusCode.PERMISSION_DENIED
-OF_ALL: dict[Role, bytes] = {
+WRITABLE_KEYS: dict[Role, bytes] = {
     Role.NODE: b"any",
     Role.OPERATOR: b"any",
     Role.API: b"cluster/prod",
@@ -54,20 +54,20 @@ OF_ALL: dict[Role, bytes] = {
 SECRET = keys.sealed(keys.secret("db"), "one")
 TASK = keys.task("prod", "a1", "t")
 LISTENER = keys.listener("https")
-KEPT = StoredSecret(name="db", versions=(SecretVersion(id="one", stages=("AWSCURRENT",)),))
-GIVEN = Secret(name="DB", value_from="arn:aws:secretsmanager:eu-west-1:123456789012:secret:db")
+STORED_SECRET = StoredSecret(name="db", versions=(SecretVersion(id="one", stages=("AWSCURRENT",)),))
+SECRET_REFERENCE = Secret(name="DB", value_from="arn:aws:secretsmanager:eu-west-1:123456789012:secret:db")
 DEFINITION = TaskDefinition(
     family="web",
     revision=1,
     cpu=1,
     memory=1,
-    container_definitions=(ContainerDefinition(name="c", secrets=(GIVEN,)),),
+    container_definitions=(ContainerDefinition(name="c", secrets=(SECRET_REFERENCE,)),),
 )
 RECORDS = {
-    keys.secret("db"): KEPT.pack(),
+    keys.secret("db"): STORED_SECRET.pack(),
     keys.task_definition("web:1"): DEFINITION.pack(),
     TASK: task_of(DEFINITION, created_at=0.0).pack(),
-    LISTENER: Listener(id="web", balancer="web", certificates=(GIVEN.value_from,)).pack(),
+    LISTENER: Listener(id="web", balancer="web", certificates=(SECRET_REFERENCE.value_from,)).pack(),
 }
 """A task of agent/a1 and a listener that refer to a secret."""
 
@@ -123,10 +123,9 @@ class Client:
 class Guarded:
     """A node with authorization enabled, and clients for any role."""
 
-    def __init__(self, here: Served, endpoint: str, folder: Any, authority: Authority) -> None:
+    def __init__(self, here: Served, folder: Any, authority: Authority) -> None:
         self.here = here
         self.audit = folder / "audit"
-        self._endpoint = endpoint
         self._folder = folder
         self._authority = authority
         self._clients: list[Client] = []
@@ -137,7 +136,8 @@ class Guarded:
     def client(self, role: Role | str, name: str = NAME) -> Client:
         """Return a client with ``role``, or without a certificate if ``role`` is empty."""
         own = made(self._folder / f"{role}-{name}", self._authority, role, name) if role else None
-        self._clients.append(Client(self._endpoint, own, self._authority.pem))
+        endpoint = self.here.endpoint if own else self.here.direct_endpoint  # grpcio needs a certificate
+        self._clients.append(Client(endpoint, own, self._authority.pem))
         return self._clients[-1]
 
     async def aclose(self) -> None:
@@ -150,17 +150,17 @@ async def guarded(folder: Any) -> AsyncIterator[Guarded]:
     authority = Authority.new(CLUSTER)
     node = made(folder / "node", authority, "node", "1")
     async with served(access=Access(node, Tls.ALLOW)) as here:
-        found = Guarded(here, here.endpoint, folder, authority)
-        found.guard()
+        guarded_node = Guarded(here, folder, authority)
+        guarded_node.guard()
         try:
-            yield found
+            yield guarded_node
         finally:
-            await found.aclose()
+            await guarded_node.aclose()
 
 
 def requests(client: Client, role: Role) -> dict[Method, Message]:
     """Return a harmless request for each method, on keys that the role may read and write."""
-    key = OF_ALL[role]
+    key = WRITABLE_KEYS[role]
     rng = Random(1)
     assert client.identity is not None
     own, lease = client.identity.new_client(rng), client.identity.new_lease(rng)
@@ -198,34 +198,34 @@ def requests(client: Client, role: Role) -> dict[Method, Message]:
     }
 
 
-async def check_calls(there: Guarded, *some: Method) -> None:
-    """Call every method (or ``some``) as each role, and assert that the results match the documentation."""
+async def check_calls(guarded_node: Guarded, *only: Method) -> None:
+    """Call every method (or ``only``) as each role, and assert that the results match the documentation."""
     allowed = roles_page.calls()
     for key, record in RECORDS.items():
-        await there.here.put(key, record)
+        await guarded_node.here.put(key, record)
     for role in Role:
-        client = there.client(role)
-        asked = requests(client, role)
-        assert set(methods.ALL) <= asked.keys(), "each method is called"
+        client = guarded_node.client(role)
+        by_method = requests(client, role)
+        assert set(methods.ALL) <= by_method.keys(), "each method is called"
         for method in methods.ALL:
-            request = asked[method]
-            if not some or method in some:
+            request = by_method[method]
+            if not only or method in only:
                 code, why = await client.call(method, request)
                 assert (code != DENIED) == (role in allowed[method.name]), f"{method.path} by {role}: {why}"
 
 
-OTHERS = identity(CLUSTER, "agent", "a2")
-BEYOND: list[tuple[Method, Message]] = [
+OTHER_AGENT = identity(CLUSTER, "agent", "a2")
+FORBIDDEN: list[tuple[Method, Message]] = [
     (methods.GET, pb.GetRequest(keys=[b"cluster/prod/alive/a1", b"cluster/prod/alive/a2"])),
     (methods.SCAN, pb.ScanRequest(range=pb.Range(start=b"cluster/prod/task/a1/"))),
     (methods.SCAN_IN_PARTS, pb.ScanRequest()),
     (methods.TAIL, pb.TailRequest()),
     (methods.TAIL, pb.TailRequest(prefixes=[b"cluster/prod/task/a1"])),
-    (methods.OUTCOME, pb.OutcomeRequest(client=OTHERS.new_client(Random(1)), sequence=1)),
-    (methods.LEASE_INFO, pb.LeaseInfoRequest(lease=OTHERS.new_lease(Random(1)))),
+    (methods.OUTCOME, pb.OutcomeRequest(client=OTHER_AGENT.new_client(Random(1)), sequence=1)),
+    (methods.LEASE_INFO, pb.LeaseInfoRequest(lease=OTHER_AGENT.new_lease(Random(1)))),
     (methods.OPEN, vault_pb2.OpenRequest(name=b"secret/value/x/y", reason=b"cluster/prod/task/a2/t")),
-    (methods.LEASE_RENEW, pb.LeaseKeepAliveRequest(lease=OTHERS.new_lease(Random(1)))),
-    (methods.LEASE_KEEP_ALIVE, pb.LeaseKeepAliveRequest(lease=OTHERS.new_lease(Random(1)))),
+    (methods.LEASE_RENEW, pb.LeaseKeepAliveRequest(lease=OTHER_AGENT.new_lease(Random(1)))),
+    (methods.LEASE_KEEP_ALIVE, pb.LeaseKeepAliveRequest(lease=OTHER_AGENT.new_lease(Random(1)))),
 ]
 """Requests that agent/a1 is not permitted to make."""
 
@@ -234,9 +234,9 @@ OFFERS = {methods.SUBMIT, methods.SUBMIT_ONCE, methods.LEASE_GRANT, methods.LEAS
 """Methods whose offers are authorized a second time, when they are decoded."""
 
 
-async def check_beyond(client: Client, *some: Method) -> None:
-    for method, request in BEYOND:
-        if method in (some or methods.ALL):
+async def check_forbidden_requests(client: Client, *only: Method) -> None:
+    for method, request in FORBIDDEN:
+        if method in (only or methods.ALL):
             code, why = await client.call(method, request)
             assert code == DENIED, f"{method.path}: {code}"
             assert why.startswith("agent/a1 may"), why
@@ -244,15 +244,15 @@ async def check_beyond(client: Client, *some: Method) -> None:
 
 @guest
 async def test_permissions_of_every_role_match_the_documentation(tmp_path):
-    async with guarded(tmp_path) as there:
-        await check_calls(there)
-        await check_beyond(there.client("agent"))
+    async with guarded(tmp_path) as guarded_node:
+        await check_calls(guarded_node)
+        await check_forbidden_requests(guarded_node.client("agent"))
 
 
 @guest
 async def test_these_checks_detect_a_method_without_authorization(tmp_path):
-    async with guarded(tmp_path) as there:
-        edge, agent = there.here.server.edge, there.client("agent")
+    async with guarded(tmp_path) as guarded_node:
+        edge, agent = guarded_node.here.server.edge, guarded_node.client("agent")
         guard, allowed = edge.guard, roles_page.calls()
         assert guard is not None
         for missing in {*methods.ALL} - OFFERS:
@@ -264,23 +264,23 @@ async def test_these_checks_detect_a_method_without_authorization(tmp_path):
             edge.guard = with_hole
             if allowed[missing.name] != set(Role):
                 with pytest.raises(AssertionError, match=missing.name):
-                    await check_calls(there, missing)
-            if missing in [method for method, _request in BEYOND]:
+                    await check_calls(guarded_node, missing)
+            if missing in [method for method, _request in FORBIDDEN]:
                 with pytest.raises(AssertionError, match=missing.name):
-                    await check_beyond(agent, missing)
+                    await check_forbidden_requests(agent, missing)
 
 
 @guest
 async def test_offers_are_authorized_by_their_mutations_and_client_id(tmp_path):
-    async with guarded(tmp_path) as there:
-        agent, operator = there.client("agent"), there.client("operator")
+    async with guarded(tmp_path) as guarded_node:
+        agent, operator = guarded_node.client("agent"), guarded_node.client("operator")
         alive, rng = b"cluster/prod/alive/a1", Random(2)
         assert await agent.offer(Put(alive, b"")) == ""
         assert "may not put alive records" in await agent.offer(Put(b"cluster/prod/alive/a2", b""))
-        for client in (b"", b"0123456789abcdef", OTHERS.new_client(rng)):
+        for client in (b"", b"0123456789abcdef", OTHER_AGENT.new_client(rng)):
             assert "client ids begin with agent/a1:" in await agent.offer(Put(alive, b""), client=client)
             assert "client ids begin with operator/a1:" in await operator.offer(Put(b"x", b""), client=client)
-        lease = OTHERS.new_lease(rng)
+        lease = OTHER_AGENT.new_lease(rng)
         for mutation in (LeaseGrant(lease, 9_000), LeaseRevoke(lease), Put(alive, b"", lease)):
             assert "may not use another identity's lease" in await agent.offer(mutation)
         assert await operator.offer(LeaseGrant(lease, 9_000)) == ""
@@ -295,28 +295,28 @@ async def test_a_typed_batch_without_a_client_id_is_committed_in_its_callers_nam
         offer = pb.Offer(mutations=[pb.Mutation(put=pb.Put(key=key))])
         return pb.SubmitRequest(batch=pb.Batch(offers=[offer, offer]))
 
-    async with guarded(tmp_path) as there:
-        agent = there.client("agent")
+    async with guarded(tmp_path) as guarded_node:
+        agent = guarded_node.client("agent")
         for method in (methods.SUBMIT, methods.SUBMIT_ONCE):
             assert await agent.call(method, twice(b"cluster/prod/alive/a1")) == (grpc.StatusCode.OK, "")
             assert (await agent.call(method, twice(b"cluster/prod/alive/a2")))[0] == DENIED
-        commits = there.here.node.tails.read(Revision(0), 1 << 20).commits
+        commits = guarded_node.here.node.tails.read(Revision(0), 1 << 20).commits
         assert [owner_of(commit.client) for commit in commits] == ["agent/a1"] * 4
 
 
 @guest
 async def test_granted_lease_belongs_to_the_caller(tmp_path):
-    async with guarded(tmp_path) as there:
-        agent = there.client("agent")
+    async with guarded(tmp_path) as guarded_node:
+        agent = guarded_node.client("agent")
         assert agent.identity is not None
         code, _why = await agent.call(methods.LEASE_GRANT, pb.LeaseGrantRequest(ttl_ms=60_000))
         assert code == grpc.StatusCode.OK
-        [lease] = there.here.node.space.leases
+        [lease] = guarded_node.here.node.space.leases
         assert agent.identity.owns_lease(lease)
-        [commit] = there.here.node.tails.read(Revision(0), 1 << 20).commits
+        [commit] = guarded_node.here.node.tails.read(Revision(0), 1 << 20).commits
         assert owner_of(commit.client) == "agent/a1"
         revoke = pb.LeaseRevokeRequest(lease=lease)
-        code, why = await there.client("agent", "a2").call(methods.LEASE_REVOKE, revoke)
+        code, why = await guarded_node.client("agent", "a2").call(methods.LEASE_REVOKE, revoke)
         assert (code, "another identity's lease" in why) == (DENIED, True)
         code, _why = await agent.call(methods.LEASE_REVOKE, revoke)
         assert code == grpc.StatusCode.OK
@@ -325,24 +325,24 @@ async def test_granted_lease_belongs_to_the_caller(tmp_path):
 @guest
 async def test_caller_without_a_certificate_may_only_join(tmp_path):
     """This holds even if roles only warn."""
-    async with guarded(tmp_path) as there:
-        there.guard(is_strict=False)
-        stranger = there.client("")
-        asked = requests(there.client("operator"), Role.OPERATOR)
+    async with guarded(tmp_path) as guarded_node:
+        guarded_node.guard(is_strict=False)
+        anonymous = guarded_node.client("")
+        by_method = requests(guarded_node.client("operator"), Role.OPERATOR)
         for method in methods.ALL:
-            code, why = await stranger.call(method, asked[method])
+            code, why = await anonymous.call(method, by_method[method])
             is_refused = method not in (methods.TRUSTED, methods.JOIN)
             assert (code == DENIED, "join first" in why) == (is_refused, is_refused), method.path
         health = generic.HEALTH_CHECK.request()
-        assert await stranger.call(generic.HEALTH_CHECK, health) == (grpc.StatusCode.OK, "")
+        assert await anonymous.call(generic.HEALTH_CHECK, health) == (grpc.StatusCode.OK, "")
 
 
 @guest
 async def test_plaintext_caller_may_do_anything_but_use_an_identitys_client_id(tmp_path):
-    async with guarded(tmp_path) as there:
-        here = there.here
+    async with guarded(tmp_path) as guarded_node:
+        here = guarded_node.here
         assert isinstance(await here.put(b"identity/x"), int)
-        for client in (OTHERS.new_client(Random(1)), b"operator/ann:1"):
+        for client in (OTHER_AGENT.new_client(Random(1)), b"operator/ann:1"):
             packed = pack_batch(client, 0, 0, [pack_offer(1, Offer((Put(b"x", b""),)))])
             with pytest.raises(PermissionDenied, match="connect with that identity"):
                 await here.connection.submit(packed)
@@ -350,14 +350,14 @@ async def test_plaintext_caller_may_do_anything_but_use_an_identitys_client_id(t
 
 @guest
 async def test_non_strict_roles_log_violations_instead_of_refusing(tmp_path):
-    async with guarded(tmp_path) as there:
-        there.guard(is_strict=False)
-        reader = there.client("reader")
+    async with guarded(tmp_path) as guarded_node:
+        guarded_node.guard(is_strict=False)
+        reader = guarded_node.client("reader")
         for key in (b"cluster/prod/task/i/1", b"cluster/prod/task/i/2", b"cluster/prod/queue/1"):
             assert await reader.offer(Put(key, b"")) == ""
         reasons = [
             entry["reason"].replace("reader/a1 may not ", "")
-            for entry in there.here.log.named("roles.would_refuse")
+            for entry in guarded_node.here.log.named("roles.would_refuse")
         ]
         assert reasons == [
             "call Journal/Submit: agent, api, balancer, node, operator and scheduler may",
@@ -366,6 +366,6 @@ async def test_non_strict_roles_log_violations_instead_of_refusing(tmp_path):
             "put queue records (cluster/prod/queue/1): api, node, operator and scheduler may",
         ]
         assert "client ids" in await reader.offer(Put(b"x", b""), client=b"me"), "that always holds"
-        events = [json.loads(line) for line in there.audit.read_text().splitlines()]
+        events = [json.loads(line) for line in guarded_node.audit.read_text().splitlines()]
         assert {event["event"] for event in events} == {"login", "would refuse", "refused"}
         assert all(event["who"] == "reader/a1" and event["from"] for event in events)

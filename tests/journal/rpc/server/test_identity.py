@@ -49,20 +49,21 @@ from journal.security.records import (
     token_key,
 )
 from journal.security.tokens import parse_token
+from journal.util.transports import GRPCIO
 from synod.admin.enrolment import found, issue
 from synod.admin.identities import revoke
 from tests.harness.sets import in_ci
-from tests.journal.rpc.harness import CLUSTER, Log, guest, served
+from tests.journal.rpc.harness import CLUSTER, Default, Log, guest, on_both, served
 from tests.journal.rpc.secure import made
 from tests.support.journal.dispatcher import dispatcher_of
 from tests.support.journal.secure_calls import call, channel
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, on_both]
 
 
 @asynccontextmanager
-async def founded(folder, life=timedelta(days=90)):
+async def initialized_node(folder, life=timedelta(days=90)):
     """Yield a node of a cluster created as by `synod init`, with its directory, endpoint and join tokens."""
     starts = list(found(CLUSTER, {1: "127.0.0.1:1", 2: "127.0.0.1:2"}, 1, folder, 1, "admin", life))
     home = folder / "identity"
@@ -70,25 +71,29 @@ async def founded(folder, life=timedelta(days=90)):
         here.server._registrar.life = life
         here.audit = folder / "audit.log"
         Guard(here.server.edge, Roles(), Audit(here.audit))
-        here.home, here.at = home, here.endpoint
+        here.home = home
         here.tokens = {start.what: parse_token(start.command.split()[-1]) for start in starts[1:]}
         yield here
 
 
-async def joined(here, folder, token, **more):
-    await trio.to_thread.run_sync(partial(client.join, folder, token, [here.at], timeout_s=0, **more))
+async def join(here, folder, token, **more):
+    """Join with a token. grpcio's server admits no caller without a certificate; the direct port does."""
+    endpoint = here.direct_endpoint if Default.transport == GRPCIO else here.endpoint
+    await trio.to_thread.run_sync(partial(client.join, folder, token, [endpoint], timeout_s=0, **more))
     return Credentials(folder)
 
 
-async def refreshed(here, who):
-    return await trio.to_thread.run_sync(client.refresh, who, [here.at])
+async def refresh(here, who):
+    return await trio.to_thread.run_sync(client.refresh, who, [here.endpoint])
 
 
-async def rotated(here, step=pb.RotateRequest.STEP_BEGIN):
-    return await trio.to_thread.run_sync(client.rotate, Credentials(here.home / "operator"), [here.at], step)
+async def rotation_step(here, step=pb.RotateRequest.STEP_BEGIN):
+    return await trio.to_thread.run_sync(
+        client.rotate, Credentials(here.home / "operator"), [here.endpoint], step
+    )
 
 
-async def tokened(here, role="agent", name="", life_s=3600):
+async def create_token(here, role="agent", name="", life_s=3600):
     """Create a join token, as an operator does."""
     fingerprint = here.tokens["agent"].fingerprint
     token, kept = new_token(Role(role), name, ["web.example"], fingerprint, life_s)
@@ -98,51 +103,51 @@ async def tokened(here, role="agent", name="", life_s=3600):
 
 @guest
 async def test_join_token_can_be_used_only_once(tmp_path):
-    async with founded(tmp_path / "node-1") as here:
+    async with initialized_node(tmp_path / "node-1") as here:
         token = here.tokens["agent"]
-        agent = await joined(here, tmp_path / "agent", token)
+        agent = await join(here, tmp_path / "agent", token)
         assert agent.identity.role is Role.AGENT
         assert not (tmp_path / "agent" / "authority").exists()  # only nodes have the CA keys
         before = (tmp_path / "agent" / "identity.pem").read_bytes()
-        await joined(here, tmp_path / "agent", token)  # repeating the command is idempotent
+        await join(here, tmp_path / "agent", token)  # repeating the command is idempotent
         assert (tmp_path / "agent" / "identity.pem").read_bytes() == before
         with pytest.raises(PermissionDenied, match=r"used already, for agent/.* `synod token create agent`"):
-            await joined(here, tmp_path / "thief", token)
+            await join(here, tmp_path / "thief", token)
         assert not (tmp_path / "thief" / "identity.pem").exists()
 
 
 @guest
 async def test_joining_under_an_existing_name_needs_a_token_for_that_name(tmp_path):
-    async with founded(tmp_path / "node-1") as here:
-        first = await joined(here, tmp_path / "a", await tokened(here), name="box-7")
+    async with initialized_node(tmp_path / "node-1") as here:
+        first = await join(here, tmp_path / "a", await create_token(here), name="box-7")
         assert first.identity.short == "agent/box-7"
         with pytest.raises(PermissionDenied, match=r"agent/box-7 exists already.*--name box-7"):
-            await joined(here, tmp_path / "b", await tokened(here), name="box-7")
-        again = await joined(here, tmp_path / "b", await tokened(here, name="box-7"))  # as after expiry
+            await join(here, tmp_path / "b", await create_token(here), name="box-7")
+        again = await join(here, tmp_path / "b", await create_token(here, name="box-7"))  # as after expiry
         assert again.identity == first.identity
-        assert (await joined(here, tmp_path / "c", await tokened(here))).identity != first.identity
+        assert (await join(here, tmp_path / "c", await create_token(here))).identity != first.identity
 
 
 @guest
 async def test_expired_foreign_or_unknown_token_is_refused_with_the_reason(tmp_path):
-    async with founded(tmp_path / "node-1") as here, founded(tmp_path / "other") as other:
+    async with initialized_node(tmp_path / "node-1") as here, initialized_node(tmp_path / "other") as other:
         with pytest.raises(PermissionDenied, match="was valid until"):
-            await joined(here, tmp_path / "a", await tokened(here, life_s=0))
+            await join(here, tmp_path / "a", await create_token(here, life_s=0))
         with pytest.raises(
             NotJoined, match="does not belong to the token's cluster, so the token was not sent"
         ):
-            await joined(here, tmp_path / "a", other.tokens["agent"])
+            await join(here, tmp_path / "a", other.tokens["agent"])
         unknown, _kept = new_token(Role.AGENT, "", (), here.tokens["agent"].fingerprint)
         with pytest.raises(InvalidRequest, match="no known join token"):
-            await joined(here, tmp_path / "a", unknown)
+            await join(here, tmp_path / "a", unknown)
         assert not (tmp_path / "a" / "identity.pem").exists()
 
 
 @guest
 async def test_token_secret_is_not_sent_to_an_impostor_node(tmp_path):
     """A compromised agent can present the CA's certificate, and its own certificate signed by that CA."""
-    async with founded(tmp_path / "node-1") as here:
-        await joined(here, tmp_path / "taken", here.tokens["agent"])
+    async with initialized_node(tmp_path / "node-1") as here:
+        await join(here, tmp_path / "taken", here.tokens["agent"])
         received = []
 
         async def serve(stream):
@@ -170,8 +175,8 @@ async def test_token_secret_is_not_sent_to_an_impostor_node(tmp_path):
 
 @guest
 async def test_a_node_that_joins_gets_the_keys(tmp_path):
-    async with founded(tmp_path / "node-1") as here:
-        node = await joined(here, tmp_path / "node-2", here.tokens["node 2"])
+    async with initialized_node(tmp_path / "node-1") as here:
+        node = await join(here, tmp_path / "node-2", here.tokens["node 2"])
         assert node.identity.short == "node/2"
         for name in ("sealing.keys", f"authority/{here.tokens['agent'].fingerprint}.pem"):
             assert (node.folder / name).read_bytes() == (here.home / name).read_bytes()
@@ -180,11 +185,11 @@ async def test_a_node_that_joins_gets_the_keys(tmp_path):
 
 @guest
 async def test_renewal_is_authenticated_by_the_current_certificate(tmp_path):
-    async with founded(tmp_path / "node-1") as here:
-        token = await tokened(here)
-        agent = await joined(here, tmp_path / "agent", token)
+    async with initialized_node(tmp_path / "node-1") as here:
+        token = await create_token(here)
+        agent = await join(here, tmp_path / "agent", token)
         before, key = agent.life, (agent.folder / "identity.pem").read_bytes()[:300]
-        await trio.to_thread.run_sync(client.renew, agent, [here.at])
+        await trio.to_thread.run_sync(client.renew, agent, [here.endpoint])
         assert agent.life.made_at > before.made_at
         assert (agent.folder / "identity.pem").read_bytes()[:300] != key  # a new key, too
         assert "web.example" in str(
@@ -194,36 +199,36 @@ async def test_renewal_is_authenticated_by_the_current_certificate(tmp_path):
         request = pb.RenewRequest(certificate=(shown.folder / "identity.pem").read_bytes())
         with pytest.raises(InvalidRequest, match="not the one that this connection uses"):
             await trio.to_thread.run_sync(
-                client._call, here.at, agent.client_context(), methods.RENEW, request
+                client._call, here.endpoint, agent.client_context(), methods.RENEW, request
             )
 
 
 @guest
 async def test_ca_rotation_updates_nodes_first_and_revokes_stragglers_at_the_end(tmp_path):
-    async with founded(tmp_path / "node-1") as here:
-        agent = await joined(here, tmp_path / "agent", await tokened(here, name="a1"))
-        await joined(here, tmp_path / "late", await tokened(here, name="late"))
+    async with initialized_node(tmp_path / "node-1") as here:
+        agent = await join(here, tmp_path / "agent", await create_token(here, name="a1"))
+        await join(here, tmp_path / "late", await create_token(here, name="late"))
         operator, node = Credentials(here.home / "operator"), Credentials(here.home)
 
-        rotate, look = partial(rotated, here), partial(refreshed, here)
+        rotate, is_renewed = partial(rotation_step, here), partial(refresh, here)
 
-        assert not await look(agent)
-        assert await look(operator)  # it was issued offline, so the journal had no record of it
+        assert not await is_renewed(agent)
+        assert await is_renewed(operator)  # it was issued offline, so the journal had no record of it
         reply = await rotate()
         assert (len(reply.trusted), reply.signs, list(reply.waits_for)) == (2, False, ["node/1"])
-        assert not await look(agent)  # nodes renew first
-        assert await look(node)
+        assert not await is_renewed(agent)  # nodes renew first
+        assert await is_renewed(node)
         reply = await rotate()  # repeating it starts no new rotation, and reports progress
         assert (len(reply.trusted), reply.signs) == (2, True)
         assert list(reply.waits_for) == ["agent/a1", "agent/late", "operator/admin"]
-        assert await look(agent)
-        assert await look(operator)
+        assert await is_renewed(agent)
+        assert await is_renewed(operator)
         assert list((await rotate()).waits_for) == ["agent/late"]
         reply = await rotate(pb.RotateRequest.STEP_FINISH)
         assert (len(reply.trusted), list(reply.waits_for)) == (1, [])
         assert here.node.space.get(revoked_key("agent/late"), None) is not None
         for who in (agent, operator, node):
-            assert not await look(who)
+            assert not await is_renewed(who)
             assert who.folder.joinpath("trusted.pem").read_bytes().count(b"BEGIN") == 1
         assert len(list((here.home / "authority").iterdir())) == 1
         assert (await rotate(pb.RotateRequest.STEP_FINISH)).trusted == reply.trusted, "it begins no other"
@@ -252,10 +257,10 @@ def test_certificate_is_renewed_between_half_and_four_fifths_of_its_lifetime(see
 @guest
 async def test_client_renews_automatically_while_submitting_offers(tmp_path, monkeypatch):
     monkeypatch.setattr("journal.client.cert_renewal.INITIAL_DELAY_S", 0.2)
-    async with founded(tmp_path / "node-1") as here:
+    async with initialized_node(tmp_path / "node-1") as here:
         own = issue(here.home, "operator", "ann", (), tmp_path / "ann", timedelta(seconds=60))
         first, offers = own.life, 0
-        async with connect(here.at, identity=own, config=ClientConfig(renews_identity=True)) as journal:
+        async with connect(here.endpoint, identity=own, config=ClientConfig(renews_identity=True)) as journal:
             while not offers or own.life == first:
                 await journal.put(b"a", b"")
                 offers += 1
@@ -264,8 +269,8 @@ async def test_client_renews_automatically_while_submitting_offers(tmp_path, mon
 
 @guest
 async def test_denied_offer_gets_its_own_error_and_does_not_fail_the_others(tmp_path):
-    async with founded(tmp_path / "node-1") as here:
-        agent = await joined(here, tmp_path / "agent", await tokened(here, name="a1"))
+    async with initialized_node(tmp_path / "node-1") as here:
+        agent = await join(here, tmp_path / "agent", await create_token(here, name="a1"))
         offers = [Offer((Put(b"cluster/c/alive/" + name, b""),)) for name in (b"a1", b"a2", b"a1")]
 
         async def kinds(journal):
@@ -273,10 +278,10 @@ async def test_denied_offer_gets_its_own_error_and_does_not_fail_the_others(tmp_
                 await journal.offer_many(offers)
             return list(map(type, caught.value.verdicts))
 
-        async with connect(here.at, identity=agent) as journal:
+        async with connect(here.endpoint, identity=agent) as journal:
             assert await kinds(journal) == [int, PermissionDenied, int]
         await here.put(revoked_key("agent/a1"), b"yes")
-        async with connect(here.at, identity=agent) as journal:
+        async with connect(here.endpoint, identity=agent) as journal:
             assert await kinds(journal) == [PermissionDenied] * 3
 
 
@@ -284,8 +289,8 @@ async def test_denied_offer_gets_its_own_error_and_does_not_fail_the_others(tmp_
 async def test_renewal_failure_is_logged_once(dead_endpoint, tmp_path, monkeypatch):
     monkeypatch.setattr("journal.security.lifetime.ALARM_LEFT", 2.0)  # from the start
     monkeypatch.setattr("journal.client.cert_renewal.INITIAL_DELAY_S", 0.001)
-    async with founded(tmp_path / "node-1") as here:
-        agent, log, attempts = await joined(here, tmp_path / "agent", await tokened(here)), Log(), []
+    async with initialized_node(tmp_path / "node-1") as here:
+        agent, log, attempts = await join(here, tmp_path / "agent", await create_token(here)), Log(), []
 
         def endpoints():
             attempts.append(1)
@@ -302,32 +307,32 @@ async def test_renewal_failure_is_logged_once(dead_endpoint, tmp_path, monkeypat
 
 @guest
 async def test_rotation_waits_for_an_identity_whose_renewal_response_was_lost(tmp_path, monkeypatch):
-    async with founded(tmp_path / "node-1") as here:
-        agent = await joined(here, tmp_path / "agent", await tokened(here, name="a1"))
-        await rotated(here)
-        await refreshed(here, Credentials(here.home))
+    async with initialized_node(tmp_path / "node-1") as here:
+        agent = await join(here, tmp_path / "agent", await create_token(here, name="a1"))
+        await rotation_step(here)
+        await refresh(here, Credentials(here.home))
         with monkeypatch.context() as patch:
             patch.setattr(client, "_write", lambda *_granted: None)
-            await refreshed(here, agent)
-        assert list((await rotated(here, pb.RotateRequest.STEP_LOOK)).waits_for) == ["agent/a1"]
+            await refresh(here, agent)
+        assert list((await rotation_step(here, pb.RotateRequest.STEP_LOOK)).waits_for) == ["agent/a1"]
 
 
 @guest
 async def test_new_ca_key_goes_only_to_nodes_and_survives_a_stale_response(tmp_path):
-    async with founded(tmp_path / "node-1") as here:
-        agent, node = await joined(here, tmp_path / "agent", await tokened(here)), Credentials(here.home)
-        late = await trio.to_thread.run_sync(client.look, node, [here.at])
-        both = (await rotated(here)).trusted
-        await refreshed(here, agent)
+    async with initialized_node(tmp_path / "node-1") as here:
+        agent, node = await join(here, tmp_path / "agent", await create_token(here)), Credentials(here.home)
+        late = await trio.to_thread.run_sync(client.look, node, [here.endpoint])
+        both = (await rotation_step(here)).trusted
+        await refresh(here, agent)
         client.trust(here.home, late.trusted)
         assert list(Keyring(here.home).authorities()) == both
         for who, keys in ((node, 2), (agent, 0), (Credentials(here.home / "operator"), 0)):
-            assert len((await trio.to_thread.run_sync(client.look, who, [here.at])).authorities) == keys
+            assert len((await trio.to_thread.run_sync(client.look, who, [here.endpoint])).authorities) == keys
 
 
 @guest
 async def test_non_voter_cannot_begin_a_rotation(tmp_path, monkeypatch):
-    async with founded(tmp_path / "node-1") as here:
+    async with initialized_node(tmp_path / "node-1") as here:
         monkeypatch.setattr(type(here.node), "newest_members", ())
         with pytest.raises(NotLeader):
             await IdentityService(here.server.edge, here.server._registrar).rotate(
@@ -337,13 +342,13 @@ async def test_non_voter_cannot_begin_a_rotation(tmp_path, monkeypatch):
 
 @guest
 async def test_a_key_that_was_never_recorded_signs_nothing(tmp_path):
-    async with founded(tmp_path / "node-1") as here:
+    async with initialized_node(tmp_path / "node-1") as here:
         [old] = Keyring(here.home).authorities().values()
         stray = Authority.new(
             CLUSTER, before=Authority.new(CLUSTER, before=old)
         )  # cross-signed by a CA that no longer exists
         Keyring(here.home).add_authorities([stray.pack()])
-        await refreshed(here, issue(here.home, "operator", "ann", (), tmp_path / "ann", timedelta(days=1)))
+        await refresh(here, issue(here.home, "operator", "ann", (), tmp_path / "ann", timedelta(days=1)))
 
 
 @guest
@@ -364,21 +369,21 @@ async def test_follower_folds_a_rotation_step_before_reporting_it_or_taking_the_
     monkeypatch.setattr(IdentityService, "_offer", offer_and_lag)
     monkeypatch.setattr(IdentityService, "_leads", False)
     monkeypatch.setattr(Edge, "barrier", catch_up)
-    async with founded(tmp_path / "node-1") as here:
-        await refreshed(here, Credentials(here.home / "operator"))
-        assert len((await rotated(here)).trusted) == 2
-        await refreshed(here, Credentials(here.home))
-        assert (await rotated(here, pb.RotateRequest.STEP_LOOK)).signs
+    async with initialized_node(tmp_path / "node-1") as here:
+        await refresh(here, Credentials(here.home / "operator"))
+        assert len((await rotation_step(here)).trusted) == 2
+        await refresh(here, Credentials(here.home))
+        assert (await rotation_step(here, pb.RotateRequest.STEP_LOOK)).signs
 
 
 @guest
 async def test_a_rotation_whose_key_was_lost_is_begun_again(tmp_path):
-    async with founded(tmp_path / "node-1") as here:
-        old, lost = (await rotated(here)).trusted
+    async with initialized_node(tmp_path / "node-1") as here:
+        old, lost = (await rotation_step(here)).trusted
         (here.home / "authority" / f"{lost}.pem").unlink()
-        first, second = (await rotated(here)).trusted
+        first, second = (await rotation_step(here)).trusted
         assert (first, second != lost) == (old, True)
-        assert await refreshed(here, Credentials(here.home))
+        assert await refresh(here, Credentials(here.home))
 
 
 @guest
@@ -389,29 +394,29 @@ async def test_backup_from_before_a_rotation_does_not_restore_the_old_ca(tmp_pat
             Authority.new(CLUSTER).certificate.serial_number >> 65 > before.certificate.serial_number >> 65
         )
     )
-    async with founded(tmp_path / "node-1") as here:
+    async with initialized_node(tmp_path / "node-1") as here:
         await here.put(AUTHORITIES, Authorities((before.pem.decode(),)).pack())
-        agent = await joined(here, tmp_path / "agent", await tokened(here))
+        agent = await join(here, tmp_path / "agent", await create_token(here))
         assert before.pem not in (agent.folder / "trusted.pem").read_bytes()
 
 
 @guest
 async def test_rotation_closes_connections_authenticated_by_the_old_ca(tmp_path, monkeypatch):
     monkeypatch.setattr(dispatch, "REQUEST_S", 0.2)
-    async with founded(tmp_path / "node-1") as here:
+    async with initialized_node(tmp_path / "node-1") as here:
         forged = issue(here.home, "operator", "forged", (), tmp_path / "forged", timedelta(days=1))
-        kept_open = channel(here.at, forged)
+        kept_open = channel(here.endpoint, forged)
         await call(kept_open, methods.STATUS, journal_pb2.StatusRequest())
 
-        def is_in():
+        def is_connected():
             return any(
                 each.caller.identity == forged.identity for each in dispatcher_of(here.server)._connections
             )
 
-        await rotated(here)
-        assert is_in()
-        await refreshed(here, Credentials(here.home))
-        await eventually(lambda: not is_in())
+        await rotation_step(here)
+        assert is_connected()
+        await refresh(here, Credentials(here.home))
+        await eventually(lambda: not is_connected())
         await bridge.host().run(kept_open.close)
 
 
@@ -419,11 +424,11 @@ async def test_rotation_closes_connections_authenticated_by_the_old_ca(tmp_path,
 async def test_a_retired_identity_is_locked_out_until_all_its_certificates_have_expired(
     tmp_path, monkeypatch
 ):
-    async with founded(tmp_path / "node-1") as here, connect(here.at) as journal:
-        agent = await joined(here, tmp_path / "agent", await tokened(here))
+    async with initialized_node(tmp_path / "node-1") as here, connect(here.direct_endpoint) as journal:
+        agent = await join(here, tmp_path / "agent", await create_token(here))
         here.server._registrar.life = timedelta(days=1)
         for _ in range(2):
-            await trio.to_thread.run_sync(client.renew, agent, [here.at])
+            await trio.to_thread.run_sync(client.renew, agent, [here.endpoint])
         who = agent.identity.short
         await here.put(BINDINGS + who.encode(), b"prod")
         await here.put(revoked_key(who), pack_revoked(PERMANENT_SERIAL))
@@ -438,15 +443,15 @@ async def test_a_retired_identity_is_locked_out_until_all_its_certificates_have_
 
         assert len(await left_after(days=90)) == 3
         with pytest.raises(PermissionDenied, match="revoked"):
-            await refreshed(here, agent)
+            await refresh(here, agent)
         assert await left_after(days=92) == []
 
 
 @guest
 async def test_a_used_token_undoes_no_revocation(tmp_path):
-    async with founded(tmp_path / "node-1") as here, connect(here.at) as journal:
-        for number, token in enumerate((await tokened(here), here.tokens["agent"])):
-            agent = await joined(here, tmp_path / f"agent-{number}", token)
+    async with initialized_node(tmp_path / "node-1") as here, connect(here.direct_endpoint) as journal:
+        for number, token in enumerate((await create_token(here), here.tokens["agent"])):
+            agent = await join(here, tmp_path / f"agent-{number}", token)
             registrar = here.server._registrar
             for note in registrar.keyring.issued():  # as the node process does every second
                 await _enter(journal, registrar, note, CLUSTER)
@@ -454,36 +459,39 @@ async def test_a_used_token_undoes_no_revocation(tmp_path):
             (agent.folder / client.JOINED).unlink()
             (agent.folder / client.JOINING).write_bytes((agent.folder / "identity.pem").read_bytes())
             with pytest.raises(PermissionDenied, match="was revoked: it needs a new join token"):
-                await joined(here, agent.folder, token)
+                await join(here, agent.folder, token)
             (agent.folder / client.JOINING).unlink()
-            await refreshed(
-                here, await joined(here, agent.folder, await tokened(here, name=agent.identity.name))
+            await refresh(
+                here, await join(here, agent.folder, await create_token(here, name=agent.identity.name))
             )
 
 
 @guest
 async def test_renewal_racing_with_a_revocation_does_not_escape_it(tmp_path, monkeypatch):
-    async with founded(tmp_path / "node-1") as here, connect(here.at) as journal:
-        agent, offer = await joined(here, tmp_path / "agent", await tokened(here, name="a1")), journal.offer
+    async with initialized_node(tmp_path / "node-1") as here, connect(here.direct_endpoint) as journal:
+        agent, offer = (
+            await join(here, tmp_path / "agent", await create_token(here, name="a1")),
+            journal.offer,
+        )
 
         async def overtaken(wanted):
-            await trio.to_thread.run_sync(client.renew, agent, [here.at])
+            await trio.to_thread.run_sync(client.renew, agent, [here.endpoint])
             return await offer(wanted)
 
         monkeypatch.setattr(journal, "offer", overtaken)
         await revoke(journal, "a1")
         with pytest.raises(PermissionDenied, match="was revoked"):
-            await refreshed(here, agent)
+            await refresh(here, agent)
 
 
 @guest
 async def test_unparsable_revocation_locks_out_only_its_identity(tmp_path):
-    async with founded(tmp_path / "node-1") as here:
-        agent = await joined(here, tmp_path / "agent", await tokened(here, name="a1"))
+    async with initialized_node(tmp_path / "node-1") as here:
+        agent = await join(here, tmp_path / "agent", await create_token(here, name="a1"))
         await here.put(revoked_key("agent/a1"), b"yes")
         with pytest.raises(PermissionDenied, match="was revoked"):
-            await refreshed(here, agent)
-        assert await refreshed(here, Credentials(here.home / "operator"))
+            await refresh(here, agent)
+        assert await refresh(here, Credentials(here.home / "operator"))
 
 
 @guest
@@ -497,24 +505,24 @@ async def test_revoked_caller_gets_the_revocation_error_even_if_a_sweep_follows_
         port.disconnect(lambda caller: caller is connection.caller, Unavailable("swept"))
         return is_open
 
-    async with founded(tmp_path / "node-1") as here:
-        agent = await joined(here, tmp_path / "agent", await tokened(here, name="a1"))
+    async with initialized_node(tmp_path / "node-1") as here:
+        agent = await join(here, tmp_path / "agent", await create_token(here, name="a1"))
         await here.put(revoked_key("agent/a1"), b"yes")
         monkeypatch.setattr(dispatch.Dispatcher, "opened", opened_and_swept)
         with pytest.raises(PermissionDenied, match="was revoked"):
-            await refreshed(here, agent)
+            await refresh(here, agent)
 
 
 @guest
 async def test_the_audit_has_logins_certificates_and_refusals_and_no_secret(tmp_path):
-    async with founded(tmp_path / "node-1") as here:
-        token = await tokened(here, name="a1")
-        agent = await joined(here, tmp_path / "agent", token)
-        await refreshed(here, agent)
-        await trio.to_thread.run_sync(client.renew, agent, [here.at])
+    async with initialized_node(tmp_path / "node-1") as here:
+        token = await create_token(here, name="a1")
+        agent = await join(here, tmp_path / "agent", token)
+        await refresh(here, agent)
+        await trio.to_thread.run_sync(client.renew, agent, [here.endpoint])
         with pytest.raises(PermissionDenied):
-            await joined(here, tmp_path / "thief", token)
-        await rotated(here)
+            await join(here, tmp_path / "thief", token)
+        await rotation_step(here)
         text = here.audit.read_text()
         assert [(entry["event"], entry["who"]) for entry in map(json.loads, text.splitlines())] == [
             ("joined", "agent/a1"),

@@ -28,7 +28,7 @@ from journal.security.credentials import Credentials, Tls, host_name_of
 from journal.security.identity import Role, identity
 from journal.security.policy import Caller
 from journal.security.records import pack_revoked, revoked_key
-from tests.journal.rpc.harness import CLUSTER, batch, guest, served
+from tests.journal.rpc.harness import CLUSTER, batch, guest, on_both, served
 from tests.journal.rpc.secure import made
 from tests.support.journal.dispatcher import dispatcher_of
 from tests.support.journal.secure_calls import call, channel, refused
@@ -145,6 +145,7 @@ def test_certificate_of_another_ca_or_cluster_is_refused(tmp_path, node, agent, 
     run()
 
 
+@on_both
 def test_revoked_identity_is_disconnected_immediately(node, agent):
     @guest
     async def run():
@@ -215,6 +216,7 @@ async def offer(there):
         return
 
 
+@on_both
 def test_connection_is_closed_before_its_certificate_expires(tmp_path, node, authority, monkeypatch):
     monkeypatch.setattr(dispatch, "REQUEST_S", 0.05)
     soon = made(tmp_path / "soon", authority, life=timedelta(seconds=20))
