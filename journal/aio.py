@@ -83,7 +83,7 @@ class AsyncJournal(Facade, Awaiting):
     async def hold(
         self, manager: Callable[..., AbstractAsyncContextManager[T]], *args: Any, **kwargs: Any
     ) -> AsyncIterator[T]:
-        """Enter ``manager(journal, ...)``, a context manager for the trio client, during a block.
+        """Enter ``manager(journal, ...)``, a context manager of the trio client, for an ``async with`` block.
 
         If the loss of a lease would cancel the block under trio, the block's task is cancelled as with
         ``asyncio.timeout``, and the block raises ``LeaseLost``. Until it exits, that task's calls to this
@@ -174,7 +174,7 @@ class AsyncJournal(Facade, Awaiting):
     async def replica(
         self, *prefixes: bytes, keys: Sequence[bytes] = (), timeout_s: Timeout = None
     ) -> AsyncIterator[AsyncReplica]:
-        """Like ``Journal.replica``, but it can change between any two reads, not only at an ``await``.
+        """Like ``Journal.replica``, but the copy can change between any two reads, not only at an ``await``.
         Listeners run in order in the event loop that subscribed them; the replica may be ahead by then."""
         async with self.hold(Journal.replica, *prefixes, keys=keys, timeout_s=timeout_s) as replica:
             yield AsyncReplica(replica, self._portal)
@@ -189,7 +189,7 @@ class AsyncJournal(Facade, Awaiting):
 
 
 class _Interruption:
-    """Cancels the task that runs a block, and distinguishes this cancellation from others."""
+    """Cancels the task inside a ``hold`` block when its lease is lost, and recognizes that cancellation."""
 
     def __init__(self) -> None:
         self._task: asyncio.Task[Any] | None = None
@@ -206,7 +206,7 @@ class _Interruption:
             self._has_cancelled = self._task.cancel()
 
     def end(self) -> bool:
-        """Disarm, and return whether this object alone cancelled the task."""
+        """Stop interrupting; return whether the task was cancelled by ``interrupt`` and by nothing else."""
         task, self._task = self._task, None
         return task is not None and self._has_cancelled and task.uncancel() <= self._cancelling
 

@@ -46,8 +46,8 @@ if TYPE_CHECKING:
 _REVISION_NONE = Revision(0)
 
 OUT_OF_REACH_S = 2.0
-"""A leader that others still report but that has not responded for this long counts as unreachable. Before
-that it may have crashed, and forwarding an offer would turn a definite "not committed" into "unknown"."""
+"""A client treats a leader as unreachable, and has followers forward to it, after this long without a
+response. Any sooner, it may have crashed: forwarding would turn a definite "not committed" into "unknown"."""
 
 
 class NotSent(Unavailable):
@@ -88,7 +88,7 @@ class Level(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Consistency:
-    """A level, and for ``AT_LEAST`` its revision (0 for the others)."""
+    """The consistency of a read: its level and, for ``AT_LEAST`` only, the minimum revision."""
 
     level: Level
     revision: Revision = _REVISION_NONE
@@ -144,8 +144,7 @@ class Connection(Protocol):
 
     @property
     def endpoint(self) -> str:
-        """The address it was connected to, such as ``127.0.0.1:7401``."""
-        ...
+        """The node's address, such as ``127.0.0.1:7401``."""
 
     async def submit(self, data: bytes) -> list[Verdict]:
         """Submit one packed batch (``journal.offers.pack_batch``); return its verdicts in order.
@@ -154,7 +153,6 @@ class Connection(Protocol):
         batch was proposed) or ``Unavailable`` (outcome unknown). Many calls may be in flight at once;
         the node processes them in the order in which they were made.
         """
-        ...
 
     async def get(self, keys: Sequence[bytes], *, at: Revision | None, consistency: Consistency) -> GetReply:
         """Read keys at one revision: ``at``, or the current one after the read barrier for ``consistency``.
@@ -164,7 +162,6 @@ class Connection(Protocol):
         Raises ``RevisionCompacted``, ``RevisionInFuture`` (``at`` is beyond the node after the
         barrier), ``InvalidRequest``, ``Overloaded``, ``Unavailable``.
         """
-        ...
 
     async def scan(
         self,
@@ -181,7 +178,6 @@ class Connection(Protocol):
         A page ends at ``limit_keys``, ``limit_bytes`` (0: the node's own) or the node's limits,
         whichever comes first, but holds at least one key if there is one. Errors as ``get``.
         """
-        ...
 
     def tail(
         self,
@@ -202,7 +198,6 @@ class Connection(Protocol):
         ``RevisionInFuture`` (``after`` is beyond this node), ``Overloaded`` or ``Unavailable``.
         The stream never ends without an error: a node that stops raises ``Unavailable``.
         """
-        ...
 
     async def lease_keep_alive(self, lease: int) -> int:
         """Reset a lease's TTL from now; return the TTL in ms.
@@ -211,62 +206,51 @@ class Connection(Protocol):
         There are no calls to grant or revoke a lease: those are offers (``LeaseGrant``,
         ``LeaseRevoke``), so that they take effect exactly once.
         """
-        ...
 
     async def outcome(self, client: bytes, sequence: int, base: int = 0) -> Verdict | None:
         """Return the verdict of an offer id, after a linearizable barrier; None if not decided so far.
 
         ``base``: as for ``Journal.outcome``. Raises ``Unavailable``, ``Overloaded``.
         """
-        ...
 
     async def status(self) -> NodeStatus:
         """Return the node's status."""
-        ...
 
     async def heartbeat(self, heartbeat: Heartbeat) -> NodeStatus:
-        """Report this process to the node, and return the node's status."""
-        ...
+        """Tell the node that this process is alive, and return the node's status."""
 
     async def transfer_leadership(self, to: NodeId | None) -> None:
         """Transfer leadership to ``to`` (None: the most up-to-date voter). Returns once it is transferred.
 
         Raises ``NotLeader``, ``InvalidRequest`` (not a voter), ``Unavailable``.
         """
-        ...
 
     async def compact(self, revision: Revision, *, force: bool = False) -> Revision:
         """Discard history below ``revision``, like ``Journal.compact``; return the oldest revision left.
 
         Raises ``NotLeader``, ``RevisionInFuture``, ``Unavailable``.
         """
-        ...
 
     async def change_members(self, change: MemberChange) -> tuple[NodeMember, ...]:
         """Add, promote or remove one node; return the new members once the change is chosen.
 
         Raises ``NotLeader``, ``InvalidRequest`` (invalid change), ``Unavailable`` (not possible now).
         """
-        ...
 
     async def seal(self, name: bytes, data: bytes) -> bytes:
         """Return ``data`` encrypted for the key ``name``. Raises ``VaultClosed``, ``Unavailable``."""
-        ...
 
     async def open_sealed(self, name: bytes, sealed: bytes, reason: bytes) -> bytes:
         """Decrypt a value stored under ``name``. ``reason``: the key of the record that needs it, or empty.
 
         Raises ``PermissionDenied``, ``InvalidRequest``, ``VaultClosed``, ``Unavailable``.
         """
-        ...
 
     async def activity(self) -> Activity:
         """Return the node's latency histograms and recent conflicts."""
-        ...
 
     async def chain(self, slot: Slot) -> bytes | None:
-        """Return the chain hash after folding ``slot``; None if the node has no record of it."""
-        ...
+        """Return the running hash of the log up to ``slot``; None if the node has no record of it."""
 
     async def read_snapshot(self, view: int, after: bytes) -> SnapshotPart:
         """Return the records that follow the key ``after`` of the snapshot ``view``.
@@ -274,18 +258,16 @@ class Connection(Protocol):
         ``view`` is a random id chosen by the caller. An empty ``after`` opens the snapshot, which has all
         offers acknowledged before. Raises ``Unavailable`` if it is no longer open or cannot be served now.
         """
-        ...
 
     async def aclose(self) -> None:
         """Close the connection. Calls in flight raise ``Unavailable``. Idempotent."""
-        ...
 
 
 @runtime_checkable
 class CanForward(Protocol):
-    """A connection whose node can be asked to forward offers and keep-alives to the leader.
+    """A connection whose node, if ``forwards`` is set, passes offers and keep-alives on to the leader.
 
-    The node may still raise ``NotLeader`` if it knows no leader, or if either runs an older release.
+    The node may still raise ``NotLeader`` if it knows no leader, or if it or the leader is an older release.
     """
 
     forwards: bool
@@ -293,7 +275,7 @@ class CanForward(Protocol):
 
 @runtime_checkable
 class HasHandshake(Protocol):
-    """A connection that is expensive to open."""
+    """A connection that reports its handshake's progress, so that the client waits while it advances."""
 
     def handshake_age_s(self) -> float:
         """Return the time since the handshake last progressed; 0 while the delay is on this side."""
@@ -304,19 +286,18 @@ class ReportsTransfers(Protocol):
     """A connection that reports progress while a response is being received."""
 
     transfer_listeners: set[Callable[[float], None]]
-    """Each is called with the seconds that replies have spent on the link since the last call."""
+    """Callbacks that get the seconds spent receiving responses since they were last called."""
 
 
 @runtime_checkable
 class CanRenew(Protocol):
-    """A connection for a quiet client (``journal.client.quiet``). Its ``tail`` also takes ``is_quiet``."""
+    """A connection that renews leases at any node, for low-traffic clients. ``tail`` takes ``is_quiet``."""
 
     async def lease_renew(self, lease: int) -> tuple[int, int]:
         """Like ``lease_keep_alive``, but on any node; return the TTL and ``Node.generation``.
 
         A node of an earlier release raises ``WrongCluster``.
         """
-        ...
 
 
 class Connector(Protocol):
@@ -328,8 +309,6 @@ class Connector(Protocol):
         It may connect lazily: then the first call raises. Raises ``Unavailable`` or
         ``WrongCluster`` (the node belongs to another cluster than the one expected).
         """
-        ...
 
     async def aclose(self) -> None:
         """Release the shared resources, after all connections are closed. Idempotent."""
-        ...

@@ -75,7 +75,7 @@ class SyncJournal(Facade, Blocking):
     def hold(
         self, manager: Callable[..., AbstractAsyncContextManager[T]], *args: Any, **kwargs: Any
     ) -> Iterator[T]:
-        """Enter ``manager(journal, ...)``, a context manager for the trio client, during a block.
+        """Enter ``manager(journal, ...)``, a context manager of the trio client, for a ``with`` block.
 
         A thread cannot be cancelled. If the loss of a lease would cancel the block under trio, the block's
         calls to this client raise ``LeaseLost``, including one in progress, and so does leaving the block.
@@ -137,7 +137,7 @@ class SyncJournal(Facade, Blocking):
         snapshot: bool = False,
         timeout_s: Timeout = DEFAULT,
     ) -> Iterator[SyncTail]:
-        """Follow the history. Iterate over the resulting ``SyncTail``, or call its ``next``."""
+        """Stream the commits after revision ``after``. Iterate over the ``SyncTail``, or call ``next``."""
         options = {"keys": keys, "snapshot": snapshot, "timeout_s": timeout_s}
         with self.hold(Journal.tail, after, prefixes, **options) as tail:
             yield SyncTail(tail, self._portal)

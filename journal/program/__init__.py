@@ -1,8 +1,9 @@
 """Process scaffolding shared by all Synod programs (logs, ``/metrics``, probes), and the node process.
 
 * ``skeleton``: options, signals, probes and the journal connection, for all programs except nodes.
-* ``logs``, ``logfile``, ``monitoring``, ``metric_families``, ``clock``, ``pidfd``, ``process``: shared parts.
-* ``clocks``: PURE. The rules for clock skew, which ``clock`` and the control loops apply.
+* ``logs``, ``logfile``, ``monitoring``, ``metric_families``: logging, probes and Prometheus metrics.
+* ``process``, ``pidfd``: signals, garbage collection and process file descriptors.
+* ``clock``: wall-clock time, checked against the nodes'. ``clocks``: the rules for clock skew. PURE.
 * ``node``: a node's startup and exit codes, with ``options``, ``node_tls``, ``node_metrics``, ``compiled``.
 * ``issued``, ``retired``: add and delete the journal's records of certificates.
 * ``rejoin``, ``rejoin_plan``: automatic rejoin of a node that has lost its data directory.

@@ -17,7 +17,7 @@ DOUBT_MIN_S = 120.0
 FUTURE_MIN_S = 300.0
 """A stored time that is further ahead than this was written by a wrong clock."""
 SETTLE_S = 6.0
-"""When all clocks step together, every process has adopted the new time within this long."""
+"""If the clocks of all machines are stepped together, every process adopts the new time within this long."""
 
 
 class Choice(NamedTuple):

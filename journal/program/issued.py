@@ -72,7 +72,7 @@ async def record_issued(node: Node, access: Access, origin: Origin | None, log: 
 
 
 def disown(stored: Iterable[tuple[bytes, Record]], origin: Origin, now_s: int) -> list[Offer]:
-    """Return the offers that mark the certificates from before a restore.
+    """Return offers that mark the records of certificates issued before a restore as ``before_restore``.
 
     They count as expired, so that no rotation waits for them. The old nodes are dropped: the restored
     cluster has members of its own. An offer is rejected if its identity has joined again meanwhile.

@@ -82,7 +82,7 @@ def histogram(name: str, help: str, values: Histogram) -> Metric:
 
 
 def add(family: HistogramMetricFamily, labels: Sequence[str], values: Histogram) -> None:
-    """Add a histogram under these labels to a family that has several."""
+    """Add the histogram ``values`` to ``family``, as the series with the label values ``labels``."""
     name: Callable[[float], str] = floatToGoString
     buckets = [(name(bound), count) for bound, count in values.cumulative()]
     family.add_metric(labels, buckets, values.total)

@@ -73,8 +73,7 @@ def life_of(access: Access | None) -> Lifetime | None:
 
 
 def keeper_of(node: Node, access: Access, log: FilteringBoundLogger) -> CertificateRenewer:
-    """Return a ``CertificateRenewer`` that renews a node's certificate, and does so at once after a CA
-    rotation."""
+    """Return the renewer of a node's own certificate, which also renews at once after a CA rotation."""
 
     def endpoints() -> list[str]:
         """Return the other voters, which may have keys that this node lacks; if none, all members."""
@@ -86,8 +85,8 @@ def keeper_of(node: Node, access: Access, log: FilteringBoundLogger) -> Certific
 
 
 def _reissue(credentials: Credentials, who: Identity, life: timedelta) -> None:
-    """Issue the node's own certificate, so that it can connect after rejoining under a new id or after a long
-    downtime. Without this, a cluster whose certificates have all expired could not start."""
+    """Sign a node's certificate with the CA key on its own disk, after a rejoin or a long downtime. Otherwise
+    a cluster whose certificates have all expired could not start."""
     registrar = Registrar(credentials.folder, life)
     private, public = new_key()
     hosts = hosts_in((credentials.folder / OWN).read_bytes())

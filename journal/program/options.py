@@ -59,10 +59,9 @@ class NodeOptions:
     identity: Path | None = None
     """Certificate directory. None: ``dir/identity`` if that exists, otherwise no identity."""
     tls: str = ""
-    """TLS mode of its listeners: off, allow, local or require (``credentials.Tls``). Empty: require if it has
-    an identity, otherwise off."""
+    """TLS mode: off, allow, local or require. Empty: require if the node has an identity, otherwise off."""
     certificate_life: timedelta = LIFE
-    """Validity period of the certificates that it signs."""
+    """Validity period of the certificates that this node signs."""
     policy: Policy | None = None
     """Permissions of each role. None: every authenticated caller may do everything."""
     roles: str = "enforce"
@@ -78,7 +77,7 @@ class NodeOptions:
     retain_s: float = 0.0
     """As leader, compact revisions older than this. 0: no limit by age."""
     bounds_history: bool | None = None
-    """If true, a new journal starts with the default retention. None: true if the node has an identity."""
+    """Whether a new journal compacts old revisions by default. None: only if the node has an identity."""
     workload: Workload = field(default_factory=Workload)
     log_level: str = "info"
     log_format: str = "kv"
@@ -106,7 +105,7 @@ class NodeOptions:
         return membership_of(self.members)
 
     def contacts(self) -> dict[int, str]:
-        """Return the members that are not this node."""
+        """Return the endpoints in ``members`` of all nodes but this one."""
         return {node: endpoint for node, endpoint in self.members.items() if node != self.node}
 
     def access(self, node: NodeId) -> Access | None:

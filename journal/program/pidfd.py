@@ -27,7 +27,7 @@ def open_pidfd(pid: int) -> int:
 
 
 def send_signal(pidfd: int, number: int) -> None:
-    """Raises ``ProcessLookupError`` if the process is gone."""
+    """Signal the process behind ``pidfd``. Raises ``ProcessLookupError`` if it is gone."""
     if hasattr(signal, "pidfd_send_signal"):
         signal.pidfd_send_signal(pidfd, number)
     else:

@@ -1,4 +1,4 @@
-"""Executes ``rejoin_plan``: saves the plan, moves the old files aside, and requests membership changes."""
+"""Rejoin of a node that lost its data: saves the plan, moves old files aside, and changes the membership."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from journal.util.files import sync_path, write_synced
 
 NOTE = "rejoin.json"
 LOST = "lost"
-"""Subdirectory to which the old files are moved. They are kept for inspection and never read again."""
+"""Subdirectory to which a rejoining node moves its old files. They are kept only for inspection."""
 RETRY_S = 1.0
 SETTLE_S = 4.0
 POLL_S = 0.2
@@ -50,7 +50,7 @@ class OtherNodes(NamedTuple):
         return connect(self.endpoints, cluster=self.cluster, config=config, **terms(self.access))
 
     async def mark(self) -> str:
-        """Return the latest history mark among responding nodes; some may predate a restore."""
+        """Return the newest restore id (*mark*) that any node reports; some nodes may predate a restore."""
         marks = [""]
 
         async def ask(endpoint: str) -> None:  # one client each, since a client is pinned to one history
@@ -120,7 +120,7 @@ async def _rejoin(plan: Plan, folder: Path, others: OtherNodes, log: FilteringBo
 
 
 async def _step(journal: Journal, plan: Plan, folder: Path, log: FilteringBoundLogger) -> Plan | None:
-    """Take one step; return the updated plan, or None if it is complete."""
+    """Take the next step of a rejoin; return the updated plan, or None if the rejoin is complete."""
     members = await journal.members()
     if plan.number is None:
         plan = begin(plan, members)
@@ -133,9 +133,7 @@ async def _step(journal: Journal, plan: Plan, folder: Path, log: FilteringBoundL
     try:
         await journal.change_members(step)
     except InvalidRequest:
-        if not await _takes_effect(
-            journal, step
-        ):  # nor applied by an earlier attempt whose response was lost
+        if not await _takes_effect(journal, step):  # an earlier attempt's response may have been lost
             if not isinstance(step, AddLearner):
                 raise
             plan = taken(plan)

@@ -26,8 +26,8 @@ from journal.util.lazy import dataclass
 LEARNER = "learner"
 VOTER = "voter"
 REJOIN_MODES = (LEARNER, VOTER)
-"""Rejoin modes: as a learner that the operator promotes, or as one that requests promotion once it has
-caught up, if it was a voter before."""
+"""A node rejoins as a learner. With ``learner`` the operator promotes it; with ``voter`` a former voter
+requests its own promotion once it has caught up."""
 
 
 class RejoinRefused(Exception):
@@ -39,12 +39,12 @@ class Plan:
     """The saved state of a rejoin."""
 
     node: NodeId
-    """The configured node id. It names the node's position in the operator's files, not its Paxos id."""
+    """The node's id in the operator's configuration. After a rejoin it differs from the id used in Paxos."""
     endpoint: str
     number: NodeId | None = None
-    """The new id that it requests."""
+    """The new node id that the rejoining node requests; None until it is chosen."""
     voted: bool = False
-    """True if the member that it replaces was a voter."""
+    """True if the rejoining node was a voter under its old id."""
     reason: str = ""
     """Cause of the data loss."""
 

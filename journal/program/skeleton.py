@@ -104,7 +104,7 @@ def run_with(
 
 @dataclass(slots=True)
 class Program:
-    """A running program."""
+    """A running scheduler, agent, API or balancer: its options, credentials, log and monitoring."""
 
     options: ProgramOptions
     access: Access | None
@@ -122,8 +122,8 @@ class Program:
     async def connect(
         self, cluster: str | None = None, config: ClientConfig | None = None
     ) -> AsyncIterator[Journal]:
-        """Connect to the journal, or to the one with the id ``cluster``. Meanwhile its reachability and the
-        clock are watched, and the certificate is renewed."""
+        """Connect to the journal, expecting the cluster id ``cluster`` if given. While connected, monitor its
+        reachability, check the clock against it, and renew the client certificate."""
         cluster = cluster or self.options.journal
         async with (
             connect(self.options.endpoints, cluster=cluster, config=config, **terms(self.access)) as journal,

@@ -14,7 +14,7 @@ CLIENT_MESSAGE_BYTES_MAX = 3 * 1024 * 1024
 
 KEEPALIVE_TIME_MS = 2_000
 KEEPALIVE_TIMEOUT_MS = 2_000
-"""A peer or client whose host fails silently is detected within the sum of these two."""
+"""A peer or client whose host fails silently is detected within the keepalive time plus this timeout."""
 
 CONNECTION_IDLE_MS = 30_000
 """grpcio's server closes a connection that has had no call for this long, since it cannot evict one to admit
@@ -64,7 +64,7 @@ def server_options(request_bytes_max: int, streams_max: int, sockets_max: int, c
         ("grpc.max_allowed_incoming_connections", sockets_max),
         ("grpc.server_handshake_timeout_ms", 5_000),
         ("grpc.max_connection_idle_ms", CONNECTION_IDLE_MS),
-        # By default grpcio cancels calls at random once 1,000 wait. The dispatcher's limit says why.
+        # By default grpcio cancels calls at random once 1,000 wait. Let the dispatcher's limit apply first.
         ("grpc.server.max_pending_requests", 2 * calls_max),
         ("grpc.server.max_pending_requests_hard_limit", 2 * calls_max),
         ("grpc.http2.max_ping_strikes", 0),  # idle clients ping every KEEPALIVE_TIME_MS

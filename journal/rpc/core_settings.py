@@ -21,11 +21,11 @@ passes each readable socket to a thread pool: one message's round trip on a stre
 0.15 ms without, and twice the CPU time (grpcio 1.85.1, docs/concepts/decisions.md)."""
 
 TESTED_FROM, TESTED_BELOW = (1, 80), (1, 86)
-"""The grpcio releases in which those experiment names were tested. The core warns about unknown names."""
+"""The grpcio releases with which ``NO_EVENT_ENGINE`` was tested. grpcio warns about unknown experiments."""
 
 
 def apply(environ: MutableMapping[str, str] = os.environ, release: str = "") -> None:
-    """Set the variables that are unset. ``release`` is grpcio's version; by default the installed one."""
+    """Set those of grpcio's variables that are unset. ``release``: its version, if not the installed one."""
     # The core writes its own lines to standard error (refused connections, garbage on the
     # port). These are expected errors, which this project logs in its own format.
     environ.setdefault(VERBOSITY, "NONE")
@@ -37,8 +37,7 @@ def apply(environ: MutableMapping[str, str] = os.environ, release: str = "") -> 
 
 
 def _installed() -> str:
-    """Return the installed grpcio version without importing it or ``importlib.metadata``: this
-    module is also loaded by clients that need neither."""
+    """Return the installed grpcio version, without the cost of importing it or ``importlib.metadata``."""
     spec = PathFinder.find_spec("grpc")
     if spec is None or spec.origin is None:
         return ""

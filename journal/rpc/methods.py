@@ -66,12 +66,7 @@ SCAN_IN_PARTS = Method(
 TAIL = Method(JOURNAL, "Tail", journal_pb2.TailRequest, journal_pb2.TailMessage, server_streams=True)
 LEASE_GRANT = Method(JOURNAL, "LeaseGrant", journal_pb2.LeaseGrantRequest, journal_pb2.LeaseGrantReply)
 LEASE_KEEP_ALIVE = Method(
-    JOURNAL,
-    "LeaseKeepAlive",
-    journal_pb2.LeaseKeepAliveRequest,
-    journal_pb2.LeaseKeepAliveReply,
-    True,
-    True,
+    JOURNAL, "LeaseKeepAlive", journal_pb2.LeaseKeepAliveRequest, journal_pb2.LeaseKeepAliveReply, True, True
 )
 LEASE_RENEW = Method(
     JOURNAL, "LeaseRenew", journal_pb2.LeaseKeepAliveRequest, journal_pb2.LeaseKeepAliveReply
@@ -146,9 +141,9 @@ MD_SENDER = "synod-sender"
 MD_RECEIVER = "synod-receiver"
 MD_WINDOW = "synod-window-slots-max"
 MD_MARK = "synod-mark"
-"""The mark of a peer's history (``journal.model.witness``); omitted if it has none."""
+"""Metadata key for the id of the cluster's latest restore (``journal.model.witness``); omitted if none."""
 MD_INCARNATION = "synod-incarnation"
-"""Identifies a node's data directory: the sender's in a request, the receiver's in the response."""
+"""Metadata key for the random id of a node's data directory. Both ends of a peer stream send theirs."""
 MD_ENDPOINT = "synod-endpoint"
 """The sender's endpoint, if it is a member. A receiver that lags far behind may not know it yet."""
 MD_NODE = "synod-node"
@@ -159,4 +154,4 @@ MD_LEADER_ENDPOINT = "synod-leader-endpoint"
 MD_RETRY_AFTER = "retry-after-ms"
 
 PEER_PROTOCOL = "2"
-"""Changed when two nodes of different versions could misunderstand each other."""
+"""Version of the protocol between nodes. Raised if two releases could misunderstand each other."""

@@ -17,7 +17,7 @@ TICKS = 10
 
 
 class Dial:
-    """One attempt, in a task of its own. Its owner takes the ``result``, or calls ``close``."""
+    """One connection attempt, in a task of its own. Its owner takes the ``result``, or calls ``close``."""
 
     def __init__(self, connect: Callable[[], Awaitable[TrioConnection]], timeout_s: float) -> None:
         """After ``timeout_s`` the attempt ``is_overdue``, but it keeps running."""

@@ -1,4 +1,4 @@
-"""Decoding of scan and tail responses. Separate from ``replies``, which is all that a short command needs."""
+"""Decoding of scan and tail responses. Kept out of ``replies`` so that short commands need not import it."""
 
 from __future__ import annotations
 

@@ -19,7 +19,7 @@ class IncomingStream:
     def __init__(
         self, sender: NodeId, deliver: Callable[[NodeId, px.Parcel], None], parcel_bytes_max: int
     ) -> None:
-        """``deliver`` gets each complete parcel. ``parcel_bytes_max`` limits one that arrives in parts."""
+        """``deliver`` gets each batch of messages. ``parcel_bytes_max`` limits one that arrives in parts."""
         self._sender = sender
         self._deliver = deliver
         self._parcel_bytes_max = parcel_bytes_max
@@ -27,10 +27,10 @@ class IncomingStream:
         self._ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     async def receive_by(self, call: Call, answer: Iterable[tuple[str, str]]) -> None:
-        """Send ``answer`` as the response metadata, then deliver parcels. Cancelled if the peer disconnects.
+        """Accept ``call`` with the metadata ``answer``, then deliver its messages until it is cancelled.
 
-        Raises ``ProtocolViolation`` if the stream cannot be decoded, or the error passed to ``end``,
-        such as when the peer has opened a newer stream or this node stops.
+        Raises ``ProtocolViolation`` if the stream cannot be decoded, or the error passed to ``end``.
+        A peer that disconnects cancels the call.
         """
         call.accept(self._take_bytes, lambda: None, answer)
         await self._ended
@@ -41,7 +41,7 @@ class IncomingStream:
             self._ended.set_exception(error)
 
     def close(self) -> None:
-        """Stop delivering parcels."""
+        """Stop delivering the peer's messages."""
         if not self._ended.done():
             self._ended.set_result(None)
         elif not self._ended.cancelled():

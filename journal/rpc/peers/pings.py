@@ -40,7 +40,7 @@ class PeerPings:
         return self._round_trip_s
 
     def heard(self, parcel: px.Parcel) -> bool:
-        """Record a parcel from the peer; return whether it contains a ping to answer."""
+        """Record the arrival of a message from the peer; return whether it contains a ping to answer."""
         self._heard_at = now = time.monotonic()
         if parcel.pong:
             self._pong_at = now

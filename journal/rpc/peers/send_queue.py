@@ -1,7 +1,7 @@
 """The send queue of one peer: which message goes next, and which is dropped. PURE.
 
 An entry of 2 MiB occupies a link of 10 Mbit/s for longer than an election timeout. So large messages travel
-in parts, and the queue has three lanes, each in order:
+in parts, and there are three FIFO queues (*lanes*), by priority:
 
 * *Control*: heartbeats, votes, acknowledgements, lease renewals, and a few small forwarded offers. They go
   between any two parts.
@@ -36,7 +36,7 @@ from journal.paxos.messages import (
 from journal.types import Ballot
 
 PARCEL_BYTES_MAX: Final = 64 * 1024
-"""A larger message travels in parts. One takes 0.2 s if four peers share 10 Mbit/s."""
+"""A larger Paxos message is sent in parts of this size. A part takes 0.2 s if four peers share 10 Mbit/s."""
 
 
 class Parcel(NamedTuple):
@@ -60,7 +60,7 @@ def is_commit_notice(message: Message) -> bool:
 
 
 def _repeat_key(message: Message) -> Hashable:
-    """Return the key that a message with values shares with its retransmissions; None for other messages."""
+    """Return a key that is equal for retransmissions of a message; None if it carries no log data."""
     if type(message) in (Accepted, Heartbeat):
         return None
     match message:
@@ -155,7 +155,7 @@ class SendQueue:
         self._keys.discard(queued.key)
 
     def trim(self, bytes_max: int) -> None:
-        """Drop a half-sent message, and the oldest others beyond ``bytes_max``. For a stream that is down."""
+        """After a disconnect, drop a half-sent message, and the oldest others beyond ``bytes_max``."""
         if self._large is not None:
             self._release(self._large)
             self._large = None
@@ -164,7 +164,7 @@ class SendQueue:
             self._release(min(lanes, key=lambda lane: lane[0].number).popleft())
 
     def take(self) -> Parcel:
-        """Return the next parcel, which has no messages if the queue is empty."""
+        """Remove and return what to write next: some messages, one part of a large one, or nothing."""
         bulk = self._responses or self._entries
         if self.bytes <= PARCEL_BYTES_MAX and not self._responses:  # the usual case: everything fits
             messages = [queued.message for queued in sorted((*self._control, *self._entries))]
@@ -191,7 +191,7 @@ class SendQueue:
         return Parcel(messages)
 
     def _must_wait(self, queued: _Queued) -> bool:
-        """Keep forwarded offers behind older control messages, which may be offers of the same client."""
+        """Return whether ``queued`` is a forwarded offer that might overtake one of the same client."""
         control = self._control
         return type(queued.message) is Forward and bool(control) and control[0].number < queued.number
 

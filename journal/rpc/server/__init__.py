@@ -1,1 +1,7 @@
-"""A node's gRPC server, on both its main port and its direct port."""
+"""A node's gRPC server. Both transports share every handler, limit and permission check.
+
+* ``server``: start-up and shutdown. ``builtin_port``, ``grpcio_port``, ``grpcio_connection``: the transports.
+* ``listener``, ``pacing``, ``connections``, ``unauthenticated``, ``revocations``: admission of connections.
+* ``dispatch``: routes calls. ``guard``: authorizes them. ``edge``, ``duplex``, ``shares``: handlers' support.
+* The other modules hold the handlers. ``dialect`` adds another system's API, such as etcd's.
+"""

@@ -12,7 +12,7 @@ from journal.util.open_files import allowed
 
 _BACKLOG = 1_024
 _ACCEPTS_MAX, _ACCEPTS_SHARE = 100, 1 / 128
-"""Accepts per loop iteration. Each holds a descriptor for a few iterations before any limit counts it."""
+"""Connections accepted per loop iteration. Each holds a descriptor briefly before any limit counts it."""
 _ANY = ("", "0.0.0.0", "::")
 
 

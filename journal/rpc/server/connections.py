@@ -26,7 +26,7 @@ OPERATORS_MAX, OPERATORS_SHARE = 64, 1 / 32
 
 
 class ServedConnection(Protocol):
-    """A client's connection to either server, as the dispatcher manages it."""
+    """A client's connection on either transport, as the dispatcher manages it."""
 
     caller: Caller
     trusted_until: float
@@ -48,7 +48,7 @@ class ServedConnection(Protocol):
         """Bytes written in this loop iteration, which are not yet in ``unread_bytes``."""
 
     def largest_stream(self) -> Call:
-        """Return the call with the most of ``stream_bytes``."""
+        """Return the call that buffers the most stream messages on this connection."""
 
     def end_unfinished(self) -> None:
         """Fail the calls whose requests were incomplete at the previous check and still are."""
@@ -73,7 +73,7 @@ class ServedConnection(Protocol):
 
 
 def sockets_max(clients_max: int) -> int:
-    """Return the combined capacity of the pools of ``Connections``."""
+    """Return the limit on all of a node's connections: clients, peers, operators and the overflow pool."""
     reserves = (OVERFLOW_MAX, OVERFLOW_SHARE), (PEERS_MAX, PEERS_SHARE), (OPERATORS_MAX, OPERATORS_SHARE)
     return allowed(clients_max, CLIENTS_SHARE) + sum(allowed(*reserve) for reserve in reserves)
 

@@ -25,7 +25,7 @@ _LINGER_S = 0.5
 
 
 class Duplex(Generic[Reply]):
-    """Runs one stream. ``take`` starts processing a request and later calls ``reply`` once for it."""
+    """Serves one bidirectional stream. ``take`` starts each request and later calls ``reply`` once for it."""
 
     def __init__(
         self,

@@ -33,7 +33,7 @@ UNAUTHENTICATED_METHODS: Final = frozenset(
 AUDITED: Final = frozenset(("TransferLeadership", "Compact", "ChangeMembers", "Open"))
 """Sensitive methods that are audited because they leave no commit that names the caller."""
 KINDS_MAX: Final = 1_000
-"""Cap on the distinct kinds of violation that are logged."""
+"""Cap on the distinct kinds of policy violation that ``--roles warn`` logs."""
 
 _FORWARDED: Final = {
     Kind.KEEP_ALIVE: methods.LEASE_KEEP_ALIVE,

@@ -22,11 +22,11 @@ CURRENT_SLICE_S: Final = 0.025
 CATCH_UP_SLICE_S: Final = 0.01
 SCAN_SLICE_S: Final = 0.025
 CURRENT_BYTES_MAX: Final = 1024 * 1024
-"""A reader with a larger backlog is catching up."""
+"""A tail or watch that lags by more bytes than this is served from the catch-up time slice."""
 STEP_COST_S_MAX: Final = 0.25
 """Cap on the time charged for one step, since the process may have been suspended during it."""
 SEND_S_PER_BYTE: Final = 4e-9
-"""An estimate for framing, encrypting and writing, which the connection does after the step."""
+"""Estimated time per response byte for framing, encrypting and writing, which happen after a read."""
 
 
 class _Step(NamedTuple):
@@ -36,9 +36,9 @@ class _Step(NamedTuple):
 
 
 class Share:
-    """Runs steps until they have used ``slice_s``; the others wait until the loop has polled the network.
+    """A time slice of the event loop: runs read steps for ``slice_s``, then lets the loop poll the network.
 
-    With ``pauses``, they also wait for as long as the slice took, and so get half of the time at most.
+    With ``pauses``, it then also waits for as long as the slice took, and so gets half of the time at most.
 
     Slices alternate between two orders: smallest lag first, so that a reader that missed little does not
     wait for many that missed much; and first come, first served, so that none starves.
@@ -67,14 +67,14 @@ class Share:
         return step.result
 
     def submit_first(self, work: Callable[[], T]) -> asyncio.Future[T]:
-        """Submit a step ahead of all others, because its reader holds a chunk in memory."""
+        """Submit a read step ahead of all waiting ones, because its reader holds data in memory meanwhile."""
         result = self.submit(inf, work)
         if not result.done():
             self._waiting.move_to_end(result, last=False)
         return result
 
     def charge(self, work: Callable[[], T]) -> T:
-        """Run a step that cannot wait, at the expense of later ones."""
+        """Run ``work`` at once, and count its duration against the time slice."""
         began = self._loop.time()
         try:
             return work()
@@ -84,7 +84,7 @@ class Share:
                 self._end_slice()
 
     def charge_sending(self, size: int) -> None:
-        """Account for bytes that a step has to send. They may have cost it nothing, coming from a cache."""
+        """Count the time to send ``size`` bytes against the slice: even cached data takes time to send."""
         self._used_s += size * SEND_S_PER_BYTE
 
     def _run(self, step: _Step) -> None:
@@ -116,14 +116,14 @@ class Share:
 
 
 class ReaderShares:
-    """A node's shares. Readers that are up to date never queue behind those that catch up."""
+    """A node's time slices for readers. Up-to-date tails never queue behind those that catch up."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.current = Share(loop, CURRENT_SLICE_S, pauses=False)
         self.catch_up = Share(loop, CATCH_UP_SLICE_S, pauses=True)
         self.scans = Share(loop, SCAN_SLICE_S, pauses=False)
-        """For reads of many keys. A position is minus the steps taken, so short reads pass long ones."""
+        """The slice for scans and large Gets. Those with the fewest steps so far go first."""
 
     def for_reader(self, hub: TailHub, first: int) -> Share:
-        """Return the share of a reader that needs revision ``first`` next."""
+        """Return the time slice (current or catch-up) for a tail that needs revision ``first`` next."""
         return self.current if hub.is_within(first, CURRENT_BYTES_MAX) else self.catch_up

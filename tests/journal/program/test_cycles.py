@@ -13,7 +13,7 @@ class Call:
         self.callback = self.__init__
 
 
-async def test_a_cycle_is_freed_though_nothing_is_allocated(autojump_clock, nursery):
+async def test_free_cycles_collects_a_reference_cycle_in_an_idle_process(autojump_clock, nursery):
     gc.disable()
     try:
         call = weakref.ref(Call())

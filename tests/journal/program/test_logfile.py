@@ -49,7 +49,7 @@ def test_deleted_file_is_recreated_and_a_full_disk_drops_lines(tmp_path):
         log.info("does not raise")
 
 
-def test_a_traceback_goes_to_the_current_file(tmp_path):
+def test_traceback_goes_to_the_current_log_file_after_a_rotation(tmp_path):
     done = run(**{PATH_VARIABLE: str(tmp_path / "a.log"), SIZE_VARIABLE: "1"})
     assert done.stderr == ""
     assert "number=99" in (tmp_path / "a.log").read_text()

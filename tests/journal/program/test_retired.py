@@ -18,15 +18,15 @@ def due(revocation=RETIRED, issued=ISSUED, revoked_at=SETTLED, clocks_s=(LATE,))
     return deletions(revoked, known, SETTLED, clocks_s)
 
 
-def test_a_deletion_fails_if_the_identity_changes_meanwhile():
+def test_deletion_is_conditional_on_unchanged_revocation_and_certificate_records():
     assert [offer.expect for offer in due()] == [((revoked_key(WHO), SETTLED), (issued_key(WHO), 3))]
 
 
-def test_a_machine_that_never_joined_has_no_certificate_to_wait_for():
+def test_revocation_of_a_machine_that_never_got_a_certificate_is_deleted_at_once():
     assert due(issued=None, clocks_s=(0,))
 
 
-def test_a_majority_of_clocks_is_enough():
+def test_revocation_is_deleted_once_its_certificate_has_expired_by_a_majority_of_the_voters_clocks():
     assert due(clocks_s=(LATE, 0, LATE))
 
 
@@ -43,5 +43,5 @@ def test_a_majority_of_clocks_is_enough():
         pytest.param({"revocation": b"?"}, id="invalid revocation"),
     ],
 )
-def test_records_that_are_not_due_are_kept(change):
+def test_revocation_is_kept_unless_it_is_permanent_and_its_certificate_has_surely_expired(change):
     assert not due(**change)
