@@ -26,12 +26,12 @@ TICK_S = 0.5
 INTERVAL_S = 2.0
 """Heartbeat interval of a process that the nodes list in their status."""
 UNLISTED_INTERVAL_S = 60.0
-"""Interval between comparisons by an agent or balancer whose clock is right and does not jump."""
+"""Interval at which an agent or balancer with a correct clock compares it with the nodes' clocks."""
 COMPARISONS_PER_S, PROBLEMS_PER_S = 2, 50
-"""Rate limits for all agents together."""
+"""Limits on heartbeats per second from all agents together: routine ones, and those that report a problem."""
 TIMEOUT_S = 2.0
 TIMEOUT_MAX_S = 16.0
-"""The timeout doubles up to this while no node answers. A reading is off by up to half its round trip."""
+"""Cap on a heartbeat's timeout, which doubles while no node answers. Slow responses give imprecise times."""
 FIRST_COMPARISON_S = 1.0
 """How long a process that must also start without the journal waits for ``Clock.compared``."""
 
@@ -48,7 +48,7 @@ def _uptime() -> float:
 
 
 class Clock:
-    """The time that one process acts on. ``run`` keeps it checked."""
+    """A process's source of wall-clock time. ``run`` keeps checking it against the nodes' clocks."""
 
     def __init__(self, log: FilteringBoundLogger) -> None:
         self.compared = trio.Event()
@@ -91,7 +91,7 @@ class Clock:
         return self.problem() or "this machine's clock has not been compared with the journal's yet"
 
     def unusable(self) -> str:
-        """Return the problem, if it keeps the process from acting on the time; "" if it does not."""
+        """Return ``problem()`` if the clock skew keeps the process from acting on the time, otherwise ""."""
         return "" if self.certain.is_set() else self.problem()
 
     async def when_certain(self, run: Callable[..., Awaitable[None]], *arguments: object) -> None:
@@ -121,8 +121,8 @@ class Clock:
                     break
 
     async def _compare(self, journal: Journal, heartbeat: Heartbeat) -> None:
-        """Query all nodes. A majority decides at once, so a hung node does not delay startup."""
-        bases: dict[int, float | None] = {}
+        """Ask all nodes for their time. A majority decides at once, so a hung node delays no startup."""
+        offsets: dict[int, float | None] = {}
         voters: set[int] = set()
         asked = set(journal.endpoints)
         took_s: list[float] = []
@@ -137,22 +137,24 @@ class Clock:
             if ended - began > 2 * self._timeout_s:
                 return  # this process was paused, and the answer is stale
             took_s.append(ended - began)
-            bases[status.node] = status.time_ms / 1000 - (began + ended) / 2 if status.time_ms else None
+            offsets[status.node] = status.time_ms / 1000 - (began + ended) / 2 if status.time_ms else None
             for member in status.members:
                 if member.voter:
                     voters.add(member.node)
                 if member.node != status.node and member.endpoint not in asked:
                     asked.add(member.endpoint)
                     nursery.start_soon(ask, member.endpoint)
-            if majority_time(_of_voters(bases, voters), len(voters)) is not None:
-                self._choose(_of_voters(bases, voters), len(voters))
+            if majority_time(_of_voters(offsets, voters), len(voters)) is not None:
+                self._choose(_of_voters(offsets, voters), len(voters))
 
         async with trio.open_nursery() as nursery:
             for endpoint in sorted(asked):
                 nursery.start_soon(ask, endpoint)
         self._timeout_s = min(max(TIMEOUT_S, 2 * min(took_s, default=self._timeout_s)), TIMEOUT_MAX_S)
-        if bases:  # if only learners answered, they are all the evidence there is
-            self._choose(_of_voters(bases, voters) or _of_voters(bases, set(bases)), max(len(voters), 1))
+        if offsets:  # if only learners answered, they are all the evidence there is
+            self._choose(
+                _of_voters(offsets, voters) or _of_voters(offsets, set(offsets)), max(len(voters), 1)
+            )
 
     def _choose(self, nodes: list[float], voters: int) -> None:
         own = time.time() - _uptime()
@@ -172,7 +174,7 @@ class Clock:
         self._logged = problem
 
 
-def _of_voters(bases: dict[int, float | None], voters: set[int]) -> list[float]:
-    """A node of an earlier release does not report its time, and counts as agreeing with this process."""
+def _of_voters(offsets: dict[int, float | None], voters: set[int]) -> list[float]:
+    """Return the voters' clock offsets. An older node reports no time, and counts as agreeing with ours."""
     own = time.time() - _uptime()
-    return [own if base is None else base for node, base in bases.items() if node in voters]
+    return [own if base is None else base for node, base in offsets.items() if node in voters]

@@ -58,7 +58,7 @@ class Monitoring:
         self.reasons: list[Callable[[], str]] = []
         """Readiness checks. Each returns why the process is not ready, or an empty string."""
         self.errors: Callable[[], Sequence[str]] = tuple
-        """Returns the failing keys of its controllers, for ``synod status``."""
+        """Returns the items that the process's control loops fail to reconcile, for ``synod status``."""
         self.replica: Callable[[], int] = lambda: 0
         """Returns the revision up to which the process knows the journal."""
         self.credentials: Credentials | None = None
@@ -80,16 +80,13 @@ class Monitoring:
             nursery.start_soon(self.clock.run, journal, self._heartbeat, lambda: abridged(self.errors()))
             nursery.start_soon(free_cycles)
             if own is not None:
-                from journal.client.cert_renewal import (
-                    CertificateRenewer,  # slow to import; needed only with an identity
-                )
+                from journal.client.cert_renewal import CertificateRenewer  # slow to import
 
-                nursery.start_soon(
-                    CertificateRenewer(own, lambda: journal.endpoints, self._log, fleet=journal.fleet).run
-                )
+                renewer = CertificateRenewer(own, lambda: journal.endpoints, self._log, fleet=journal.fleet)
+                nursery.start_soon(renewer.run)
 
     async def serve(self, listen: str, door: Door | None = None) -> None:
-        """Serve at ``host:port`` until cancelled. If it cannot be bound, retry while the process runs on.
+        """Serve metrics and probes at ``host:port`` until cancelled. Retry if the port cannot be bound.
 
         ``door`` holds the listener's TLS settings. Clients need no certificate.
         """
@@ -174,7 +171,6 @@ class Monitoring:
 
 
 def version() -> str:
-    """Return this program's version."""
     try:
         return metadata.version("synod")
     except metadata.PackageNotFoundError:

@@ -175,7 +175,7 @@ async def _run_and_wait_for_space(options: NodeOptions, log: FilteringBoundLogge
                 log.error("disk.no_space", reason=str(full), action="the node restarts by itself")
         if trio.current_time() - started_at > NO_SPACE_LOG_S:
             waited_s = 0.0
-        # Each attempt on a completely full disk uses up some ballast, so back off.
+        # Each attempt on a completely full disk uses up some of the reserved space, so back off.
         due_s = waited_s * NO_SPACE_BACKOFF
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
             while True:
@@ -196,10 +196,9 @@ async def _run_and_rejoin(options: NodeOptions, log: FilteringBoundLogger) -> No
             await _run_and_rebuild(options, log)
             return
         except (DataLost, FolderDamaged, RecordDamaged, Disowned) as lost:
-            again = isinstance(lost, RecordDamaged) and is_key_space_damage(
-                lost
-            )  # rebuilds failed: the disk is bad
-            if not options.rejoin or again or rejoins == REJOINS_MAX:
+            # Damage to the key space gets here only if rebuilding it has failed.
+            is_disk_bad = isinstance(lost, RecordDamaged) and is_key_space_damage(lost)
+            if not options.rejoin or is_disk_bad or rejoins == REJOINS_MAX:
                 raise
             if not await _rejoin(options, str(lost), log):
                 return
@@ -254,7 +253,7 @@ async def _open(options: NodeOptions) -> LevelDBStorage:
 
 
 async def _fetch_mark(storage: Storage, identity: Identity, options: NodeOptions) -> Identity:
-    """Fetch the history mark for a joining node. Retried at each start while its storage is blank."""
+    """Fetch the cluster's restore id (``mark``) for a joining node, at each start until it has data."""
     if not identity.joined or identity.mark or not is_blank(storage):
         return identity
     others = OtherNodes(list(options.contacts().values()), options.cluster, options.access(identity.node))
@@ -265,7 +264,7 @@ async def _fetch_mark(storage: Storage, identity: Identity, options: NodeOptions
 
 
 async def _mark_damage(options: NodeOptions, damage: RecordDamaged, log: FilteringBoundLogger) -> None:
-    """Mark the key space for a rebuild at the next run. Re-raises ``damage`` if it is elsewhere."""
+    """Flag the key space for a rebuild at the next run. Re-raises ``damage`` if other data is damaged."""
     if not is_key_space_damage(damage):
         raise damage
     storage = await _open(replace(options, create=False, join=False))
@@ -281,9 +280,9 @@ async def _mark_damage(options: NodeOptions, damage: RecordDamaged, log: Filteri
 async def _rebuild(storage: Storage, limits: Limits, log: FilteringBoundLogger) -> None:
     """Rebuild the key space from the log if it is marked for that. Raises ``RecordDamaged``."""
     if needs_rebuild(storage):
-        folded, stood = await rebuild(storage, limits)
-        rest = "" if folded == stood else "learned from the peers"
-        log.warning("space.rebuilt", slot=folded, stood_at=stood, rest=rest)
+        folded, folded_before = await rebuild(storage, limits)
+        rest = "" if folded == folded_before else "learned from the peers"
+        log.warning("space.rebuilt", slot=folded, stood_at=folded_before, rest=rest)
     if storage.get(TRANSFER) is None:  # otherwise a snapshot may have partly replaced the key space
         check_space(storage)
 
@@ -345,10 +344,9 @@ async def _run_node(options: NodeOptions, log: FilteringBoundLogger) -> None:
         )
         audit = Audit(options.audit_log or options.dir / AUDIT_LOG_PATH)
         Guard(server.edge, options.policy, audit, is_strict=options.roles == "enforce")
-        watched = (
-            await _open_monitoring(node, options.http_listen, access, log) if options.http_listen else None
-        )
-        tasks = [server.add_dialect(Etcd(server.edge)), *([] if watched is None else [watched])]
+        tasks = [server.add_dialect(Etcd(server.edge))]
+        if options.http_listen:
+            tasks.append(await _open_monitoring(node, options.http_listen, access, log))
         others = OtherNodes(list(options.contacts().values()), config.cluster, access)
         if options.rejoin == VOTER and identity.to_vote:
             tasks.append(partial(request_promotion, node, others, log))
@@ -393,8 +391,8 @@ async def _stop_to_shorten_manifest(
 ) -> None:
     """Restart the node when LevelDB's manifest is too large. It grows until the database is reopened."""
     at_start = await storage.aside(storage.manifest_bytes)
-    share = random.uniform(0.5, 1.0)  # all nodes write the same data, and must not restart together
-    limit = at_start + share * manifest_bytes_max(storage.capacity_bytes())
+    jitter = random.uniform(0.5, 1.0)  # all nodes write the same data, and must not restart together
+    limit = at_start + jitter * manifest_bytes_max(storage.capacity_bytes())
     while (size := await storage.aside(storage.manifest_bytes)) <= limit:  # noqa: ASYNC110  # it is a file
         await trio.sleep(MANIFEST_LOOK_S)
     log.info("storage.reopening", manifest_bytes=size)
@@ -420,7 +418,7 @@ async def _log_why_leaderless(node: Node, log: FilteringBoundLogger) -> None:
 async def _stop_when_replaceable(
     node: Node, others: OtherNodes, log: FilteringBoundLogger, is_replaceable: trio.Event
 ) -> None:
-    """Stop the node so that it can rejoin, once it is disowned and the others have a leader without it."""
+    """Stop a node whose data is stale or replaced, so that it rejoins, once its peers have a quorum."""
     while not node.disowned:  # noqa: ASYNC110  # there is no trio event for it, and it is not urgent
         await trio.sleep(DISOWNED_POLL_S)
     await wait_for_quorum(others, log)

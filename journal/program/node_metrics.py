@@ -37,7 +37,7 @@ def _metrics_of(node: Node) -> Iterator[Metric]:
     yield from _leadership(node, status)
     yield from _entries(node)
     yield from _offers(node, status)
-    yield from _edge(node, status)
+    yield from _requests(node, status)
     yield from _peers(node, status)
     yield from _state(node, status)
 
@@ -91,10 +91,7 @@ def _offers(node: Node, status: NodeStatus) -> Iterator[Metric]:
     yield counter("synod_offers_applied", "Offers folded, accepted or not.", counters.offers_applied)
     yield counter("synod_offers_accepted", "Offers that got a revision.", counters.offers_accepted)
     yield counter_by(
-        "synod_offers_rejected",
-        "Offers rejected in the fold, by reason.",
-        "reason",
-        counters.offers_rejected,
+        "synod_offers_rejected", "Offers rejected in the fold, by reason.", "reason", counters.offers_rejected
     )
     yield counter_by(
         "synod_offers_rejected_early",
@@ -105,7 +102,7 @@ def _offers(node: Node, status: NodeStatus) -> Iterator[Metric]:
     yield gauge("synod_offers_pending", "Offers admitted and not yet answered.", status.offers_inflight)
 
 
-def _edge(node: Node, status: NodeStatus) -> Iterator[Metric]:
+def _requests(node: Node, status: NodeStatus) -> Iterator[Metric]:
     counters = node.counters
     yield counter_by(
         "synod_requests_refused",
@@ -167,9 +164,7 @@ def _peers(node: Node, status: NodeStatus) -> Iterator[Metric]:
         {name: link.dropped for name, link in links.items()},
     )
     yield counter(
-        "synod_inbox_dropped_messages",
-        "Messages that were dropped on receipt.",
-        node.counters.inbox_dropped,
+        "synod_inbox_dropped_messages", "Messages that were dropped on receipt.", node.counters.inbox_dropped
     )
 
 
@@ -178,9 +173,7 @@ def _state(node: Node, status: NodeStatus) -> Iterator[Metric]:
     yield gauge("synod_revision", "This node's revision.", status.revision)
     yield gauge("synod_compacted_revision", "The oldest revision that can be read.", status.compacted)
     yield gauge(
-        "synod_compacting",
-        "1 while compacted history is being removed from the disk.",
-        node.is_compacting,
+        "synod_compacting", "1 while compacted history is being removed from the disk.", node.is_compacting
     )
     yield gauge("synod_applied_slot", "The last slot folded.", status.applied)
     yield gauge("synod_chosen_slot", "The last slot known chosen, without gaps.", status.chosen)

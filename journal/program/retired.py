@@ -26,11 +26,11 @@ if TYPE_CHECKING:
 
 SWEEP_S = 3_600.0
 MARGIN_S = 86_400
-"""Allowance for certificate verifiers whose clocks are behind."""
+"""How long a revocation outlives the expiry of its certificate, for verifiers whose clocks are behind."""
 
 
 async def sweep_retired(node: Node, access: Access, log: FilteringBoundLogger) -> None:
-    """Sweep periodically while this node is leader. Runs alongside it until cancelled."""
+    """Run ``sweep`` hourly while this node is the leader, until cancelled."""
     while True:
         settled = node.space.revision
         await trio.sleep(SWEEP_S)
@@ -44,7 +44,7 @@ async def sweep_retired(node: Node, access: Access, log: FilteringBoundLogger) -
 
 
 async def sweep(journal: Journal, settled: int) -> None:
-    """Delete due records. Revocations after revision ``settled`` stay: a token may still be in flight."""
+    """Delete expired, revoked identities. Those revoked after ``settled`` stay: a join may be in flight."""
     revoked = dict((await journal.scan(*prefix_range(REVOKED))).items)
     if not revoked:
         return
@@ -60,7 +60,7 @@ async def sweep(journal: Journal, settled: int) -> None:
 def deletions(
     revoked: Mapping[bytes, Record], issued: Mapping[bytes, Record], settled: int, clocks_s: Sequence[float]
 ) -> list[Offer]:
-    """Return a deletion offer for each identity that is due. ``clocks_s``: all voters' times; 0: unknown."""
+    """Return offers that delete expired, revoked identities. ``clocks_s``: each voter's time, or 0."""
     now_s = sorted(clocks_s, reverse=True)[len(clocks_s) // 2]
     offers = []
     for key, revocation in revoked.items():
@@ -77,6 +77,5 @@ def deletions(
 
 def _is_void(value: bytes, now_s: float) -> bool:
     issued = read_issued(value)
-    return (
-        issued.serial < PERMANENT_SERIAL and issued.all_expire_s + MARGIN_S < now_s
-    )  # else it was readmitted
+    is_readmitted = issued.serial >= PERMANENT_SERIAL
+    return not is_readmitted and issued.all_expire_s + MARGIN_S < now_s

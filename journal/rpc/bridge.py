@@ -26,6 +26,7 @@ import asyncio
 import logging
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
 from typing import Any, TypeVar
 
 import outcome
@@ -84,10 +85,8 @@ class AsyncioSide:
             if self.same_thread and _guest_token() is token:
                 finished.set()
             else:
-                try:
+                with suppress(trio.RunFinishedError):
                     token.run_sync_soon(finished.set)
-                except trio.RunFinishedError:
-                    pass
 
         def cancel() -> None:
             assert task is not None  # posted after start, and the loop keeps that order
@@ -185,7 +184,7 @@ async def _host(
 
 
 _TICKS_MORE_MAX = 7
-"""Extra consecutive rounds of trio's scheduler before control returns to asyncio."""
+"""Limit on the extra rounds that trio's scheduler runs in a row before it returns control to asyncio."""
 
 
 class _InlineGuest:
@@ -254,9 +253,9 @@ class _InlineGuest:
         if self._timer is None or self._timer.when() > deadline:
             if self._timer is not None:
                 self._timer.cancel()
-            self._timer = self._loop.call_at(deadline, self._time)
+            self._timer = self._loop.call_at(deadline, self._on_deadline)
 
-    def _time(self) -> None:
+    def _on_deadline(self) -> None:
         """Wake trio at a deadline. If that deadline has since moved, trio just finds nothing to do."""
         self._timer = None
         self._wake()

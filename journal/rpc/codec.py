@@ -19,7 +19,7 @@ from journal.versions import Record
 
 
 def pack_typed_batch(batch: pb.Batch, revision: int) -> bytes:
-    """Return the packed form of a typed batch; ``revision`` is the default for its base.
+    """Convert a protobuf batch of offers to the stored msgpack form. Its ``base`` defaults to ``revision``.
 
     Raises ``OfferInvalid`` for a mutation, number or member without a kind. Everything else is
     validated later, on the packed form.
@@ -114,11 +114,10 @@ def _members(members: Iterable[pb.SetMember], where: str) -> list[int | str]:
 _REASONS: Mapping[offers.Reason, Any] = {
     reason: pb.Reason.Value(f"REASON_{reason.value}") for reason in offers.Reason
 }
-_REASONS_BACK = {number: reason for reason, number in _REASONS.items()}
+_REASONS_BY_NUMBER = {number: reason for reason, number in _REASONS.items()}
 
 
 def pack_verdict(verdict: offers.Verdict) -> pb.Verdict:
-    """Convert a verdict to its protobuf message."""
     if isinstance(verdict, offers.Rejected):
         return pb.Verdict(
             rejected=pb.Rejected(
@@ -145,10 +144,10 @@ def unpack_verdict(verdict: pb.Verdict) -> offers.Verdict:
             return verdict.accepted
         case "rejected":
             rejected = verdict.rejected
-            if rejected.reason not in _REASONS_BACK:
+            if rejected.reason not in _REASONS_BY_NUMBER:
                 raise ProtocolViolation(f"a receipt has the unknown reason {rejected.reason}")
             return offers.Rejected(
-                _REASONS_BACK[rejected.reason],
+                _REASONS_BY_NUMBER[rejected.reason],
                 rejected.where,
                 rejected.key,
                 rejected.revision,

@@ -1,9 +1,9 @@
-"""Runs a node's turns as asyncio callbacks, so that an offer's path involves no trio scheduling and no task.
+"""Runs a node's main loop as asyncio callbacks, so that an offer's path involves no trio scheduling or task.
 
-gRPC handlers run in the loop that hosts trio. A turn is a callback of that loop and runs after the handlers
-that are ready. A write batch goes to this driver's disk thread and completes as a callback. As trio tasks,
-turns and writes would wake trio's scheduler eight times for a single offer on three nodes, and each batch
-would pass through two more thread queues (docs/concepts/decisions.md has the cost).
+Each iteration of the node's loop (a *turn*) is a callback that runs after the gRPC handlers that are ready. A
+write batch goes to this driver's disk thread and completes as a callback. As trio tasks, turns and writes
+would wake trio's scheduler eight times for a single offer on three nodes, and each batch would pass through
+two more thread queues (docs/concepts/decisions.md has the cost).
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _Job = tuple[Storage, Sequence[Write], bool]
 
 
 class HostDriver:
-    """A ``driver.Driver`` built on callbacks of ``loop``, which hosts the trio run that calls ``run``."""
+    """Schedules a node's loop and disk writes as callbacks of ``loop``, the asyncio loop that hosts trio."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -45,9 +45,9 @@ class HostDriver:
     def wake_in(self, delay_s: float) -> None:
         if not self._is_timed:
             self._is_timed = True
-            self._loop.call_later(delay_s, self._time)
+            self._loop.call_later(delay_s, self._on_delay_over)
 
-    def _time(self) -> None:
+    def _on_delay_over(self) -> None:
         self._is_timed = False
         self._take_turn()
 
@@ -92,7 +92,7 @@ class HostDriver:
             self._fail(error)
 
     def _fail(self, error: BaseException) -> None:
-        """Make ``run`` raise the first error, and run no further turns."""
+        """Make ``run`` raise the first error, and stop running the node's loop."""
         if self._error is None:
             self._error = error
             self._failed.set()

@@ -76,7 +76,8 @@ class _Row(NamedTuple):
     error: type[JournalError]
     code: pb.ErrorCode
     status: Status
-    back: Callable[[pb.Error], JournalError]
+    decode: Callable[[pb.Error], JournalError] | None = None
+    """None if the class takes only the message."""
 
 
 def _why(error: pb.Error) -> str:
@@ -98,18 +99,8 @@ TABLE: tuple[_Row, ...] = (
         Status.INVALID_ARGUMENT,
         lambda error: InvalidRequest(error.where, _why(error)),
     ),
-    _Row(
-        PermissionDenied,
-        pb.ERROR_CODE_PERMISSION_DENIED,
-        Status.PERMISSION_DENIED,
-        lambda error: PermissionDenied(error.message),
-    ),
-    _Row(
-        VaultClosed,
-        pb.ERROR_CODE_VAULT_CLOSED,
-        Status.FAILED_PRECONDITION,
-        lambda error: VaultClosed(error.message),
-    ),
+    _Row(PermissionDenied, pb.ERROR_CODE_PERMISSION_DENIED, Status.PERMISSION_DENIED),
+    _Row(VaultClosed, pb.ERROR_CODE_VAULT_CLOSED, Status.FAILED_PRECONDITION),
     _Row(
         RevisionCompacted,
         pb.ERROR_CODE_REVISION_COMPACTED,
@@ -122,18 +113,8 @@ TABLE: tuple[_Row, ...] = (
         Status.OUT_OF_RANGE,
         lambda error: RevisionInFuture(Revision(error.asked), Revision(error.bound)),
     ),
-    _Row(
-        Disowned,
-        pb.ERROR_CODE_DISOWNED,
-        Status.FAILED_PRECONDITION,
-        lambda error: Disowned(error.message),
-    ),
-    _Row(
-        WrongCluster,
-        pb.ERROR_CODE_WRONG_CLUSTER,
-        Status.FAILED_PRECONDITION,
-        lambda error: WrongCluster(error.message),
-    ),
+    _Row(Disowned, pb.ERROR_CODE_DISOWNED, Status.FAILED_PRECONDITION),
+    _Row(WrongCluster, pb.ERROR_CODE_WRONG_CLUSTER, Status.FAILED_PRECONDITION),
     _Row(
         LeaseNotFound,
         pb.ERROR_CODE_LEASE_NOT_FOUND,
@@ -176,25 +157,10 @@ TABLE: tuple[_Row, ...] = (
         Status.RESOURCE_EXHAUSTED,
         lambda error: SpaceFull(NodeId(error.leader), error.asked if error.where else None, error.bound),
     ),
-    _Row(
-        ProtocolViolation,
-        pb.ERROR_CODE_PROTOCOL_VIOLATION,
-        Status.FAILED_PRECONDITION,
-        lambda error: ProtocolViolation(error.message),
-    ),
+    _Row(ProtocolViolation, pb.ERROR_CODE_PROTOCOL_VIOLATION, Status.FAILED_PRECONDITION),
     # A client cannot repair the node's disk, so it sees the node as unavailable.
-    _Row(
-        StorageError,
-        pb.ERROR_CODE_STORAGE,
-        Status.UNAVAILABLE,
-        lambda error: Unavailable(error.message),
-    ),
-    _Row(
-        JournalError,
-        pb.ERROR_CODE_UNSPECIFIED,
-        Status.INTERNAL,
-        lambda error: JournalError(error.message),
-    ),
+    _Row(StorageError, pb.ERROR_CODE_STORAGE, Status.UNAVAILABLE, lambda error: Unavailable(error.message)),
+    _Row(JournalError, pb.ERROR_CODE_UNSPECIFIED, Status.INTERNAL),
 )
 
 _NEVER_PROPOSED = NotLeader | RevisionInFuture | OfferInvalid | Overloaded | SpaceFull | PermissionDenied
@@ -256,8 +222,8 @@ def pack_error(error: JournalError, *, taken_in: bool = False) -> pb.Error:
 
 def unpack_error(packed: pb.Error) -> JournalError:
     """Invert ``pack_error``: return the exception, with its class and fields."""
-    row = _BY_CODE.get(packed.code)
-    return row.back(packed) if row is not None else JournalError(packed.message)
+    row = _BY_CODE.get(packed.code, _BY_CODE[pb.ERROR_CODE_UNSPECIFIED])
+    return row.decode(packed) if row.decode else row.error(packed.message)
 
 
 def trailers(error: JournalError, *, taken_in: bool = False) -> tuple[tuple[str, str | bytes], ...]:

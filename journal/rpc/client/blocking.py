@@ -45,11 +45,11 @@ def ask(
         return _ask_by_grpcio(endpoint, method, request, metadata, timeout_s, access)
     deadline = time.monotonic() + timeout_s
     try:
-        line = connected(endpoint, deadline) if access is None else blocking_tls(endpoint, deadline, access)
+        connection = blocking_tls(endpoint, deadline, access) if access else connected(endpoint, deadline)
     except OSError as error:
         raise NotSent(f"{endpoint}: {error.strerror or error}") from None
-    with line:
-        return call_on(line, endpoint, method, request, metadata, timeout_s)
+    with connection:
+        return call_on(connection, endpoint, method, request, metadata, timeout_s)
 
 
 def _ask_by_grpcio(
@@ -82,7 +82,7 @@ class BlockingConnection:
         self.socket = connected
         self._deadline = deadline
         self.is_mid_frame = False
-        """While it is set, bytes that arrive extend the deadline."""
+        """True while an HTTP/2 frame is partly received. Bytes that arrive then extend the deadline."""
         connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
     def __enter__(self) -> BlockingConnection:
@@ -116,42 +116,42 @@ def connected(endpoint: str, deadline: float) -> BlockingConnection:
 class BlockingTlsConnection(BlockingConnection):
     """A ``BlockingConnection`` over TLS. The constructor performs the handshake."""
 
-    def __init__(self, connected: socket.socket, deadline: float, tunnel: ClientTlsSession) -> None:
+    def __init__(self, connected: socket.socket, deadline: float, session: ClientTlsSession) -> None:
         """Raises ``OSError``, ``PlaintextServer``, ``NotTrusted``."""
         super().__init__(connected, deadline)
-        self._tunnel = tunnel
-        self._early = b""
+        self._session = session
+        self._early_data = b""
         self._handshake(str(connected.getpeername()[0]))
 
     def _handshake(self, address: str) -> None:
         try:
-            super().send(self._tunnel.unsent)
-            while not self._tunnel.is_open:
+            super().send(self._session.unsent)
+            while not self._session.is_open:
                 plaintext = self.receive()
                 if plaintext is None:
                     raise OSError("the connection was closed")
-                self._early = plaintext  # some servers send data right after the handshake
+                self._early_data = plaintext  # some servers send data right after the handshake
         except TimeoutError:
             raise
         except OSError:
-            self._tunnel.check_answered(address)
+            self._session.check_answered(address)
             raise
 
     def send(self, data: bytes) -> None:
-        super().send(self._tunnel.seal(data))
+        super().send(self._session.seal(data))
 
     def receive(self) -> bytes | None:
         """Return the next plaintext, possibly empty, or None if the remote end has closed."""
-        if self._early:
-            early, self._early = self._early, b""
+        if self._early_data:
+            early, self._early_data = self._early_data, b""
             return early
         data = super().receive()
         if data is None:
             return None
         try:
-            return self._tunnel.received(data)
+            return self._session.received(data)
         finally:  # also on failure, so that an untrusted server gets the TLS alert
-            if unsent := self._tunnel.unsent:
+            if unsent := self._session.unsent:
                 super().send(unsent)
 
 
@@ -162,10 +162,10 @@ def blocking_tls(endpoint: str, deadline: float, access: Access) -> BlockingConn
     """
     from journal.rpc.http2.tls import ClientTlsSession, PlaintextServer
 
-    tunnel = ClientTlsSession(access.credentials, endpoint)
+    session = ClientTlsSession(access.credentials, endpoint)
     sock = socket.create_connection(address_of(endpoint), left_s(deadline))
     try:
-        return BlockingTlsConnection(sock, deadline, tunnel)
+        return BlockingTlsConnection(sock, deadline, session)
     except PlaintextServer as no_tls:
         sock.close()
         if not no_tls.is_sure:  # a stopping node also hangs up
@@ -178,35 +178,35 @@ def blocking_tls(endpoint: str, deadline: float, access: Access) -> BlockingConn
 
 
 def call_on(
-    line: BlockingConnection,
+    connection: BlockingConnection,
     endpoint: str,
     method: Method,
     request: Message,
     metadata: Iterable[tuple[str, str]],
     timeout_s: float,
 ) -> Any:
-    """Make a unary call and return its response. ``timeout_s`` is the timeout of ``line``, for messages.
+    """Make a unary call and return its response. ``timeout_s`` is only quoted in errors.
 
     The response's transfer time does not count against the deadline.
     Raises ``NotSent`` if the node certainly did not receive the request, ``Unavailable`` if that is unknown,
     or the error with which the node responded.
     """
     reply = _Reply()
-    caller = Http2Client(line.send, reply.closed)
+    client = Http2Client(connection.send, reply.closed)
     try:
-        caller.begin()
-        block = headers_of(method.path, endpoint, metadata)
-        caller.call(block, request.SerializeToString(), reply.messages.append, reply.ended)
+        client.begin()
+        headers = headers_of(method.path, endpoint, metadata)
+        client.call(headers, request.SerializeToString(), reply.messages.append, reply.ended)
         while not reply.is_over:
-            data = line.receive()
+            data = connection.receive()
             if data is None:
                 reply.closed("the connection was closed")
             elif data.startswith(b"HTTP/1"):
                 why = "the server there speaks HTTP/1, so this is not a node's gRPC port"
                 raise Unavailable(f"{endpoint}: {why}")
             else:
-                caller.data_received(data)
-                line.is_mid_frame = caller.is_mid_frame or not data  # TLS may have a part of a record
+                client.data_received(data)
+                connection.is_mid_frame = client.is_mid_frame or not data  # TLS may have a part of a record
     except TimeoutError:
         raise Unavailable(f"{endpoint}: no answer within {timeout_s:g} s") from None
     except OSError as error:

@@ -42,6 +42,10 @@ TAIL_MESSAGES_AHEAD_MAX = 4
 """Read-ahead limit of a tail, in messages."""
 
 
+def _stub(factory: Callable[..., Any], method: Method) -> Any:
+    return factory(method.path, request_serializer=methods.encode, response_deserializer=method.decode_reply)
+
+
 class GrpcConnector:
     """``journal.connection.Connector`` over grpcio. All nodes must belong to the first cluster contacted.
 
@@ -118,10 +122,6 @@ class GrpcConnection(Requests):
         await self._open()
         assert self._submits is not None
         return await self._submits.result_of(self._submits.begin(data, forward=self.forwards))
-
-    async def _get(self, request: pb.GetRequest) -> pb.GetReply:
-        reply: pb.GetReply = await self._call(methods.GET, request)
-        return reply
 
     async def _scan_in_parts(self, request: pb.ScanRequest, page: Page) -> pb.ScanReply:
         await self._open()
@@ -219,17 +219,11 @@ class GrpcConnection(Requests):
             await self._channel.close()
 
     async def _ask(self, method: Method, request: Message) -> Any:
-        call = self._channel.unary_unary(
-            method.path, request_serializer=methods.encode, response_deserializer=method.decode_reply
-        )
-        return await call(request, metadata=self._pin.metadata)
+        return await _stub(self._channel.unary_unary, method)(request, metadata=self._pin.metadata)
 
     async def _ask_parts(self, request: pb.ScanRequest, page: Page) -> Any:
-        """Append the scanned records to ``page``, each part while the next is in transit; return the last."""
-        method = methods.SCAN_IN_PARTS
-        call = self._channel.unary_stream(
-            method.path, request_serializer=methods.encode, response_deserializer=method.decode_reply
-        )(request, metadata=self._pin.metadata)
+        """Append a streamed scan's records to ``page`` as they arrive; return the last response."""
+        call = _stub(self._channel.unary_stream, methods.SCAN_IN_PARTS)(request, metadata=self._pin.metadata)
         part: Any
         last: Any = None
         try:
@@ -243,11 +237,8 @@ class GrpcConnection(Requests):
         return last
 
     async def _ask_stream(self, method: Method, request: Message) -> Any:
-        """Send one request on a stream of its own, and return its reply."""
-        make = self._channel.stream_stream(
-            method.path, request_serializer=methods.encode, response_deserializer=method.decode_reply
-        )
-        call = make(metadata=self._pin.metadata)
+        """Open a bidirectional stream, send one request, and return the first response."""
+        call = _stub(self._channel.stream_stream, method)(metadata=self._pin.metadata)
         try:
             await call.write(request)
             reply = await call.read()
@@ -273,7 +264,7 @@ class _TailStream:
         self._messages: deque[pb.TailMessage] = deque()
         self._failure: JournalError | None = None
         self._arrived = trio.Event()
-        self._room = asyncio.Event()
+        self._has_space = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
     def __aiter__(self) -> _TailStream:
@@ -288,7 +279,7 @@ class _TailStream:
         full = len(self._messages) >= TAIL_MESSAGES_AHEAD_MAX
         message = self._messages.popleft()
         if full:
-            self._side.post(self._room.set)
+            self._side.post(self._has_space.set)
         return tail_message(message)
 
     # asyncio side:
@@ -301,18 +292,14 @@ class _TailStream:
             await ended(self._task)
 
     async def _run(self, request: pb.TailRequest) -> None:
-        call = self._channel.unary_stream(
-            methods.TAIL.path,
-            request_serializer=methods.encode,
-            response_deserializer=methods.TAIL.decode_reply,
-        )(request, metadata=self._pin.metadata)
+        call = _stub(self._channel.unary_stream, methods.TAIL)(request, metadata=self._pin.metadata)
         failure: JournalError = Unavailable(f"{self._endpoint} ended the tail")
         try:
             async for message in call:
                 while len(self._messages) >= TAIL_MESSAGES_AHEAD_MAX:
-                    self._room.clear()
+                    self._has_space.clear()
                     if len(self._messages) >= TAIL_MESSAGES_AHEAD_MAX:
-                        await self._room.wait()
+                        await self._has_space.wait()
                 self._messages.append(message)
                 to_trio(self._side, self._token, self._notify)
         except grpc.aio.AioRpcError as error:

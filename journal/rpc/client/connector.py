@@ -55,16 +55,14 @@ def new_connector(
     identity: str | Path | Credentials | None = None,
     tls: str | None = None,
     *,
-    may_fork: bool = False,
     is_quiet: bool = False,
 ) -> Connector:
-    """Return a connector. Arguments are as in ``journal.client.connect``. ``may_fork``: never use grpcio.
-    ``is_quiet``: as in ``ClientConfig``.
+    """Return a connector for this process's transport. Raises ``InvalidRequest``, ``CredentialsUnusable``.
 
-    Raises ``InvalidRequest``, ``CredentialsUnusable``.
+    Arguments are as in ``journal.client.connect``, and ``is_quiet`` as in ``ClientConfig``.
     """
     access = find_access(identity, tls)
-    if not may_fork and uses_grpcio(access):
+    if uses_grpcio(access):
         from journal.rpc.client.connection import GrpcConnector
 
         return GrpcConnector(cluster, access)

@@ -1,6 +1,6 @@
 """``journal.connection`` implemented over the built-in HTTP/2, with or without TLS.
 
-All calls to a node share one connection. Either server accepts this client, in every release.
+All calls to a node share one connection. Nodes of every release and either transport accept this client.
 """
 
 from __future__ import annotations
@@ -39,8 +39,8 @@ OPEN_S = 2.5
 
 class Http2Connector:
     """``journal.connection.Connector`` over the built-in HTTP/2: with TLS, or plaintext without ``access``.
-    ``cluster``: as for ``GrpcConnector``; by default the identity's. ``is_deferrable``: a busy node may
-    defer its handshakes."""
+    ``cluster``: the expected cluster id or a saved ``history``; by default the identity's.
+    ``is_deferrable``: a busy node may tell this client to retry its TLS handshake later."""
 
     def __init__(
         self, access: Access | None, cluster: str | None = None, *, is_deferrable: bool = False
@@ -84,30 +84,30 @@ class MainPortLink(Link):
         self._is_deferrable = is_deferrable
         self._dial: Dial | None = None
         self._tcp_connected = trio.Event()
-        self._tunnel: ClientTlsSession | None = None
+        self._session: ClientTlsSession | None = None
         self._deferred: ClientTlsSession | None = None
         self._deferrals = Deferrals()
-        self._advanced_at = -inf
+        self._progressed_at = -inf
 
     def handshake_age_s(self) -> float:
         if self._dial is not None and not self._dial.done.is_set() and self._dial.is_starved:
             return 0.0
-        return trio.current_time() - self._advanced_at
+        return trio.current_time() - self._progressed_at
 
-    def _note_advance(self) -> None:
-        self._advanced_at = trio.current_time()
+    def _note_progress(self) -> None:
+        self._progressed_at = trio.current_time()
 
-    def _is_promising(self) -> bool:
-        """Return whether the node has responded to this attempt, or this process was starved of CPU."""
+    def _is_worth_waiting(self) -> bool:
+        """Return whether to await a slow handshake: the node has responded, or this process lacked CPU."""
         if self._dial is None or self._dial.is_stale:
             return False
-        return self._dial.is_starved or (self._tunnel is not None and self._tunnel.has_answered)
+        return self._dial.is_starved or (self._session is not None and self._session.has_answered)
 
     def close(self) -> None:
         super().close()
-        self._hang_up()
+        self._abort_dial()
 
-    def _hang_up(self) -> None:
+    def _abort_dial(self) -> None:
         if self._dial is not None:
             self._dial.close()
 
@@ -120,17 +120,17 @@ class MainPortLink(Link):
 
     async def _opened(self) -> TrioConnection:
         if self._dial is None or not self._may_resume(self._dial):
-            self._hang_up()
-            self._tcp_connected, self._tunnel = trio.Event(), None
+            self._abort_dial()
+            self._tcp_connected, self._session = trio.Event(), None
             self._dial = Dial(partial(self._handshake, self._tcp_connected), OPEN_S)
         dial = self._dial
         while not dial.done.is_set():
             with trio.move_on_after(OPEN_S):
                 await dial.done.wait()
-            if not (dial.done.is_set() or self._is_promising()):
+            if not (dial.done.is_set() or self._is_worth_waiting()):
                 failure = NotAdmitted if self._tcp_connected.is_set() else NotSent
                 raise failure(f"{self._endpoint}: no answer within {OPEN_S:g} s")
-        self._dial = self._tunnel = None
+        self._dial = self._session = None
         try:
             return dial.result()
         except Deferred:
@@ -143,43 +143,45 @@ class MainPortLink(Link):
             raise NotSent(str(error)) from None
 
     def _may_resume(self, dial: Dial) -> bool:
-        """Return whether to reuse an earlier call's attempt. A stuck TCP connect retries too rarely."""
+        """Return whether to keep waiting for ``dial``. A stuck TCP connect is restarted: SYNs back off."""
         return not dial.is_stale and (self._tcp_connected.is_set() or not dial.is_overdue)
 
     async def _handshake(self, tcp_connected: trio.Event) -> TrioConnection:
         with trio.fail_after(HANDSHAKE_S):
-            opened = await self._reached(tcp_connected)
+            opened = await self._open_socket(tcp_connected)
             try:
                 status = await self._status_at(opened)
                 self._pin.observe(status.cluster, status.history)
-                self._blocks.clear()
+                self._headers.clear()
             except BaseException:
                 opened.close()
                 raise
-            self._note_advance()
+            self._note_progress()
             self._deferrals = Deferrals()
             return opened
 
-    def _next_tunnel(self, credentials: Credentials) -> ClientTlsSession:
+    def _next_session(self, credentials: Credentials) -> ClientTlsSession:
         """Return a TLS session: the last deferred one, to reuse its key, unless the identity has changed."""
         is_deferrable = self._is_deferrable and self._deferrals.begin_attempt()
-        tunnel = ClientTlsSession(credentials, self._endpoint, is_deferrable=is_deferrable)
+        session = ClientTlsSession(credentials, self._endpoint, is_deferrable=is_deferrable)
         deferred, self._deferred = self._deferred, None
-        if deferred is None or deferred.tls.context is not tunnel.tls.context:
-            return tunnel
+        if deferred is None or deferred.tls.context is not session.tls.context:
+            return session
         deferred.rewind()
         return deferred
 
-    async def _reached(self, reached: trio.Event) -> TrioConnection:
+    async def _open_socket(self, tcp_connected: trio.Event) -> TrioConnection:
         host, port = host_of(self._endpoint), int(self._endpoint.rpartition(":")[2])
         if self._access is None:
-            return await TrioConnection.open(host, port, self._lost, None, reached, self._note_advance)
-        tunnel = self._tunnel = self._next_tunnel(self._access.credentials)
+            return await TrioConnection.open(host, port, self._lost, None, tcp_connected, self._note_progress)
+        session = self._session = self._next_session(self._access.credentials)
         try:
-            return await TrioConnection.open(host, port, self._lost, tunnel, reached, self._note_advance)
+            return await TrioConnection.open(
+                host, port, self._lost, session, tcp_connected, self._note_progress
+            )
         except Deferred as deferral:
             self._deferrals.note(deferral.delay_s)
-            self._deferred = tunnel
+            self._deferred = session
             raise
         except PlaintextServer as no_tls:
             if not no_tls.is_sure:  # a stopping node also hangs up; a plaintext-only node sends something
@@ -222,10 +224,6 @@ class Http2Connection(Requests):
         else:
             reply = self._link.begin(methods.SUBMIT_ONCE, request)
         return await self._link.submitted(reply)
-
-    async def _get(self, request: pb.GetRequest) -> pb.GetReply:
-        reply: pb.GetReply = await self._call(methods.GET, request)
-        return reply
 
     async def _scan_in_parts(self, request: pb.ScanRequest, page: Page) -> pb.ScanReply:
         await self._link.open()

@@ -34,7 +34,7 @@ T = TypeVar("T")
 
 CALL_S = 5.0
 INTRODUCE_S = 1.0
-"""Timeout of ``introduce``. Short, as it delays a command that may be needed because the cluster is down."""
+"""Timeout for registering an offline-issued certificate. Short: it delays commands if the cluster is down."""
 PAUSE_S = 0.2
 JOIN_TIMEOUT_S = 60.0
 """How long ``join`` keeps retrying nodes that do not respond yet."""
@@ -55,9 +55,9 @@ def join(
     *,
     name: str = "",
     timeout_s: float = JOIN_TIMEOUT_S,
-    say: Callable[[str], None] = lambda _trouble: None,
+    say: Callable[[str], None] = lambda _error: None,
 ) -> bool:
-    """Redeem a token and write the identity into ``folder``. Return False if that was done already.
+    """Redeem a join token and write the certificate into ``folder``. Return False if that was done before.
 
     ``name``: the caller's existing name. ``say`` receives each transient error. Raises ``NotJoined``.
     """
@@ -69,8 +69,7 @@ def join(
     request = pb.JoinRequest(secret=token.secret, public_key=public, name=name)
 
     def ask(endpoint: str) -> pb.Granted:
-        authority = _fetch_ca(endpoint, token.fingerprint)
-        context = _context(authority)
+        context = _context(_fetch_ca(endpoint, token.fingerprint))
         granted: pb.Granted = _call(endpoint, context, methods.JOIN, request)
         return granted
 
@@ -87,7 +86,7 @@ def mark_token_used(folder: Path, token: JoinToken) -> None:
 
 
 def look(credentials: Credentials, endpoints: Sequence[str]) -> pb.TrustedReply:
-    """Fetch the trusted CAs, and whether to renew. Raises ``JournalError``."""
+    """Ask a node for the trusted CAs, and whether to renew this certificate. Raises ``JournalError``."""
     reply: pb.TrustedReply = _try_endpoints(
         endpoints,
         lambda endpoint: _ask(credentials, endpoint, methods.TRUSTED, pb.TrustedRequest()),
@@ -97,7 +96,7 @@ def look(credentials: Credentials, endpoints: Sequence[str]) -> pb.TrustedReply:
 
 
 def introduce(credentials: Credentials, endpoints: Sequence[str]) -> None:
-    """Register an ``UNLISTED`` identity with the cluster. Raises ``JournalError``, ``OSError``."""
+    """Have the cluster record a certificate that was issued offline. Raises ``JournalError``, ``OSError``."""
     request = pb.TrustedRequest(certificate=_certificate_of(credentials))
     access = Access(credentials, Tls.REQUIRE)
     _try_endpoints(
@@ -116,15 +115,13 @@ def renew(credentials: Credentials, endpoints: Sequence[str]) -> None:
     private, public = new_key()
     request = pb.RenewRequest(public_key=public, certificate=_certificate_of(credentials))
     granted = _try_endpoints(
-        endpoints,
-        lambda endpoint: _ask(credentials, endpoint, methods.RENEW, request),
-        CALL_S,
+        endpoints, lambda endpoint: _ask(credentials, endpoint, methods.RENEW, request), CALL_S
     )
     _write(credentials.folder, private, granted)
 
 
 def refresh(credentials: Credentials, endpoints: Sequence[str], *, is_due: bool = False) -> bool:
-    """Update the trusted CAs, and renew if a node requests it or ``is_due``. Return whether it renewed.
+    """Update the trusted CAs; renew the certificate if a node asks or ``is_due``, and return True then.
 
     Raises ``JournalError``.
     """
@@ -156,9 +153,7 @@ def rotate(credentials: Credentials, endpoints: Sequence[str], step: pb.RotateRe
     """Start or finish a CA rotation, or fetch its progress. Raises ``JournalError``."""
     request = pb.RotateRequest(step=step)
     reply: pb.RotateReply = _try_endpoints(
-        endpoints,
-        lambda endpoint: _ask(credentials, endpoint, methods.ROTATE, request),
-        CALL_S,
+        endpoints, lambda endpoint: _ask(credentials, endpoint, methods.ROTATE, request), CALL_S
     )
     return reply
 
@@ -245,10 +240,9 @@ def _try_endpoints(
     endpoints: Sequence[str],
     ask: Callable[[str], T],
     timeout_s: float,
-    say: Callable[[str], None] = lambda _trouble: None,
+    say: Callable[[str], None] = lambda _error: None,
 ) -> T:
-    """Try each node until one responds, following leader hints first. Retry transient errors until the
-    timeout."""
+    """Call ``ask`` for each node until one responds, leader hints first; retry until the timeout."""
     deadline = time.monotonic() + timeout_s
     while True:
         waiting, asked = list(endpoints), set[str]()

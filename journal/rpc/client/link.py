@@ -33,10 +33,10 @@ class Link:
     def __init__(self, endpoint: str, pin: Pin) -> None:
         self._endpoint = endpoint
         self._pin = pin
-        self._blocks: dict[str, bytes] = {}
+        self._headers: dict[str, bytes] = {}
         self._socket: TrioConnection | None = None
         self._opening = trio.Lock()
-        self._room = trio.lowlevel.ParkingLot()
+        self._waiting_for_stream = trio.lowlevel.ParkingLot()
         self._failure: NotSent | None = None
         self._is_closed = False
         self.transfer_listeners: set[Callable[[float], None]] = set()
@@ -61,7 +61,7 @@ class Link:
                 self._socket.retire()
                 self._socket = None
             else:
-                await self._room.park()
+                await self._waiting_for_stream.park()
 
     async def _connect(self) -> None:
         earlier = self._failure
@@ -76,7 +76,7 @@ class Link:
                 except NotSent as error:
                     self._failure = copy(error)
                     raise
-                opened.on_ready = self._room.unpark_all
+                opened.on_ready = self._waiting_for_stream.unpark_all
                 opened.waited_for_link = self._report_transfer
             if self._is_closed:  # possibly while connecting
                 self.close()
@@ -91,14 +91,14 @@ class Link:
 
     async def _status_at(self, opened: TrioConnection) -> pb.NodeStatus:
         """Fetch the node's status over a new connection."""
-        self._blocks.clear()  # the pinned metadata in the cached headers may have changed
+        self._headers.clear()  # the pinned metadata in the cached headers may have changed
         data = await self._begin(opened, methods.STATUS, pb.StatusRequest()).message()
         return pb.NodeStatus.FromString(data)
 
     def _lost(self, lost: TrioConnection) -> None:
         if self._socket is lost:
             self._socket = None
-            self._room.unpark_all()
+            self._waiting_for_stream.unpark_all()
 
     def close(self) -> None:
         """Close the connection permanently, failing its calls."""
@@ -108,18 +108,18 @@ class Link:
             self._socket = None
 
     def begin(self, method: Method, request: Message) -> Reply:
-        """Start a unary call without yielding. Raises ``NotSent`` unless ``is_open``."""
+        """Start a unary call synchronously. Raises ``NotSent`` unless ``is_open``."""
         return self._begin(self._socket, method, request)
 
     def _begin(self, opened: TrioConnection | None, method: Method, request: Message) -> Reply:
         reply = Reply(self._error_of)
-        reply.cancel = self._make(opened, method, request, reply.received, reply.over)[1]
+        reply.cancel = self._start_call(opened, method, request, reply.received, reply.over)[1]
         return reply
 
     def stream(self, method: Method, request: Message) -> Replies:
         """Start a server-streaming call, whose result must be closed. Raises ``NotSent``."""
         replies = Replies(self._error_of)
-        replies.taken, replies.cancel = self._make(
+        replies.taken, replies.cancel = self._start_call(
             self._socket, method, request, replies.received, replies.over, is_paced=True
         )
         return replies
@@ -151,7 +151,7 @@ class Link:
         """Start a tail, which must be closed."""
         return LinkTail(self.stream(methods.TAIL, request), self._endpoint)
 
-    def _make(
+    def _start_call(
         self,
         opened: TrioConnection | None,
         method: Method,
@@ -162,12 +162,12 @@ class Link:
         is_paced: bool = False,
     ) -> tuple[Callable[[bytes], None], Callable[[], None]]:
         """Start a call; return one function that reports a message as consumed, and one that cancels."""
-        block = self._blocks.get(method.path)
-        if block is None:
-            block = self._blocks[method.path] = headers_of(method.path, self._endpoint, self._pin.metadata)
+        headers = self._headers.get(method.path)
+        if headers is None:
+            headers = self._headers[method.path] = headers_of(method.path, self._endpoint, self._pin.metadata)
         if opened is not None:
             caller = opened.caller
-            call = caller.call(block, request.SerializeToString(), received, ended, is_paced=is_paced)
+            call = caller.call(headers, request.SerializeToString(), received, ended, is_paced=is_paced)
             if call is not None:
                 return partial(caller.taken, call), partial(caller.cancel, call)
         raise NotSent(f"{self._endpoint} accepts no more calls on this connection")

@@ -41,8 +41,7 @@ _LEVELS = {
 
 
 class Requests(ABC):
-    """Base class that implements ``journal.connection.Connection``, where each method is documented.
-    Subclasses provide the transport."""
+    """Implements ``journal.connection.Connection``, which documents each method. Subclasses do the I/O."""
 
     _endpoint: str
     forwards = False
@@ -56,9 +55,6 @@ class Requests(ABC):
         """Submit a batch. Batches must be sent in call order."""
 
     @abstractmethod
-    async def _get(self, request: pb.GetRequest) -> pb.GetReply: ...
-
-    @abstractmethod
     async def _scan_in_parts(self, request: pb.ScanRequest, page: Page) -> pb.ScanReply:
         """Append the scanned records to ``page``; return the last part."""
 
@@ -67,11 +63,11 @@ class Requests(ABC):
 
     @abstractmethod
     async def _call(self, method: Method, request: Message) -> Any:
-        """Make any other unary call."""
+        """Make a unary call and return its response."""
 
     @abstractmethod
     async def _call_stream(self, method: Method, request: Message) -> Any:
-        """Send one request of a stream, and return its reply."""
+        """Open a bidirectional stream, send one request, and return the first response."""
 
     @abstractmethod
     async def _status(self) -> pb.NodeStatus:
@@ -91,12 +87,9 @@ class Requests(ABC):
 
     async def get(self, keys: Sequence[bytes], *, at: Revision | None, consistency: Consistency) -> GetReply:
         request = pb.GetRequest(
-            keys=keys,
-            at=at,
-            consistency=_LEVELS[consistency.level],
-            at_least=consistency.revision,
+            keys=keys, at=at, consistency=_LEVELS[consistency.level], at_least=consistency.revision
         )
-        reply = await self._get(request)
+        reply: pb.GetReply = await self._call(methods.GET, request)
         return GetReply(Revision(reply.revision), [record_of(record) for record in reply.records])
 
     async def scan(

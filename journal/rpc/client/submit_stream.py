@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 import grpc
@@ -27,7 +28,7 @@ from journal.rpc.pb import journal_pb2 as pb
 
 
 class Batch:
-    """A batch in flight, with the event that its submitter waits on."""
+    """A batch of offers in flight on a Submit stream, with the event that its submitter waits on."""
 
     __slots__ = ("abandoned", "answered", "data", "error", "forward", "result", "written")
 
@@ -44,13 +45,7 @@ class Batch:
 class SubmitStream:
     """A connection's Submit stream. ``begin`` and ``result_of`` run on trio, the rest on asyncio."""
 
-    def __init__(
-        self,
-        channel: grpc.aio.Channel,
-        side: AsyncioSide,
-        pin: Pin,
-        endpoint: str,
-    ) -> None:
+    def __init__(self, channel: grpc.aio.Channel, side: AsyncioSide, pin: Pin, endpoint: str) -> None:
         self._open = channel.stream_stream(
             methods.SUBMIT.path,
             request_serializer=methods.encode,
@@ -201,10 +196,8 @@ def to_trio(
     side: AsyncioSide, token: trio.lowlevel.TrioToken, function: Callable[..., object], *arguments: Any
 ) -> None:
     """Schedule ``function`` on the trio side; do nothing if trio has finished."""
-    try:
+    with suppress(trio.RunFinishedError):
         token.run_sync_soon(function, *arguments)
-    except trio.RunFinishedError:
-        pass
 
 
 async def ended(task: asyncio.Task[None]) -> None:

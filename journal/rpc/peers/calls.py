@@ -39,7 +39,7 @@ _channel_numbers = count()
 
 
 class StreamEnd(NamedTuple):
-    """The reason that a stream ended."""
+    """The reason that a stream to a peer ended."""
 
     why: str
     is_refused: bool = False
@@ -56,15 +56,12 @@ class PeerCall(Protocol):
 
     async def answer(self) -> Answer:
         """Return the peer's response metadata, which lacks ``MD_NODE`` if it rejects the stream."""
-        ...
 
     def stream(self, ready: Callable[[], None], ended: Ended) -> Stream:
-        """Return the stream to write parcels to."""
-        ...
+        """Return the stream to write Paxos messages to."""
 
     async def end(self) -> StreamEnd:
         """End the call if it is still open, and return why it ended."""
-        ...
 
 
 @asynccontextmanager
@@ -169,9 +166,8 @@ async def _dial(peer: NodeId, endpoint: str, metadata: Metadata, access: Access 
                     return await _dial_tls(peer, endpoint, metadata, access)
                 except PlaintextServer as no_tls:
                     no_tls.check_allowed(access, endpoint)
-            return BuiltinPeerCall(
-                await AsyncioConnection.to(*host_port(endpoint)), NOBODY, endpoint, metadata
-            )
+            dialed = await AsyncioConnection.to(*host_port(endpoint))
+            return BuiltinPeerCall(dialed, NOBODY, endpoint, metadata)
     except TimeoutError:
         raise Unavailable(f"{endpoint} was not reached within {DIAL_S:g} s") from None
 

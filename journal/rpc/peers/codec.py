@@ -22,7 +22,7 @@ def _ballot(ballot: Ballot) -> px.Ballot:
     return px.Ballot(round=ballot.round, node=ballot.node)
 
 
-def _ballot_back(ballot: px.Ballot) -> Ballot:
+def _unpack_ballot(ballot: px.Ballot) -> Ballot:
     return Ballot(ballot.round, NodeId(ballot.node))
 
 
@@ -32,22 +32,22 @@ def _values(values: Sequence[messages.AcceptedValue]) -> list[px.AcceptedValue]:
     ]
 
 
-def _values_back(values: Iterable[px.AcceptedValue]) -> tuple[messages.AcceptedValue, ...]:
+def _unpack_values(values: Iterable[px.AcceptedValue]) -> tuple[messages.AcceptedValue, ...]:
     return tuple(
-        messages.AcceptedValue(Slot(item.slot), _ballot_back(item.ballot), item.value) for item in values
+        messages.AcceptedValue(Slot(item.slot), _unpack_ballot(item.ballot), item.value) for item in values
     )
 
 
-def _reached(reached: Sequence[messages.Reached]) -> list[px.Reached]:
+def _positions(reached: Sequence[messages.Reached]) -> list[px.Reached]:
     return [px.Reached(node=node, start=start, batches=batches) for node, start, batches in reached]
 
 
-def _reached_back(reached: Iterable[px.Reached]) -> tuple[messages.Reached, ...]:
+def _unpack_positions(reached: Iterable[px.Reached]) -> tuple[messages.Reached, ...]:
     return tuple(messages.Reached(NodeId(item.node), item.start, item.batches) for item in reached)
 
 
 def pack_reached(reached: Iterable[messages.Reached]) -> str:
-    """Encode one node's storage positions as a string for a stream's metadata."""
+    """Encode a node's storage positions (counts of fsynced batches) as a string for stream metadata."""
     return ",".join(f"{start:x}.{batches}" for _node, start, batches in reached)
 
 
@@ -85,7 +85,7 @@ def pack_message(message: messages.Message) -> px.Envelope:
                     ballot=_ballot(ballot),
                     chosen=chosen,
                     probe=probe,
-                    reached=_reached(reached),
+                    reached=_positions(reached),
                     excused=excused,
                     snapshot_bytes=snapshot_bytes,
                     takes_forwards=takes_forwards,
@@ -124,7 +124,7 @@ def pack_message(message: messages.Message) -> px.Envelope:
                     probe=probe,
                     chosen=chosen,
                     full=full,
-                    reached=_reached(reached),
+                    reached=_positions(reached),
                     compact_to=compact_to,
                     overfull=overfull,
                     can_rest=can_rest,
@@ -184,16 +184,16 @@ def pack_message(message: messages.Message) -> px.Envelope:
             return px.Envelope(snapshot_refused=px.SnapshotRefused(view=view, gone=is_gone, reason=reason))
 
 
-_MESSAGES_BACK: Mapping[str, Callable[[Any], messages.Message]] = {
+_DECODERS: Mapping[str, Callable[[Any], messages.Message]] = {
     "accept": lambda m: messages.Accept(
-        _ballot_back(m.ballot), Slot(m.slot), m.value, Slot(m.chosen), m.inherited
+        _unpack_ballot(m.ballot), Slot(m.slot), m.value, Slot(m.chosen), m.inherited
     ),
-    "accepted": lambda m: messages.Accepted(_ballot_back(m.ballot), tuple(m.slots)),
+    "accepted": lambda m: messages.Accepted(_unpack_ballot(m.ballot), tuple(m.slots)),
     "heartbeat": lambda m: messages.Heartbeat(
-        _ballot_back(m.ballot),
+        _unpack_ballot(m.ballot),
         Slot(m.chosen),
         m.probe,
-        _reached_back(m.reached),
+        _unpack_positions(m.reached),
         tuple(map(NodeId, m.excused)),
         m.snapshot_bytes,
         m.takes_forwards,
@@ -201,10 +201,10 @@ _MESSAGES_BACK: Mapping[str, Callable[[Any], messages.Message]] = {
         m.overtook,
     ),
     "forward": lambda m: messages.Forward(
-        _ballot_back(m.ballot), m.start, m.number, m.kind, m.argument, m.caller
+        _unpack_ballot(m.ballot), m.start, m.number, m.kind, m.argument, m.caller
     ),
     "forwarded": lambda m: messages.Forwarded(
-        _ballot_back(m.ballot),
+        _unpack_ballot(m.ballot),
         m.start,
         m.number,
         Slot(m.applied),
@@ -212,11 +212,11 @@ _MESSAGES_BACK: Mapping[str, Callable[[Any], messages.Message]] = {
         unpack_error(m.error) if m.HasField("error") else None,
     ),
     "heartbeat_reply": lambda m: messages.HeartbeatReply(
-        _ballot_back(m.ballot),
+        _unpack_ballot(m.ballot),
         m.probe,
         Slot(m.chosen),
         m.full,
-        _reached_back(m.reached),
+        _unpack_positions(m.reached),
         m.compact_to,
         m.overfull,
         m.can_rest,
@@ -224,29 +224,29 @@ _MESSAGES_BACK: Mapping[str, Callable[[Any], messages.Message]] = {
         m.for_room,
         m.disk_hangs,
     ),
-    "pre_vote": lambda m: messages.PreVote(_ballot_back(m.ballot), Slot(m.chosen)),
+    "pre_vote": lambda m: messages.PreVote(_unpack_ballot(m.ballot), Slot(m.chosen)),
     "pre_vote_reply": lambda m: messages.PreVoteReply(
-        _ballot_back(m.ballot), m.granted, _ballot_back(m.promised), Slot(m.chosen)
+        _unpack_ballot(m.ballot), m.granted, _unpack_ballot(m.promised), Slot(m.chosen)
     ),
-    "prepare": lambda m: messages.Prepare(_ballot_back(m.ballot), Slot(m.first), m.paged),
+    "prepare": lambda m: messages.Prepare(_unpack_ballot(m.ballot), Slot(m.first), m.paged),
     "promise": lambda m: messages.Promise(
-        _ballot_back(m.ballot),
+        _unpack_ballot(m.ballot),
         Slot(m.first),
         Slot(m.chosen),
-        _values_back(m.accepted),
-        tuple(messages.LostValue(Slot(item.slot), _ballot_back(item.ballot)) for item in m.lost),
+        _unpack_values(m.accepted),
+        tuple(messages.LostValue(Slot(item.slot), _unpack_ballot(item.ballot)) for item in m.lost),
         m.more,
     ),
-    "nack": lambda m: messages.Nack(_ballot_back(m.ballot), _ballot_back(m.promised)),
+    "nack": lambda m: messages.Nack(_unpack_ballot(m.ballot), _unpack_ballot(m.promised)),
     "learn": lambda m: messages.Learn(Slot(m.first), Slot(m.last)),
-    "learned": lambda m: messages.Learned(Slot(m.chosen), _values_back(m.entries)),
+    "learned": lambda m: messages.Learned(Slot(m.chosen), _unpack_values(m.entries)),
     "read_index": lambda m: messages.ReadIndex(m.read),
     "read_index_reply": lambda m: messages.ReadIndexReply(
         m.read, Slot(m.slot) if m.HasField("slot") else None
     ),
-    "take_over": lambda m: messages.TakeOver(_ballot_back(m.ballot), Slot(m.chosen)),
+    "take_over": lambda m: messages.TakeOver(_unpack_ballot(m.ballot), Slot(m.chosen)),
     "show": lambda m: messages.Show(Slot(m.first), Slot(m.last)),
-    "shown": lambda m: messages.Shown(_values_back(m.entries)),
+    "shown": lambda m: messages.Shown(_unpack_values(m.entries)),
     "trimmed": lambda m: messages.Trimmed(Slot(m.first), Slot(m.chosen)),
     "snapshot_ask": lambda m: messages.SnapshotAsk(m.view, m.after),
     "snapshot_chunk": lambda m: messages.SnapshotChunk(m.view, m.after, m.records, m.end, m.checksum),
@@ -259,4 +259,4 @@ def unpack_message(envelope: px.Envelope, sender: NodeId, to: NodeId) -> message
     kind = envelope.WhichOneof("message")
     if kind is None:
         raise ProtocolViolation(f"node {sender} sent an envelope without a known message")
-    return messages.Envelope(sender, to, _MESSAGES_BACK[kind](getattr(envelope, kind)))
+    return messages.Envelope(sender, to, _DECODERS[kind](getattr(envelope, kind)))

@@ -37,20 +37,19 @@ from journal.types import NodeId
 
 _OFFLINE_BYTES_MAX = 1024 * 1024
 _COMMIT_NOTICE_DELAY_S = 0.003
-"""How long a commit notice waits to share a parcel with another message. Only readers on other nodes depend
-on it, and a client that submits again at once triggers the next Accept by then, which saves a parcel each
-way. If no message followed the previous notice in this time, there is no such client and it does not wait."""
+"""How long a commit notice (a message that only announces chosen slots) waits to be sent with the next
+Accept, which saves a gRPC message each way if a client submits again at once. Only readers on other nodes are
+delayed. A notice does not wait if no message followed the previous one within this time."""
 ADDRESS_TIMEOUT_S = 1.0
 """Timeout per address for a peer that may be at either of two addresses."""
 _RETRY_S = 0.1
 _REFUSED_RETRY_S = 3.0
 
 _ENVELOPE_TAG = bytes([px.Parcel.ENVELOPES_FIELD_NUMBER << 3 | 2])
-"""The protobuf tag that precedes each envelope's length and bytes in a serialized parcel."""
+"""The protobuf tag that precedes each envelope's length and bytes in a serialized ``px.Parcel``."""
 
 
 def _varint(number: int) -> bytes:
-    """Encode ``number`` as a protobuf varint."""
     packed = bytearray()
     while number > 127:
         packed.append(number & 127 | 128)
@@ -60,40 +59,33 @@ def _varint(number: int) -> bytes:
 
 
 class LinkOwner(Protocol):
-    """The local node's transport, as a link uses it."""
+    """The part of the local node's ``GrpcTransport`` that a ``Link`` uses."""
 
     implementation: str
-    """grpcio or builtin."""
+    """The transport's name: grpcio or builtin."""
 
     @property
     def access(self) -> Access | None:
         """The credentials for calling peers; None means plaintext."""
-        ...
 
     @property
     def own_endpoint(self) -> tuple[tuple[str, str], ...]:
         """The metadata that advertises this node's endpoint."""
-        ...
 
     def pings(self, node: NodeId) -> PeerPings:
         """Return a peer's ping state, which outlives its streams."""
-        ...
 
     def packed(self, message: Message) -> bytes:
-        """Return ``message`` as the bytes of an envelope."""
-        ...
+        """Return ``message`` serialized as a protobuf envelope."""
 
     async def admit(self, peer: NodeId, metadata: Mapping[str, str | bytes]) -> None:
-        """Return once the incarnation that ``peer`` claims is verified. Raises ``JournalError``."""
-        ...
+        """Verify that ``peer`` has the data directory that it had before. Raises ``JournalError``."""
 
     def is_revoked(self, peer: Caller) -> bool:
         """Return whether the peer's certificate has been revoked."""
-        ...
 
     def refused(self, peer: NodeId, error: JournalError | None) -> None:
         """Report that ``peer`` rejected the stream with ``error``, or accepted it if that is None."""
-        ...
 
 
 class Link:
@@ -103,32 +95,32 @@ class Link:
         self,
         owner: LinkOwner,
         peer: NodeId,
-        places: tuple[str, ...],
+        addresses: tuple[str, ...],
         metadata: tuple[tuple[str, str], ...],
         *,
         queue_bytes_max: int,
         log: FilteringBoundLogger,
     ) -> None:
-        self.endpoint = places[0]
+        self.endpoint = addresses[0]
         """The peer's address that is connected or being tried."""
-        self._addresses = places
+        self._addresses = addresses
         self._owner = owner
         self._peer = peer
         self._metadata = metadata
         self._log = log
         self._queue = SendQueue(queue_bytes_max)
         self._connected = False
-        self._trouble: str | None = None  # the error logged last, to avoid repeating it
+        self._logged_error: str | None = None  # the error logged last, to avoid repeating it
         self._dropped = 0
-        self._dropped_ever = 0
+        self._dropped_total = 0
         self._why = "not reached yet"
         self._is_refused = False
         self._stream: Stream | None = None
         """The current stream, while it is writable."""
         self._recheck: Callable[[], None] | None = None
-        """Ends that stream if the peer's certificate has been revoked."""
-        self._large = b""
-        """The serialized parcel that is being written in parts."""
+        """Ends the current stream if the peer's certificate has been revoked."""
+        self._split_parcel = b""
+        """The serialized large message that is being written in parts."""
         self._due = False
         """True if the queued messages should be written now."""
         self._notice_timer: asyncio.TimerHandle | None = None
@@ -138,14 +130,14 @@ class Link:
         self._loop = asyncio.get_running_loop()
         self._task = self._loop.create_task(self._run())
 
-    def can_keep(self, places: tuple[str, ...]) -> bool:
-        """Return whether the link suits the addresses ``places``: unchanged, or connected to one of them."""
-        if self._connected and self.endpoint in places:
-            self._addresses = places
-        return self._addresses == places
+    def can_keep(self, addresses: tuple[str, ...]) -> bool:
+        """Return whether the peer's new ``addresses`` are unchanged, or include the connected one."""
+        if self._connected and self.endpoint in addresses:
+            self._addresses = addresses
+        return self._addresses == addresses
 
     def put(self, message: Message) -> None:
-        """Queue a message, or drop it (while offline, an older one). Call ``flush`` after the last."""
+        """Queue a message; if full, drop it or, while disconnected, the oldest. Call ``flush`` afterwards."""
         if not self._connected:
             self._queue.trim(_OFFLINE_BYTES_MAX - message_bytes(message))
         if not self._queue.put(message):
@@ -167,13 +159,12 @@ class Link:
         self.wake()
 
     def wake(self) -> None:
-        """Mark the queue as due and flush it."""
+        """Write the queued messages now, including a delayed commit notice."""
         self._due = True
         self.flush()
 
     def flush(self) -> None:
-        """Start writing the due messages, synchronously. Messages that become due during a write follow
-        it in one parcel."""
+        """Write the due messages while the stream is ready. The rest follow together afterwards."""
         while self._stream is not None and self._stream.is_ready:
             parcel = self._next_parcel()
             if parcel is None:
@@ -181,11 +172,11 @@ class Link:
             self._stream.send(parcel)
 
     def _next_parcel(self) -> bytes | None:
-        """Return the next serialized parcel, or None if nothing is due."""
+        """Return the next gRPC message to write to the peer, serialized; None if nothing is due."""
         if not self._due:
             self._dropped = 0
             return None
-        if self._large and (ping := self._ping()):
+        if self._split_parcel and (ping := self._ping()):
             return ping
         messages, part, parts = self._queue.take()
         self._due = bool(self._queue)
@@ -195,10 +186,10 @@ class Link:
         if parts == 1:
             return self._serialize(messages) + self._ping() or None
         if part == 0:
-            self._large = self._serialize(messages)
-        whole, more = self._large, part + 1 < parts
+            self._split_parcel = self._serialize(messages)
+        whole, more = self._split_parcel, part + 1 < parts
         if not more:
-            self._large = b""
+            self._split_parcel = b""
         piece = whole[len(whole) * part // parts : len(whole) * (part + 1) // parts]
         return px.Parcel(part=piece, more=more).SerializeToString()
 
@@ -210,7 +201,7 @@ class Link:
             round_trip_s=pings.round_trip_s,
             why=self._why,
             queue_bytes=self._queue.bytes,
-            dropped=self._dropped_ever,
+            dropped=self._dropped_total,
             round_trips=pings.round_trips,
             is_refused=self._is_refused and not self._connected,
         )
@@ -219,7 +210,7 @@ class Link:
         if self._dropped == 0:
             self._log.warning("peer.queue_full", bytes=self._queue.bytes)
         self._dropped += 1
-        self._dropped_ever += 1
+        self._dropped_total += 1
 
     def end_if_revoked(self) -> None:
         """Stop writing immediately if the peer's certificate has been revoked."""
@@ -309,7 +300,7 @@ class Link:
 
         stream = call.stream(self.flush, end)
         self._connected = True
-        self._trouble = None
+        self._logged_error = None
         self._why = ""
         self._dropped = 0
         self._log.info("peer.connected", by=stream.by, tls=call.peer.is_tls)
@@ -331,7 +322,7 @@ class Link:
                 self.wake()
 
     def _serialize(self, messages: list[Message]) -> bytes:
-        """Return a parcel of ``messages``.
+        """Serialize ``messages`` as one ``px.Parcel``.
 
         Concatenated protobuf messages of one type parse as one merged message. So a parcel is assembled
         from its envelopes' bytes, which are copied only once.
@@ -343,7 +334,7 @@ class Link:
         return b"".join(pieces)
 
     def _ping(self) -> bytes:
-        """Return a parcel with the ping or pong that is due; empty if none is."""
+        """Return a serialized ``px.Parcel`` with the ping or pong that is due; empty if none is."""
         pings = self._owner.pings(self._peer)
         if not pings.due:
             return b""
@@ -354,13 +345,13 @@ class Link:
     def _lost(self, refused: bool, reason: str) -> None:
         """Trim the queue after a stream has ended, and log the reason unless it is a repeat."""
         self._queue.trim(_OFFLINE_BYTES_MAX)
-        self._large = b""
+        self._split_parcel = b""
         self._why, self._is_refused = reason, refused
         event = "peer.refused" if refused else "peer.lost"
-        trouble = reason if refused else event
-        if trouble == self._trouble:
+        error = reason if refused else event
+        if error == self._logged_error:
             return
-        self._trouble = trouble
+        self._logged_error = error
         if refused:
             self._log.error(event, reason=reason)
         else:

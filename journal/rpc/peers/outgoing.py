@@ -17,23 +17,20 @@ Ended = Callable[[Unavailable | None], None]
 
 
 class Stream(Protocol):
-    """The stream that a link writes to, one parcel at a time and only when it ``is_ready``."""
+    """A stream to a peer. A ``Link`` writes one gRPC message at a time, and only when it ``is_ready``."""
 
     by: str
     """The name of the transport, for logs."""
 
     @property
     def is_ready(self) -> bool:
-        """True if no earlier parcel is still blocked."""
-        ...
+        """True if no earlier write is still blocked."""
 
     def send(self, parcel: bytes) -> None:
-        """Send a parcel, synchronously if the socket accepts it."""
-        ...
+        """Send one serialized batch of Paxos messages, synchronously if the socket accepts it."""
 
     def close(self) -> None:
         """Close the stream; no callback runs after this."""
-        ...
 
 
 class GrpcStream:
@@ -85,8 +82,8 @@ class BuiltinStream:
         """The error with which the call ended, if any."""
         self.accepted: asyncio.Future[Mapping[str, str]] = asyncio.get_running_loop().create_future()
         """Resolves to the peer's response metadata if it accepts, and to ``Unavailable`` otherwise."""
-        block = headers_of(methods.EXCHANGE.path, authority, metadata)
-        call = dialed.caller.call(block, None, _no_reply, self._over, self._accept)
+        headers = headers_of(methods.EXCHANGE.path, authority, metadata)
+        call = dialed.caller.call(headers, None, _no_reply, self._over, self._accept)
         if call is None:
             raise Unavailable(f"{authority} accepts no calls")
         self._call = call

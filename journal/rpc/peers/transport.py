@@ -11,12 +11,12 @@ stream, and control messages overtake entries. Nothing here blocks or grows with
 * a restarted peer is reconnected within a second (``channels``); one that rejects this
   node (wrong cluster, wrong window) is retried every few seconds, and logged once.
 
-Both ends of a stream send their incarnation, and no message passes until each end's ``Registry`` has
-admitted the other (``node.membership.incarnations``). The response also carries the opener's last known
-storage positions; if they show that it runs on a stale copy of its data, it goes silent
-(``repair.old_copies``).
+Both ends of a stream send their *incarnation* (the random id of their data directory), and no message passes
+until each end's ``Registry`` has verified the other's (``node.membership.incarnations``). The response also
+carries the opener's last known *storage positions* (counts of fsynced batches); if they show that it runs on
+a stale copy of its data, it stops voting (``repair.old_copies``).
 
-All of it runs on the asyncio side of guest mode, in the node's own thread.
+All of it runs on asyncio, in the node's own thread.
 """
 
 from __future__ import annotations
@@ -50,47 +50,41 @@ from journal.util.transports import BUILTIN
 _PACKED_KEPT_MAX = 4
 """Encoded Accepts cached for reuse, since the same Accept goes to all peers at about the same time."""
 MD_REACHED = "synod-reached"
-"""Metadata key for the receiver's storage positions as known to the sender (``repair.old_copies``)."""
+"""Metadata key: how many batches the receiver has fsynced, as the sender knows (``repair.old_copies``)."""
 CALLERS_MAX = 64
-"""Cap on the calling nodes, members or not, that get a stream back; far above the membership limit."""
+"""Cap on the nodes that this one dials back because they called it; far above the membership limit."""
 
 
 class Registry(Protocol):
-    """The record of peers' incarnations and storage positions, implemented by the node."""
+    """The node's record of each peer's data directory id and fsync count, which reveal lost promises."""
 
     @property
     def incarnation(self) -> bytes:
-        """This node's incarnation."""
-        ...
+        """The random id of this node's data directory."""
 
     @property
     def member_endpoint(self) -> str:
         """This node's endpoint if it is a member, otherwise empty."""
-        ...
 
     def admit_peer(
         self, peer: NodeId, incarnation: bytes, reply: Callable[[NodeId | JournalError], None]
     ) -> None:
-        """Call ``reply`` once the incarnation of ``peer`` is durably recorded. Raises ``WrongCluster``."""
-        ...
+        """Call ``reply`` once the id of the peer's data directory is durable. Raises ``WrongCluster``."""
 
     def peer_refused(self, peer: NodeId, error: JournalError | None) -> None:
         """Report that ``peer`` rejected this node's stream with ``error``, or accepted it if that is None."""
-        ...
 
     def known_of(self, peer: NodeId) -> tuple[Reached, ...]:
-        """Return the last known storage positions of ``peer``."""
-        ...
+        """Return how many batches ``peer`` is known to have fsynced."""
 
     def told_of_itself(self, by: NodeId, told: Sequence[Reached]) -> None:
-        """Check the positions that ``by`` knows for this node, and go silent if its storage lacks them."""
-        ...
+        """Stop voting if peer ``by`` knows of fsyncs that this node's storage lacks: it was rolled back."""
 
 
 class GrpcTransport:
-    """``journal.ports.Transport`` over gRPC. ``serve`` hands it the streams of its peers.
+    """``journal.ports.Transport`` over gRPC, with grpcio or the built-in HTTP/2.
 
-    ``cluster``, ``mark``, ``node`` and ``window_slots_max`` are what both sides of a stream must agree on.
+    Both ends of a stream must agree on ``cluster``, ``mark`` (the restore id) and ``window_slots_max``.
     """
 
     def __init__(
@@ -137,7 +131,7 @@ class GrpcTransport:
     # -- the node's side ----------------------------------------------------------------
 
     def identify(self, registry: Registry) -> None:
-        """Have ``registry`` verify peers. Call before ``start``; without it, any incarnation is accepted."""
+        """Have ``registry`` verify the id of each peer's data directory. Call before ``start``."""
         self._registry = registry
 
     def start(self, deliver: Callable[[Envelope], None], hung_up: Callable[[NodeId], None]) -> None:
@@ -160,9 +154,9 @@ class GrpcTransport:
                 self._end_incoming(node, "the membership has changed")
         self._members = members
         self._endpoints = dict(endpoints)
-        self._follow()
+        self._update_links()
 
-    def _follow(self) -> None:
+    def _update_links(self) -> None:
         """Maintain a link to each member and to each node that has a stream to this one.
 
         A node that is moving may be at its new address in the membership, or still at the old one, which it
@@ -200,14 +194,13 @@ class GrpcTransport:
         return {node: link.status() for node, link in self._links.items()}
 
     def pings(self, node: NodeId) -> PeerPings:
-        """Return a peer's ping state, which outlives its streams."""
         pings = self._pings.get(node)
         if pings is None:
             pings = self._pings[node] = PeerPings()
         return pings
 
     def packed(self, message: Message) -> bytes:
-        """Return ``message`` as the bytes of an envelope. An Accept goes to all peers, so it is cached."""
+        """Serialize ``message`` as a protobuf envelope. An Accept goes to all peers, so it is cached."""
         for cached, packed in self._packed:
             if cached is message:
                 return packed
@@ -235,7 +228,7 @@ class GrpcTransport:
 
     @property
     def own_incarnation(self) -> tuple[tuple[str, str], ...]:
-        """The metadata with this node's incarnation and the mark of its history."""
+        """The stream metadata with the ids of this node's data directory and of the latest restore."""
         mark = ((methods.MD_MARK, self._mark),) if self._mark else ()
         if self._registry is None:
             return mark
@@ -248,18 +241,16 @@ class GrpcTransport:
         return ((methods.MD_ENDPOINT, endpoint),) if endpoint else ()
 
     def known_of(self, peer: NodeId) -> tuple[tuple[str, str], ...]:
-        """Return the metadata with the last known storage positions of ``peer``."""
+        """Return the stream metadata that tells ``peer`` how many batches it is known to have fsynced."""
         known = self._registry.known_of(peer) if self._registry is not None else ()
         return ((MD_REACHED, pack_reached(known)),) if known else ()
 
     async def admit(self, peer: NodeId, metadata: Mapping[str, str | bytes]) -> None:
-        """Verify and durably record the incarnation of ``peer``, and check this node's storage against the
-        positions that ``peer`` knows for it.
+        """Verify and durably record the id of the peer's data directory; detect a rollback of this node's.
 
-        Raises ``Disowned`` or ``WrongCluster`` if the peer is rejected, and ``Unavailable`` if this node
-        stops.
+        Raises ``Disowned`` or ``WrongCluster`` to reject the peer, and ``Unavailable`` if this node stops.
         """
-        # Check the history first: a node of another history must not get this one disowned by its positions.
+        # Check the restore id first: positions from another history must not stop this node from voting.
         mark = str(metadata.get(methods.MD_MARK, ""))
         if mark and not is_mark(mark):
             raise WrongCluster(f"{methods.MD_MARK}: {mark[:40]!r} is not the mark of a history")
@@ -275,10 +266,10 @@ class GrpcTransport:
             raise WrongCluster(f"{methods.MD_INCARNATION} must be {INCARNATION_BYTES} bytes in hex")
         if MD_REACHED in metadata:
             try:
-                told = unpack_reached(self._node, str(metadata[MD_REACHED]))
+                positions = unpack_reached(self._node, str(metadata[MD_REACHED]))
             except ProtocolViolation as violation:
                 raise WrongCluster(f"{MD_REACHED}: {violation}") from None
-            registry.told_of_itself(peer, told)
+            registry.told_of_itself(peer, positions)
         answered: asyncio.Future[NodeId | JournalError] = asyncio.get_running_loop().create_future()
 
         def reply(result: NodeId | JournalError) -> None:
@@ -291,11 +282,9 @@ class GrpcTransport:
             raise result
 
     def is_revoked(self, peer: Caller) -> bool:
-        """Return whether the peer's certificate has been revoked."""
         return self._is_revoked(peer)
 
     def refused(self, peer: NodeId, error: JournalError | None) -> None:
-        """Report that ``peer`` rejected a link with ``error``, or accepted it if that is None."""
         if self._registry is not None:
             self._registry.peer_refused(peer, error)
 
@@ -338,11 +327,11 @@ class GrpcTransport:
         """
         if sender in self._incoming:
             self._end_incoming(sender, f"node {sender} has opened a newer stream")
-        incoming = IncomingStream(sender, self._take_parcel, self._parcel_bytes_max)
+        incoming = IncomingStream(sender, self._receive_parcel, self._parcel_bytes_max)
         self._incoming[sender] = incoming
         if is_endpoint(endpoint) and len(self._callers) < CALLERS_MAX:
             self._callers[sender] = endpoint
-            self._follow()
+            self._update_links()
         try:
             yield incoming
         finally:
@@ -351,9 +340,9 @@ class GrpcTransport:
                 del self._incoming[sender]
                 self._hung_up(sender)
                 if self._callers.pop(sender, None) is not None:
-                    self._follow()
+                    self._update_links()
 
-    def _take_parcel(self, sender: NodeId, parcel: px.Parcel) -> None:
+    def _receive_parcel(self, sender: NodeId, parcel: px.Parcel) -> None:
         link = self._links.get(sender)
         if link is not None and self.pings(sender).heard(parcel):
             link.wake()

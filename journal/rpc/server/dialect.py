@@ -46,7 +46,7 @@ class Dialect(Protocol):
 
 
 class Http1:
-    """The HTTP/1.1 connections of a node's ports. Nothing is served unless ``run`` runs."""
+    """A node's HTTP/1.1 connections, as for etcd's JSON gateway. ``run`` serves them."""
 
     def __init__(self, dialect: Dialect, log: FilteringBoundLogger) -> None:
         self.dialect = dialect
@@ -60,10 +60,10 @@ class Http1:
             bodies_bytes_max=BODIES_BYTES_MAX,
         )
         self._server = HttpServer(self._respond, log, limits, oversized=dialect.oversized)
-        stranger_limits = replace(
+        unauthenticated_limits = replace(
             Limits(), connections_max=UNAUTHENTICATED_MAX, files_share=UNAUTHENTICATED_SHARE
         )
-        self._unauthenticated_server = HttpServer(self._respond, log, stranger_limits)
+        self._unauthenticated_server = HttpServer(self._respond, log, unauthenticated_limits)
         self._arrive, self._arrivals = trio.open_memory_channel[tuple[HttpServer, BridgedStream]](
             _ARRIVALS_MAX
         )

@@ -41,7 +41,7 @@ CONNECT_AFTER_MS = 500
 REQUEST_S = 60.0
 """A request that is still incomplete after this long (at most twice this) is aborted."""
 _CHECKS_PER_LIMIT = 64
-"""Unread responses are summed whenever 1/N of ``direct_unread_bytes_max`` has been added."""
+"""Unread response bytes are recounted each time ``direct_unread_bytes_max`` divided by this is added."""
 
 Handler = Callable[[Any, Caller], Awaitable[Message]]
 """Handler of a unary call."""
@@ -69,7 +69,7 @@ class Port(Protocol):
 
 
 class _Route(NamedTuple):
-    """The handling of calls that have a given set of headers."""
+    """How the dispatcher serves a call, as determined from its path and metadata."""
 
     serve: Callable[[Call, bytes], None] | None = None
     """Starts serving a call whose request is a single message."""
@@ -77,11 +77,11 @@ class _Route(NamedTuple):
     """Runs as soon as the headers arrive, to reject the call or to start reading a request stream."""
     is_of_peers: bool = False
     is_for_operators: bool = False
-    """The call is short, and is served even on a connection over the limit."""
+    """True for status, health and admin calls, which are served even on a connection over the limit."""
     has_priority: bool = False
-    """The call is admitted until twice the call limit is reached."""
+    """True for lease renewals, which are admitted until twice the limit on open calls is reached."""
     is_ordered: bool = False
-    """Such calls of one connection must be served in the order in which the client made them."""
+    """True if one connection's calls of this method must be served in the order in which they were made."""
 
 
 def _refused(status: int, text: str, *trailers: tuple[str, str]) -> _Route:
@@ -98,7 +98,7 @@ def _has_priority(call: Call) -> bool:
 
 
 class Dispatcher:
-    """Serves the ports of one node, as the ``CallDispatcher`` of their connections."""
+    """Routes the calls from all ports of one node to their handlers, and enforces the shared limits."""
 
     def __init__(
         self,
@@ -132,7 +132,7 @@ class Dispatcher:
         for method, stream_handler in stream_handlers.items():
             self._routes[method.path] = _Route(partial(self._answer_stream, method, stream_handler))
         for method, duplex_handler in duplex_handlers.items():
-            self._routes[method.path] = _Route(begin=partial(self._converse, method, duplex_handler))
+            self._routes[method.path] = _Route(begin=partial(self._answer_duplex, method, duplex_handler))
         self._health = health
         self._peers = peers
         self._listener = listener
@@ -140,10 +140,10 @@ class Dispatcher:
         if http1 is not None and listener is not None:
             http1.refusal = listener.refusal
         self._unauthenticated = UnauthenticatedConnections()
-        self._counted = Connections(edge.limits.connections_max)
+        self._pools = Connections(edge.limits.connections_max)
         self._ports: list[Port] = []
         self._connections: set[ServedConnection] = set()
-        self._plain: set[ServedConnection] = set()  # those served without TLS
+        self._plaintext: set[ServedConnection] = set()  # those served without TLS
         edge.unsent_bytes = self._unsent_bytes
         self._calls: set[Call] = set()  # in progress, including those that the client has abandoned
         self._waiting = 0  # calls that a client is waiting for
@@ -213,7 +213,7 @@ class Dispatcher:
     @property
     def plain_callers(self) -> int:
         """The number of admitted plaintext connections."""
-        by_http2 = len(self._plain)
+        by_http2 = len(self._plaintext)
         if self._http1 is None:
             return by_http2
         callers = [bridged.caller for bridged in self._http1.connections]
@@ -247,18 +247,18 @@ class Dispatcher:
                 self._unauthenticated.opened(connection, why)
                 self._connections.add(connection)
                 return True
-        if not self._counted.opened(connection):
+        if not self._pools.opened(connection):
             self._edge.counters.limits_hit[LIMIT] += 1
         if not connection.caller.is_tls:
-            self._plain.add(connection)
+            self._plaintext.add(connection)
         self._connections.add(connection)
         return True
 
     def closed(self, connection: ServedConnection) -> None:
         self._connections.discard(connection)
-        self._plain.discard(connection)
+        self._plaintext.discard(connection)
         self._unauthenticated.closed(connection)
-        self._counted.closed(connection)
+        self._pools.closed(connection)
 
     def hand_over(self, connection: ServedConnection, transport: asyncio.Transport, data: bytes) -> bool:
         if self._http1 is None:
@@ -275,8 +275,8 @@ class Dispatcher:
         if refusal := self._unauthenticated.refusal(call):
             # Nodes of earlier versions take this error as the signal not to reconnect at once.
             self._fail(call, (WrongCluster if call.route.is_of_peers else PermissionDenied)(refusal))
-        elif self._counted.overflow and not self._has_place(call):
-            self._fail(call, Overloaded(LIMIT, self._counted.clients_max, CONNECT_AFTER_MS))
+        elif self._pools.overflow and not self._admit_over_limit(call):
+            self._fail(call, Overloaded(LIMIT, self._pools.clients_max, CONNECT_AFTER_MS))
         elif (self._waiting > limit or len(self._calls) >= limit) and not (
             _has_priority(call) and self._waiting <= 2 * limit
         ):
@@ -284,9 +284,9 @@ class Dispatcher:
         elif begin is not None:
             begin(call)
 
-    def _has_place(self, call: Call) -> bool:
+    def _admit_over_limit(self, call: Call) -> bool:
         route: _Route = call.route
-        return self._counted.admit(call, is_of_peers=route.is_of_peers) or route.is_for_operators
+        return self._pools.admit(call, is_of_peers=route.is_of_peers) or route.is_for_operators
 
     def ended(self, call: Call) -> None:
         self._waiting -= 1
@@ -314,7 +314,7 @@ class Dispatcher:
         if served is None:
             return _refused(_UNIMPLEMENTED, f"this node has no method {path!r}")
         if served.method.client_streams:
-            return _Route(begin=partial(self._converse, *served))
+            return _Route(begin=partial(self._answer_duplex, *served))
         return _Route(partial(self._answer_in_dialect, *served))
 
     def _take_peer(self, metadata: Mapping[str, str], call: Call) -> None:
@@ -326,7 +326,7 @@ class Dispatcher:
             call.leave()
 
         call.receive, call.finished = too_early, left
-        self._work_on(call, partial(self._peers.serve, call, metadata))
+        self._start_task(call, partial(self._peers.serve, call, metadata))
 
     def serve(self, call: Call, message: bytes) -> None:
         try:
@@ -382,13 +382,13 @@ class Dispatcher:
         request = self._request(methods.SUBMIT_ONCE, call, message)
 
         def reply(answer: Answer, _weight: int) -> None:
-            # The node is in mid-turn. Send all of the turn's responses together once it ends.
+            # Called from within the node's loop iteration. Send all of its responses together afterwards.
             if not self._answers:
                 self._edge.loop.call_soon(self._answer)
             self._answers.append((call, answer))
 
         self._submissions.take(request, reply, call.caller)
-        self._calls.add(call)  # the response is sent after this turn at the earliest
+        self._calls.add(call)  # the response is sent in a later callback
 
     def _answer(self) -> None:
         answers, self._answers = self._answers, []
@@ -418,7 +418,7 @@ class Dispatcher:
                 call.reply(renewed.SerializeToString())
 
         def reply(result: int | JournalError) -> None:
-            self._edge.loop.call_soon(answer, result)  # after the node's turn
+            self._edge.loop.call_soon(answer, result)  # after the node's loop iteration
 
         self._edge.node.renew(lease, reply, call.caller)
 
@@ -433,32 +433,32 @@ class Dispatcher:
             reply = await handler(self._request(method, call, message), call.caller)
             call.reply(reply.SerializeToString())
 
-        self._work_on(call, answer)
+        self._start_task(call, answer)
 
     def _answer_in_dialect(self, method: Method, handler: Handler, call: Call, message: bytes) -> None:
         async def answer() -> None:
             reply = await handler(method.decode_request(message), call.caller)
             call.reply(reply.SerializeToString())
 
-        self._work_on(call, answer)
+        self._start_task(call, answer)
 
     def _answer_stream(self, method: Method, handler: StreamHandler, call: Call, message: bytes) -> None:
         async def answer() -> None:
             await handler(self._request(method, call, message), ResponseWriter(call))
             call.end()
 
-        self._work_on(call, answer)
+        self._start_task(call, answer)
 
-    def _converse(self, method: Method, handler: DuplexHandler, call: Call) -> None:
-        conversation = Http2BidiStream(call, method.decode_request, self._decompressor)
+    def _answer_duplex(self, method: Method, handler: DuplexHandler, call: Call) -> None:
+        stream = Http2BidiStream(call, method.decode_request, self._decompressor)
 
-        async def converse() -> None:
-            await handler(conversation)
+        async def answer() -> None:
+            await handler(stream)
             call.end()
 
-        self._work_on(call, converse)
+        self._start_task(call, answer)
 
-    def _work_on(self, call: Call, work: Callable[[], Awaitable[None]]) -> None:
+    def _start_task(self, call: Call, work: Callable[[], Awaitable[None]]) -> None:
         self._calls.add(call)
         call.work = self._edge.loop.create_task(self._run(call, work))
         call.work.add_done_callback(lambda _work: self._calls.discard(call))
@@ -483,8 +483,7 @@ class Dispatcher:
 
     def _fail(self, call: Call, error: JournalError, *, taken_in: bool = False) -> None:
         self._edge.refused(error)
-        status: int = status_of(error).value[0]
-        call.fail(status, str(error), trailers(error, taken_in=taken_in))
+        call.fail(status_of(error).value[0], str(error), trailers(error, taken_in=taken_in))
 
     def _bug(self, call: Call) -> None:
         self._edge.log.exception("rpc.bug")

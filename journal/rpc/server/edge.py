@@ -54,11 +54,9 @@ class Writer(Protocol):
     @property
     def caller(self) -> Caller:
         """The client that made the call."""
-        ...
 
     async def write(self, message: Any, /) -> None:
         """Send a message or its encoding; return when flow control allows the next one."""
-        ...
 
 
 class BidiStream(Writer, Protocol):
@@ -66,11 +64,9 @@ class BidiStream(Writer, Protocol):
 
     async def read(self) -> Any:
         """Return the next decoded message, or ``grpc.aio.EOF`` at the end of the stream."""
-        ...
 
     async def send_initial_metadata(self, metadata: Any, /) -> None:
         """Tell the client that the stream is accepted."""
-        ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -85,7 +81,7 @@ class EdgeLimits:
     """Requests of one stream that are in flight or whose replies are not yet read by the
     client; at the limit, the node stops reading the stream."""
     stream_unsent_offers_max: int = 65_536
-    """The same limit, counted in unread verdicts."""
+    """Unread verdicts of one stream; at the limit, the node stops reading the stream."""
     unsent_offers_max: int = 1_000_000
     """Unread verdicts on all streams together. Above this, streams that hold more than
     their share are failed."""
@@ -96,14 +92,14 @@ class EdgeLimits:
     grpc_connections_max: int = CONNECTIONS_MAX
     """Alias of ``direct_connections_max``. If both are set, the lower applies."""
     direct_connections_max: int = CONNECTIONS_MAX
-    """Connections to the main port and the direct port together. A further one replaces an idle one; if all
-    are busy its calls are refused. Peers and operators have reserved capacity."""
+    """Connections to ``--listen`` and ``--direct-listen`` together. A further one replaces an idle one; if
+    all are busy its calls are refused. Peers and operators have reserved capacity."""
     direct_calls_max: int = 49_152
-    """Open calls on all those connections, including abandoned calls that the node still works on."""
+    """Open calls on all connections, including abandoned calls that the node still works on."""
     direct_request_bytes_max: int = 64 * 1024 * 1024
-    """Partly received requests on all those connections."""
+    """Partly received requests on all connections."""
     direct_unread_bytes_max: int = 64 * 1024 * 1024
-    """Unread replies on all those connections; past it the slowest reader is disconnected."""
+    """Unread replies on all connections; past it the slowest reader is disconnected."""
     direct_stream_bytes_max: int = 64 * 1024 * 1024
     """Buffered stream messages: tails and scans to clients, and submissions to the node. Past it, the client
     that holds the most loses its largest stream."""
@@ -112,7 +108,7 @@ class EdgeLimits:
 
     @property
     def connections_max(self) -> int:
-        """The effective connection limit: whichever of the two settings is set, or the lower if both are."""
+        """The connection limit in effect: the lower of those of its two aliases that are set."""
         named = {self.grpc_connections_max, self.direct_connections_max} - {CONNECTIONS_MAX}
         return min(named, default=CONNECTIONS_MAX)
 
@@ -155,7 +151,7 @@ class Edge:
         self.unsent_bytes: Callable[[], int] = lambda: 0
         """Returns the bytes of responses and stream messages buffered on all connections."""
         self.direct_port = 0
-        """This node's direct port, or 0 if it has none."""
+        """The port of ``--direct-listen``, or 0. Released clients read it from the status."""
         self.audit = Audit(None)
         self.guard: Guard | None = None
         """The authorization check; None allows everything."""
@@ -170,13 +166,12 @@ class Edge:
                 f"this node belongs to cluster {cluster}, but the caller expects {_printable(expected)}"
             )
 
-    def check_history(self, said: str | bytes | None) -> None:
-        """Raise ``WrongCluster`` if the caller's witness (``journal.model.witness``) is from a history other
-        than this node's, or ``InvalidRequest`` if it is malformed. None or empty always passes."""
-        if said:
-            self.node.check_history(
-                read_witness(said if isinstance(said, str) else said.decode("utf-8", "replace"))
-            )
+    def check_history(self, history: str | bytes | None) -> None:
+        """Raise ``WrongCluster`` if the caller's saved ``history`` id (``journal.model.witness``) is from
+        another cluster or predates a restore, and ``InvalidRequest`` if it is malformed. Empty passes."""
+        if history:
+            text = history if isinstance(history, str) else history.decode("utf-8", "replace")
+            self.node.check_history(read_witness(text))
 
     def check_allowed(self, caller: Caller, method: Method, request: Any) -> None:
         """Authorize a request. Every client request passes through here, including each message
@@ -198,8 +193,8 @@ class Edge:
 
     @staticmethod
     async def read(context: BidiStream) -> Any:
-        """Return the next message of a stream, or None at its end. Raises ``InvalidRequest`` if the
-        message cannot be decoded."""
+        """Return a stream's next message, or None at its end. Raises ``InvalidRequest`` if it is
+        malformed."""
         request = await context.read()
         return None if request is grpc.aio.EOF else decoded(request)
 
@@ -242,7 +237,7 @@ class Edge:
         return result
 
     def read_in_share(self, steps_taken: int, step: Callable[[], T]) -> asyncio.Future[T]:
-        """Run the next step of a large read, within the time slice that all such reads share."""
+        """Run the next step of a large read, within the slice of loop time that all large reads share."""
 
         def checked() -> T:
             self.node.check_readable()  # it may have begun to install a snapshot

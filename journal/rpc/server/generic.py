@@ -31,13 +31,7 @@ REFLECTION = Method(
     True,
 )
 ALL = (HEALTH_CHECK, HEALTH_WATCH, REFLECTION)
-SERVICES = (
-    methods.JOURNAL,
-    methods.ADMIN,
-    methods.PEER,
-    health.SERVICE_NAME,
-    reflection.SERVICE_NAME,
-)
+SERVICES = (methods.JOURNAL, methods.ADMIN, methods.PEER, health.SERVICE_NAME, reflection.SERVICE_NAME)
 """The services listed by reflection."""
 
 
@@ -45,13 +39,13 @@ def reflection_handler(edge: Edge, services: Iterable[str]) -> Callable[[BidiStr
     """Return the handler for ``REFLECTION`` streams."""
     servicer = reflection.aio.ReflectionServicer(services)
 
-    async def reflect(conversation: BidiStream) -> None:
+    async def reflect(stream: BidiStream) -> None:
         async def requests() -> AsyncIterator[Any]:
-            while (request := await edge.read(conversation)) is not None:
-                edge.check_allowed(conversation.caller, REFLECTION, request)
+            while (request := await edge.read(stream)) is not None:
+                edge.check_allowed(stream.caller, REFLECTION, request)
                 yield request
 
         async for reply in servicer.ServerReflectionInfo(requests(), None):
-            await conversation.write(reply)
+            await stream.write(reply)
 
     return reflect

@@ -88,13 +88,14 @@ class IdentityService:
             return pb.TrustedReply(trusted=self._registrar.trusted(self._authorities()))
         if request.certificate:
             self._registrar.read(request.certificate, caller.serial)
-            self._list(request.certificate)
+            self._queue_for_recording(request.certificate)
         # The caller stops trusting any CA missing from this response, so it must not be a stale read.
         await self._edge.barrier(journal_pb2.CONSISTENCY_LINEARIZABLE, 0)
         await self._advance_rotation()
         authorities = self._authorities()
         reply = pb.TrustedReply(
-            trusted=self._registrar.trusted(authorities), renew=self._is_due(who, caller.serial, authorities)
+            trusted=self._registrar.trusted(authorities),
+            renew=self._must_renew(who, caller.serial, authorities),
         )
         if who.role is Role.NODE and authorities.is_rotating:
             reply.authorities.extend(self._registrar.node_keys()[0])
@@ -103,14 +104,14 @@ class IdentityService:
                 reply.sealing = self._registrar.node_keys()[1]
         return reply
 
-    def _list(self, certificate: bytes) -> None:
+    def _queue_for_recording(self, certificate: bytes) -> None:
         """Queue a certificate to be recorded in the journal once there is a leader."""
         try:
             self._registrar.keyring.note_issued(certificate)
         except OSError as error:
             raise Unavailable(f"the certificate cannot be stored: {error}") from None
 
-    def _is_due(self, who: Identity, serial: int, authorities: Authorities) -> bool:
+    def _must_renew(self, who: Identity, serial: int, authorities: Authorities) -> bool:
         """Return whether the caller must renew: its certificate is from an old CA or not in the journal."""
         is_node = who.role is Role.NODE
         if is_node and not authorities.is_rotating:
@@ -140,11 +141,11 @@ class IdentityService:
         local_token = self._registrar.keyring.token(digest)
         if local_token is not None:  # created by `synod init`; there may be no quorum yet
             self._check(local_token, key_digest)
-            who = self._named(local_token.name, local_token.role)
+            who = self._identity_for(local_token.name, local_token.role)
             self._check_not_revoked(who, local_token)
             certificate, issued = self._grant(who, request.public_key, local_token, caller, above=0)
             if who.role is not Role.NODE:  # the journal knows its members anyway
-                self._list(certificate)
+                self._queue_for_recording(certificate)
             self._registrar.keyring.keep_token(digest, local_token._replace(used_by=key_digest))
             return self._granted("joined", caller, who, certificate, issued)
         await self._edge.barrier(journal_pb2.CONSISTENCY_LINEARIZABLE, 0)
@@ -155,10 +156,10 @@ class IdentityService:
             )
         token = read_token(record.value)
         self._check(token, key_digest)
-        who = self._named(token.name or request.name or os.urandom(4).hex(), token.role)
+        who = self._identity_for(token.name or request.name or os.urandom(4).hex(), token.role)
         self._check_not_revoked(who, token)
         prior = self._node.space.get(issued_key(who.short), None)
-        # A balancer's holds are stored under its name, so it may reuse the name after a restore. An agent's
+        # A balancer's records are stored under its name, so it may reuse that after a restore. An agent's
         # name grants access to its tasks' secrets, so the token must specify it.
         is_free = prior is None or (who.role is Role.BALANCER and read_issued(prior.value).before_restore)
         if not is_free and not token.name:
@@ -166,7 +167,7 @@ class IdentityService:
                 f"{who.short} exists already. To reuse that identity, the token must name it: `synod token"
                 f" create {who.role} --name {who.name}`"
             )
-        certificate, issued = self._grant(who, request.public_key, token, caller, self._newest(who))
+        certificate, issued = self._grant(who, request.public_key, token, caller, self._highest_serial(who))
         await self._offer(
             f"{who.short} joins",
             Put(token_key(digest), token._replace(name=who.name, used_by=key_digest).pack()),
@@ -185,13 +186,13 @@ class IdentityService:
             raise PermissionDenied(f"{why}. Create another with `synod token create {token.role}`")
 
     def _check_not_revoked(self, who: Identity, token: Token) -> None:
-        """Allow a used token to be retried, as a response may be lost, but not to undo a revocation."""
+        """Reject a reused join token if its identity was revoked; otherwise it may follow a lost response."""
         below = revoked_below(self._read(revoked_key(who.short)))
         issued = self._read(issued_key(who.short))
         if token.used_by and below > (read_issued(issued).serial if issued else 0):
             raise PermissionDenied(f"{who.short} was revoked: it needs a new join token")
 
-    def _named(self, name: str, role: str) -> Identity:
+    def _identity_for(self, name: str, role: str) -> Identity:
         try:
             return identity(self._node.config.cluster, role, name)
         except IdentityInvalid as error:
@@ -216,7 +217,7 @@ class IdentityService:
         hosts, authority = self._registrar.read(request.certificate, caller.serial)
         if is_revoked(self._read, who, caller.serial):
             raise PermissionDenied(f"the certificate of {who.short} was revoked")
-        above = max(self._newest(who), caller.serial)
+        above = max(self._highest_serial(who), caller.serial)
         certificate, issued = self._registrar.grant(
             who, request.public_key, hosts, self._authorities(), above
         )
@@ -225,9 +226,7 @@ class IdentityService:
         await self._offer(
             f"{who.short} renews",
             self._record_issued(who, noted),
-            expect=(
-                self._unchanged(revoked_key(who.short)),
-            ),  # otherwise a concurrent revocation would miss this certificate
+            expect=(self._unchanged(revoked_key(who.short)),),  # or a concurrent revocation would miss it
         )
         await self._advance_rotation()
         return self._granted("renewed", caller, who, certificate, issued)
@@ -260,10 +259,10 @@ class IdentityService:
         await self._edge.barrier(journal_pb2.CONSISTENCY_LINEARIZABLE, 0)
         authorities = self._authorities()
         if request.step == pb.RotateRequest.STEP_BEGIN and self._may_begin(authorities):
-            await self._begin(authorities, caller)
+            await self._begin_rotation(authorities, caller)
         elif request.step == pb.RotateRequest.STEP_FINISH and authorities.is_rotating:
-            await self._finish(authorities)
-        await self._take_steps()
+            await self._finish_rotation(authorities)
+        await self._take_rotation_steps()
         authorities = self._authorities()
         return pb.RotateReply(
             trusted=[fingerprint_of(pem) for pem in self._registrar.trusted(authorities)],
@@ -278,7 +277,7 @@ class IdentityService:
         newest = fingerprint_of(authorities.trusted[-1].encode())
         return not authorities.signs and newest not in self._registrar.keyring.authorities()
 
-    async def _begin(self, authorities: Authorities, caller: Caller) -> None:
+    async def _begin_rotation(self, authorities: Authorities, caller: Caller) -> None:
         """Create a new CA. Its key is on this node's disk before the journal refers to it."""
         old = self._registrar.signer(Role.OPERATOR, authorities)
         new = Authority.new(self._node.config.cluster, before=old)
@@ -287,14 +286,14 @@ class IdentityService:
         await self._put_authorities(both, f"{caller} rotates the authority")
         self._edge.audit.write("rotation", caller, authority=new.fingerprint)
 
-    async def _finish(self, authorities: Authorities) -> None:
-        """Revoke the identities that have not renewed."""
+    async def _finish_rotation(self, authorities: Authorities) -> None:
+        """Force a CA rotation to finish, by revoking the identities that have not renewed."""
         late = self._waits_for(authorities)
         if not authorities.signs:
             raise ChangeRefused(f"the new CA cannot issue certificates yet: waiting for {', '.join(late)}")
         for start in range(0, len(late), _PAGE_KEYS):
             revoked = [
-                Put(revoked_key(who), pack_revoked(max(new_serial(), self._newest_of(who) + 1)))
+                Put(revoked_key(who), pack_revoked(max(new_serial(), self._highest_serial_of(who) + 1)))
                 for who in late[start : start + _PAGE_KEYS]
             ]
             await self._offer("not renewed in time", *revoked)
@@ -302,15 +301,13 @@ class IdentityService:
     async def _advance_rotation(self) -> None:
         """On the leader, advance a rotation in progress, as a side effect of serving a call."""
         if self._leads and time.monotonic() >= self._next_advance_at:
-            await self._take_steps()
+            await self._take_rotation_steps()
 
-    async def _take_steps(self) -> None:
+    async def _take_rotation_steps(self) -> None:
         """Advance a rotation through every step that no longer waits for any identity."""
         while (authorities := self._authorities()).is_rotating:
             if awaited := self._waits_for(authorities):
-                if (
-                    len(awaited) > AWAITED_MANY
-                ):  # each of them will call, and listing them reads all identities
+                if len(awaited) > AWAITED_MANY:  # each will call, and listing them reads all identities
                     self._next_advance_at = time.monotonic() + AWAITED_PAUSE_S
                 return
             try:
@@ -349,11 +346,11 @@ class IdentityService:
         record = self._node.space.get(key, None)
         return key, 0 if record is None else record.mod
 
-    def _newest(self, who: Identity) -> int:
+    def _highest_serial(self, who: Identity) -> int:
         """Return the highest serial that a new certificate must be above."""
-        return self._newest_of(who.short)
+        return self._highest_serial_of(who.short)
 
-    def _newest_of(self, who: str) -> int:
+    def _highest_serial_of(self, who: str) -> int:
         issued = self._read(issued_key(who))
         return max(revoked_below(self._read(revoked_key(who))), read_issued(issued).serial if issued else 0)
 

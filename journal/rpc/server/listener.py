@@ -1,12 +1,12 @@
-"""Admission of connections to a node's ports. The first byte selects plaintext or TLS.
+"""Admission of connections to a node. On a built-in port, the first byte selects plaintext or TLS.
 
 A connection that is not yet authenticated costs the node little. It has a few seconds; the number of such
 connections is capped, and the oldest is dropped for a new one; and each loop iteration runs only one step of
 one TLS handshake. New handshakes start last in, first out: under overload, a FIFO queue would make every
 caller wait until it has timed out.
 
-Fleet clients announce that their handshake can be deferred. Only they are paced (``pacing``), so they neither
-use up the cap nor queue ahead of a peer, whatever its release.
+Agents and other low-traffic clients announce that their handshake can be deferred. Only they are paced
+(``pacing``), so they neither use up the cap nor queue ahead of a peer, whatever its release.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from journal.util.open_files import allowed
 PENDING_TIMEOUT_S = 5.0
 """Time limit for a new connection to send its first byte and to finish an unpaced handshake."""
 PENDING_MAX, PENDING_SHARE = 512, 1 / 8
-"""Cap on connections in that phase."""
+"""Cap on new connections that have not yet sent their first byte or finished their TLS handshake."""
 REFUSALS_LOGGED_MAX, REFUSALS_LOGGED_S = 60, 60.0
 """Rate limit for logging refused callers: lines per interval, each about a different host."""
 
@@ -47,12 +47,7 @@ _HANDSHAKE = 0x16
 class Listener:
     """Admission control and handshake scheduling for all ports of one node."""
 
-    def __init__(
-        self,
-        access: Access,
-        edge: Edge,
-        is_revoked: Callable[[Caller], bool],
-    ) -> None:
+    def __init__(self, access: Access, edge: Edge, is_revoked: Callable[[Caller], bool]) -> None:
         self._access = access
         self._context = access.credentials.server_context()
         self._own_credentials = Credentials(access.credentials.folder)  # they are not thread-safe
@@ -69,7 +64,7 @@ class Listener:
         self._queues = deque((self._first_steps, self._steps, self._paced_steps))
         self._pacing = Pacing(allowed(HANDSHAKES_MAX, HANDSHAKES_SHARE))
         self._is_due = False
-        self._trouble = ""
+        self._logged_error = ""
         self._logged: set[str] = set()
         self._logged_since = 0.0
 
@@ -90,15 +85,15 @@ class Listener:
         """Return the TLS context for the newest usable certificate."""
         try:
             self._context = self._access.credentials.server_context()
-            self._trouble = ""
+            self._logged_error = ""
         except CredentialsUnusable as error:
-            if str(error) != self._trouble:
+            if str(error) != self._logged_error:
                 self._log.error("identity.unusable", reason=str(error), action="keeping the previous one")
-            self._trouble = str(error)
+            self._logged_error = str(error)
         return self._context
 
     def pem_files(self) -> PemFiles:
-        """Like ``context``, for grpcio's server, which calls this from its own thread."""
+        """Return the newest usable certificate files. grpcio's server calls this from its own thread."""
         with suppress(CredentialsUnusable):  # ``context`` logs it
             self._pem_files = self._own_credentials.pem_files()
         return self._pem_files
@@ -122,30 +117,30 @@ class Listener:
 
     # -- pending connections ----------------------------------------------------------------------
 
-    def enter(self, entering: PendingConnection) -> None:
+    def enter(self, pending: PendingConnection) -> None:
         """Register a new connection, dropping the oldest pending one if the cap is reached."""
         if len(self._pending) >= allowed(PENDING_MAX, PENDING_SHARE):
             self._counters.limits_hit["entering_max"] += 1
             next(iter(self._pending)).give_up()
-        self._pending[entering] = None
+        self._pending[pending] = None
 
-    def admit(self, entering: PendingConnection) -> float:
+    def admit(self, pending: PendingConnection) -> float:
         """Return 0 if a deferrable handshake may begin, or else the delay after which to try again."""
-        delay_s = self._pacing.admit(entering, time.monotonic())
+        delay_s = self._pacing.admit(pending, time.monotonic())
         if delay_s:
             self._counters.limits_hit["handshakes_max"] += 1
             self._edge.node.parts.leases.note_deferred()
         return delay_s
 
-    def left(self, entering: PendingConnection, *, is_authenticated: bool) -> None:
+    def left(self, pending: PendingConnection, *, is_authenticated: bool) -> None:
         """Unregister a pending connection that has been admitted or closed."""
-        self._pending.pop(entering, None)
-        self._pacing.finished(entering, time.monotonic(), is_authenticated=is_authenticated)
+        self._pending.pop(pending, None)
+        self._pacing.finished(pending, time.monotonic(), is_authenticated=is_authenticated)
 
     def close(self) -> None:
         """Abort all pending connections and their handshakes."""
-        for entering in list(self._pending):
-            entering.give_up()
+        for pending in list(self._pending):
+            pending.give_up()
         for queue in self._queues:
             queue.clear()
 
@@ -154,12 +149,12 @@ class Listener:
         (self._first_steps if is_first else self._steps).append(step)
         self._schedule_next()
 
-    def paced_turn(self, entering: PendingConnection, step: Callable[[], None]) -> None:
-        """Like ``turn``, for a handshake admitted by pacing. These are few, so they are served in order."""
+    def paced_turn(self, pending: PendingConnection, step: Callable[[], None]) -> None:
+        """Queue a step of a deferrable handshake that was admitted. These are few, so they run in order."""
 
         def answer() -> None:
             step()
-            self._pacing.answered(entering, time.monotonic())
+            self._pacing.answered(pending, time.monotonic())
 
         self._paced_steps.append(answer)
         self._schedule_next()
@@ -170,7 +165,7 @@ class Listener:
             asyncio.get_running_loop().call_soon(self._next)
 
     def _next(self) -> None:
-        """Run one step. The queues are served round-robin, so none starves."""
+        """Run one TLS handshake step. The queues are served round-robin, so none starves."""
         self._is_due = False
         for queue in tuple(self._queues):
             self._queues.rotate(-1)
@@ -202,11 +197,11 @@ class PendingConnection(asyncio.Protocol):
         protocol: asyncio.Protocol = self._protocol
         if data[0] == _HANDSHAKE:
             is_paced = is_deferrable(data)
-            if is_paced and not self._ask_admission():
+            if is_paced and not self._request_admission():
                 return
-            turn = partial(self._listener.paced_turn, self) if is_paced else self._turn
-            seal = TlsSession(self._listener.context())
-            protocol = TlsTransport(seal, protocol, partial(self._handshake_done, seal), turn)
+            schedule = partial(self._listener.paced_turn, self) if is_paced else self._queue_step
+            session = TlsSession(self._listener.context())
+            protocol = TlsTransport(session, protocol, partial(self._handshake_done, session), schedule)
         else:
             self._leave()
         self._transport.set_protocol(protocol)
@@ -214,7 +209,7 @@ class PendingConnection(asyncio.Protocol):
         if not self._transport.is_closing():
             protocol.data_received(data)
 
-    def _ask_admission(self) -> bool:
+    def _request_admission(self) -> bool:
         """Return whether the handshake may begin; if not, tell the client when to come back."""
         assert self._transport is not None and self._timer is not None
         if delay_s := self._listener.admit(self):
@@ -226,12 +221,12 @@ class PendingConnection(asyncio.Protocol):
         self._timer = asyncio.get_running_loop().call_later(HANDSHAKE_S, self.give_up)
         return True
 
-    def _turn(self, step: Callable[[], None]) -> None:
+    def _queue_step(self, step: Callable[[], None]) -> None:
         self._listener.turn(step, is_first=not self._has_begun)
         self._has_begun = True
 
-    def _handshake_done(self, seal: TlsSession, error: Exception | None) -> None:
-        self._leave(is_authenticated=error is None and bool(seal.tls.getpeercert(binary_form=True)))
+    def _handshake_done(self, session: TlsSession, error: Exception | None) -> None:
+        self._leave(is_authenticated=error is None and bool(session.tls.getpeercert(binary_form=True)))
         if isinstance(error, ssl.SSLError) and self._transport is not None:
             caller = caller_of(self._transport.get_extra_info("peername"), None)
             self._listener.log_refusal(caller, _describe(error))

@@ -31,8 +31,8 @@ class Revocations:
         self._disconnect = disconnect
         self._due: asyncio.TimerHandle | None = None
         self._not_before = 0.0
-        self._looked_at = edge.node.space.revision
-        edge.node.tails.mentions[REVOKED] = self._noted
+        self._checked_revision = edge.node.space.revision
+        edge.node.tails.mentions[REVOKED] = self._schedule_check
         transport.exclude(self.is_caller_revoked)
 
     def close(self) -> None:
@@ -41,25 +41,24 @@ class Revocations:
             self._due.cancel()
 
     def is_caller_revoked(self, caller: Caller) -> bool:
-        """Return whether a caller's certificate has been revoked."""
         return caller.identity is not None and is_revoked(self._read, caller.identity, caller.serial)
 
     def _read(self, key: bytes) -> bytes | None:
         record = self._edge.node.space.get(key)
         return record.value if record is not None else None
 
-    def _noted(self) -> None:
+    def _schedule_check(self) -> None:
         if self._due is None:
-            self._due = self._edge.loop.call_at(self._not_before, self._end)  # not within the node's turn
+            # Deferred, because the node calls this from within its loop.
+            self._due = self._edge.loop.call_at(self._not_before, self._disconnect_revoked)
 
-    def _end(self) -> None:
+    def _disconnect_revoked(self) -> None:
         self._due, self._not_before = None, self._edge.loop.time() + PAUSE_S
         space = self._edge.node.space
-        since, self._looked_at = self._looked_at, space.revision
+        since, self._checked_revision = self._checked_revision, space.revision
         if space.is_unchanged([prefix_range(REVOKED)], since):  # each renewal has a condition on such a key
             return
         self._transport.exclude(self.is_caller_revoked)
         # Not PermissionDenied, which guarantees that nothing happened: an offer may already be in flight.
-        self._disconnect(
-            self.is_caller_revoked, Unavailable("the certificate of this connection was revoked")
-        )
+        error = Unavailable("the certificate of this connection was revoked")
+        self._disconnect(self.is_caller_revoked, error)

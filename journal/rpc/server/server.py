@@ -99,9 +99,7 @@ class Server:
         self.edge = Edge(node, limits or EdgeLimits(), log)
         self._access = access
         folder = access.credentials.folder if access is not None else None
-        self._registrar = (
-            Registrar(folder, certificate_life) if folder is not None and Keyring(folder).is_there else None
-        )
+        self._registrar = Registrar(folder, certificate_life) if folder and Keyring(folder).is_there else None
         self._revocations: Revocations | None = None
         self._health = Health(("", methods.JOURNAL, methods.ADMIN), self._health_of)
         self._direct_listen = direct_listen
@@ -172,9 +170,8 @@ class Server:
             "rpc.listening", listen=self._listen, port=self.port, tls=str(self.tls), transport=transport
         )
         if transport == GRPCIO:
-            where = (
-                f"served only at {self._direct_listen}" if self._direct_listen else "needs --direct-listen"
-            )
+            direct = self._direct_listen
+            where = f"served only at {direct}" if direct else "needs --direct-listen"
             self._log.info("rpc.grpcio_lacks", what=_lacking_in_grpcio(self.tls), where=where)
 
     async def _serve(self, port: Port, listen: str) -> int:
@@ -192,10 +189,8 @@ class Server:
 
     @property
     def plain_callers(self) -> int:
-        """The number of connections that requiring TLS would break; 0 if TLS is not configured."""
-        return (
-            self._dispatcher.plain_callers if self._dispatcher is not None and self._access is not None else 0
-        )
+        """The number of plaintext connections, which requiring TLS would break; 0 if the node has no TLS."""
+        return self._dispatcher.plain_callers if self._dispatcher and self._access else 0
 
     def disconnect(self, chosen: Callable[[Caller], bool], error: JournalError) -> None:
         """Close the connections of the callers that match ``chosen``, failing their calls with ``error``."""
@@ -240,13 +235,13 @@ def check_transport(transport: str, tls: Tls, direct_listen: str) -> None:
 
 
 def _lacking_in_grpcio(tls: Tls) -> str:
-    """Name what a node serves in this TLS mode, but grpcio's server cannot."""
+    """List the features of a node in this TLS mode that grpcio's server cannot provide."""
     joining = "callers that join with a token, and etcd's JSON gateway"
     return {Tls.OFF: "etcd's JSON gateway", Tls.LOCAL: f"plaintext callers, {joining}"}.get(tls, joining)
 
 
 def _unary_handlers(service: Service, vault: VaultService) -> dict[Method, Handler]:
-    """Return the handlers of the unary methods, except SubmitOnce, for both ports."""
+    """Return the handlers of the unary Journal, Admin and Vault methods that need no special routing."""
     return {
         methods.GET: service.get,
         methods.SCAN: service.scan,
@@ -254,8 +249,6 @@ def _unary_handlers(service: Service, vault: VaultService) -> dict[Method, Handl
         methods.LEASE_REVOKE: service.lease_revoke,
         methods.LEASE_INFO: service.lease_info,
         methods.OUTCOME: service.outcome,
-        methods.STATUS: service.status,
-        methods.ADMIN_STATUS: service.status,
         methods.TRANSFER_LEADERSHIP: service.transfer_leadership,
         methods.COMPACT: service.compact,
         methods.CHANGE_MEMBERS: service.change_members,

@@ -55,7 +55,7 @@ _TURNS_BETWEEN_PARTS = 5
 """Loop iterations to yield between two parts of a scan: as many as an offer needs to pass through a node. An
 offer that arrives during a scan thus waits for one part, not for all of them."""
 
-_OF_PEERS = [field.name for field in fields(PeerStatus)]
+_PEER_FIELDS = [field.name for field in fields(PeerStatus)]
 _RANDOM = random.SystemRandom()
 
 
@@ -81,7 +81,7 @@ class Service:
             raise InvalidRequest("keys", f"{len(request.keys)} is over scan_keys_max={limits.scan_keys_max}")
         check_keys("keys", request.keys, KEY_BYTES_MAX)
         at = Revision(request.at) if request.HasField("at") else None
-        await self._fresh(at, request.consistency, request.at_least)
+        await self._await_barrier(at, request.consistency, request.at_least)
         if len(request.keys) <= _FEW_KEYS:
             return self._get(request, at)
         return await self._edge.read_in_share(0, partial(self._get, request, at))
@@ -134,14 +134,14 @@ class Service:
                     await asyncio.sleep(0)
         finally:
             if sending is not None:
-                await _over(sending)
+                await _wait_for_write(sending)
         assert sending is not None
         await sending
 
     async def _begin_scan(self, request: pb.ScanRequest) -> Iterator[_ScanPart]:
         check_range("range", request.range.start, request.range.end, KEY_BYTES_MAX)
         at = Revision(request.at) if request.HasField("at") else None
-        await self._fresh(at, request.consistency, request.at_least)
+        await self._await_barrier(at, request.consistency, request.at_least)
         return self._scan(request, at)
 
     def _scan(self, request: pb.ScanRequest, at: Revision | None) -> Iterator[_ScanPart]:
@@ -173,7 +173,7 @@ class Service:
             )
         return reply
 
-    async def _fresh(self, at: Revision | None, consistency: pb.Consistency, at_least: int) -> None:
+    async def _await_barrier(self, at: Revision | None, consistency: pb.Consistency, at_least: int) -> None:
         """Wait for the read barrier, unless ``at`` is a revision that this node has: those are immutable."""
         if at is None or at > self._node.space.revision:
             await self._edge.barrier(consistency, at_least)
@@ -255,7 +255,6 @@ class Service:
         )
 
     async def lease_keep_alive(self, context: BidiStream) -> None:
-        """Serve one LeaseKeepAlive stream."""
 
         def take(
             request: pb.LeaseKeepAliveRequest, reply: Callable[[pb.LeaseKeepAliveReply, int], None]
@@ -307,7 +306,7 @@ class Service:
             health=status.health,
             pid=os.getpid(),
             peers=[
-                pb.PeerStatus(**{name: getattr(peer, name) for name in _OF_PEERS}) for peer in status.peers
+                pb.PeerStatus(**{name: getattr(peer, name) for name in _PEER_FIELDS}) for peer in status.peers
             ],
             disk_free_bytes=status.disk_free_bytes,
             direct_port=self._edge.direct_port,
@@ -372,10 +371,7 @@ class Service:
         space = self._node.space
         slot = Slot(request.slot or space.applied)
         return admin_pb2.ChainReply(
-            slot=slot,
-            chain=space.slots.chain_at(slot) or b"",
-            applied=space.applied,
-            revision=space.revision,
+            slot=slot, chain=space.slots.chain_at(slot) or b"", applied=space.applied, revision=space.revision
         )
 
     async def read_snapshot(
@@ -400,7 +396,7 @@ def _new_lease(caller: Caller) -> int:
     return _RANDOM.getrandbits(LEASE_ID_BITS) | 1
 
 
-async def _over(sending: asyncio.Future[None]) -> None:
+async def _wait_for_write(sending: asyncio.Future[None]) -> None:
     """Wait for a write to succeed or fail: the call must not be ended before that."""
     await asyncio.wait([sending])
     if not sending.cancelled():

@@ -23,13 +23,13 @@ from journal.security.identity import Identity
 from journal.security.policy import Caller
 
 _REPLY_OFFERS_MAX = 4_096
-_BYTES_A_WEIGHT = 128
+_BYTES_PER_WEIGHT = 128
 _RECEIPT_VALUES_BYTES_MAX = 64 * 1024
 _RANDOM = SystemRandom()
 
 
 class Answer(NamedTuple):
-    """The result of one request, before it is encoded."""
+    """The verdicts or the error for one Submit request, before they are encoded."""
 
     id: int
     packed: bool
@@ -46,10 +46,10 @@ def _weight(result: list[Verdict] | JournalError, packed: bool, values: bool) ->
         return len(result)
     # A typed receipt contains its key and the winning offer's label twice: as fields and in its message.
     size = sum(2 * (len(item.key) + len(item.label)) for item in result if isinstance(item, Rejected))
-    return len(result) + (size + values * _RECEIPT_VALUES_BYTES_MAX) // _BYTES_A_WEIGHT
+    return len(result) + (size + values * _RECEIPT_VALUES_BYTES_MAX) // _BYTES_PER_WEIGHT
 
 
-def _name(batch: pb.Batch, who: Identity) -> None:
+def _assign_client_id(batch: pb.Batch, who: Identity) -> None:
     """Give an anonymous batch a single-use client id, so that its commits identify the caller."""
     batch.client, batch.acked, batch.base = who.new_client(_RANDOM), 0, 0
     for sequence, offer in enumerate(batch.offers):
@@ -63,7 +63,6 @@ class Submissions:
         self._edge = edge
 
     async def stream(self, context: BidiStream) -> None:
-        """Serve one Submit stream."""
 
         def take(request: pb.SubmitRequest, reply: Callable[[Answer, int], None]) -> None:
             try:
@@ -102,12 +101,11 @@ class Submissions:
             return request.packed
         if form == "batch":
             if caller.identity is not None and not request.batch.client:
-                _name(request.batch, caller.identity)
+                _assign_client_id(request.batch, caller.identity)
             return pack_typed_batch(request.batch, self._edge.node.space.revision)
         raise InvalidRequest("form", "must be packed or batch")
 
     def result(self, answer: Answer) -> pb.SubmitResult:
-        """Convert a result to its protobuf message."""
         result = answer.result
         if isinstance(result, JournalError):
             self._edge.refused(result)

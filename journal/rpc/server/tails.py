@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 PREFIXES_MAX = 1_000
 PROGRESS_MS_MIN = 100
 PROGRESS_DELAY_S = 0.02
-"""Delay of the progress message for commits that a tail's filter hid, if there are few tails."""
+"""Delay before a filtered tail is told that the revision has advanced without it, if there are few tails."""
 PROGRESS_PER_S_MAX = 2_000
 """Rate limit for progress messages over all tails, so with many tails each gets them less often. They cost
 the node as much as messages with commits."""
@@ -45,16 +45,16 @@ SILENCE_S_MAX = 3.0
 """Longest gap between a tail's messages, however many tails exist, unless its client asks for a longer one. A
 client that receives nothing eventually considers the node dead (``ClientConfig.tail_silence_max_s``)."""
 QUEUED_SILENCE_S = 1.0
-"""Delay of a queued tail's first empty message. Even a quiet client expects one within seconds."""
+"""A tail that waits this long for read time is sent an empty message, so that no client times out."""
 BEHIND_MIN, BEHIND_READ_BYTES = 100, 32 * 1024
-"""A quiet tail this many revisions behind skips to its own changes, and reads this many bytes per step."""
+"""A low-traffic tail this many revisions behind reads only its own keys' changes, this many bytes a step."""
 _ENCODED_CHUNKS_MAX = 64
 _ENCODED_BYTES_MAX = 8 * 1024 * 1024
-"""Total size of the cached chunks. Large ones must fit: after any delay all tails need the same large chunk,
-and if each encoded it again, the next delay and the next chunk would be larger still."""
+"""Size of the cache of encoded runs of commits. Large runs must fit: after a delay all tails need the same
+one, and if each encoded it again, the next delay and the next run would be larger still."""
 _REUSE_BYTES_MIN = 64 * 1024
-"""A cached chunk of this size is sent even if more has been committed since. Otherwise tails that are served
-in different slices would each end their chunks elsewhere, and share none."""
+"""A cached run of commits of this size is sent even if more has been committed since. Otherwise tails that
+are served at different times would each end their runs elsewhere, and share none."""
 _SNAPSHOT_KEYS = 500
 
 
@@ -66,7 +66,7 @@ class Piece(NamedTuple):
 
 
 class _Encoded(NamedTuple):
-    """A chunk up to revision ``last``. It has no pieces if the filter lets nothing through."""
+    """A run of commits up to revision ``last``, encoded as messages; none if the tail's filter hides all."""
 
     last: Revision
     pieces: list[Piece]
@@ -84,7 +84,7 @@ def _form_of(request: pb.TailRequest) -> _Form:
 
 
 class Tails:
-    """Serves Tail."""
+    """Serves the Tail RPC, which streams commits to clients."""
 
     def __init__(self, edge: Edge, heartbeats: Heartbeats | None = None) -> None:
         self._edge = edge
@@ -93,7 +93,7 @@ class Tails:
         """Cache of encoded chunks, keyed by first revision, filter and form."""
         self._encoded_bytes = 0
         self._progress = _ProgressScheduler(edge)
-        edge.closing.add_done_callback(lambda _closing: self._progress.ring_all())
+        edge.closing.add_done_callback(lambda _closing: self._progress.wake_all())
 
     async def stream(self, request: pb.TailRequest, writer: Writer) -> None:
         """Serve one tail until it is cancelled or fails."""
@@ -119,7 +119,7 @@ class Tails:
             await edge.barrier(request.consistency, request.at_least)
             after = await self._snapshot(wanted, progress_s, writer)
         waiter = _TailWaiter(edge.loop, after)
-        watch = node.tails.watch(wanted, waiter.ring, after)
+        watch = node.tails.watch(wanted, waiter.wake, after)
         self._progress.join(waiter, is_quiet=request.quiet)
         try:
             await self._follow(request, watch, waiter, progress_s, writer)
@@ -137,42 +137,42 @@ class Tails:
                 share = edge.shares.for_reader(hub, watch.first)
                 reading = share.submit(watch.first, partial(self._read, request, watch, share))
                 if not reading.done():
-                    empty = partial(self._header, waiter.told, waiter.told)
+                    empty = partial(self._header, waiter.sent, waiter.sent)
                     await self._await_share(reading, empty, progress_s, writer)
                 try:
                     read_to, pieces, _size = reading.result()
                 except RevisionCompacted:
                     if request.snapshot != pb.SNAPSHOT_MODE_IF_COMPACTED:
                         raise
-                    waiter.told = await self._snapshot(watch.interest, progress_s, writer)
-                    hub.advance(watch, waiter.told)
+                    waiter.sent = await self._snapshot(watch.interest, progress_s, writer)
+                    hub.advance(watch, waiter.sent)
                     watch.delivered()
                     continue
                 for last, body in pieces:
-                    message = self._header(waiter.told, last) + body
-                    self._progress.told(waiter, last)
+                    message = self._header(waiter.sent, last) + body
+                    self._progress.note_sent(waiter, last)
                     await writer.write(message)
-                if not pieces and waiter.told < read_to and waiter.has_waited:
-                    message = self._header(waiter.told, read_to)
-                    self._progress.told(waiter, read_to)
+                if not pieces and waiter.sent < read_to and waiter.has_waited:
+                    message = self._header(waiter.sent, read_to)
+                    self._progress.note_sent(waiter, read_to)
                     await writer.write(message)
                 elif not pieces:  # nothing matched, and this may repeat for long: yield to other tasks
-                    waiter.is_due = waiter.is_due or waiter.told < read_to
+                    waiter.is_due = waiter.is_due or waiter.sent < read_to
                     await asyncio.sleep(0)
                 watch.delivered()
                 continue
             # Up to the present revision there is nothing more for this tail.
             edge.node.check_following()
-            if waiter.is_due or not await waiter.rung(self._progress.timeout_s(progress_s)):
+            if waiter.is_due or not await waiter.wait(self._progress.timeout_s(progress_s)):
                 if watch.first is not None:
                     continue
-                message = self._header(waiter.told, space.revision)
-                self._progress.told(waiter, space.revision)
+                message = self._header(waiter.sent, space.revision)
+                self._progress.note_sent(waiter, space.revision)
                 await writer.write(message)
         raise edge.stopping()
 
     def _read(self, request: pb.TailRequest, watch: Watch, share: Share) -> _Encoded:
-        """Take a tail's next chunk."""
+        """Read and encode the next run of commits for a tail."""
         node, first, wanted, form = self._edge.node, watch.first, watch.interest, _form_of(request)
         hub, bytes_max = node.tails, node.config.limits.tail_message_bytes_max
         assert first is not None
@@ -219,7 +219,7 @@ class Tails:
         return encoded
 
     async def _snapshot(self, wanted: Interest, progress_s: float, writer: Writer) -> Revision:
-        """Send a snapshot of the matching keys, page by page at the current revision, and return that."""
+        """Send the matching keys at the current revision, page by page, and return that revision."""
         revision = self._edge.node.tails.revision
         begin = True
 
@@ -247,11 +247,11 @@ class Tails:
         items, following = space.scan(start, end, revision, _SNAPSHOT_KEYS, limits.scan_bytes_max)
         return pb.SnapshotPage(records=[pack_record(key, record) for key, record in items]), following
 
-    def _header(self, told: Revision, last: Revision) -> bytes:
-        """Encode the header of a message that covers the revisions in (``told``, ``last``]. Encoded commits
+    def _header(self, sent: Revision, last: Revision) -> bytes:
+        """Encode the header of a message that covers the revisions in (``sent``, ``last``]. Encoded commits
         may be appended, since protobuf merges concatenated messages."""
         node = self._edge.node
-        message = pb.TailMessage(first=told + 1, last=last, current=node.space.revision, history=node.history)
+        message = pb.TailMessage(first=sent + 1, last=last, current=node.space.revision, history=node.history)
         return message.SerializeToString()
 
 
@@ -354,45 +354,45 @@ def pack_commits(batch: list[tuple[Commit, list[Change]]]) -> bytes:
 class _TailWaiter:
     """One tail's progress and wake-up signal: for a matching commit, a due progress message, or shutdown."""
 
-    __slots__ = ("_loop", "_rung", "_told_at", "is_due", "told")
+    __slots__ = ("_loop", "_sent_at", "_wakeup", "is_due", "sent")
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, told: Revision) -> None:
-        self.told = told
+    def __init__(self, loop: asyncio.AbstractEventLoop, sent: Revision) -> None:
+        self.sent = sent
         """The revision up to which the client knows that it has everything."""
         self.is_due = True
         """True if a progress message is due. Initially true, so a new client gets a message at once."""
         self._loop = loop
-        self._told_at = 0.0
-        self._rung: asyncio.Future[bool] | None = None
+        self._sent_at = 0.0
+        self._wakeup: asyncio.Future[bool] | None = None
 
-    def tell(self, last: Revision) -> None:
+    def note_sent(self, last: Revision) -> None:
         """Record that a message covering the revisions up to ``last`` is being sent."""
-        self.told, self.is_due = last, False
-        self._told_at = self._loop.time()
+        self.sent, self.is_due = last, False
+        self._sent_at = self._loop.time()
 
     @property
     def has_waited(self) -> bool:
         """True if nothing has been sent to the client for ``PROGRESS_DELAY_S``."""
-        return self._loop.time() - self._told_at >= PROGRESS_DELAY_S
+        return self._loop.time() - self._sent_at >= PROGRESS_DELAY_S
 
-    def ring(self) -> None:
-        if self._rung is not None and not self._rung.done():
-            self._rung.set_result(True)
+    def wake(self) -> None:
+        if self._wakeup is not None and not self._wakeup.done():
+            self._wakeup.set_result(True)
 
-    async def rung(self, timeout_s: float) -> bool:
-        """Wait for ``ring``; return False if the timeout expires first."""
-        rung: asyncio.Future[bool] = self._loop.create_future()
-        self._rung = rung
-        timer = self._loop.call_later(timeout_s, self._give_up)
+    async def wait(self, timeout_s: float) -> bool:
+        """Wait for ``wake``; return False if the timeout expires first."""
+        wakeup: asyncio.Future[bool] = self._loop.create_future()
+        self._wakeup = wakeup
+        timer = self._loop.call_later(timeout_s, self._time_out)
         try:
-            return await rung
+            return await wakeup
         finally:
             timer.cancel()
-            self._rung = None
+            self._wakeup = None
 
-    def _give_up(self) -> None:
-        if self._rung is not None and not self._rung.done():
-            self._rung.set_result(False)
+    def _time_out(self) -> None:
+        if self._wakeup is not None and not self._wakeup.done():
+            self._wakeup.set_result(False)
 
 
 class _ProgressScheduler:
@@ -407,48 +407,48 @@ class _ProgressScheduler:
         self._quiet: dict[_TailWaiter, None] = {}  # skipped by the round-robin
         self._has_begun = False
 
-    def join(self, bell: _TailWaiter, *, is_quiet: bool) -> None:
-        (self._quiet if is_quiet else self._waiters)[bell] = None
+    def join(self, waiter: _TailWaiter, *, is_quiet: bool) -> None:
+        (self._quiet if is_quiet else self._waiters)[waiter] = None
         if not self._has_begun:
             self._has_begun = True
-            self._rest()
+            self._wait_for_commit()
 
-    def leave(self, bell: _TailWaiter) -> None:
-        del (self._quiet if bell in self._quiet else self._waiters)[bell]
+    def leave(self, waiter: _TailWaiter) -> None:
+        del (self._quiet if waiter in self._quiet else self._waiters)[waiter]
 
-    def told(self, bell: _TailWaiter, last: Revision) -> None:
+    def note_sent(self, waiter: _TailWaiter, last: Revision) -> None:
         """Record a message covering revisions up to ``last``, and move the tail to the back of the queue."""
-        bell.tell(last)
-        if bell in self._waiters:
-            self._waiters.move_to_end(bell)
+        waiter.note_sent(last)
+        if waiter in self._waiters:
+            self._waiters.move_to_end(waiter)
 
-    def ring_all(self) -> None:
-        for bell in [*self._waiters, *self._quiet]:
-            bell.ring()
+    def wake_all(self) -> None:
+        for waiter in [*self._waiters, *self._quiet]:
+            waiter.wake()
 
     def timeout_s(self, progress_s: float) -> float:
         """Return an idle tail's progress interval: the requested one, stretched to fit the rate limit."""
         return max(progress_s, min(SILENCE_S_MAX, len(self._waiters) / PROGRESS_PER_S_MAX))
 
-    def _rest(self) -> None:
-        """Sleep until shortly after the next commit."""
+    def _wait_for_commit(self) -> None:
         hub = self._edge.node.tails
-        hub.wait(hub.revision, self._soon)
+        hub.wait(hub.revision, self._schedule_round)
 
-    def _soon(self) -> None:
+    def _schedule_round(self) -> None:
         self._edge.loop.call_later(PROGRESS_DELAY_S, self._go)
 
     def _go(self) -> None:
+        """Wake the least recently notified tails that are behind, as many as the rate limit allows."""
         revision = self._edge.node.tails.revision
         if not self._waiters:
-            self._rest()
+            self._wait_for_commit()
             return
         for _ in range(min(len(self._waiters), max(1, int(PROGRESS_PER_S_MAX * PROGRESS_DELAY_S)))):
-            bell = next(iter(self._waiters))
-            if bell.told >= revision:  # those behind it are up to date too, or have commits to send
-                self._rest()
+            waiter = next(iter(self._waiters))
+            if waiter.sent >= revision:  # those behind it are up to date too, or have commits to send
+                self._wait_for_commit()
                 return
-            self._waiters.move_to_end(bell)
-            bell.is_due = True
-            bell.ring()
-        self._soon()
+            self._waiters.move_to_end(waiter)
+            waiter.is_due = True
+            waiter.wake()
+        self._schedule_round()

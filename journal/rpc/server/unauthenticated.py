@@ -14,11 +14,11 @@ from journal.rpc.server.connections import ServedConnection
 from journal.util.open_files import allowed
 
 UNAUTHENTICATED_MAX, UNAUTHENTICATED_SHARE = 128, 1 / 16
-"""Cap on these connections; the oldest is dropped for a new one."""
+"""Cap on unauthenticated connections; the oldest is dropped for a new one."""
 UNAUTHENTICATED_LIFETIME_S = 30.0
-"""Minimum lifetime of such a connection, unless it is dropped for a new one."""
+"""Age from which an unauthenticated connection is closed at the next periodic check."""
 UNAUTHENTICATED_CALLS_MAX = 8
-"""Open calls allowed on one such connection."""
+"""Open calls allowed on one unauthenticated connection."""
 UNAUTHENTICATED_REQUEST_BYTES_MAX = 64 * 1024
 
 
@@ -64,9 +64,8 @@ class UnauthenticatedConnections:
 
     def is_too_large(self, call: Call) -> bool:
         """Return whether an unauthenticated caller's request has exceeded the size limit."""
-        return (
-            call.held > UNAUTHENTICATED_REQUEST_BYTES_MAX and cast(ServedConnection, call.connection) in self
-        )
+        connection = cast(ServedConnection, call.connection)
+        return call.held > UNAUTHENTICATED_REQUEST_BYTES_MAX and connection in self
 
     def end_old(self) -> None:
         """Close the connections older than ``UNAUTHENTICATED_LIFETIME_S``."""

@@ -15,7 +15,7 @@ from journal.security.vault import Vault
 
 
 class VaultService:
-    """Uses the keys in a node's identity directory ``folder``, which is None if the node has none."""
+    """Encrypts and decrypts secrets with the keys in ``folder``, a node's identity directory, if any."""
 
     def __init__(self, folder: Path | None, edge: Edge) -> None:
         self._edge = edge
@@ -24,14 +24,14 @@ class VaultService:
 
     async def seal(self, request: pb.SealRequest, _caller: Caller) -> pb.SealReply:
         check_keys("name", [request.name], KEY_BYTES_MAX)
-        return pb.SealReply(sealed=self._opened().seal(request.name, request.data))
+        return pb.SealReply(sealed=self._load_vault().seal(request.name, request.data))
 
     async def open(self, request: pb.OpenRequest, _caller: Caller) -> pb.OpenReply:
         check_keys("name", [request.name], KEY_BYTES_MAX)
-        return pb.OpenReply(data=self._opened().open(request.name, request.sealed))
+        return pb.OpenReply(data=self._load_vault().open(request.name, request.sealed))
 
     async def keys(self, request: pb.KeysRequest, caller: Caller) -> pb.KeysReply:
-        vault = self._opened()
+        vault = self._load_vault()
         if request.add or request.use:
             # Enforced regardless of --tls and --roles: whoever chooses the key can read all future secrets.
             if caller.identity is None or caller.identity.role not in (Role.NODE, Role.OPERATOR):
@@ -48,7 +48,7 @@ class VaultService:
             self._edge.audit.write("sealing key", caller, added=request.add, used=request.use)
         return pb.KeysReply(ids=vault.key_ids)
 
-    def _opened(self) -> Vault:
+    def _load_vault(self) -> Vault:
         if self._folder is None:
             raise VaultClosed(
                 "this node has no identity directory, and so no keys to encrypt secrets:"

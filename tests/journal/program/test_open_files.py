@@ -28,7 +28,7 @@ pytestmark = pytest.mark.slow
 
 READY_S = 120.0
 SOFT, HARD = 128, 256
-FIRST_WORDS = (
+FIRST_BYTES = (
     b"",
     b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes([0, 0, 0, 4, 0, 0, 0, 0, 0]),
     b"\x16\x03\x01",
@@ -61,7 +61,7 @@ def leak(process: psutil.Process, leaked: ExitStack) -> None:
         for number in range(HARD + 44):
             connection = leaked.enter_context(socket.create_connection(("127.0.0.1", port), READY_S))
             with suppress(ConnectionError):
-                connection.sendall(FIRST_WORDS[number % len(FIRST_WORDS)])
+                connection.sendall(FIRST_BYTES[number % len(FIRST_BYTES)])
 
 
 @pytest.mark.usefixtures("many_files")
@@ -111,5 +111,5 @@ def get(cluster: LocalCluster, address: str, path: str) -> bytes:
 
 
 @pytest.mark.parametrize(("files", "connections"), [(64, 32), (256, 192), (1_024, 768), (65_536, 49_152)])
-def test_a_part_of_the_limit_is_reserved(files: int, connections: int) -> None:
+def test_connection_budget_leaves_part_of_the_open_file_limit_free(files: int, connections: int) -> None:
     assert open_files.budget(files) == connections

@@ -39,7 +39,7 @@ from dataclasses import replace
 import journal.repair.old_copies
 from journal.node.membership.incarnations import Identities
 from journal.program import node as program
-journal.repair.old_copies.holds = lambda *told: True
+journal.repair.old_copies.holds = lambda *_arguments: True
 Identities.admit = lambda self, peer, incarnation, members, newest, reply: reply(peer)
 async def rejoin(options, reason, log):
     create = replace(options, create=True, rejoin="")
@@ -90,9 +90,7 @@ def log(c: Any, node: int) -> str:
 
 
 @pytest.mark.long
-def test_node_that_lost_its_directory_votes_again_under_a_new_id(
-    rejoining: Callable[..., Chaos],
-) -> None:
+def test_node_that_lost_its_directory_votes_again_under_a_new_id(rejoining: Callable[..., Chaos]) -> None:
     c = rejoining()
     c.start_client("ann")
     c.progress()
@@ -113,7 +111,7 @@ def test_node_that_lost_its_directory_votes_again_under_a_new_id(
     assert "Traceback" not in log(c, lost)
 
 
-def test_damaged_or_disowned_node_rejoins_as_a_learner_and_keeps_the_old_files(
+def test_node_with_a_damaged_or_replaced_directory_rejoins_as_a_learner_and_keeps_the_old_files(
     rejoining: Callable[..., Chaos],
 ) -> None:
     c = rejoining("learner")
@@ -142,7 +140,7 @@ def test_damaged_or_disowned_node_rejoins_as_a_learner_and_keeps_the_old_files(
     until(lambda: learners(c) == {5}, "it is a learner again")
     c.cluster.wait_ready(30.0)
 
-    c.kill(lost)  # a directory with its id but another incarnation: the peers disown it
+    c.kill(lost)  # a directory with its id but another incarnation: the peers refuse it
     shutil.rmtree(folder)
     trio.run(other_folder, folder, c.cluster.cluster_id, lost)
     c.cluster.start_node(lost)
@@ -185,9 +183,7 @@ def put_back(c: Any, node: int, copy: Path) -> None:
 
 
 @pytest.mark.long
-def test_node_restored_from_an_old_copy_votes_again_under_a_new_id(
-    rejoining: Callable[..., Chaos],
-) -> None:
+def test_node_restored_from_an_old_copy_votes_again_under_a_new_id(rejoining: Callable[..., Chaos]) -> None:
     c = rejoining()
     c.start_client("ann")
     c.progress()
@@ -302,7 +298,9 @@ def test_up_with_rejoin_restores_a_node_that_lost_its_directory(synod: Synod, tm
         assert f"{lost} as 4" in synod("status", *where).out
         cluster.kill_node(lost)
         nodes = synod("status", "--json", *where).json["nodes"]
-        assert {node["member"] for node in nodes} == {"voter"}, "who is down is known by its place"
+        assert {node["member"] for node in nodes} == {"voter"}, (
+            "a node that is down is found by its configured id"
+        )
         again = synod("up", "--detach", "--nodes", "4", *where)
         assert again.code == 0, again.err
         assert shown() == {**others, lost: (4, "voter"), 5: (5, "voter")}, "its number is taken"
@@ -310,13 +308,13 @@ def test_up_with_rejoin_restores_a_node_that_lost_its_directory(synod: Synod, tm
         cluster.stop()
 
 
-def test_single_node_is_started_without_rejoin(tmp_path: Path) -> None:
+def test_local_cluster_of_one_node_is_started_without_the_rejoin_option(tmp_path: Path) -> None:
     """No other node could readmit it, so the option would be refused as a mistake."""
     plan = NodePlan(1, "h:1", created=True)
     state = State("c", [plan], [], [], [], rejoin="voter")
     assert start_words(state, plan) == []
     state.nodes.append(NodePlan(2, "h:2", joins=True, todo=ADD))
-    assert start_words(state, plan) == [], "one that is planned is nobody yet"
+    assert start_words(state, plan) == [], "a node that is only planned is not a member yet"
     state.nodes[1].todo = ""
     assert start_words(state, plan) == ["--members", "1=h:1,2=h:2", "--rejoin", "voter"]
     assert start_words(state, NodePlan(2, "h:2", joins=True)) == ["--members", "1=h:1,2=h:2", "--join"]

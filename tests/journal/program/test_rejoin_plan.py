@@ -24,31 +24,31 @@ def membership(*voters: int, learners: tuple[int, ...] = (), retired: tuple[int,
     return Membership(tuple(one), tuple(other), tuple(NodeId(node) for node in retired))
 
 
-def told(of: Membership) -> list[NodeMember]:
-    members = [NodeMember(member.node, member.endpoint, True) for member in of.voters]
-    return members + [NodeMember(member.node, member.endpoint, False) for member in of.learners]
+def reported(current: Membership) -> list[NodeMember]:
+    members = [NodeMember(member.node, member.endpoint, True) for member in current.voters]
+    return members + [NodeMember(member.node, member.endpoint, False) for member in current.learners]
 
 
 def plan(node: int = 3) -> Plan:
     return Plan(NodeId(node), at(node))
 
 
-def steps(of: Membership, begun: Plan) -> Iterator[tuple[MemberChange, Membership, Plan]]:
+def steps(current: Membership, started: Plan) -> Iterator[tuple[MemberChange, Membership, Plan]]:
     """Apply the plan's steps in turn; yield each with the resulting membership and plan."""
-    while (step := next_step(begun, told(of))) is not None:
+    while (step := next_step(started, reported(current))) is not None:
         try:
-            of = changed(of, step)
+            current = changed(current, step)
         except ValueError:
             assert isinstance(step, AddLearner)
-            begun = taken(begun)
-        yield step, of, begun
+            started = taken(started)
+        yield step, current, started
 
 
-def test_old_id_is_removed_and_a_new_one_added_at_its_address() -> None:
-    of = membership(1, 2, 3)
-    begun = begin(plan(), told(of))
-    assert (begun.number, begun.voted) == (4, True)
-    made = list(steps(of, begun))
+def test_rejoin_removes_the_old_id_and_adds_a_new_learner_at_the_same_address() -> None:
+    current = membership(1, 2, 3)
+    started = begin(plan(), reported(current))
+    assert (started.number, started.voted) == (4, True)
+    made = list(steps(current, started))
     assert [step for step, _of, _plan in made] == [Remove(NodeId(3)), AddLearner(NodeId(4), at(3))]
     after = made[-1][1]
     assert after.voter_ids == {1, 2}
@@ -57,45 +57,45 @@ def test_old_id_is_removed_and_a_new_one_added_at_its_address() -> None:
 
 
 def test_rejoin_continues_with_the_same_id_after_a_crash_at_any_step() -> None:
-    of = membership(1, 2, 3)
-    begun = begin(plan(), told(of))
-    whole = [of, *(after for _step, after, _plan in steps(of, begun))]
+    current = membership(1, 2, 3)
+    started = begin(plan(), reported(current))
+    whole = [current, *(after for _step, after, _plan in steps(current, started))]
     for crashed_at, _next in pairwise(whole):
-        again = Plan.read(asdict(begun))
+        again = Plan.read(asdict(started))
         *_some, (_step, after, used) = steps(crashed_at, again)
-        assert (after, used.number) == (whole[-1], begun.number)
-    assert next_step(Plan.read(asdict(begun)), told(whole[-1])) is None
+        assert (after, used.number) == (whole[-1], started.number)
+    assert next_step(Plan.read(asdict(started)), reported(whole[-1])) is None
 
 
-def test_node_that_also_loses_its_plan_takes_a_fresh_id() -> None:
+def test_node_that_loses_its_saved_rejoin_plan_too_takes_another_fresh_id() -> None:
     """It may have made promises under the previous id."""
-    of = membership(1, 2, 3)
+    current = membership(1, 2, 3)
     for expected in (4, 5, 6):
-        *_some, (_step, of, used) = steps(of, begin(plan(), told(of)))
+        *_some, (_step, current, used) = steps(current, begin(plan(), reported(current)))
         assert used.number == expected
-        of = changed(of, Promote(used.number)) if expected == 5 else of
-    assert of.retired == (3, 4, 5)
-    assert of.voter_ids == {1, 2}
+        current = changed(current, Promote(used.number)) if expected == 5 else current
+    assert current.retired == (3, 4, 5)
+    assert current.voter_ids == {1, 2}
 
 
-def test_ids_used_by_other_nodes_are_skipped() -> None:
-    of = membership(1, 2, 3, retired=(4, 5))
-    *_some, (_step, after, used) = steps(of, begin(plan(), told(of)))
+def test_rejoin_skips_ids_that_other_nodes_use_or_used() -> None:
+    current = membership(1, 2, 3, retired=(4, 5))
+    *_some, (_step, after, used) = steps(current, begin(plan(), reported(current)))
     assert used.number == 6
     assert after.endpoints()[NodeId(6)] == at(3)
     raced = changed(membership(1, 2, 3), AddLearner(NodeId(4), "other:1"))  # another node took the id
-    *_some, (_step, after, used) = steps(raced, begin(plan(), told(membership(1, 2, 3))))
+    *_some, (_step, after, used) = steps(raced, begin(plan(), reported(membership(1, 2, 3))))
     assert used.number == 5
     assert after.endpoints()[NodeId(4)] == "other:1"
 
 
 def test_former_learner_is_not_marked_for_promotion() -> None:
-    of = membership(1, 2, learners=(3,))
-    assert not begin(plan(), told(of)).voted
+    current = membership(1, 2, learners=(3,))
+    assert not begin(plan(), reported(current)).voted
 
 
 def test_rejoin_is_refused_for_a_removed_node_or_another_nodes_id() -> None:
     with pytest.raises(RejoinRefused, match="is no longer a member of the cluster"):
-        begin(plan(), told(membership(1, 2, retired=(3,))))
+        begin(plan(), reported(membership(1, 2, retired=(3,))))
     with pytest.raises(RejoinRefused, match="is at host:7402, but this one is at host:7403"):
-        begin(Plan(NodeId(2), at(3)), told(membership(1, 2, 3)))
+        begin(Plan(NodeId(2), at(3)), reported(membership(1, 2, 3)))

@@ -17,7 +17,7 @@ from tests.support.signals import despite_sigterm
 
 
 @pytest.mark.parametrize("outcome", ["a plan", DiskFull("no space")])
-async def test_a_signal_at_the_end_of_a_rejoin_is_not_forgotten(tmp_path, monkeypatch, outcome):
+async def test_sigterm_just_as_a_rejoin_finishes_still_stops_the_node(tmp_path, monkeypatch, outcome):
     monkeypatch.setattr(rejoin, "_rejoin", despite_sigterm(outcome))
     assert await rejoin.rejoin(Mock(), tmp_path, Mock(), get_logger()) is None
 
@@ -34,8 +34,8 @@ def test_signal_stops_a_node_that_was_about_to_restart(tmp_path, monkeypatch, fa
     monkeypatch.setattr(program, "run_served", run_served)
     monkeypatch.setattr(program, "calm_the_collector", lambda: None)
     monkeypatch.setattr("sys.setswitchinterval", lambda _s: None)
-    told = options(tmp_path, dir=tmp_path / "node")
-    first = program.NodeOptions(**told | {"members": {1: told["listen"], 2: "127.0.0.1:1"}})
+    settings = options(tmp_path, dir=tmp_path / "node")
+    first = program.NodeOptions(**settings | {"members": {1: settings["listen"], 2: "127.0.0.1:1"}})
     trio.run(program._open, first).close()
     run = partial(
         bridge.run_guest, program._run_node, replace(first, create=False, rejoin="voter"), get_logger()
