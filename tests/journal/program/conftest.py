@@ -1,4 +1,4 @@
-"""Fixtures that the node process tests borrow from the RPC and CLI tests."""
+"""Fixtures that the node process tests borrow from the CLI tests."""
 
 from __future__ import annotations
 
