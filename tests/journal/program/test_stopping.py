@@ -23,7 +23,7 @@ async def test_sigterm_just_as_a_rejoin_finishes_still_stops_the_node(tmp_path, 
 
 
 @pytest.mark.parametrize("fault", [DiskFull("full"), FolderDamaged("bad"), RecordDamaged(b"k", "bad"), None])
-def test_signal_stops_a_node_that_was_about_to_restart(tmp_path, monkeypatch, fault):
+def test_signal_stops_a_node_that_was_about_to_restart(tmp_path, monkeypatch, dead_endpoint, fault):
     async def run_served(_node, _server, _log, beside, stop_requested):
         stop_requested.set()
         if fault:
@@ -35,7 +35,7 @@ def test_signal_stops_a_node_that_was_about_to_restart(tmp_path, monkeypatch, fa
     monkeypatch.setattr(program, "calm_the_collector", lambda: None)
     monkeypatch.setattr("sys.setswitchinterval", lambda _s: None)
     settings = options(tmp_path, dir=tmp_path / "node")
-    first = program.NodeOptions(**settings | {"members": {1: settings["listen"], 2: "127.0.0.1:1"}})
+    first = program.NodeOptions(**settings | {"members": {1: settings["listen"], 2: dead_endpoint}})
     trio.run(program._open, first).close()
     run = partial(
         bridge.run_guest, program._run_node, replace(first, create=False, rejoin="voter"), get_logger()
