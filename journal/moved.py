@@ -32,8 +32,7 @@ _MOVED_INTO = {
     "cluster.storage": "handover image_volumes log_homes mesos_paths volumes",
     "cluster.syntax": "dns_names index_sets networks",
     "journal.client": "replica",
-    "journal.model": "heartbeats retention witness workload",
-    "journal.program": "clocks",
+    "journal.model": "clocks heartbeats retention witness workload",
     "journal.storage": "checksum",
     "journal.util": "endpoints files lazy open_files text",
 }
@@ -120,7 +119,7 @@ _RENAMED_NAMES = {
     "journal.node.requests.leader_calls": "ABOUT_LEASES=LEASE_CALLS",
     "journal.once": "TRY_S=ATTEMPT_TIMEOUT_S",
     "journal.paxos.election": "Silence=ElectionTimer",
-    "journal.program.clocks": "Repairs=RepairSchedule",
+    "journal.model.clocks": "Repairs=RepairSchedule",
     "journal.program.issued": "list_issued=record_issued",
     "journal.program.monitoring": "Watched=Monitoring",
     "journal.program.node": "DISOWNED_LOOK_S=DISOWNED_POLL_S WAITING_LOOK_S=LEADERLESS_POLL_S",
@@ -238,7 +237,10 @@ NEW_PATHS = {
     f"{package.partition('.')[0]}.{module}": f"{package}.{module}"
     for package, modules in _MOVED_INTO.items()
     for module in modules.split()
-} | {"synod.admin.volume_rows": "cluster.status.volume_rows"}
+} | {
+    "synod.admin.volume_rows": "cluster.status.volume_rows",
+    "journal.rpc.client.failures": "journal.rpc.errors",
+}
 """The present path of each moved module, by its released path."""
 NEW_PATHS |= {
     f"{package}.{old}": f"{package}.{new}"

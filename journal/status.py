@@ -277,6 +277,8 @@ class NodeStatus:
     """The id of the history that ``revision`` belongs to (``journal.model.witness``); empty if unknown."""
     quiet_tails: int = 0
     """The number of ``tails`` that belong to clients in low-traffic mode, such as agents."""
+    transport: str = ""
+    """The server of its main port: grpcio or builtin. Empty from a node of an earlier release."""
 
 
 def alarms_of(

@@ -1,7 +1,7 @@
 """Converts containers' timestamps from the machine's clock to the agent's. PURE.
 
 Docker and the supervisors date a start and an end by the machine's clock. When that is wrong, the agent goes
-by the journal's time (``journal.program.clocks``), and must neither compare the two nor report the machine's.
+by the journal's time (``journal.model.clocks``), and must neither compare the two nor report the machine's.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from agent.decide.model import ContainerState
-from journal.program.clocks import agree
+from journal.model.clocks import agree
 
 Containers = Mapping[tuple[str, str], ContainerState]
 

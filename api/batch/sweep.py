@@ -16,8 +16,8 @@ from cluster.controller import Context, Controller, Key, Result
 from cluster.kinds import Kind
 from cluster.offers.common import delete_if
 from cluster.state import ClusterState
+from journal.model.clocks import is_future
 from journal.offers import Delete, Offer
-from journal.program.clocks import is_future
 
 SWEPT_MAX = 200
 """Definitions in one batch."""

@@ -19,8 +19,8 @@ from cluster.messages.offers import Stored
 from cluster.messages.records import Envelope, Message, Queue, Upload
 from journal.client import Journal
 from journal.client.replica import Replica
+from journal.model.clocks import FUTURE_MIN_S
 from journal.offers import Offer
-from journal.program.clocks import FUTURE_MIN_S
 from journal.util.lazy import dataclass
 from journal.versions import Record
 

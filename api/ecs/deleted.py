@@ -16,8 +16,8 @@ from cluster.kinds import Kind
 from cluster.offers.common import put_if
 from cluster.records import ClusterStatus, DefinitionStatus, InstanceStatus, ServiceStatus
 from cluster.state import ClusterState
+from journal.model.clocks import is_future
 from journal.offers import Offer
-from journal.program.clocks import is_future
 from journal.types import Revision
 
 JOB_DEFINITION_KEEP_S = 3_600.0

@@ -26,8 +26,8 @@ from cluster import keys, offers
 from cluster.controller import Context, Controller, Key, Result
 from cluster.records import InstanceStatus, LastStatus
 from cluster.state import ClusterState, Phase
+from journal.model.clocks import is_future
 from journal.offers import Offer
-from journal.program.clocks import is_future
 
 SWEPT_MAX = 500
 """Records in one batch."""

@@ -9,8 +9,8 @@ from cluster import offers
 from cluster.pools.provisioning import ending, waiting_tasks
 from cluster.records import QueuedRun, StopCode, Task
 from cluster.state import ClusterState
+from journal.model.clocks import is_future
 from journal.offers import Offer
-from journal.program.clocks import is_future
 from schedulers.job.why import why_waiting
 from schedulers.placement import Request
 

@@ -26,8 +26,8 @@ from cluster.state import At
 from cluster.update import SetAside
 from journal.client import OfferRejected, SnapshotPage
 from journal.errors import JournalError, OfferInvalid
+from journal.model.clocks import is_future
 from journal.offers import Delete, Offer
-from journal.program.clocks import is_future
 
 BATCH_MAX = 32
 BUG_RETRY_S = 30.0

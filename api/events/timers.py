@@ -14,8 +14,8 @@ from cluster.controller import Context, Controller, Key, Result
 from cluster.records.events import DEAD, FIRED, RULES, Fired, Rule, fired_key, readable, rule_key
 from cluster.records.schedules import STARTING_DEADLINE_S
 from cluster.state import At
+from journal.model.clocks import RepairSchedule
 from journal.offers import Offer, Put
-from journal.program.clocks import RepairSchedule
 from journal.types import Revision
 
 FROM_THE_FUTURE = "a wrong clock had dated its last run in the future"

@@ -18,8 +18,8 @@ from api.stream.derive import SCHEDULED_SOURCE
 from cluster.keys import uuid_of
 from cluster.records.events import PUBLISHED, Entry, Fired, Published, Rule, fired_key, rule_key
 from cluster.state import At
+from journal.model.clocks import is_future
 from journal.offers import Offer, Put
-from journal.program.clocks import is_future
 from schedulers.schedule.expression import times
 from schedulers.schedule.fields import ExpressionInvalid
 

@@ -33,8 +33,8 @@ from cluster.records.logs import DAY_MS, LogCursor, MetricFilter
 from cluster.state import InstanceView
 from cluster.update import SetAside
 from journal.errors import JournalError
+from journal.model.clocks import is_future
 from journal.offers import Delete, Offer, Put, prefix_range
-from journal.program.clocks import is_future
 from journal.versions import Record
 
 PAUSE_S = 10.0

@@ -14,7 +14,7 @@ from cluster.codec import Record, empty_map
 from cluster.iam.documents import Need
 from cluster.iam.resource_policies import refusal
 from cluster.keys import NameInvalid
-from journal.program.clocks import is_future
+from journal.model.clocks import is_future
 from journal.util.lazy import dataclass
 
 SQS = b"sqs/"

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
+from journal.model.clocks import agree, majority_time, skew_text
 from journal.model.heartbeats import LEVEL, TTL_S
-from journal.program.clocks import agree, majority_time, skew_text
 from journal.status import Alarm, NodeStatus
 
 NO_SCHEDULER = "No scheduler is running"

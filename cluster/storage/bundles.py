@@ -12,7 +12,7 @@ from cluster.records.pools import MACHINE_ATTRIBUTE
 from cluster.state import At, ClusterState
 from cluster.state.jobs import status_of
 from cluster.syntax.index_sets import unpacked
-from journal.program.clocks import is_future
+from journal.model.clocks import is_future
 
 KEEPS_FILES = "synod.files"
 """The attribute of an instance whose agent has the store."""

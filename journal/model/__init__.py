@@ -1,1 +1,1 @@
-"""Rules and records that nodes and clients share: heartbeats, retention, history ids, application hooks."""
+"""Rules and records that nodes and clients share: heartbeats, clock skew, retention and history ids."""

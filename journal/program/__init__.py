@@ -3,7 +3,7 @@
 * ``skeleton``: options, signals, probes and the journal connection, for all programs except nodes.
 * ``logs``, ``logfile``, ``monitoring``, ``metric_families``: logging, probes and Prometheus metrics.
 * ``process``, ``pidfd``: signals, garbage collection and process file descriptors.
-* ``clock``: wall-clock time, checked against the nodes'. ``clocks``: the rules for clock skew. PURE.
+* ``clock``: wall-clock time, checked against the nodes'.
 * ``node``: a node's startup and exit codes, with ``options``, ``node_tls``, ``node_metrics``, ``compiled``.
 * ``issued``, ``retired``: add and delete the journal's records of certificates.
 * ``rejoin``, ``rejoin_plan``: automatic rejoin of a node that has lost its data directory.

@@ -2,7 +2,7 @@
 
 Such a process takes the time from ``Clock.now`` and never from ``time.time``. ``now`` compares the machine's
 clock with the monotonic one on every call, so a jump is ignored from its first instant, until the nodes
-confirm it. ``journal.program.clocks`` has the rule. The requests for the nodes' time carry the process's
+confirm it. ``journal.model.clocks`` has the rule. The requests for the nodes' time carry the process's
 heartbeat.
 """
 
@@ -16,8 +16,8 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from journal.errors import JournalError
+from journal.model.clocks import agree, choose, majority_time, skew_text
 from journal.model.heartbeats import TTL_S, Heartbeat
-from journal.program.clocks import agree, choose, majority_time, skew_text
 
 if TYPE_CHECKING:
     from journal.client import Journal

@@ -43,6 +43,8 @@ from journal.types import NodeId, Revision
 if TYPE_CHECKING:
     import grpc
 
+    from journal.rpc.http2.client import Failure
+
 
 class Status(IntEnum):
     """gRPC's status codes, defined here for clients that do not import grpcio."""
@@ -239,13 +241,22 @@ def trailers(error: JournalError, *, taken_in: bool = False) -> tuple[tuple[str,
     return tuple(metadata)
 
 
+def is_hang_up(text: str) -> bool:
+    """Return whether an error message says that the server closed the connection."""
+    return any(symptom in text for symptom in ("closed", "reset", "Broken pipe", "EOF", "Secure read failed"))
+
+
+def explain_hang_up(text: str) -> str:
+    """Add the likely cause to the error of a new connection that the server closed without a response."""
+    cause = "; a node on grpcio hangs up on callers without a trusted certificate (--identity)"
+    return text + cause if is_hang_up(text) else text
+
+
 def _why_not_connected(text: str) -> str:
     if "http1.x server" in text:
         return "the server there speaks HTTP/1, so this is not a node's gRPC port"
-    if "Secure read failed" in text:
-        return "it closed the connection after the TLS handshake, so it may not accept this certificate"
     why = _WHY_NOT_CONNECTED.search(text)
-    return why[1] if why else text
+    return why[1] if why else explain_hang_up(text)
 
 
 def error_of_call(
@@ -276,3 +287,11 @@ def error_of_call(
                 return NotTrusted(f"{endpoint}: {why}")
         return NotSent(f"{endpoint}: {_why_not_connected(text)}")
     return Unavailable(f"{endpoint}: {text} ({status.name})")
+
+
+def error_of(failure: Failure, endpoint: str) -> JournalError:
+    """Return the journal error for a failed call of the built-in HTTP/2 client."""
+    if failure.is_unserved:
+        return NotSent(f"{endpoint}: {failure.text}")
+    status = Status(failure.status) if failure.status in set(Status) else Status.UNKNOWN
+    return error_of_call(status, failure.text, failure.trailers, endpoint)

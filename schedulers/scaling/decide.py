@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from cluster.keys import uuid_of
 from cluster.records.scaling import ACTIVITIES_MAX, Activity, NotScaled, Scaling, ScalingStatus, Tracking
-from journal.program.clocks import is_future
+from journal.model.clocks import is_future
 from journal.util.lazy import dataclass
 from schedulers.scaling import causes, steps, timetable, tracking
 from schedulers.scaling.steps import Breach

@@ -13,7 +13,7 @@ from cluster.messages.offers import is_full
 from cluster.messages.records import QUEUES, Queue
 from cluster.records.events import BUSES, DEFAULT_BUS, bus_key, readable
 from cluster.state import ScheduleView
-from journal.program.clocks import RepairSchedule
+from journal.model.clocks import RepairSchedule
 from schedulers.schedule import stored
 from schedulers.schedule.decide import decide, repair
 from schedulers.schedule.messages import Queues

@@ -22,8 +22,8 @@ from cluster.records import Overlap, RunState, Schedule, ScheduledRun, ScheduleP
 from cluster.records.jobs import Cancellation, Job, JobState
 from cluster.records.schedules import SOURCE
 from cluster.state import ClusterState, ScheduleView
+from journal.model.clocks import is_future
 from journal.offers import Offer
-from journal.program.clocks import is_future
 from journal.util.lazy import dataclass
 from schedulers.job.runs import ID_DIGITS, job_of_run
 from schedulers.job.triggers import CannotStart, startable

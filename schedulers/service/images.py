@@ -13,7 +13,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from cluster.records import Deployment, LastStatus, TaskDefinition
 from cluster.state import ClusterState, InstanceView, TaskView
-from journal.program.clocks import is_future
+from journal.model.clocks import is_future
 from schedulers.service.rolling import Member, Phase
 from schedulers.service.rollout import Progress
 

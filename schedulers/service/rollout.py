@@ -28,7 +28,7 @@ from cluster.records.services import BY_USER
 from cluster.records.staging import Position
 from cluster.state import ClusterState
 from cluster.status.lifecycle import left_to_run
-from journal.program.clocks import is_future
+from journal.model.clocks import is_future
 from schedulers.service import events
 from schedulers.service.bounds import (
     BACKOFF_MAX_S_OF_PROJECTS,

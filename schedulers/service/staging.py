@@ -17,7 +17,7 @@ from cluster.records import BalancerProcess, Deployment
 from cluster.records.staging import Position, Shift, Stage
 from cluster.state.stages import Step, is_apart, position_of, shared, shifted_to, step_of, steps_of
 from cluster.status.health import balancer_names
-from journal.program.clocks import is_future
+from journal.model.clocks import is_future
 from schedulers.service import events
 from schedulers.service.making import Making
 from schedulers.service.rolling import STOPS_MAX, Goal, Member, Phase, keeps, starts, stops

@@ -29,7 +29,7 @@ from cluster.records import (
 )
 from cluster.state import ClusterState, InstanceView, ServiceView, TaskView
 from cluster.storage.volumes import volumes_of_task
-from journal.program.clocks import is_future
+from journal.model.clocks import is_future
 from journal.util.lazy import dataclass
 from schedulers.placement import ZONE_ATTRIBUTE
 from schedulers.service.bounds import (

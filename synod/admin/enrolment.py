@@ -21,6 +21,7 @@ from journal.security.registrar import Registrar
 from journal.security.tokens import JoinToken
 from journal.security.vault import Vault
 from journal.util.endpoints import host_of
+from journal.util.transports import GRPCIO
 
 IDENTITY = "identity"
 """The folder of a process's identity, within its own."""
@@ -98,12 +99,14 @@ def found(
     life: timedelta,
     *,
     is_upgrade: bool = False,
+    direct: Mapping[int, str] | None = None,
 ) -> Iterator[Start]:
     """Make the authority of a new cluster, and the identities of its first node and operator, in the folder
     of that node. Yield how each process is started, with its token.
 
     The tokens are kept on this disk, for their hour: until a majority runs there is no journal to keep them.
     ``is_upgrade``: the cluster runs already, plain. Only its nodes get tokens then: agents have their names.
+    ``direct``: the nodes' direct ports, if the cluster is to run on grpcio.
     """
     home = folder / IDENTITY
     authority = make_authority(cluster, node, host_of(members[node]), home, operator, home / OPERATOR, life)
@@ -114,22 +117,31 @@ def found(
         ring.keep_token(made.digest, kept)
         return made
 
+    order = sorted(members, key=lambda number: number != node)  # the first node knows the tokens
+    transport = ["--transport", GRPCIO] if direct else []
+    joining = ["--join-endpoints", ",".join(direct[number] for number in order)] if direct else []
     told = ",".join(f"{number}={endpoint}" for number, endpoint in sorted(members.items()))
     for number, endpoint in sorted(members.items(), key=lambda member: (member[0] != node, member)):
         words = ["synod", "node", "--node", str(number), "--dir", str(folder), "--listen", endpoint]
         words += ["--cluster", cluster, "--members", told]
         words += ["--tls", "allow", "--roles", "warn"] if is_upgrade else ["--create"]
+        words += [*transport, "--direct-listen", direct[number]] if direct else []
         if number != node:
-            words += ["--join-token", str(token(Role.NODE, str(number), [host_of(endpoint)]))]
+            words += [*joining, "--join-token", str(token(Role.NODE, str(number), [host_of(endpoint)]))]
         yield Start(f"node {number}", shlex.join(words))
     if is_upgrade:
         return
     # The first node knows the tokens: it is asked first.
     endpoints = ",".join([members[node], *(members[each] for each in sorted(members) if each != node)])
     for _ in range(agents):
-        yield Start("agent", program_command(Role.AGENT, endpoints, token(Role.AGENT, uuid.uuid4().hex)))
+        yield Start(
+            "agent",
+            program_command(
+                Role.AGENT, endpoints, token(Role.AGENT, uuid.uuid4().hex), [*transport, *joining]
+            ),
+        )
     for role in (Role.SCHEDULER, Role.API, Role.BALANCER):
-        yield Start(role, program_command(role, endpoints, token(role, f"{role}-1")))
+        yield Start(role, program_command(role, endpoints, token(role, f"{role}-1"), [*transport, *joining]))
 
 
 def program_command(role: str, endpoints: str, token: JoinToken, options: Sequence[str] = ()) -> str:

@@ -16,6 +16,8 @@ from journal.errors import ChangeRefused, InvalidRequest, JournalError, Unavaila
 from journal.paxos.changes import AddLearner, MemberChange, Move, Promote, Remove
 from journal.status import NodeMember, NodeStatus
 from journal.types import NodeId
+from journal.util.endpoints import endpoint_of, host_of
+from journal.util.transports import GRPCIO
 
 LOOK_INTERVAL_S = 0.2
 LOOK_TIMEOUT_S = 1.0
@@ -198,4 +200,20 @@ def start_words(node: int, endpoint: str, folder: str, like: NodeStatus) -> list
     for option, other in (("--direct-listen", like.direct_port), ("--http-listen", like.http_port)):
         if other and 0 < other + offset < 65_536:
             words += [option, f"{host}:{other + offset}"]
+    if like.transport == GRPCIO:
+        words += ["--transport", GRPCIO]
     return [*words, "--cluster", like.cluster]
+
+
+async def join_words(journal: Journal) -> list[str]:
+    """Return the options needed to redeem a token: grpcio's port takes no caller without a certificate."""
+    endpoints, is_needed = [], False
+    for member, status in await statuses_of(journal, await journal.members()):
+        if isinstance(status, str):
+            continue
+        is_on_grpcio = status.transport == GRPCIO
+        is_needed |= is_on_grpcio
+        endpoints.append(
+            endpoint_of(host_of(member.endpoint), status.direct_port) if is_on_grpcio else member.endpoint
+        )
+    return ["--join-endpoints", ",".join(endpoints)] if is_needed else []

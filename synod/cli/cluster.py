@@ -179,9 +179,7 @@ def up(
     dialects = take_dialects(given)
     layout = Layout(**given)
     cluster = _plan(folder, layout)
-    cluster.set_tls(_tls_for(transport or cluster.transport, tls, cluster))
-    if transport:
-        cluster.set_transport(transport)
+    _set_connections(cluster, tls, transport)
     cluster.set_provides()
     agents = _agents(cluster, layout)
     with_docker = partial(use_docker, cluster, runtime=runtime, given=docker_socket, looks=detect)
@@ -278,18 +276,16 @@ def _plan(folder: Path, layout: Layout) -> LocalCluster:
     )
 
 
-def _tls_for(transport: str, tls: str | None, cluster: LocalCluster) -> str | None:
-    """Return the TLS mode to set. grpcio rules out ``local``, which needs plaintext and TLS on one port."""
-    if transport != GRPCIO:
-        return tls
+def _set_connections(cluster: LocalCluster, tls: str | None, transport: str | None) -> None:
+    """Apply --tls and --transport. Under grpcio a cluster with --tls local runs in plaintext, and says so."""
     why = "grpcio cannot serve plaintext and TLS on one port"
-    if tls == "local":
-        raise misuse(f"--tls local needs --transport builtin: {why}", "Use --tls off, or --tls require.")
-    if tls or cluster.running() or cluster.tls == "require":
-        return tls
-    if cluster.tls == "local":
-        click.echo(f"Using --tls off, since {why}. For mutual TLS, use --tls require.", err=True)
-    return "off"
+    if tls == "local" and (transport or cluster.transport) == GRPCIO:
+        raise misuse(f"--tls local needs --transport builtin: {why}", "Omit it, or use --tls require.")
+    cluster.set_tls(tls)
+    if transport:
+        cluster.set_transport(transport)
+    if cluster.transport == GRPCIO and cluster.tls == "off" and tls is None:
+        click.echo(f"TLS is off, since {why}. For mutual TLS, use --tls require.", err=True)
 
 
 def _api_port(base_port: int, agents: int | None) -> int:

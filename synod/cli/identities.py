@@ -23,6 +23,8 @@ from journal.rpc.pb.identity_pb2 import RotateRequest
 from journal.rpc.pb.journal_pb2 import StatusRequest
 from journal.security.credentials import Credentials
 from journal.security.tokens import LIFE_S
+from journal.util.endpoints import endpoint_of, host_port
+from journal.util.transports import GRPCIO
 from synod.admin import enrolment
 from synod.admin.enrolment import IDENTITY, OPERATOR, found, keys_of
 from synod.admin.identities import all_identities
@@ -30,8 +32,17 @@ from synod.admin.profiles import update_bundle
 from synod.cli.common import Target, shown_path, target_options, with_journal
 from synod.cli.failures import CommandFailed, misuse
 from synod.cli.joining import certificate_hours_option
-from synod.cli.options import DIRECTORY, EXISTING_DIRECTORY, examples, json_option, members_option, option
+from synod.cli.options import (
+    DIRECTORY,
+    EXISTING_DIRECTORY,
+    examples,
+    json_option,
+    members_option,
+    option,
+    transport_option,
+)
 from synod.cli.output import clock, emit, emit_json, emit_table, warn
+from synod.local.state import DIRECT_PORT_ABOVE
 
 CONFINE_HINT = (
     "--confine stops tasks from taking over the machine. Omit it only if the agent runs alone there."
@@ -88,6 +99,7 @@ host_option = option(
 )
 @option("--operator", default="admin", metavar="NAME", help="Name of the first operator.")
 @certificate_hours_option
+@transport_option("Of the printed commands (env SYNOD_TRANSPORT). grpcio also needs each node's port + 200.")
 @json_option
 def init(
     cluster: str,
@@ -97,6 +109,7 @@ def init(
     agents: int | None,
     operator: str,
     certificate_life: timedelta,
+    transport: str | None,
     as_json: bool,
 ) -> None:
     """Initialize a secure cluster.
@@ -119,10 +132,25 @@ def init(
         )
     count = len(members) if agents is None else agents
     is_upgrade = (folder / "CURRENT").exists()  # LevelDB's
+    direct = {
+        number: _direct_port_of(endpoint) for number, endpoint in members.items() if transport == GRPCIO
+    }
+    if is_upgrade and direct:
+        raise misuse("securing a running cluster needs --transport builtin: grpcio cannot do --tls allow")
     if is_upgrade:
         _check_running(members[first], cluster, first)
     starts = list(
-        found(cluster, members, first, folder, count, operator, certificate_life, is_upgrade=is_upgrade)
+        found(
+            cluster,
+            members,
+            first,
+            folder,
+            count,
+            operator,
+            certificate_life,
+            is_upgrade=is_upgrade,
+            direct=direct,
+        )
     )
     endpoints = ",".join(members.values())
     if as_json:
@@ -145,6 +173,13 @@ def init(
         click.echo(
             "\nThen give the other programs identities, and switch to --tls require: docs/guides/security.md"
         )
+
+
+def _direct_port_of(endpoint: str) -> str:
+    host, port = host_port(endpoint)
+    if port + DIRECT_PORT_ABOVE > 65_535:
+        raise misuse(f"--members: {endpoint} leaves no port {DIRECT_PORT_ABOVE} above it, which grpcio needs")
+    return endpoint_of(host, port + DIRECT_PORT_ABOVE)
 
 
 def _check_running(endpoint: str, cluster: str, node: int) -> None:

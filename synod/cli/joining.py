@@ -12,7 +12,7 @@ import click
 from journal.errors import JournalError, Unavailable
 from journal.security.credentials import Credentials, CredentialsUnusable
 from synod.cli.failures import misuse, validating
-from synod.cli.options import InSeconds, connection_options, identity_option, option, options
+from synod.cli.options import InSeconds, connection_options, identity_option, option, options, parse_endpoints
 
 if TYPE_CHECKING:
     from journal.security.tokens import JoinToken
@@ -30,12 +30,23 @@ certificate_hours_option = option(
     default=2160.0,
     help="Lifetime of the certificates issued here. They are renewed automatically.",
 )
-join_token_option = option(
-    "--join-token",
-    metavar="TOKEN",
-    envvar="SYNOD_JOIN_TOKEN",
-    help="One-time token from `synod init` or `synod token create` (env SYNOD_JOIN_TOKEN). Optional "
-    "after the first start.",
+join_endpoints_option = option(
+    "--join-endpoints",
+    type=parse_endpoints,
+    metavar="HOST:PORT,…",
+    callback=lambda context, _option, endpoints: context.meta.update(join_endpoints=endpoints),
+    expose_value=False,
+    help="Where to redeem the token if the nodes run on grpcio: their --direct-listen addresses.",
+)
+join_token_option = options(
+    option(
+        "--join-token",
+        metavar="TOKEN",
+        envvar="SYNOD_JOIN_TOKEN",
+        help="One-time token from `synod init` or `synod token create` (env SYNOD_JOIN_TOKEN). Optional "
+        "after the first start.",
+    ),
+    join_endpoints_option,
 )
 
 
@@ -84,6 +95,8 @@ def join(
     if folder is None:
         raise misuse(NEEDS_IDENTITY)
     parsed = check_token(token, role)
+    if context := click.get_current_context(silent=True):
+        endpoints = context.meta.get("join_endpoints") or endpoints
     if (held := _role_in(folder)) not in (None, parsed.role):
         raise misuse(
             f"{folder} holds an identity of role {held}, which a token for role {parsed.role} would replace",

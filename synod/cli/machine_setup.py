@@ -16,6 +16,7 @@ from journal.rpc.client.identity import JOINED
 from journal.security.credentials import Credentials
 from journal.security.identity import Role
 from journal.security.tokens import TokenInvalid
+from journal.util.transports import GRPCIO, TRANSPORT_VARIABLE
 from synod.cli.failures import misuse, validating
 from synod.cli.joining import check_token, join
 from synod.cli.machine_traits import Traits, given_in, with_traits
@@ -41,6 +42,8 @@ def changing(folder: MachineFolder, plan: Callable[[], Machine], *, stays: bool 
     Without systemd and without a supervisor this process then becomes that, if it ``stays``.
     """
     host.require_root()
+    if os.environ.get(TRANSPORT_VARIABLE, "").lower() == GRPCIO:
+        say(f"warning: a machine's programs ignore {TRANSPORT_VARIABLE}, and use the built-in transport")
     with contextlib.ExitStack() as stack:
         with folder.locked():
             if plan().has_systemd:

@@ -289,6 +289,7 @@ async def _command(
     words += ["--members", peers, "--join"]
     if local is None and journal.credentials is not None:
         words += ["--join-token", str(await create_token(journal, Role.NODE, str(node), [host_of(endpoint)]))]
+        words += await steps.join_words(journal)
     return shlex.join(words)
 
 

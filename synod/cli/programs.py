@@ -87,7 +87,7 @@ from synod.cli.providers import providers_option
 )
 @address_option(
     "--direct-listen",
-    help="A second address, always served by the built-in HTTP/2. With --transport grpcio, it serves etcd's "
+    help="Another address, always served by the built-in HTTP/2. With --transport grpcio, it serves etcd's "
     "JSON gateway and callers without a certificate.  [default: everything uses --listen]",
 )
 @own_identity_options

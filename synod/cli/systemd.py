@@ -12,6 +12,7 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
+from journal.util.transports import chosen_transport
 from synod.cli.failures import MISUSE, misuse
 from synod.cli.joining import NEEDS_IDENTITY, check_token
 from synod.cli.options import Option, examples, option
@@ -133,7 +134,7 @@ def _confine(given: dict[str, Any], user: str) -> None:
 def _given(command: click.Command, context: click.Context, words: Sequence[str]) -> Iterator[tuple[str, Any]]:
     """Yield each option that was given, and its value as it was typed.
 
-    Of the environment only the endpoints are taken: a service has another one.
+    Of the environment only the endpoints and the transport are taken: a service has another one.
     """
     typed, _arguments, _order = command.make_parser(context).parse_args(list(words))
     for parameter in command.params:
@@ -141,13 +142,15 @@ def _given(command: click.Command, context: click.Context, words: Sequence[str])
         name, flag = parameter.name or "", max(parameter.opts, key=len)
         source = context.get_parameter_source(name)
         if source is ParameterSource.COMMANDLINE:
-            if isinstance(path := context.params[name], Path) and not path.is_absolute():
+            if isinstance(path := context.params.get(name), Path) and not path.is_absolute():
                 raise misuse(f"{flag} {path}: a unit needs an absolute path")
             # Omitting such a flag would mean a third thing.
             is_negated = (value := parameter.merged(typed[name])) is False and parameter.default is None
             yield (parameter.secondary_opts[0], True) if is_negated else (flag, value)
         elif source is ParameterSource.ENVIRONMENT and name == "endpoints":
             yield flag, ",".join(context.params[name])
+        elif source is ParameterSource.ENVIRONMENT and name == "transport":
+            yield flag, chosen_transport()
 
 
 def _check(program: str, params: dict[str, Any], given: Mapping[str, Any]) -> None:

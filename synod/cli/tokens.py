@@ -17,10 +17,11 @@ from journal.security.tokens import JoinToken
 from synod.admin.enrolment import program_command
 from synod.admin.identities import Revoked, create_token, instance_of
 from synod.admin.identities import revoke as revoke_identity
+from synod.admin.members import join_words
 from synod.cli.common import Target, read_input, target_options, with_journal
 from synod.cli.failures import misuse, validating
 from synod.cli.identities import CONFINE_HINT, ROLES, host_option
-from synod.cli.joining import check_token, join
+from synod.cli.joining import check_token, join, join_endpoints_option
 from synod.cli.machine_traits import given_in, trait_options
 from synod.cli.options import DIRECTORY, Duration, endpoints_option, examples, machine_options, option
 from synod.cli.output import clock, emit, emit_json, warn
@@ -73,7 +74,7 @@ def create(
         raise misuse("--cluster-name is for agents")
 
     async def make(journal: Journal) -> tuple[JoinToken, list[str]]:
-        options = await _options(journal, role, name, cluster_name)
+        options = [*await _options(journal, role, name, cluster_name), *await join_words(journal)]
         return await create_token(journal, Role(role), name, hosts, minutes * 60), options
 
     made, options = with_journal(target, make)
@@ -89,7 +90,9 @@ def create(
         click.echo(CONFINE_HINT, err=True)
     if role in (Role.OPERATOR, Role.READER):
         words = ["synod", "join", str(made), "--endpoints", endpoints, "--dir", f"synod-{name or role}"]
-        click.echo(f"to use it: {shlex.join(words)}", err=True)
+        click.echo(f"to use it: {shlex.join([*words, *options])}", err=True)
+    elif options and not command:
+        click.echo(f"use it with {shlex.join(options)}", err=True)
 
 
 async def _options(journal: Journal, role: str, name: str, cluster_name: str | None) -> list[str]:
@@ -134,6 +137,7 @@ async def _options(journal: Journal, role: str, name: str, cluster_name: str | N
 @option("--cluster-name", callback=checked_name, help="ECS cluster of a worker.  [default: default]")
 @pool_options
 @endpoints_option("Not for a machine's token.")
+@join_endpoints_option
 @option("--dir", "folder", type=DIRECTORY, help="Where to write the identity. Not for a machine's token.")
 @click.pass_context
 def join_cluster(

@@ -25,7 +25,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
-from journal.util.transports import TRANSPORT_VARIABLE
+from journal.util.transports import GRPCIO, TRANSPORT_VARIABLE
 from synod.local.kinds import KINDS, kind_of
 from synod.local.plan import API, SCHEDULER, ClusterPlan
 from synod.local.processes import (
@@ -151,6 +151,7 @@ class LocalCluster(ClusterPlan):
         with self._file.changing() as state:
             if not self.running():
                 state.tls = tls or state.tls or "local"
+                state.is_tls_suspended &= tls is None
             elif tls not in (None, self.tls):
                 raise LocalClusterError(
                     f"the cluster in {self.folder} runs with --tls {self.tls}: run `synod down` first"
@@ -165,6 +166,10 @@ class LocalCluster(ClusterPlan):
                     " run `synod down` first"
                 )
             state.transport = transport
+            if transport == GRPCIO and state.tls == "local":
+                state.tls, state.is_tls_suspended = "off", True
+            elif transport != GRPCIO and state.is_tls_suspended:
+                state.tls, state.is_tls_suspended = "local", False
 
     def start_node(self, node: int) -> int:
         """Start one node and return its pid (that of the running one, if it runs)."""

@@ -344,7 +344,8 @@ class ClusterPlan:
 
     def _identity_words(self, state: State, name: str) -> list[str]:
         """Give a process that is to start its identity; return the options that tell it so."""
-        if not state.has_identities:
+        # A node needs its identity even while TLS is suspended: the keys of the secrets are kept with it.
+        if not (state.has_identities or (state.is_tls_suspended and name.startswith("node-"))):
             return []
         from journal.security.credentials import Credentials
         from journal.security.identity import identity

@@ -11,15 +11,18 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
-import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import cache
 from pathlib import Path
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from journal.util.lazy import dataclass
 from synod.local.started import started
+
+if TYPE_CHECKING:
+    from subprocess import Popen
 
 T = TypeVar("T")
 
@@ -73,29 +76,35 @@ class ProcessRef:
                 os.close(descriptor)
 
 
-class _Child(subprocess.Popen[bytes]):
-    """A process that may well outlive this object: that is no resource leaked."""
+@cache
+def _child_class() -> type[Popen[bytes]]:
+    """Return a ``Popen`` that does not warn if its process outlives it. Most commands start no process, and
+    so need not import ``subprocess``."""
+    from subprocess import Popen
 
-    def __del__(self) -> None:
-        if self.poll() is None:
-            self.returncode = 0
+    class Child(Popen[bytes]):
+        def __del__(self) -> None:
+            if self.poll() is None:
+                self.returncode = 0
+
+    return Child
 
 
 class Children:
     """The processes that this process started itself: it must collect them when they end."""
 
     def __init__(self) -> None:
-        self._popen: dict[int, _Child] = {}
+        self._popen: dict[int, Popen[bytes]] = {}
 
     def spawn(self, command: Sequence[str], log: Path, environment: Mapping[str, str]) -> ProcessRef:
         """Start a command in a session of its own, with both outputs appended to ``log``.
 
         In its own session it does not get the terminal's Ctrl-C: who started it stops it in order.
         """
-        with log.open("ab") as output:
-            process = _Child(
+        with log.open("ab") as output, Path(os.devnull).open("rb") as no_input:
+            process = _child_class()(
                 command,
-                stdin=subprocess.DEVNULL,
+                stdin=no_input,
                 stdout=output,
                 stderr=output,
                 env=dict(environment),

@@ -167,6 +167,8 @@ class State:
     """Whom its processes hear: off, local or require. "": off, in a plan from before there was a choice."""
     transport: str = ""
     """The transport of its processes. Empty: builtin."""
+    is_tls_suspended: bool = False
+    """True while ``tls`` is off instead of local, because grpcio cannot mix TLS and plaintext on one port."""
     extras: dict[str, list[str]] = field(default_factory=dict)
     """Further processes (``kinds``) by name, each with its own options."""
     runtimes: dict[str, str] = field(default_factory=dict)

@@ -21,10 +21,10 @@ from cluster.records.events import Fired, Rule
 from cluster.state import At
 from cluster.status.processes import lacks_job_scheduler, warnings
 from journal.errors import Unavailable
+from journal.model.clocks import Choice, choose
 from journal.model.heartbeats import PROCESSES_MAX, TTL_S, Heartbeat, Heartbeats
 from journal.offers import Offer, Put
 from journal.program.clock import Clock
-from journal.program.clocks import Choice, choose
 from journal.program.logs import get_logger
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server.heartbeats import exchange

@@ -14,12 +14,11 @@ from google.protobuf.message import DecodeError, Message
 
 from journal.connection import NotSent
 from journal.errors import Unavailable
-from journal.rpc.client.connector import uses_grpcio
-from journal.rpc.client.failures import error_of
-from journal.rpc.errors import Status, error_of_call
+from journal.rpc.errors import Status, error_of, error_of_call, explain_hang_up
 from journal.rpc.http2.client import Failure, Http2Client, headers_of, transfer_s
 from journal.rpc.methods import Method
 from journal.util.endpoints import address_of
+from journal.util.transports import calls_use_grpcio
 
 if TYPE_CHECKING:
     from journal.rpc.http2.tls import ClientTlsSession
@@ -41,7 +40,7 @@ def ask(
     Raises ``NotSent`` if the node certainly did not receive the request, ``Unavailable`` if that is unknown,
     or the error with which the node responded.
     """
-    if uses_grpcio(access):
+    if calls_use_grpcio(access.tls if access else "off"):
         return _ask_by_grpcio(endpoint, method, request, metadata, timeout_s, access)
     deadline = time.monotonic() + timeout_s
     try:
@@ -200,7 +199,7 @@ def call_on(
         while not reply.is_over:
             data = connection.receive()
             if data is None:
-                reply.closed("the connection was closed")
+                reply.closed(_explained(client, "the connection was closed"))
             elif data.startswith(b"HTTP/1"):
                 why = "the server there speaks HTTP/1, so this is not a node's gRPC port"
                 raise Unavailable(f"{endpoint}: {why}")
@@ -210,7 +209,7 @@ def call_on(
     except TimeoutError:
         raise Unavailable(f"{endpoint}: no answer within {timeout_s:g} s") from None
     except OSError as error:
-        raise Unavailable(f"{endpoint}: {error.strerror or error}") from None
+        raise Unavailable(f"{endpoint}: {_explained(client, str(error.strerror or error))}") from None
     failure = reply.failure
     if failure is None and reply.messages:
         try:
@@ -218,6 +217,10 @@ def call_on(
         except DecodeError:
             failure = Failure(Status.UNAVAILABLE, "the server there is not a node: its reply does not decode")
     raise error_of(failure or Failure(Status.UNAVAILABLE, "the reply has no message"), endpoint)
+
+
+def _explained(client: Http2Client, text: str) -> str:
+    return text if client.has_settings else explain_hang_up(text)
 
 
 class _Reply:

@@ -24,6 +24,7 @@ from journal.rpc.client.dial import Dial
 from journal.rpc.client.link import Link
 from journal.rpc.client.requests import Requests
 from journal.rpc.client.streamed import decoded
+from journal.rpc.errors import explain_hang_up
 from journal.rpc.http2.deferral import Deferrals
 from journal.rpc.http2.on_trio import TrioConnection
 from journal.rpc.http2.tls import ClientTlsSession, PlaintextServer
@@ -138,7 +139,8 @@ class MainPortLink(Link):
         except trio.TooSlowError:
             raise NotAdmitted(f"{self._endpoint}: no handshake within {HANDSHAKE_S:g} s") from None
         except (OSError, DecodeError) as error:
-            raise NotSent(f"{self._endpoint}: {getattr(error, 'strerror', None) or error}") from None
+            why = explain_hang_up(str(getattr(error, "strerror", None) or error))
+            raise NotSent(f"{self._endpoint}: {why}") from None
         except Unavailable as error:
             raise NotSent(str(error)) from None
 

@@ -18,6 +18,7 @@ from journal.connection import NotSent, NotTrusted
 from journal.errors import InvalidRequest, JournalError, NotLeader, PermissionDenied, Unavailable
 from journal.rpc import methods
 from journal.rpc.client.blocking import BlockingConnection, ask, call_on
+from journal.rpc.errors import is_hang_up
 from journal.rpc.methods import Method
 from journal.rpc.pb import identity_pb2 as pb
 from journal.security.access import Access
@@ -193,10 +194,11 @@ def _fetch_ca(endpoint: str, fingerprint: str) -> bytes:
     try:
         reply: pb.TrustedReply = _call(endpoint, unverified, methods.TRUSTED, pb.TrustedRequest())
     except Unavailable as error:
-        if not any(symptom in str(error) for symptom in ("closed", "reset", "Broken pipe", "EOF")):
+        if not is_hang_up(str(error)):
             raise
         # grpcio's server hangs up on a caller without a certificate, and does not say why.
-        raise NotSent(f"{error}; if it runs with --transport grpcio, join at its --direct-listen") from None
+        why = "it hung up; if it runs on grpcio, name its --direct-listen address with --join-endpoints"
+        raise NotSent(f"{endpoint}: {why}") from None
     for pem in reply.trusted:
         if fingerprint_of(pem) == fingerprint:
             return pem

@@ -16,8 +16,8 @@ from journal.errors import JournalError, Unavailable
 from journal.model.witness import Pin
 from journal.pages import Page
 from journal.rpc import methods
-from journal.rpc.client.failures import error_of
 from journal.rpc.client.streamed import decoded, page_of, tail_message
+from journal.rpc.errors import error_of
 from journal.rpc.http2.client import Failure, headers_of
 from journal.rpc.http2.on_trio import TrioConnection
 from journal.rpc.methods import Method

@@ -52,6 +52,7 @@ def status_of(reply: pb.NodeStatus) -> NodeStatus:
         followed_by_older_clients=tuple(reply.followed_by_older_clients),
         restored_from=reply.restored_from,
         history=reply.history,
+        transport=reply.transport,
     )
 
 

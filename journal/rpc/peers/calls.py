@@ -14,8 +14,7 @@ import grpc.aio
 from journal.connection import NotSent, NotTrusted
 from journal.errors import JournalError, Unavailable
 from journal.rpc import grpcio_tls, methods
-from journal.rpc.client.failures import error_of
-from journal.rpc.errors import Status, error_of_call
+from journal.rpc.errors import Status, error_of, error_of_call
 from journal.rpc.http2.on_asyncio import AsyncioConnection
 from journal.rpc.http2.tls import ClientTlsSession, PlaintextServer
 from journal.rpc.peers.outgoing import BuiltinStream, Ended, GrpcStream, Stream

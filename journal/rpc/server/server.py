@@ -128,7 +128,7 @@ class Server:
             reply = await service.status(request, caller)
             reply.tls, reply.plain_callers = self.tls, self.plain_callers
             exchange(heartbeats, request, caller, reply)
-            reply.restored_from = self._restored_from
+            reply.restored_from, reply.transport = self._restored_from, self._transport.implementation
             return reply
 
         unary |= {methods.STATUS: status, methods.ADMIN_STATUS: status}

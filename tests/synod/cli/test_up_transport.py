@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
-from contextlib import contextmanager
+import re
+import shlex
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
@@ -11,12 +13,11 @@ import pytest
 from journal import sync
 from journal.errors import InvalidRequest, Unavailable
 from journal.rpc.client.identity import join
-from journal.security.credentials import Credentials
 from journal.security.tokens import parse_token
 from journal.util.transports import TRANSPORT_VARIABLE
 from synod.local import LocalCluster
 from synod.local.state import free_ports
-from tests.support.waiting import until
+from tests.synod.cli.conftest import synod_process
 
 pytestmark = pytest.mark.slow
 
@@ -46,8 +47,9 @@ def has_loaded_grpcio(pid):
 def test_cluster_on_grpcio_runs_tasks_and_survives_its_leader(synod, tmp_path, monkeypatch):
     with up(synod, tmp_path / "c", "--transport=grpcio", nodes=3, agents=1) as (cluster, started):
         monkeypatch.setenv("SYNOD_DIR", str(cluster.folder))
-        assert "Using --tls off" in started.err
+        assert "TLS is off, since grpcio" in started.err
         assert synod("put", "greeting", "hello").code == 0
+        assert synod("secret", "put", "password", "-", stdin="s3cret").code == 0
         assert synod("kill", "leader").code == 0
         assert synod("run", "--wait", "--", "true").code == 0
         assert synod("get", "greeting", "--transport=grpcio").out.strip() == "hello"
@@ -58,19 +60,42 @@ def test_cluster_on_grpcio_runs_tasks_and_survives_its_leader(synod, tmp_path, m
 
         refused = synod("up", "--detach", "--transport=builtin")
         assert refused.code and "runs with --transport grpcio: run `synod down` first" in refused.err
+        assert synod("down").code == 0
+        assert synod("up", "--detach", "--no-detect", "--timeout=120", "--transport=builtin").code == 0
+        assert (cluster.tls, synod("secret", "get", "password").out.strip()) == ("local", "s3cret")
 
 
-def test_token_is_redeemed_at_the_direct_port_and_its_identity_works_on_grpcio(synod, tmp_path):
-    with up(synod, tmp_path / "c", "--transport=grpcio", "--tls=require", nodes=1, agents=0) as (cluster, _):
-        token = synod("token", "create", "reader", "--name=r", "--json", f"--dir={cluster.folder}").json[
-            "token"
-        ]
-        with pytest.raises(Unavailable, match="--transport grpcio, join at its --direct-listen"):
-            join(tmp_path / "r", parse_token(token), cluster.endpoints, timeout_s=0)
-        assert join(tmp_path / "r", parse_token(token), cluster.direct_endpoints)
+def test_printed_commands_form_a_secure_cluster_on_grpcio(synod, tmp_path, monkeypatch):
+    first, second = (f"127.0.0.1:{port}" for port in free_ports(2))
+    init = ["init", "--cluster=c", f"--members=1={first},2={second}", f"--dir={tmp_path / '1'}", "--json"]
+    created = synod(*init, "--transport=grpcio").json
+    with ExitStack() as stack:
+        for number, start in enumerate(created["starts"][:2], 1):
+            words = shlex.split(start["command"].replace(str(tmp_path / "1"), str(tmp_path / str(number))))
+            node = stack.enter_context(synod_process(*words[1:]))
+            stack.callback(node.kill)
+        operator = [f"--endpoints={first},{second}", f"--identity={created['operator']}"]
+        nodes = synod("status", "--wait", "--timeout=120", "--json", *operator).json["nodes"]
+        assert [node["transport"] for node in nodes] == ["grpcio"] * 2
+
+        anonymous = synod("get", "key", f"--endpoints={first}", "--timeout=0.3")
+        assert "without a trusted certificate (--identity)" in anonymous.err
+        token = synod("token", "create", "reader", "--name=r", *operator)
+        with pytest.raises(Unavailable, match="--direct-listen address with --join-endpoints"):
+            join(tmp_path / "r", parse_token(token.out.strip()), [first], timeout_s=0)
+        monkeypatch.chdir(tmp_path)
+        assert synod(*shlex.split(token.err.partition("to use it: synod ")[2])).code == 0
         os.environ[TRANSPORT_VARIABLE] = "grpcio"
-        with sync.connect(cluster.endpoints, identity=Credentials(tmp_path / "r")) as journal:
-            assert until(journal.revision)
+        with sync.connect([first, second], identity=tmp_path / "synod-r") as journal:
+            assert journal.revision()
+
+
+@pytest.mark.parametrize("is_in_environment", [False, True])
+def test_systemd_unit_keeps_the_transport(synod, monkeypatch, is_in_environment):
+    monkeypatch.setenv(TRANSPORT_VARIABLE, "grpcio" * is_in_environment)
+    options = [] if is_in_environment else ["--transport", "grpcio"]
+    unit = synod("systemd", "scheduler", "--endpoints=a:1", "--join-endpoints=a:2", *options).out
+    assert re.search("--transport[ =]grpcio", unit) and re.search("--join-endpoints[ =]a:2", unit)
 
 
 def test_up_refuses_tls_local_on_grpcio(synod, tmp_path):
