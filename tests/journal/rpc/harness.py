@@ -1,4 +1,4 @@
-"""A node and its RPC server in the test's own thread, in guest mode as in production."""
+"""A node and its RPC server in the test's own thread, with trio as asyncio's guest as in production."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def connector_of(transport: str, cluster: str | None = CLUSTER, access: Access |
 
 
 def guest(test: Callable[P, Awaitable[None]]) -> Callable[P, None]:
-    """Run an async test under ``run_guest`` with a deadline; fail if a library logs a warning."""
+    """Run a trio test on an asyncio loop, with a deadline; fail if a library logs a warning."""
 
     @functools.wraps(test)
     def run(*arguments: P.args, **named: P.kwargs) -> None:
@@ -193,7 +193,7 @@ class Served(SimpleNamespace):
     async def call_here(
         self, method: Method, request: Message, metadata: Any = (), direct_port: bool = False
     ) -> Any:
-        """``call`` for the asyncio side."""
+        """Like ``call``, for a caller that runs in asyncio."""
         channel = self.direct if direct_port else self.channel
         made = channel.unary_unary(
             method.path, request_serializer=methods.encode, response_deserializer=method.decode_reply
@@ -379,7 +379,7 @@ class FakeNode:
 async def served_fake(
     *, edge: EdgeLimits | None = None, transport: str = ""
 ) -> AsyncIterator[tuple[FakeNode, Served]]:
-    """Serve a fake node. ``transport``: see ``served``."""
+    """Serve a ``FakeNode``, with ``transport`` on the main port and for ``Served.connection``."""
     log = Log()
     node = FakeNode()
     server = Server(
@@ -395,6 +395,6 @@ async def served_fake(
 
 
 def batch(*offers: Offer, client: bytes = b"", acked: int = 0, base: int = 0) -> bytes:
-    """Return a packed batch with sequences from 0 (or ``acked``) on."""
+    """Return offers as a msgpack batch, with sequence numbers that count up from ``acked``."""
     packed = [pack_offer(acked + number, offer) for number, offer in enumerate(offers)]
     return pack_batch(client, acked, base, packed)

@@ -26,11 +26,11 @@ from tests.journal.rpc.harness import Served, batch, guest, served
 from tests.support.journal.dispatcher import is_idle
 from tests.support.waiting import eventually
 
-LOST = batch(Offer((Put(b"a", b""),), expect=((b"a", 9),)))
+CONFLICTING_BATCH = batch(Offer((Put(b"a", b""),), expect=((b"a", 9),)))
 ENDLESS = (methods.TAIL, generic.HEALTH_WATCH)
 REQUESTS: dict[Method, Any] = {
-    methods.SUBMIT: pb.SubmitRequest(id=7, packed=LOST),
-    methods.SUBMIT_ONCE: pb.SubmitRequest(packed=LOST),
+    methods.SUBMIT: pb.SubmitRequest(id=7, packed=CONFLICTING_BATCH),
+    methods.SUBMIT_ONCE: pb.SubmitRequest(packed=CONFLICTING_BATCH),
     methods.GET: pb.GetRequest(keys=[b"a", b"b"]),
     methods.SCAN: pb.ScanRequest(range=pb.Range(start=b"a"), limit_keys=1),
     methods.SCAN_IN_PARTS: pb.ScanRequest(range=pb.Range(start=b"a"), limit_keys=1),
@@ -64,7 +64,7 @@ UNKNOWN = [
     f"/{service}/Nonsense"
     for service in (*sorted({method.service for method in (*methods.ALL, *generic.ALL)}), "a.b")
 ]
-PACKINGS = (None, grpc.Compression.Gzip, grpc.Compression.Deflate)
+COMPRESSIONS = (None, grpc.Compression.Gzip, grpc.Compression.Deflate)
 
 
 def named(method: Method) -> str:
@@ -89,13 +89,13 @@ async def ask(
     direct_port: bool,
     ends: bool = True,
     enough: int = 99,
-    packing: grpc.Compression | None = None,
+    compression: grpc.Compression | None = None,
 ) -> Outcome:
     """Send raw messages to a method of any kind, and cancel after ``enough`` responses."""
 
     async def converse() -> Outcome:
         channel = here.direct if direct_port else here.channel
-        call: Any = channel.stream_stream(path)(compression=packing)
+        call: Any = channel.stream_stream(path)(compression=compression)
         replies: list[bytes] = []
         try:
             for message in messages:
@@ -126,14 +126,14 @@ def comparable(method: Method, outcome: Outcome) -> Any:
     return replies, outcome.code, details
 
 
-def test_all_methods_are_tried() -> None:
+def test_request_table_of_these_tests_covers_every_method() -> None:
     assert {*REQUESTS, methods.EXCHANGE} == {*methods.ALL, *generic.ALL}
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("method", REQUESTS, ids=named)
 def test_valid_request_gets_the_same_response_on_both_servers(method: Method) -> None:
-    """With or without compression, and with or without half-close, which some clients never send."""
+    """Each request is sent in every compression, with and without the half-close that some clients omit."""
 
     @guest
     async def run() -> None:
@@ -151,10 +151,10 @@ def test_valid_request_gets_the_same_response_on_both_servers(method: Method) ->
                         direct_port=direct_port,
                         ends=ends,
                         enough=1 if stays else 99,
-                        packing=packing,
+                        compression=compression,
                     )
                     for direct_port in (False, True)
-                    for packing in PACKINGS
+                    for compression in COMPRESSIONS
                 ]
                 assert (outcomes[0].code is None) is stays
                 answers = [comparable(method, outcome) for outcome in outcomes]
@@ -203,7 +203,7 @@ def test_garbage_is_an_invalid_argument_and_nothing_is_logged(method: Method) ->
 
 
 @guest
-async def test_guard_is_called_with_the_caller_for_every_request() -> None:
+async def test_authorization_hook_is_called_with_the_caller_for_every_request() -> None:
     async with served(transport=GRPCIO) as here:
         seen: list[tuple[Method, type]] = []
 

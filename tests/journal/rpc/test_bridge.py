@@ -36,7 +36,7 @@ inline_and_threaded = pytest.mark.parametrize("inline", [True, False], ids=["inl
 
 
 @inline_and_threaded
-def test_guest_returns_what_main_returns(inline: bool) -> None:
+def test_run_guest_returns_the_result_of_the_trio_main_function(inline: bool) -> None:
     async def main(word: str) -> str:
         await trio.lowlevel.checkpoint()
         return word
@@ -45,7 +45,7 @@ def test_guest_returns_what_main_returns(inline: bool) -> None:
 
 
 @inline_and_threaded
-def test_guest_raises_what_main_raises(inline: bool) -> None:
+def test_run_guest_raises_the_exception_of_the_trio_main_function(inline: bool) -> None:
     async def main() -> None:
         raise ValueError("on purpose")
 
@@ -133,7 +133,7 @@ def with_deadline(main: Any, inline: bool) -> None:
 
 
 @inline_and_threaded
-def test_host_wakes_guest_by_a_plain_call(inline: bool) -> None:
+def test_asyncio_code_wakes_a_trio_task_by_setting_its_event_directly(inline: bool) -> None:
     """Set a trio event from asyncio code in the same thread, as gRPC handlers do."""
 
     async def main() -> None:
@@ -151,7 +151,7 @@ def test_host_wakes_guest_by_a_plain_call(inline: bool) -> None:
 
 
 @inline_and_threaded
-def test_guest_wakes_host_by_a_plain_call(inline: bool) -> None:
+def test_trio_code_wakes_an_asyncio_task_by_resolving_its_future_directly(inline: bool) -> None:
     """Resolve an asyncio future from trio code, as the node's callbacks do."""
 
     async def main() -> int:
@@ -176,7 +176,7 @@ def test_guest_wakes_host_by_a_plain_call(inline: bool) -> None:
     assert run_guest(main, inline=inline) == 7
 
 
-def test_inline_guest_is_in_use_here() -> None:
+def test_installed_trio_supports_guest_mode_without_an_io_thread() -> None:
     """Fails if a new trio lacks the internals that the inline guest needs; the threaded one still works."""
 
     async def main() -> bool:
@@ -208,7 +208,7 @@ def test_interrupt_cancels_main_and_is_raised_when_it_has_ended(inline: bool) ->
 
 
 @inline_and_threaded
-def test_main_may_take_signals_itself(inline: bool) -> None:
+def test_trio_main_function_can_receive_signals_under_run_guest(inline: bool) -> None:
     async def main() -> int:
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
             os.kill(os.getpid(), signal.SIGTERM)
@@ -242,7 +242,7 @@ def test_host_is_available_only_inside_run_guest() -> None:
         bridge.host()
 
 
-def test_a_second_run_works_after_the_first() -> None:
+def test_run_guest_can_be_called_twice_in_one_process() -> None:
     async def main() -> None:
         await trio.sleep(0.001)
 
@@ -282,7 +282,7 @@ def arrangement(request: pytest.FixtureRequest) -> Arrangement:
     return Arrangement(request.param)
 
 
-def test_call_returns_and_raises(arrangement: Arrangement) -> None:
+def test_call_from_trio_to_asyncio_passes_on_the_result_or_exception(arrangement: Arrangement) -> None:
     async def double(number: int) -> int:
         await asyncio.sleep(0)
         return 2 * number
@@ -298,7 +298,7 @@ def test_call_returns_and_raises(arrangement: Arrangement) -> None:
     arrangement.run(main)
 
 
-def test_many_calls_at_once(arrangement: Arrangement) -> None:
+def test_concurrent_calls_from_trio_to_asyncio_all_return_their_results(arrangement: Arrangement) -> None:
     async def after(seconds: float, number: int) -> int:
         await asyncio.sleep(seconds)
         return number
@@ -317,7 +317,7 @@ def test_many_calls_at_once(arrangement: Arrangement) -> None:
     arrangement.run(main)
 
 
-def test_cancelled_call_ends_its_task_before_it_returns(arrangement: Arrangement) -> None:
+def test_cancelled_call_returns_only_after_its_asyncio_task_has_ended(arrangement: Arrangement) -> None:
     steps: list[str] = []
     started = threading.Event()
 
@@ -372,7 +372,7 @@ def test_exception_during_cancellation_is_dropped_without_logging(arrangement: A
     arrangement.run(main)
 
 
-def test_call_that_asyncio_cancels_is_unavailable(arrangement: Arrangement) -> None:
+def test_call_whose_asyncio_task_is_cancelled_raises_unavailable(arrangement: Arrangement) -> None:
     async def cancel_myself() -> None:
         task = asyncio.current_task()
         assert task is not None
@@ -389,7 +389,7 @@ def test_call_that_asyncio_cancels_is_unavailable(arrangement: Arrangement) -> N
 # -- the second thread --------------------------------------------------------------------
 
 
-async def test_thread_is_shared_and_ends_with_its_last_user() -> None:
+async def test_asyncio_thread_is_shared_and_ends_when_its_last_user_releases_it() -> None:
     first = AsyncioThread.acquire()
     second = AsyncioThread.acquire()
     assert first is second
@@ -402,7 +402,7 @@ async def test_thread_is_shared_and_ends_with_its_last_user() -> None:
         await first.run(asyncio.sleep, 0)
 
 
-async def test_post_runs_in_the_loops_thread() -> None:
+async def test_posted_callback_runs_in_the_asyncio_loops_thread() -> None:
     side = AsyncioThread.acquire()
     try:
         where: list[int] = []

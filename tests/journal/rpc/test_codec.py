@@ -91,13 +91,13 @@ def test_the_estimate_of_a_messages_size_is_never_far_below_it(message: Message)
     assert message_bytes(message) + 10 * accepted >= pack_message(message).ByteSize()
 
 
-def test_an_envelope_without_a_message_is_a_violation() -> None:
+def test_peer_envelope_without_a_message_is_a_protocol_violation() -> None:
     with pytest.raises(ProtocolViolation, match="node 1"):
         unpack_message(px.Envelope(), NodeId(1), NodeId(2))
 
 
-def test_typed_batch_converts_to_the_equivalent_packed_batch() -> None:
-    """Every kind of condition and mutation, in both forms."""
+def test_protobuf_batch_converts_to_the_equivalent_msgpack_batch() -> None:
+    """The batch holds every kind of condition and mutation."""
     offer = Offer(
         mutations=(
             Put(b"k", b"v", 3),
@@ -151,7 +151,7 @@ def test_typed_batch_converts_to_the_equivalent_packed_batch() -> None:
     assert offer_from_raw(packed.offers[0]) == (2, offer)
 
 
-def test_a_base_that_is_not_given_is_the_nodes_revision() -> None:
+def test_batch_without_a_base_revision_gets_the_nodes_current_revision() -> None:
     batch = pb.Batch(offers=[pb.Offer(reads=[b"k"])])
     assert unpack_batch(pack_typed_batch(batch, 42), Limits()).base == 42
 
@@ -179,11 +179,11 @@ def test_error_for_an_unset_oneof_names_its_path(mutation: pb.Mutation, where: s
         Rejected(Reason.ABSENT, "mutations[0]", b"k"),
     ],
 )
-def test_a_verdict_survives_the_typed_form(verdict: Verdict) -> None:
+def test_verdict_round_trips_through_its_protobuf_message(verdict: Verdict) -> None:
     assert unpack_verdict(pb.Verdict.FromString(pack_verdict(verdict).SerializeToString())) == verdict
 
 
-def test_a_verdict_that_is_not_known_is_a_violation() -> None:
+def test_verdict_of_an_unknown_kind_is_a_protocol_violation() -> None:
     with pytest.raises(ProtocolViolation):
         unpack_verdict(pb.Verdict())
     with pytest.raises(ProtocolViolation):

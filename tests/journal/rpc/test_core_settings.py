@@ -21,7 +21,9 @@ from journal.rpc.core_settings import EXPERIMENTS, NO_EVENT_ENGINE, VERBOSITY, a
         ("2", None),
     ],
 )
-def test_experiments_are_set_only_for_tested_grpcio_releases(release: str, experiments: str | None) -> None:
+def test_grpc_experiments_variable_is_set_only_for_tested_grpcio_releases(
+    release: str, experiments: str | None
+) -> None:
     environ: dict[str, str] = {}
     apply(environ, release)
     assert environ.get(EXPERIMENTS) == experiments
@@ -47,7 +49,7 @@ def test_installed_grpcio_accepts_the_settings_silently() -> None:
     assert (ran.returncode, ran.stdout, ran.stderr) == (0, "", "")
 
 
-def test_the_installed_release_is_found_without_importing_it() -> None:
+def test_installed_grpcio_version_is_found_without_importing_grpcio() -> None:
     environ: dict[str, str] = {}
     apply(environ)
     expected: dict[str, str] = {}

@@ -1,4 +1,4 @@
-"""Both drivers of a node keep the same contract."""
+"""The drivers that run a node's loop, timers and disk writes, on trio and on asyncio, behave alike."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def drive(request: pytest.FixtureRequest) -> Callable[[Case], None]:
 
 
 class Turns:
-    """A turn callback that counts its calls; ``upto`` waits for a given count."""
+    """A stand-in for the node's loop that counts its iterations (turns); ``upto`` waits for a given count."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -95,7 +95,7 @@ async def failure(driver: Driver, turn: Callable[[], None]) -> BaseException | N
     return None
 
 
-def test_wake_triggers_a_turn_and_repeated_wakes_coalesce(drive: Callable[[Case], None]) -> None:
+def test_wake_runs_the_nodes_loop_once_even_if_it_is_repeated(drive: Callable[[Case], None]) -> None:
     async def case(driver: Driver) -> None:
         turns = Turns()
         async with trio.open_nursery() as nursery:
@@ -114,7 +114,9 @@ def test_wake_triggers_a_turn_and_repeated_wakes_coalesce(drive: Callable[[Case]
     drive(case)
 
 
-def test_wake_during_a_turn_triggers_another_turn(drive: Callable[[Case], None]) -> None:
+def test_wake_during_an_iteration_of_the_nodes_loop_causes_another_iteration(
+    drive: Callable[[Case], None],
+) -> None:
     async def case(driver: Driver) -> None:
         turns = Turns()
 
@@ -132,7 +134,9 @@ def test_wake_during_a_turn_triggers_another_turn(drive: Callable[[Case], None])
     drive(case)
 
 
-def test_write_is_stored_then_its_callback_runs_then_a_turn_follows(drive: Callable[[Case], None]) -> None:
+def test_write_is_stored_then_its_callback_runs_and_then_the_nodes_loop(
+    drive: Callable[[Case], None],
+) -> None:
     async def case(driver: Driver) -> None:
         storage, turns, callbacks = MemoryStorage(), Turns(), []
 
@@ -152,7 +156,7 @@ def test_write_is_stored_then_its_callback_runs_then_a_turn_follows(drive: Calla
     drive(case)
 
 
-def test_turns_go_on_while_the_disk_is_busy(drive: Callable[[Case], None]) -> None:
+def test_nodes_loop_keeps_running_while_a_disk_write_is_pending(drive: Callable[[Case], None]) -> None:
     async def case(driver: Driver) -> None:
         storage, turns, written = GatedStorage(), Turns(), trio.Event()
         async with trio.open_nursery() as nursery:
@@ -171,7 +175,7 @@ def test_turns_go_on_while_the_disk_is_busy(drive: Callable[[Case], None]) -> No
     drive(case)
 
 
-def test_exception_in_a_turn_ends_the_run(drive: Callable[[Case], None]) -> None:
+def test_exception_in_the_nodes_loop_stops_the_driver(drive: Callable[[Case], None]) -> None:
     async def case(driver: Driver) -> None:
         turns = 0
 
@@ -188,7 +192,7 @@ def test_exception_in_a_turn_ends_the_run(drive: Callable[[Case], None]) -> None
     drive(case)
 
 
-def test_failed_write_ends_the_run_without_its_callback(drive: Callable[[Case], None]) -> None:
+def test_failed_write_stops_the_driver_without_running_its_callback(drive: Callable[[Case], None]) -> None:
     async def case(driver: Driver) -> None:
         callbacks: list[int] = []
         turns = Turns()
@@ -208,7 +212,7 @@ def test_failed_write_ends_the_run_without_its_callback(drive: Callable[[Case], 
 
 
 def test_write_in_flight_at_cancellation_completes_and_calls_back(drive: Callable[[Case], None]) -> None:
-    """Otherwise there would be a gap before the final write."""
+    """Otherwise a stopping node's final write would follow a gap in its storage."""
 
     async def case(driver: Driver) -> None:
         storage, turns, callbacks = GatedStorage(), Turns(), []

@@ -66,7 +66,7 @@ EXAMPLES: list[JournalError] = [
 
 
 @pytest.mark.parametrize("error", EXAMPLES, ids=lambda error: type(error).__name__)
-def test_an_error_arrives_as_it_was_sent(error: JournalError) -> None:
+def test_error_keeps_its_class_text_and_fields_across_the_wire(error: JournalError) -> None:
     back = unpack_error(pb.Error.FromString(pack_error(error).SerializeToString()))
     assert type(back) is type(error)
     assert str(back) == str(error)
@@ -85,7 +85,7 @@ def test_storage_errors_reach_clients_as_unavailable(error: JournalError) -> Non
     assert str(back) == str(error)
 
 
-def test_every_error_has_its_row_and_every_code_too() -> None:
+def test_error_table_covers_every_error_class_and_every_wire_code() -> None:
     def all_of(kind: type[JournalError]) -> set[type[JournalError]]:
         return {kind}.union(*(all_of(sub) for sub in kind.__subclasses__()))
 
@@ -105,7 +105,7 @@ def test_every_error_has_its_row_and_every_code_too() -> None:
     }
 
 
-def test_an_unknown_code_is_still_an_error() -> None:
+def test_unknown_wire_code_still_decodes_to_a_journal_error() -> None:
     packed = pb.Error(message="from a newer node")
     packed.code = 99  # type: ignore[assignment]
     assert str(unpack_error(packed)) == "from a newer node"
@@ -148,7 +148,7 @@ def test_grpcio_connect_errors_are_shortened() -> None:
         assert isinstance(error, NotSent) and str(error) == f"host:1: {expected}"
 
 
-def test_only_admitted_offers_have_an_unknown_outcome() -> None:
+def test_outcome_is_marked_unknown_only_if_the_node_had_admitted_the_offer() -> None:
     assert pack_error(Unavailable("x"), taken_in=True).outcome_unknown
     assert not pack_error(Unavailable("x")).outcome_unknown
     assert not pack_error(NotLeader(None, None), taken_in=True).outcome_unknown

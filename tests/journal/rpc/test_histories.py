@@ -15,7 +15,7 @@ ANEW = f"{CLUSTER}/1.01020304"
 
 
 @pytest.mark.parametrize("direct_port", [False, True])
-def test_a_caller_of_another_history_is_refused(direct_port: bool) -> None:
+def test_call_is_refused_if_its_history_id_differs_from_the_nodes(direct_port: bool) -> None:
     @guest
     async def run() -> None:
         async with served() as here:

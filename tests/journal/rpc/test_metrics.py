@@ -15,7 +15,7 @@ from journal.program.node_metrics import pages
 from journal.rpc import methods
 from journal.rpc.pb import journal_pb2 as pb
 from journal.types import Revision
-from tests.journal.rpc.harness import batch, guest, served
+from tests.journal.rpc.harness import batch, guest, on_both, served
 from tests.support.waiting import eventually
 
 
@@ -30,8 +30,9 @@ def samples(node: Node) -> dict[tuple[str, ...], float]:
     }
 
 
+@on_both
 @guest
-async def test_offers_entries_and_their_latencies() -> None:
+async def test_metrics_count_offers_and_log_entries_and_record_their_latencies() -> None:
     async with served() as here:
         offers = [Offer((Put(b"k%d" % number, b"v"),)) for number in range(10)]
         await here.connection.submit(batch(*offers))
@@ -58,8 +59,9 @@ async def test_offers_entries_and_their_latencies() -> None:
         assert metrics["synod_alarm", "no_leader"] == 0
 
 
+@on_both
 @guest
-async def test_reads_refusals_and_limits() -> None:
+async def test_metrics_count_reads_by_consistency_refusals_by_error_and_limits_hit() -> None:
     async with served(limits=Limits(tails_max=1)) as here:
         await here.put(b"k")
         for consistency, at_least in (

@@ -68,7 +68,9 @@ def test_committed_stubs_match_the_protos(proto: ModuleType, tmp_path: Path) -> 
     assert proto.differences(tmp_path, ROOT / "journal" / "rpc" / "pb") == []
 
 
-def test_the_check_sees_a_changed_a_missing_and_a_left_over_stub(proto: ModuleType, tmp_path: Path) -> None:
+def test_stub_check_reports_changed_missing_and_obsolete_generated_files(
+    proto: ModuleType, tmp_path: Path
+) -> None:
     fresh, committed = tmp_path / "fresh", tmp_path / "committed"
     fresh.mkdir()
     proto.generate(fresh)
@@ -84,7 +86,7 @@ def test_the_check_sees_a_changed_a_missing_and_a_left_over_stub(proto: ModuleTy
     assert any("left over" in line for line in proto.differences(fresh, committed))
 
 
-def test_the_check_finds_uncommented_declarations(proto: ModuleType) -> None:
+def test_proto_check_reports_declarations_without_a_comment(proto: ModuleType) -> None:
     file = descriptor_pb2.FileDescriptorProto(name="x.proto")
     message = file.message_type.add(name="M")
     message.field.add(name="commented")

@@ -9,7 +9,7 @@ from journal.connection import Deferred
 from journal.rpc.client.dial import Dial
 
 
-async def test_deferral_is_reported_to_later_calls_until_its_delay_expires(autojump_clock):
+async def test_deferred_handshake_is_reported_to_later_calls_until_the_retry_delay_expires(autojump_clock):
     async def connect():
         raise Deferred("busy", 5)
 

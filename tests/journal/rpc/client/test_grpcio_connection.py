@@ -275,7 +275,7 @@ def node_in_a_thread() -> tuple[threading.Thread, dict[str, object], threading.E
     return thread, shared, stop
 
 
-def test_a_client_works_under_a_plain_trio_run() -> None:
+def test_grpcio_client_submits_reads_and_tails_under_trio_without_an_asyncio_host() -> None:
     async def client(endpoint: Any) -> None:
         connector = GrpcConnector("test-cluster")
         try:

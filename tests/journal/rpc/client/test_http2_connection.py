@@ -150,7 +150,7 @@ async def test_client_raises_not_sent_and_disconnects_if_the_server_never_answer
 
 
 @guest
-async def test_closing_an_older_connection_keeps_the_current_one() -> None:
+async def test_client_keeps_its_current_connection_when_a_replaced_one_closes() -> None:
     async with served() as here:
         await here.connection.submit(batch(A_PUT))
         present = client_socket(here)
@@ -197,7 +197,7 @@ async def test_batches_larger_than_the_socket_buffer_arrive_intact() -> None:
                 reply([1])
 
 
-class Full:
+class BlockingSocket:
     """A socket on which the first two sends and the first receive would block."""
 
     def __init__(self, real: socket.socket) -> None:
@@ -225,9 +225,11 @@ async def test_send_is_retried_after_a_full_socket_buffer() -> None:
     async with served() as here:
         await here.connection.submit(batch(A_PUT))
         opened: Any = client_socket(here)
-        opened._socket = Full(opened._socket)
+        opened._socket = BlockingSocket(opened._socket)
         assert await here.connection.submit(batch(A_PUT)) == [2]
-        assert opened._socket._tries == 3 and opened._socket._reads == 2, "woken for nothing, it went on"
+        assert opened._socket._tries == 3 and opened._socket._reads == 2, (
+            "it continued after a spurious wake-up"
+        )
 
 
 @guest
@@ -270,7 +272,7 @@ async def test_submit_raises_not_sent_if_the_connections_first_status_call_fails
 
 
 @guest
-async def test_call_excluded_by_goaway_raises_not_sent() -> None:
+async def test_call_above_the_last_stream_id_of_a_goaway_raises_not_sent() -> None:
     async with served_fake() as (node, here), trio.open_nursery() as nursery:
 
         async def submit() -> None:

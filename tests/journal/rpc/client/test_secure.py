@@ -118,7 +118,7 @@ def test_client_falls_back_to_plaintext_unless_tls_is_required(tmp_path):
     run()
 
 
-def test_closed_connection_does_not_trigger_plaintext_fallback(tmp_path):
+def test_client_does_not_fall_back_to_plaintext_if_the_server_hangs_up_during_the_handshake(tmp_path):
     access = Access(made(tmp_path / "agent", Authority.new(CLUSTER)), Tls.ALLOW)
     calls = []
 

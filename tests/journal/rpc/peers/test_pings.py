@@ -37,11 +37,11 @@ def test_ping_is_sent_each_second_and_its_pong_measures_the_round_trip(clock: Fa
     assert here.next_in_s == pytest.approx(PING_INTERVAL_S)
     clock.now += 0.010
     there.stamp(px.Parcel())  # its own ping
-    assert there.heard(ping), "to be answered"
+    assert there.heard(ping), "a ping needs a pong"
     assert there.due
     pong = px.Parcel()
     there.stamp(pong)
-    assert pong.pong == ping.ping and not there.due, "once"
+    assert pong.pong == ping.ping and not there.due, "a ping is answered only once"
     clock.now += 0.010
     assert not here.heard(pong), "a pong is not answered"
     assert here.round_trip_s == pytest.approx(0.020)
@@ -57,7 +57,7 @@ def test_round_trip_is_unknown_once_pongs_stop(clock: FakeTime) -> None:
     here.heard(px.Parcel(pong=parcel.ping))
     clock.now += PONG_TIMEOUT_S + 0.1
     here.heard(px.Parcel())
-    assert here.round_trip_s is None, "it is heard, but does not hear"
+    assert here.round_trip_s is None, "the peer sends, but does not receive the pings"
     assert here.heard_ago_s == 0
     clock.now += 5
     assert here.heard_ago_s == pytest.approx(5)
@@ -85,7 +85,7 @@ async def test_links_report_connection_state_and_round_trip(dead_endpoint) -> No
         assert good.connected and good.why == "" and good.heard_ago_s is not None
         assert good.round_trip_s is not None and 0 < good.round_trip_s < 5
         assert not bad.connected and bad.why and bad.heard_ago_s is None and bad.round_trip_s is None
-        assert one.got == [] and two.got == [], "the node hears nothing of pings"
+        assert one.got == [] and two.got == [], "pings are not delivered to the node"
 
 
 @on_both

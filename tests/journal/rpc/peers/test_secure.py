@@ -103,7 +103,7 @@ def test_peers_fall_back_to_plaintext_unless_tls_is_required(tmp_path, authority
 
 
 @guest
-async def test_a_dial_survives_a_socket_that_has_no_peer_name_as_after_a_reset(
+async def test_dialling_a_peer_raises_no_unexpected_error_if_getpeername_fails_after_a_reset(
     tmp_path, authority, monkeypatch
 ):
     monkeypatch.setattr(socket.socket, "getpeername", Mock(side_effect=OSError(errno.ENOTCONN, "reset")))
@@ -125,7 +125,7 @@ async def test_a_peer_is_dialled_again_after_an_unexpected_error(monkeypatch):
 
 
 def test_wrong_certificate_cannot_impersonate_a_node(tmp_path, authority, both_transports):
-    """An agent's certificate, another node's, or one from another CA, at either end of a stream."""
+    """Both ends of a stream refuse an agent's certificate, another node's, and one from another CA."""
     first = Access(made(tmp_path / "1", authority, "node", "1"), Tls.REQUIRE)
     distrusting = ("node/1", "node/2") if both_transports == BUILTIN else ("this client",) * 2
     impostors = {
@@ -157,7 +157,7 @@ def test_wrong_certificate_cannot_impersonate_a_node(tmp_path, authority, both_t
 
 
 @on_both
-def test_a_peer_waits_until_its_stream_is_accepted():
+def test_peer_that_sends_before_its_stream_is_accepted_is_refused():
     metadata = (
         (methods.MD_PROTOCOL, methods.PEER_PROTOCOL),
         (methods.MD_CLUSTER, CLUSTER),

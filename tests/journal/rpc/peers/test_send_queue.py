@@ -46,12 +46,12 @@ def delivered(queue):
     return messages
 
 
-def test_small_messages_share_a_parcel_in_their_order():
+def test_small_messages_are_batched_into_one_grpc_message_in_order():
     messages = [accept(1, b"a"), HEARTBEAT, accept(2, b"b")]
     assert queue_of(*messages).take().messages == messages
 
 
-def test_heartbeat_overtakes_between_two_parts_and_is_flagged():
+def test_heartbeat_is_sent_between_the_parts_of_a_large_accept_and_marked_as_overtaking():
     queue = queue_of(accept(1))
     assert queue.take().part == 0
     queue.put(HEARTBEAT)
@@ -60,7 +60,7 @@ def test_heartbeat_overtakes_between_two_parts_and_is_flagged():
     assert queue.take().part == 1, "control messages must not starve entries"
 
 
-def test_renewals_overtake_forwarded_offers():
+def test_forwarded_lease_renewals_overtake_large_forwarded_offers():
     offers, renewal = (
         Forward(OLD, 0, 1, Kind.SUBMIT, LARGE, b""),
         Forward(OLD, 1, 2, Kind.KEEP_ALIVES, b"", b""),
@@ -68,31 +68,31 @@ def test_renewals_overtake_forwarded_offers():
     assert delivered(queue_of(offers, renewal)) == [renewal, offers]
 
 
-def test_forwarded_offers_stay_behind_older_express_ones():
+def test_ordinary_forwarded_offers_never_overtake_earlier_high_priority_ones():
     express = [Forward(OLD, 2, n, Kind.SUBMIT, bytes(4000), b"", is_express=True) for n in range(1, 50)]
     for size in (5000, 70_000):
         messages = [*express, Forward(OLD, 0, 50, Kind.SUBMIT, bytes(size), b"")]
         assert delivered(queue_of(*messages)) == messages
 
 
-def test_duplicate_is_dropped_only_while_its_original_is_queued():
+def test_duplicate_accept_is_dropped_only_while_its_original_is_queued():
     queue = queue_of(accept(1))
     for _ in range(2):
         queue.put(accept(1))
         assert [message.slot for message in delivered(queue)] == [1]
 
 
-def test_a_promise_drops_older_entries_and_keeps_its_pages_in_order():
+def test_promise_drops_queued_accepts_of_a_lower_ballot_and_keeps_its_pages_in_order():
     pages = [Promise(NEW, 1, 0, (AcceptedValue(1, OLD, LARGE),)), Promise(NEW, 2, 0, ())]
     assert delivered(queue_of(accept(1), *pages)) == pages
 
 
-def test_learned_values_replace_their_accepts_and_go_first():
+def test_learned_message_replaces_the_queued_accept_of_its_slot_and_overtakes_other_accepts():
     learned = Learned(1, (AcceptedValue(1, OLD, LARGE),))
     assert delivered(queue_of(accept(1), accept(2), learned)) == [learned, accept(2)]
 
 
-def test_a_queue_full_of_entries_takes_control_messages():
+def test_queue_that_is_full_of_accepts_still_takes_heartbeats():
     queue = SendQueue(10_000)
     assert not all(queue.put(accept(slot, b"")) for slot in range(200))
     assert queue.put(HEARTBEAT) and queue.put(HEARTBEAT)
@@ -100,7 +100,7 @@ def test_a_queue_full_of_entries_takes_control_messages():
 
 
 @pytest.mark.parametrize("seed", in_ci(5, range(20)))
-def test_the_queue_empties_after_any_mix_of_calls(seed):
+def test_byte_count_returns_to_zero_after_random_puts_takes_and_trims(seed):
     rng, queue = random.Random(seed), SendQueue(1 << 21)
     for _ in range(300):
         slot, value = rng.randint(1, 9), rng.choice((b"", LARGE))

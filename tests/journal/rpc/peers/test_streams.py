@@ -37,7 +37,7 @@ BEGIN = frames.PREFACE + frames.settings({})
 
 
 @guest
-async def test_builtin_stream_writes_parcels_synchronously(
+async def test_builtin_stream_writes_each_batch_of_messages_before_send_returns(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(pings, "PING_INTERVAL_S", 600.0)
@@ -53,7 +53,7 @@ async def test_builtin_stream_writes_parcels_synchronously(
         sent.clear()
         send(one.transport, 2, learn(1), learn(2))
         send(one.transport, 2, learn(3))
-        assert len(sent) == 2, "what is sent together goes together, and at once"
+        assert len(sent) == 2, "each send() is one immediate write"
         await eventually(lambda: len(two.got) == 3)
         assert [envelope.message for envelope in two.got] == [learn(1), learn(2), learn(3)]
 
@@ -80,7 +80,7 @@ async def test_receiver_reports_a_closed_stream_and_delivers_nothing_more_from_i
         await eventually(lambda: is_idle(two.server) and not two.transport._incoming)
         assert two.hung_up == [1]
         incoming._take_bytes(px.Parcel(envelopes=[pack_message(learn(1))]).SerializeToString())
-        assert not two.got, "nothing is delivered that comes late"
+        assert not two.got, "messages that arrive after the close are dropped"
         await eventually(lambda: not any(connection.calls_open for connection in connections_of(two.server)))
         if both_transports == BUILTIN:  # grpcio's server does not report that a connection has closed
             await eventually(lambda: not connections_of(two.server))
@@ -123,7 +123,7 @@ async def test_under_backpressure_messages_queue_in_the_link_and_arrive_in_order
 
 
 @guest
-async def test_parcels_wait_for_the_connections_window_and_arrive_in_order(
+async def test_peer_messages_wait_for_the_flow_control_window_and_arrive_in_order(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(pings, "PING_INTERVAL_S", 600.0)
@@ -143,7 +143,7 @@ async def test_parcels_wait_for_the_connections_window_and_arrive_in_order(
 
 @pytest.mark.parametrize("garbage", [px.Parcel(part=b"\xff\xff\xff").SerializeToString(), b"\xff\xff\xff"])
 @on_both
-def test_malformed_parcel_closes_the_stream(garbage: bytes) -> None:
+def test_malformed_peer_message_closes_the_stream_as_a_protocol_violation(garbage: bytes) -> None:
     @guest
     async def run() -> None:
         async with connected_pair() as (one, two):
@@ -187,7 +187,7 @@ def exchange(stream: int = 1) -> bytes:
 
 
 async def open_stream(here: Served, client: Client, stream: int = 1) -> list[px.Parcel]:
-    """Open a stream as node 2, and return the list to which the parcels are appended that arrive on it."""
+    """Open a stream as node 2, and return a list that collects the messages the server receives on it."""
     await client.send(exchange(stream))
     assert await status_of(client) == "none"
     parcels: list[px.Parcel] = []
@@ -239,7 +239,7 @@ def test_compressed_or_oversized_message_closes_the_stream(bad: bytes) -> None:
 
 
 @guest
-async def test_parcels_arrive_even_if_clients_exhaust_the_request_buffer() -> None:
+async def test_peer_messages_arrive_even_if_clients_exhaust_the_request_buffer() -> None:
     few = EdgeLimits(direct_request_bytes_max=10)
     async with served_fake(edge=few) as (_node, here), client_of(here, BEGIN) as client:
         dispatcher_of(here.server)._held_bytes = 10
@@ -297,7 +297,7 @@ async def test_reset_of_a_peers_stream_is_reported_as_a_hang_up() -> None:
 
 
 @guest
-async def test_length_prefix_inside_a_message_is_not_parsed() -> None:
+async def test_frame_that_looks_like_a_whole_grpc_message_is_taken_as_the_rest_of_the_pending_one() -> None:
     async with served_fake() as (_node, here), client_of(here, BEGIN) as client:
         delivered: list[bytes] = []
         await open_stream_to(here, client, lambda _call, message: delivered.append(message))
@@ -307,7 +307,7 @@ async def test_length_prefix_inside_a_message_is_not_parsed() -> None:
 
 
 @guest
-async def test_a_streams_window_opens_as_it_is_read() -> None:
+async def test_server_sends_window_updates_as_it_reads_a_peers_stream() -> None:
     async with served_fake() as (_node, here), client_of(here, BEGIN) as client:
         await open_stream(here, client)
         newer = b"\xfa\x7f\xe8\x07" + bytes(1_000)  # an unknown protobuf field
@@ -345,7 +345,7 @@ async def test_a_client_may_end_a_stream_with_a_message_or_with_trailers() -> No
 
 
 @guest
-async def test_messages_sent_during_a_write_are_batched_into_the_next_parcel(
+async def test_messages_sent_during_a_grpcio_write_are_batched_into_the_next_write(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(pings, "PING_INTERVAL_S", 600.0)
@@ -363,7 +363,7 @@ async def test_messages_sent_during_a_write_are_batched_into_the_next_parcel(
         await trio.testing.wait_all_tasks_blocked(0.05)
         begun.clear()
         send(one.transport, 2, learn(1), learn(2))
-        assert len(begun) == 1, "what is sent together goes together, and at once"
+        assert len(begun) == 1, "each send() is one immediate write"
         send(one.transport, 2, learn(3))
         send(one.transport, 2, learn(4))
         assert len(begun) == 1, "one write at a time"

@@ -49,7 +49,7 @@ async def test_messages_arrive_in_order_at_their_recipients() -> None:
 
 
 @guest
-async def test_both_directions_at_once() -> None:
+async def test_two_peers_can_send_to_each_other_at_the_same_time() -> None:
     async with peer(1) as one, peer(2) as two:
         one.transport.set_peers({NodeId(2): two.endpoint})
         two.transport.set_peers({NodeId(1): one.endpoint})
@@ -128,7 +128,7 @@ async def test_commit_notice_is_not_delayed_if_no_message_followed_the_last_one(
         await eventually(lambda: len(two.got) == 3)
         send(one.transport, 2, news)
         await trio.testing.wait_all_tasks_blocked(0.05)
-        assert len(two.got) == 3, "it waits again"
+        assert len(two.got) == 3, "the next commit notice is delayed again"
 
 
 @guest
@@ -144,7 +144,7 @@ async def test_hang_up_is_reported_only_when_the_peer_closes_its_stream() -> Non
 
 
 @guest
-async def test_large_messages_travel_in_parts() -> None:
+async def test_large_message_is_sent_in_parts_that_small_messages_overtake() -> None:
     """A Promise for a full window far exceeds gRPC's message size limit."""
     async with peer(1, queue=64 << 20) as one, peer(2, queue=64 << 20) as two:
         one.transport.set_peers({NodeId(2): two.endpoint})
@@ -226,7 +226,7 @@ async def test_a_restarted_peer_is_reached_again_within_a_second() -> None:
 
 
 def test_reconnect_backoff_is_short() -> None:
-    """grpcio's default grows to two minutes, which the test above is too short to detect."""
+    """grpcio's default backoff grows to two minutes, too slowly for a test with real restarts to notice."""
     options = dict(channel_options())
     assert int(options["grpc.max_reconnect_backoff_ms"]) <= 500
     # The "min" option is the timeout of one attempt to connect.
@@ -292,7 +292,7 @@ async def test_refused_peer_connects_once_its_configuration_matches() -> None:
 
 
 @pytest.mark.parametrize("sender", ["0", "2", "-1", "x", "", "4294967296", "٣"])
-def test_a_sender_must_be_another_node(sender: str) -> None:
+def test_stream_is_refused_if_its_sender_id_is_invalid_or_the_receivers_own(sender: str) -> None:
     transport = make_transport(2)
     metadata = {
         methods.MD_PROTOCOL: methods.PEER_PROTOCOL,
@@ -307,7 +307,7 @@ def test_a_sender_must_be_another_node(sender: str) -> None:
 
 
 @guest
-async def test_peers_come_and_go_with_the_membership() -> None:
+async def test_messages_follow_a_peers_new_address_and_stop_when_it_is_removed() -> None:
     async with peer(1) as one, peer(2) as two, peer(2) as moved:
         one.transport.set_peers({NodeId(1): one.endpoint, NodeId(2): two.endpoint})
         send(one.transport, 2, learn(1))
@@ -346,7 +346,7 @@ async def _status_after(target: Peer, *parcels: bytes) -> tuple[grpc.StatusCode,
 
 
 @guest
-async def test_invalid_parcels_are_refused_and_unknown_messages_are_skipped() -> None:
+async def test_undecodable_or_oversized_message_ends_the_stream_but_an_unknown_type_is_skipped() -> None:
     async with peer(2, queue=1000) as two:
         run = bridge.host().run
         broken = px.Parcel(part=b"\xff\xff", more=False).SerializeToString()
@@ -379,7 +379,7 @@ async def test_invalid_parcels_are_refused_and_unknown_messages_are_skipped() ->
 
 @guest
 async def test_a_newer_stream_of_the_same_peer_ends_the_older_one() -> None:
-    """The older one may be half-open: its remote end vanished without closing the connection."""
+    """The older stream may be half-open: its remote end vanished without closing the connection."""
     async with peer(2) as two:
 
         async def replace() -> tuple[grpc.StatusCode, str]:
@@ -399,7 +399,7 @@ async def test_a_newer_stream_of_the_same_peer_ends_the_older_one() -> None:
 
 
 @guest
-async def test_stopping_is_quick_on_both_sides() -> None:
+async def test_node_with_streams_in_both_directions_stops_within_half_a_second() -> None:
     async with peer(1) as one, peer(2) as two:
         one.transport.set_peers({NodeId(2): two.endpoint})
         two.transport.set_peers({NodeId(1): one.endpoint})
@@ -409,11 +409,11 @@ async def test_stopping_is_quick_on_both_sides() -> None:
         assert trio.current_time() - began < 0.5
 
 
-# -- incarnations ---------------------------------------------------------------------------
+# -- incarnations (ids of data directories) -------------------------------------------------
 
 
 @contextlib.asynccontextmanager
-async def known_pair() -> AsyncIterator[tuple[Peer, FakeRegistry, Peer, FakeRegistry]]:
+async def pair_with_registries() -> AsyncIterator[tuple[Peer, FakeRegistry, Peer, FakeRegistry]]:
     async with peer(1) as one, peer(2) as two:
         registries = FakeRegistry(b"11111111"), FakeRegistry(b"22222222")
         one.transport.identify(registries[0])
@@ -422,8 +422,8 @@ async def known_pair() -> AsyncIterator[tuple[Peer, FakeRegistry, Peer, FakeRegi
 
 
 @guest
-async def test_each_side_sends_its_incarnation_and_waits_for_admission() -> None:
-    async with known_pair() as (one, first, two, second):
+async def test_no_message_is_sent_until_both_nodes_have_accepted_each_others_data_directory_id() -> None:
+    async with pair_with_registries() as (one, first, two, second):
         first.at_once = second.at_once = False
         one.transport.set_peers({NodeId(2): two.endpoint})
         send(one.transport, 2, learn(1))
@@ -440,8 +440,8 @@ async def test_each_side_sends_its_incarnation_and_waits_for_admission() -> None
 
 
 @guest
-async def test_sender_with_another_incarnation_is_refused_with_disowned() -> None:
-    async with known_pair() as (one, first, two, second):
+async def test_sender_whose_data_directory_was_replaced_is_refused_and_told_why() -> None:
+    async with pair_with_registries() as (one, first, two, second):
         second.disowned = {1}
         one.transport.set_peers({NodeId(2): two.endpoint})
         send(one.transport, 2, learn(1))
@@ -454,8 +454,8 @@ async def test_sender_with_another_incarnation_is_refused_with_disowned() -> Non
 
 
 @guest
-async def test_nothing_is_sent_to_a_receiver_with_another_incarnation() -> None:
-    async with known_pair() as (one, first, two, _second):
+async def test_nothing_is_sent_to_a_receiver_whose_data_directory_was_replaced() -> None:
+    async with pair_with_registries() as (one, first, two, _second):
         first.disowned = {2}
         one.transport.set_peers({NodeId(2): two.endpoint})
         send(one.transport, 2, learn(1))
@@ -465,8 +465,8 @@ async def test_nothing_is_sent_to_a_receiver_with_another_incarnation() -> None:
 
 
 @guest
-async def test_opener_of_a_stream_receives_its_recorded_storage_positions_before_sending() -> None:
-    async with known_pair() as (one, first, two, second):
+async def test_node_learns_from_its_peer_that_its_storage_was_rolled_back_before_it_sends_anything() -> None:
+    async with pair_with_registries() as (one, first, two, second):
         second.known[1] = Reached(NodeId(1), 2**64 - 1, 2**60), Reached(NodeId(1), 3, 4)
         first.is_old_copy = True
         one.transport.set_peers({NodeId(2): two.endpoint})
@@ -478,23 +478,23 @@ async def test_opener_of_a_stream_receives_its_recorded_storage_positions_before
 
 @guest
 @pytest.mark.parametrize(
-    "told", ["", "a", "a.", ".7", "g.7", "a.7,", "a.-7", "1" * 17 + ".7", "a." + "7" * 99]
+    "header", ["", "a", "a.", ".7", "g.7", "a.7,", "a.-7", "1" * 17 + ".7", "a." + "7" * 99]
 )
-async def test_malformed_storage_position_is_refused(told: str) -> None:
+async def test_malformed_storage_position_is_refused(header: str) -> None:
     transport = make_transport(2)
     transport.identify(FakeRegistry())
-    metadata = {methods.MD_INCARNATION: "11" * 8, MD_REACHED: told}
+    metadata = {methods.MD_INCARNATION: "11" * 8, MD_REACHED: header}
     with pytest.raises(WrongCluster, match=r"synod-reached: .* is not a valid storage position"):
         await transport.admit(NodeId(1), metadata)
 
 
 @guest
-@pytest.mark.parametrize("told", [None, "", "11", "no hex", "11" * 9])
-async def test_a_stream_without_an_incarnation_is_refused(told: str | None) -> None:
+@pytest.mark.parametrize("header", [None, "", "11", "no hex", "11" * 9])
+async def test_stream_without_a_valid_data_directory_id_is_refused(header: str | None) -> None:
     transport = make_transport(2)
     transport.identify(FakeRegistry())
     with pytest.raises(WrongCluster, match="synod-incarnation must be 8 bytes in hex"):
-        await transport.admit(NodeId(1), {} if told is None else {methods.MD_INCARNATION: told})
+        await transport.admit(NodeId(1), {} if header is None else {methods.MD_INCARNATION: header})
 
 
 MARK, LATER_MARK = "6800000000.0a0a0a0a", "6800000000.0b0b0b0b"
@@ -502,7 +502,9 @@ MARK, LATER_MARK = "6800000000.0a0a0a0a", "6800000000.0b0b0b0b"
 
 @guest
 @pytest.mark.parametrize(("here", "there"), [(MARK, ""), ("", MARK), (MARK, LATER_MARK), (MARK, MARK)])
-async def test_peers_with_different_histories_refuse_each_other(here: str, there: str) -> None:
+async def test_peers_refuse_each_other_unless_restored_from_the_same_backup_or_from_none(
+    here: str, there: str
+) -> None:
     async with peer(1, mark=here) as one, peer(2, mark=there) as two:
         first, second = FakeRegistry(b"11111111"), FakeRegistry(b"22222222")
         one.transport.identify(first)
@@ -515,20 +517,22 @@ async def test_peers_with_different_histories_refuse_each_other(here: str, there
 
 
 @guest
-@pytest.mark.parametrize("told", [None, LATER_MARK, "1.0a0a0a0a", "9" * 99])
-async def test_storage_positions_from_another_history_are_ignored(told: str | None) -> None:
-    """The same check covers the response of an earlier release, which accepts every history mark."""
+@pytest.mark.parametrize("header", [None, LATER_MARK, "1.0a0a0a0a", "9" * 99])
+async def test_storage_positions_are_ignored_if_the_peer_did_not_take_part_in_the_same_restore(
+    header: str | None,
+) -> None:
+    """The caller checks the response in the same way, since earlier releases accept a peer of any restore."""
     transport, known = make_transport(2, mark=MARK), FakeRegistry()
     transport.identify(known)
     metadata = {methods.MD_INCARNATION: "11" * 8, MD_REACHED: "a.7"}
     with pytest.raises(WrongCluster, match=r"was restored|is not the mark"):
-        await transport.admit(NodeId(1), metadata | ({methods.MD_MARK: told} if told else {}))
+        await transport.admit(NodeId(1), metadata | ({methods.MD_MARK: header} if header else {}))
     assert (known.told, known.asked) == ([], [])
 
 
 @guest
-async def test_peer_that_becomes_a_member_reopens_its_stream_to_be_recorded() -> None:
-    async with known_pair() as (one, _first, two, second):
+async def test_peer_reopens_its_stream_and_is_checked_again_when_it_joins_or_leaves_the_membership() -> None:
+    async with pair_with_registries() as (one, _first, two, second):
         two.transport.set_peers({})
         one.transport.set_peers({NodeId(2): two.endpoint})
         await eventually(lambda: one.log.named("peer.connected"))
@@ -541,7 +545,7 @@ async def test_peer_that_becomes_a_member_reopens_its_stream_to_be_recorded() ->
 @guest
 async def test_node_connects_back_to_a_caller_outside_its_known_membership() -> None:
     """A node that was down while all other members were replaced does not know the current leader."""
-    async with known_pair() as (one, first, two, _second):
+    async with pair_with_registries() as (one, first, two, _second):
         first.member_endpoint = one.endpoint
         two.transport.set_peers({})
         one.transport.set_peers({NodeId(2): two.endpoint})
@@ -555,7 +559,7 @@ async def test_node_connects_back_to_a_caller_outside_its_known_membership() -> 
 
 @guest
 async def test_node_does_not_connect_back_to_a_caller_without_a_valid_endpoint() -> None:
-    async with known_pair() as (one, first, two, _second):
+    async with pair_with_registries() as (one, first, two, _second):
         first.member_endpoint = "nowhere"
         two.transport.set_peers({})
         one.transport.set_peers({NodeId(2): two.endpoint})

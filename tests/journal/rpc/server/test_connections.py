@@ -20,18 +20,18 @@ from tests.support.waiting import eventually
 
 pytestmark = on_both
 
-ONE = EdgeLimits(direct_connections_max=1)
+ONE_CONNECTION = EdgeLimits(direct_connections_max=1)
 
 
-def plain(endpoint):
+def plaintext_channel(endpoint):
     return grpc.aio.insecure_channel(endpoint, options=channels.channel_options())
 
 
-async def keep_busy(where):
+async def keep_busy(open_channel):
     """Open an endless call, which stays open as long as the returned stream is referenced."""
 
     async def watch():
-        stream = where.unary_stream(HEALTH_WATCH.path)(b"")
+        stream = open_channel.unary_stream(HEALTH_WATCH.path)(b"")
         await stream.read()
         return stream
 
@@ -44,9 +44,9 @@ async def close(*open_channels):
 
 
 @guest
-async def test_a_call_past_the_limit_replaces_an_idle_connection():
-    async with served(edge=ONE) as here:
-        first, second = (plain(here.endpoint) for _ in range(2))
+async def test_call_on_a_connection_over_the_limit_evicts_an_idle_connection():
+    async with served(edge=ONE_CONNECTION) as here:
+        first, second = (plaintext_channel(here.endpoint) for _ in range(2))
         for each in (first, second):
             assert (await call(each, methods.SUBMIT_ONCE, SUBMIT)).packed
             await eventually(lambda: len(connections_of(here.server)) == 1)
@@ -56,8 +56,8 @@ async def test_a_call_past_the_limit_replaces_an_idle_connection():
 
 @guest
 async def test_with_all_connections_busy_calls_other_than_status_are_refused_naming_the_limit():
-    async with served(edge=ONE) as here:
-        first, second = (plain(here.endpoint) for _ in range(2))
+    async with served(edge=ONE_CONNECTION) as here:
+        first, second = (plaintext_channel(here.endpoint) for _ in range(2))
         watch = await keep_busy(first)
         error = await refused(second, methods.SUBMIT_ONCE, SUBMIT)
         assert error.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
@@ -75,7 +75,7 @@ def test_peers_and_operators_have_reserved_connections(tmp_path):
 
     @guest
     async def run():
-        async with served(edge=ONE, access=Access(own, Tls.REQUIRE)) as here:
+        async with served(edge=ONE_CONNECTION, access=Access(own, Tls.REQUIRE)) as here:
             busy, late, operator, peer = (channel(here.endpoint, each) for each in identities)
             watches = [await keep_busy(each) for each in (busy, operator, peer)]
             assert "direct_connections_max=1" in (await refused(late, methods.SUBMIT_ONCE, SUBMIT)).details()
@@ -88,7 +88,7 @@ def test_peers_and_operators_have_reserved_connections(tmp_path):
 @guest
 async def test_grpc_connections_max_also_limits_the_connections():
     async with served(edge=EdgeLimits(grpc_connections_max=1)) as here:
-        first, second = plain(here.endpoint), plain(here.endpoint)
+        first, second = plaintext_channel(here.endpoint), plaintext_channel(here.endpoint)
         watch = await keep_busy(first)
         assert (
             "connections_max=1 is reached" in (await refused(second, methods.SUBMIT_ONCE, SUBMIT)).details()

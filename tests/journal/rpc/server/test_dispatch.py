@@ -35,12 +35,12 @@ async def soon(holds: Callable[[], object]) -> None:
         await asyncio.sleep(0.001)
 
 
-def raw(channel: grpc.aio.Channel, path: str) -> Any:
+def raw_method(channel: grpc.aio.Channel, path: str) -> Any:
     """Return a unary method whose request and response are raw bytes."""
     return channel.unary_unary(path)
 
 
-async def failing(here: Served, method: Method, request: Message, **more: Any) -> Any:
+async def error_of_call(here: Served, method: Method, request: Message, **more: Any) -> Any:
     with pytest.raises(grpc.aio.AioRpcError) as failed:
         await here.call(method, request, **more)
     return failed.value
@@ -65,7 +65,7 @@ async def test_health_distinguishes_liveness_from_readiness() -> None:
         assert [await check(""), await check(methods.JOURNAL)] == [serving, serving]
         node.leader_endpoint = (None, None)  # type: ignore[assignment]
         assert [await check(""), await check(methods.JOURNAL)] == [serving, not_serving]
-        error = await failing(here, HEALTH_CHECK, health_pb2.HealthCheckRequest(service="nobody"))
+        error = await error_of_call(here, HEALTH_CHECK, health_pb2.HealthCheckRequest(service="nobody"))
         assert error.code() is grpc.StatusCode.NOT_FOUND
 
 
@@ -73,7 +73,9 @@ async def test_health_distinguishes_liveness_from_readiness() -> None:
 async def test_wrong_cluster_id_fails_only_that_call() -> None:
     async with served() as here:
         for _ in range(3):  # from the second time on, the headers are cached
-            error = await failing(here, methods.SUBMIT_ONCE, SUBMIT, metadata=(("synod-cluster", "another"),))
+            error = await error_of_call(
+                here, methods.SUBMIT_ONCE, SUBMIT, metadata=(("synod-cluster", "another"),)
+            )
             assert error.code() is grpc.StatusCode.FAILED_PRECONDITION
             assert "'another'" in error.details()
             ours = await here.call(methods.GET, pb.GetRequest(), (("synod-cluster", "test-cluster"),))
@@ -82,7 +84,7 @@ async def test_wrong_cluster_id_fails_only_that_call() -> None:
 
 @guest
 async def test_large_requests_and_responses_pass_flow_control() -> None:
-    """Both are far larger than a frame and than a connection's initial windows."""
+    """The messages are far larger than a frame and than a connection's initial flow control windows."""
     async with served() as here:
         value = bytes(range(256)) * 2_000
         puts = [pb.Offer(mutations=[pb.Mutation(put=pb.Put(key=b"%d" % n, value=value))]) for n in range(3)]
@@ -145,7 +147,7 @@ async def test_calls_over_the_limit_are_refused_with_retry_after() -> None:
             for number in (1, 2):
                 nursery.start_soon(submit)
                 await node.submissions(number)
-            error = await failing(here, methods.SUBMIT_ONCE, SUBMIT)
+            error = await error_of_call(here, methods.SUBMIT_ONCE, SUBMIT)
             assert error.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
             assert "direct_calls_max=2" in error.details()
             assert dict(error.trailing_metadata())["retry-after-ms"] == "50"
@@ -165,8 +167,8 @@ async def test_cancelled_call_counts_toward_the_limit_until_the_node_finishes_it
     """Otherwise a client that cancels and retries could load the node with any number of batches."""
     async with served_fake(edge=EdgeLimits(direct_calls_max=2)) as (node, here):
         for number in (1, 2):
-            await _give_up(here, node, number)
-        error = await failing(here, methods.SUBMIT_ONCE, SUBMIT)
+            await _submit_and_cancel(here, node, number)
+        error = await error_of_call(here, methods.SUBMIT_ONCE, SUBMIT)
         assert "direct_calls_max=2" in error.details()
         for _data, reply in node.submitted:
             reply([1])
@@ -174,11 +176,11 @@ async def test_cancelled_call_counts_toward_the_limit_until_the_node_finishes_it
         assert here.log.named("rpc.bug") == []
 
 
-async def _give_up(here: Served, node: FakeNode, number: int) -> None:
+async def _submit_and_cancel(here: Served, node: FakeNode, number: int) -> None:
     """Make a call, cancel it once the node has it, and wait until the server sees the cancellation."""
 
     async def call() -> None:
-        made = raw(here.channel, methods.SUBMIT_ONCE.path)(SUBMIT.SerializeToString())
+        made = raw_method(here.channel, methods.SUBMIT_ONCE.path)(SUBMIT.SerializeToString())
         await soon(lambda: len(node.submitted) == number)
         made.cancel()
         await soon(lambda: not dispatcher_of(here.server)._waiting)
@@ -189,7 +191,7 @@ async def _give_up(here: Served, node: FakeNode, number: int) -> None:
 @guest
 async def test_bytes_of_incomplete_requests_are_bounded_in_total() -> None:
     async with served_fake(edge=EdgeLimits(direct_request_bytes_max=100_000)) as (node, here):
-        error = await failing(here, methods.SUBMIT_ONCE, pb.SubmitRequest(packed=bytes(200_000)))
+        error = await error_of_call(here, methods.SUBMIT_ONCE, pb.SubmitRequest(packed=bytes(200_000)))
         assert error.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
         assert "direct_request_bytes_max=100000" in error.details()
         assert dict(error.trailing_metadata())["retry-after-ms"] == "50"
@@ -201,11 +203,11 @@ async def test_bytes_of_incomplete_requests_are_bounded_in_total() -> None:
 
 
 @guest
-async def test_a_read_that_is_cancelled_leaves_nothing_behind() -> None:
+async def test_cancelled_read_is_released_and_its_late_result_ignored() -> None:
     async with served_fake() as (node, here):
 
         async def call() -> None:
-            made = raw(here.channel, methods.GET.path)(b"")
+            made = raw_method(here.channel, methods.GET.path)(b"")
             await soon(lambda: node.reads)
             made.cancel()
             await soon(lambda: is_idle(here.server))
@@ -216,13 +218,13 @@ async def test_a_read_that_is_cancelled_leaves_nothing_behind() -> None:
 
 
 @guest
-async def test_a_client_that_vanishes_leaves_nothing_behind() -> None:
+async def test_call_of_a_client_that_disconnects_is_released_once_the_node_finishes_it() -> None:
     async with served_fake() as (node, here):
 
         async def vanish() -> None:
             address = f"127.0.0.1:{here.server.port}"
             async with grpc.aio.insecure_channel(address) as channel:
-                made = raw(channel, methods.SUBMIT_ONCE.path)(SUBMIT.SerializeToString())
+                made = raw_method(channel, methods.SUBMIT_ONCE.path)(SUBMIT.SerializeToString())
                 await soon(lambda: node.submitted)
                 del made
             await soon(lambda: not any(connection.calls_open for connection in connections_of(here.server)))
@@ -271,7 +273,7 @@ async def test_a_port_that_is_closed_takes_no_more_calls() -> None:
     async with served_fake() as (_node, here):
         await here.call(HEALTH_CHECK, health_pb2.HealthCheckRequest())
         await bridge.host().run(dispatcher_of(here.server).aclose)
-        error = await failing(here, methods.SUBMIT_ONCE, SUBMIT)
+        error = await error_of_call(here, methods.SUBMIT_ONCE, SUBMIT)
         assert error.code() is grpc.StatusCode.UNAVAILABLE
         assert not connections_of(here.server)
         await bridge.host().run(dispatcher_of(here.server).aclose)  # closing is idempotent

@@ -1,6 +1,6 @@
 """What grpcio's server does in its own way: buffering, the order of calls, and closing connections.
 
-Most tests write HTTP/2 frames by hand, since a gRPC library always reads, and completes its requests.
+Most tests write HTTP/2 frames by hand, because a gRPC library cannot be made to stall or to misbehave.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ import trio
 from journal.errors import Unavailable
 from journal.offers import Offer, Put
 from journal.rpc import bridge, channels, methods
+from journal.rpc.channels import CONNECTION_IDLE_MS
 from journal.rpc.etcd.api import METHODS as ETCD_METHODS
 from journal.rpc.http2 import frames
 from journal.rpc.http2.client import headers_of
@@ -38,6 +39,7 @@ from tests.journal.rpc.secure import made
 from tests.support.journal.dispatcher import connections_of, dispatcher_of, is_idle
 from tests.support.journal.http2_client import BEGIN, Client, client_of, message
 from tests.support.journal.peers import peer
+from tests.support.journal.tcp import closed_port
 from tests.support.waiting import eventually
 
 SMALL_WINDOW = frames.PREFACE + frames.settings({frames.INITIAL_WINDOW_SIZE: 100})
@@ -46,7 +48,12 @@ GET_KEY = pb.GetRequest(keys=[b"key"])
 
 
 @pytest.fixture(autouse=True)
-def _grpcio_with_short_delays(monkeypatch):
+def _grpcio_without_timeouts(monkeypatch):
+    """Disable grpcio's own timers, which would also close the connections that these tests expect closed."""
+    hour_ms = 3_600_000
+    timers = [(name, hour_ms if name.endswith("_ms") else value) for name, value in channels._COMMON]
+    monkeypatch.setattr(channels, "_COMMON", timers)
+    monkeypatch.setattr(channels, "CONNECTION_IDLE_MS", hour_ms)
     monkeypatch.setattr(Default, "transport", GRPCIO)
     monkeypatch.setattr(grpcio_port, "LINGER_S", 0.05)
     monkeypatch.setattr(grpcio_connection, "LINGER_S", 0.05)
@@ -78,7 +85,7 @@ async def next_status(client):
 
 
 async def until_closed(client):
-    """Read until the server closes the connection. Pings are answered, so keepalive is not what closes it."""
+    """Read until the server closes the connection, acknowledging its pings and settings."""
     with suppress(EOFError, trio.BrokenResourceError):
         while True:
             kind, flags, _stream, payload = await client.frame(but=())
@@ -269,7 +276,7 @@ async def test_connection_is_forgotten_after_the_idle_time_unless_it_has_a_call(
 @guest
 async def test_grpcio_closes_an_idle_connection_before_the_server_forgets_it(monkeypatch):
     jitter = 1.1  # grpcio varies the idle time by a tenth
-    assert channels.CONNECTION_IDLE_MS * jitter < grpcio_connection._FORGET_AFTER_S * 1_000
+    assert CONNECTION_IDLE_MS * jitter < grpcio_connection._FORGET_AFTER_S * 1_000
     monkeypatch.setattr(channels, "CONNECTION_IDLE_MS", 100)
     async with served_fake() as (_node, here), client_of(here) as client:
         await until_closed(client)
@@ -314,6 +321,23 @@ async def test_server_on_an_ipv6_or_wildcard_address_serves_and_disconnects_a_cl
         assert connection.caller.address == endpoint_of(*tcp.socket.getsockname()[:2])
         node.server.disconnect(lambda _caller: True, Unavailable("dismissed"))
         await until_closed(client)
+
+
+def test_shutting_down_a_ports_sockets_touches_neither_other_ports_nor_files(tmp_path, monkeypatch):
+    """Closing a duplicate of a file would release the process's locks on it, such as LevelDB's."""
+    monkeypatch.setattr(socket, "fromfd", duplicate := Mock(wraps=socket.fromfd))
+    with (
+        (tmp_path / "LOCK").open("w") as lock_file,
+        socket.create_server(("127.0.0.1", 0)) as server,
+        socket.create_connection(server.getsockname()) as client,
+        server.accept()[0] as accepted,
+        closed_port() as other_port,
+    ):
+        grpcio_port._shut_down_sockets(other_port, set(), invert=True)
+        accepted.sendall(b"x")
+        grpcio_port._shut_down_sockets(server.getsockname()[1], set(), invert=True)
+        assert [client.recv(1), client.recv(1)] == [b"x", b""]
+        assert lock_file.fileno() not in [call.args[0] for call in duplicate.call_args_list]
 
 
 @pytest.mark.parametrize("reuse_port", [False, True])

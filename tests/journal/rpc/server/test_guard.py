@@ -113,7 +113,7 @@ class Client:
             await self.call(method, pb.SubmitRequest(packed=packed))
             for method in (methods.SUBMIT, methods.SUBMIT_ONCE)
         ]
-        assert codes[0] == codes[1], "both ways are judged"
+        assert codes[0] == codes[1], "Submit and SubmitOnce authorize alike"
         return codes[0][1]
 
     async def aclose(self) -> None:
@@ -250,7 +250,7 @@ async def test_permissions_of_every_role_match_the_documentation(tmp_path):
 
 
 @guest
-async def test_these_checks_detect_a_method_without_authorization(tmp_path):
+async def test_permission_tests_fail_if_any_method_skips_authorization(tmp_path):
     async with guarded(tmp_path) as guarded_node:
         edge, agent = guarded_node.here.server.edge, guarded_node.client("agent")
         guard, allowed = edge.guard, roles_page.calls()
@@ -290,7 +290,7 @@ async def test_offers_are_authorized_by_their_mutations_and_client_id(tmp_path):
 
 
 @guest
-async def test_a_typed_batch_without_a_client_id_is_committed_in_its_callers_name(tmp_path):
+async def test_protobuf_batch_without_a_client_id_is_committed_under_the_callers_identity(tmp_path):
     def twice(key: bytes) -> pb.SubmitRequest:
         offer = pb.Offer(mutations=[pb.Mutation(put=pb.Put(key=key))])
         return pb.SubmitRequest(batch=pb.Batch(offers=[offer, offer]))
@@ -324,7 +324,7 @@ async def test_granted_lease_belongs_to_the_caller(tmp_path):
 
 @guest
 async def test_caller_without_a_certificate_may_only_join(tmp_path):
-    """This holds even if roles only warn."""
+    """Such a caller is refused even if violations of roles are only logged."""
     async with guarded(tmp_path) as guarded_node:
         guarded_node.guard(is_strict=False)
         anonymous = guarded_node.client("")
@@ -365,7 +365,9 @@ async def test_non_strict_roles_log_violations_instead_of_refusing(tmp_path):
             "call Journal/SubmitOnce: agent, api, balancer, node, operator and scheduler may",
             "put queue records (cluster/prod/queue/1): api, node, operator and scheduler may",
         ]
-        assert "client ids" in await reader.offer(Put(b"x", b""), client=b"me"), "that always holds"
+        assert "client ids" in await reader.offer(Put(b"x", b""), client=b"me"), (
+            "client ids are always enforced"
+        )
         events = [json.loads(line) for line in guarded_node.audit.read_text().splitlines()]
         assert {event["event"] for event in events} == {"login", "would refuse", "refused"}
         assert all(event["who"] == "reader/a1" and event["from"] for event in events)

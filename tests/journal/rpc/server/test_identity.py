@@ -174,7 +174,7 @@ async def test_token_secret_is_not_sent_to_an_impostor_node(tmp_path):
 
 
 @guest
-async def test_a_node_that_joins_gets_the_keys(tmp_path):
+async def test_joining_node_receives_the_ca_key_and_the_encryption_keys(tmp_path):
     async with initialized_node(tmp_path / "node-1") as here:
         node = await join(here, tmp_path / "node-2", here.tokens["node 2"])
         assert node.identity.short == "node/2"
@@ -231,7 +231,9 @@ async def test_ca_rotation_updates_nodes_first_and_revokes_stragglers_at_the_end
             assert not await is_renewed(who)
             assert who.folder.joinpath("trusted.pem").read_bytes().count(b"BEGIN") == 1
         assert len(list((here.home / "authority").iterdir())) == 1
-        assert (await rotate(pb.RotateRequest.STEP_FINISH)).trusted == reply.trusted, "it begins no other"
+        assert (await rotate(pb.RotateRequest.STEP_FINISH)).trusted == reply.trusted, (
+            "finishing again begins no new rotation"
+        )
 
 
 @pytest.mark.parametrize("seed", in_ci(2, range(10)))
@@ -331,7 +333,7 @@ async def test_new_ca_key_goes_only_to_nodes_and_survives_a_stale_response(tmp_p
 
 
 @guest
-async def test_non_voter_cannot_begin_a_rotation(tmp_path, monkeypatch):
+async def test_non_voter_cannot_begin_a_ca_rotation(tmp_path, monkeypatch):
     async with initialized_node(tmp_path / "node-1") as here:
         monkeypatch.setattr(type(here.node), "newest_members", ())
         with pytest.raises(NotLeader):
@@ -341,7 +343,7 @@ async def test_non_voter_cannot_begin_a_rotation(tmp_path, monkeypatch):
 
 
 @guest
-async def test_a_key_that_was_never_recorded_signs_nothing(tmp_path):
+async def test_ca_key_that_is_not_recorded_in_the_journal_is_not_used_for_signing(tmp_path):
     async with initialized_node(tmp_path / "node-1") as here:
         [old] = Keyring(here.home).authorities().values()
         stray = Authority.new(
@@ -377,7 +379,7 @@ async def test_follower_folds_a_rotation_step_before_reporting_it_or_taking_the_
 
 
 @guest
-async def test_a_rotation_whose_key_was_lost_is_begun_again(tmp_path):
+async def test_ca_rotation_restarts_with_a_new_ca_if_the_pending_cas_key_was_lost(tmp_path):
     async with initialized_node(tmp_path / "node-1") as here:
         old, lost = (await rotation_step(here)).trusted
         (here.home / "authority" / f"{lost}.pem").unlink()
@@ -448,7 +450,7 @@ async def test_a_retired_identity_is_locked_out_until_all_its_certificates_have_
 
 
 @guest
-async def test_a_used_token_undoes_no_revocation(tmp_path):
+async def test_revoked_identity_cannot_rejoin_with_its_used_token(tmp_path):
     async with initialized_node(tmp_path / "node-1") as here, connect(here.direct_endpoint) as journal:
         for number, token in enumerate((await create_token(here), here.tokens["agent"])):
             agent = await join(here, tmp_path / f"agent-{number}", token)
@@ -467,7 +469,7 @@ async def test_a_used_token_undoes_no_revocation(tmp_path):
 
 
 @guest
-async def test_renewal_racing_with_a_revocation_does_not_escape_it(tmp_path, monkeypatch):
+async def test_certificate_renewed_during_a_revocation_is_revoked_too(tmp_path, monkeypatch):
     async with initialized_node(tmp_path / "node-1") as here, connect(here.direct_endpoint) as journal:
         agent, offer = (
             await join(here, tmp_path / "agent", await create_token(here, name="a1")),
@@ -495,7 +497,7 @@ async def test_unparsable_revocation_locks_out_only_its_identity(tmp_path):
 
 
 @guest
-async def test_revoked_caller_gets_the_revocation_error_even_if_a_sweep_follows_its_connect(
+async def test_revoked_caller_is_told_so_even_if_the_node_disconnects_callers_just_after_it_connects(
     tmp_path, monkeypatch
 ):
     opened = dispatch.Dispatcher.opened
@@ -514,7 +516,7 @@ async def test_revoked_caller_gets_the_revocation_error_even_if_a_sweep_follows_
 
 
 @guest
-async def test_the_audit_has_logins_certificates_and_refusals_and_no_secret(tmp_path):
+async def test_audit_log_records_logins_issued_certificates_and_refusals_but_no_secret(tmp_path):
     async with initialized_node(tmp_path / "node-1") as here:
         token = await create_token(here, name="a1")
         agent = await join(here, tmp_path / "agent", token)

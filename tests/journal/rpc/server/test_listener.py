@@ -160,7 +160,9 @@ def test_revoked_identity_is_disconnected_immediately(node, agent):
                 with pytest.raises(grpc.aio.AioRpcError) as caught:
                     while True:
                         await tail.read()
-                assert caught.value.code() is grpc.StatusCode.UNAVAILABLE, "an offer's outcome would be open"
+                assert caught.value.code() is grpc.StatusCode.UNAVAILABLE, (
+                    "a pending offer may have committed"
+                )
                 assert "was revoked" in caught.value.details()
                 # Until the client sees the connection close, its next call would reuse it.
                 await by_tls.wait_for_state_change(grpc.ChannelConnectivity.READY)
@@ -284,7 +286,7 @@ def test_silent_or_garbage_connections_do_not_affect_other_clients(node, agent, 
 def test_unauthenticated_connections_are_limited_in_number_request_size_and_calls(
     node, agent, authority, monkeypatch
 ):
-    """They use TLS without a certificate, and take no capacity from authenticated clients."""
+    """Such connections use TLS without a certificate, and take no capacity from authenticated clients."""
     monkeypatch.setattr(unauthenticated, "UNAUTHENTICATED_MAX", 3)
 
     @guest
@@ -318,7 +320,7 @@ def test_unauthenticated_connections_are_limited_in_number_request_size_and_call
     run()
 
 
-def test_under_load_newest_hellos_alternate_with_handshakes_in_progress(node):
+def test_listener_alternates_between_the_newest_client_hello_and_the_oldest_begun_handshake(node):
     async def rush():
         listener = listener_module.Listener(Access(node, Tls.REQUIRE), Mock(), lambda _caller: False)
         for name in ("hello 1", "hello 2", "hello 3", "finish 1", "finish 2"):

@@ -1,4 +1,4 @@
-"""Admission control for TLS handshakes, which applies only to fleet clients."""
+"""Admission control for TLS handshakes, which defers only clients that allow it, such as agents."""
 
 import heapq
 import os
@@ -30,7 +30,7 @@ from tests.support.waiting import eventually
 
 
 @pytest.mark.parametrize(("cost_s", "round_trip_s"), [(0.003, 0), (0.01, 0), (0.1, 0), (0.01, 0.3)])
-def test_a_fleet_is_admitted_nearly_as_fast_as_the_node_can_serve_it(cost_s, round_trip_s):
+def test_burst_of_2000_handshakes_is_admitted_nearly_as_fast_as_the_node_can_serve_it(cost_s, round_trip_s):
     size, pace, busy_until, tries = 2_000, Pacing(HANDSHAKES_MAX), 0.0, 0
     events = [(client / size * 5, "hello", client) for client in range(size)]
     deferrals = [Deferrals() for _ in range(size)]
@@ -53,7 +53,7 @@ def test_a_fleet_is_admitted_nearly_as_fast_as_the_node_can_serve_it(cost_s, rou
     assert now < 1.6 * size * cost_s and tries < 10 * size
 
 
-def test_stalled_handshakes_neither_occupy_nor_shrink_the_window():
+def test_stalled_handshakes_neither_use_up_nor_lower_the_limit_on_concurrent_handshakes():
     pace = Pacing(HANDSHAKES_MAX)
     for second in range(40):
         admitted = [number for number in range(100) if not pace.admit((second, number), second)]
@@ -63,7 +63,7 @@ def test_stalled_handshakes_neither_occupy_nor_shrink_the_window():
             pace.finished((second - 20, number), second, is_authenticated=False)
 
 
-def test_deferral_delay_is_capped_and_other_bytes_do_not_parse_as_one():
+def test_retry_later_message_caps_its_delay_and_other_bytes_do_not_parse_as_one():
     packed = pack_deferral(1.5)
     assert (unpack_deferral(packed), unpack_deferral(pack_deferral(10**6))) == (1.5, DEFERRAL_S_MAX)
     for other in (b"", packed[:7], packed[:-1], packed + b"x", bytes(len(packed))):
@@ -76,10 +76,12 @@ def identities(tmp_path):
     return made(tmp_path / "node", authority, "node", "1"), made(tmp_path / "agent", authority)
 
 
-def test_a_full_window_defers_quiet_clients_only_and_without_cryptography(identities, monkeypatch):
+def test_at_the_handshake_limit_only_low_priority_clients_are_deferred_and_before_any_tls_work(
+    identities, monkeypatch
+):
     node, agent = identities
     monkeypatch.setattr(listener, "HANDSHAKES_MAX", 1)
-    monkeypatch.setattr(listener, "TlsSession", seal := Mock(wraps=listener.TlsSession))
+    monkeypatch.setattr(listener, "TlsSession", sessions := Mock(wraps=listener.TlsSession))
     monkeypatch.setattr(pacing, "STALLED_FACTOR", 10**6)
 
     @guest
@@ -98,7 +100,12 @@ def test_a_full_window_defers_quiet_clients_only_and_without_cryptography(identi
             await stalled.receive_some()
             with pytest.raises(Deferred):
                 await quiet.status(here.endpoint)
-            assert seal.call_count == noted.call_count == here.node.counters.limits_hit["handshakes_max"] == 1
+            assert (
+                sessions.call_count
+                == noted.call_count
+                == here.node.counters.limits_hit["handshakes_max"]
+                == 1
+            )
             await bridge.host().run(dial_as_peer)
             await ordinary.status(here.endpoint)
             await stalled.aclose()
@@ -107,12 +114,12 @@ def test_a_full_window_defers_quiet_clients_only_and_without_cryptography(identi
     run()
 
 
-def test_a_handshake_outlasts_the_call_that_began_it(identities, monkeypatch):
+def test_handshake_continues_after_its_call_is_cancelled_and_the_next_call_uses_it(identities, monkeypatch):
     node, agent = identities
     monkeypatch.setattr(Dial, "is_starved", False)
     steps, paced_turn = [], listener.Listener.paced_turn
     monkeypatch.setattr(listener.Listener, "paced_turn", lambda *arguments: steps.append(arguments))
-    monkeypatch.setattr(listener, "TlsSession", seal := Mock(wraps=listener.TlsSession))
+    monkeypatch.setattr(listener, "TlsSession", sessions := Mock(wraps=listener.TlsSession))
 
     @guest
     async def run():
@@ -132,12 +139,14 @@ def test_a_handshake_outlasts_the_call_that_began_it(identities, monkeypatch):
                 monkeypatch.setattr(listener.Listener, "paced_turn", paced_turn)
                 await bridge.host().run(next_step)
                 await link.status()
-                assert seal.call_count == 1 and link.handshake_age_s() > 0
+                assert sessions.call_count == 1 and link.handshake_age_s() > 0
 
     run()
 
 
-def test_a_hello_is_sent_again_only_after_a_deferral_and_by_the_same_identity(identities, monkeypatch):
+def test_client_hello_is_reused_only_after_a_deferral_and_with_an_unchanged_certificate(
+    identities, monkeypatch
+):
     node, agent = identities
     monkeypatch.setattr(Pacing, "admit", Mock(side_effect=[1, 1, 0, 0]))
     monkeypatch.setattr(listener, "is_deferrable", hellos := Mock(return_value=True))

@@ -41,7 +41,7 @@ pytestmark = pytest.mark.usefixtures("both_transports")
 
 
 @guest
-async def test_get_gives_records_in_the_order_asked_all_at_one_revision() -> None:
+async def test_get_returns_records_in_request_order_and_all_at_one_revision() -> None:
     async with served() as here:
         await here.put(b"a", b"1")
         await here.put(b"b", b"2")
@@ -60,7 +60,7 @@ async def test_get_gives_records_in_the_order_asked_all_at_one_revision() -> Non
 
 
 @guest
-async def test_scan_pages_from_one_revision() -> None:
+async def test_all_pages_of_a_scan_can_be_read_at_one_revision() -> None:
     async with served() as here:
         for number in range(7):
             await here.put(b"k%d" % number)
@@ -122,7 +122,7 @@ async def test_scan_reads_a_large_page_in_steps_and_keys_only() -> None:
 @builtin_in_ci
 @guest
 @pytest.mark.parametrize("keys_only", [False, True])
-async def test_columnar_page_equals_the_typed_records(keys_only: bool) -> None:
+async def test_scan_page_in_columnar_format_equals_the_page_of_protobuf_records(keys_only: bool) -> None:
     async with served() as here:
         offers = [Offer(mutations=(Put(b"%04d" % number, b"value %d" % number),)) for number in range(1500)]
         await here.connection.submit(batch(*offers))
@@ -164,7 +164,7 @@ async def six_keys_in_three_parts(here: Served, monkeypatch: pytest.MonkeyPatch)
 
 
 @guest
-async def test_all_parts_are_of_one_revision_whatever_is_written_between_them(
+async def test_streamed_scan_stays_at_one_revision_despite_writes_between_its_parts(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with served() as here:
@@ -219,7 +219,7 @@ async def test_scan_fails_if_its_revision_is_compacted_between_parts(
 async def test_an_offer_that_comes_during_a_scan_waits_for_one_part_only(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Between two parts the event loop runs enough iterations for all the turns that an offer needs."""
+    """Between two parts the event loop runs enough iterations for an offer to commit."""
     async with served() as here:
         await six_keys_in_three_parts(here, monkeypatch)
         space, plain = here.node.space, here.node.space.page
@@ -330,7 +330,7 @@ async def test_scan_error_waits_for_the_part_being_sent(
 
 @guest
 async def test_client_falls_back_to_scan_if_the_node_lacks_scan_in_parts() -> None:
-    """Such a node is of an earlier version, and does not support columns either."""
+    """Such a node is of an earlier release, and lacks the columnar page format too."""
     async with served() as here:
         await here.put(b"a", b"1")
         await here.put(b"b", b"2")
@@ -425,7 +425,7 @@ async def test_read_without_a_quorum_is_unavailable() -> None:
 
 
 @guest
-async def test_late_barrier_of_a_cancelled_read_is_ignored() -> None:
+async def test_read_barrier_that_completes_after_its_read_was_cancelled_is_ignored() -> None:
     async with served_fake() as (node, here):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(partial(here.connection.get, [b"a"], at=None, consistency=LINEARIZABLE))
@@ -492,7 +492,9 @@ BAD_REQUESTS: list[tuple[str, Method, Message, str]] = [
     [row[1:] for row in BAD_REQUESTS],
     ids=[row[0] for row in BAD_REQUESTS],
 )
-def test_bad_request_gets_its_error(method: Method, request_: Message, details: str) -> None:
+def test_invalid_request_gets_invalid_argument_with_the_reason(
+    method: Method, request_: Message, details: str
+) -> None:
     @guest
     async def run() -> None:
         async with served() as here:
@@ -527,7 +529,7 @@ def test_bad_request_gets_its_error(method: Method, request_: Message, details: 
         (methods.COMPACT, admin_pb2.CompactRequest(revision=BIG), grpc.StatusCode.OUT_OF_RANGE),
     ],
 )
-def test_numbers_out_of_range_get_their_status(
+def test_out_of_range_number_in_a_request_gets_an_error_status_and_logs_no_bug(
     method: Method, request_: Message, status: grpc.StatusCode
 ) -> None:
     @guest
@@ -573,7 +575,7 @@ async def test_outcome_of_an_evicted_session_is_expired_not_absent(monkeypatch: 
 
 
 @guest
-async def test_a_receipts_numbers_survive_the_typed_form() -> None:
+async def test_rejected_adjustment_reports_the_fields_current_value() -> None:
     async with served() as here:
         await here.put(b"m", msgpack.packb({"cpu": 10}))
         await here.offer(Adjust(b"m", {"cpu": -20}, {"cpu": 0}))
@@ -585,7 +587,7 @@ async def test_a_receipts_numbers_survive_the_typed_form() -> None:
 
 
 @guest
-async def test_lease_grant_keep_alive_and_revoke() -> None:
+async def test_lease_can_be_granted_renewed_and_revoked() -> None:
     async with served() as here:
         granted = await here.call(methods.LEASE_GRANT, pb.LeaseGrantRequest(ttl_ms=60_000))
         assert granted.lease and granted.ttl_ms == 60_000 and granted.revision == 1
@@ -628,7 +630,7 @@ async def test_one_stream_keeps_many_leases_alive() -> None:
 
 
 @guest
-async def test_status_matches_the_nodes_own() -> None:
+async def test_status_call_returns_what_the_node_reports_in_process() -> None:
     async with served() as here:
         await here.put(b"a")
         status = await here.connection.status()
@@ -665,7 +667,7 @@ async def test_single_node_cluster_cannot_transfer_leadership() -> None:
 
 
 @guest
-async def test_reads_obey_the_nodes_limits() -> None:
+async def test_scan_is_cut_at_scan_keys_max_and_get_is_refused_over_get_bytes_max() -> None:
     async with served(limits=Limits(scan_keys_max=2), edge=EdgeLimits(get_bytes_max=3)) as here:
         for key in (b"a", b"b", b"c"):
             await here.put(key)

@@ -32,7 +32,7 @@ def server_on(listen: str, direct_listen: str = "") -> Server:
 
 
 @pytest.mark.parametrize("host", ["0.0.0.0", "[::]", "127.0.0.1", "[::1]"])
-def test_both_ports_take_the_same_addresses(host: str) -> None:
+def test_main_and_direct_port_on_one_listen_host_accept_the_same_ip_families(host: str) -> None:
     """As in grpcio, the wildcard address of either IP family accepts both families."""
 
     @guest
@@ -170,7 +170,9 @@ async def test_a_server_that_never_started_can_be_closed() -> None:
 
 
 @guest
-async def test_random_bytes_at_the_port_harm_nothing(capfd: pytest.CaptureFixture[str]) -> None:
+async def test_server_keeps_serving_and_logs_no_error_after_receiving_random_bytes(
+    capfd: pytest.CaptureFixture[str],
+) -> None:
     noise = random.Random(7)
     async with served() as here:
         host, _, port = here.endpoint.rpartition(":")
@@ -210,7 +212,7 @@ def test_each_limit_must_be_positive(field: str) -> None:
 
 
 @guest
-async def test_calls_that_wait_end_when_the_server_closes() -> None:
+async def test_pending_call_fails_with_unavailable_when_the_server_closes() -> None:
     async with served_fake() as (node, here), trio.open_nursery() as nursery:
 
         async def ask() -> None:

@@ -20,6 +20,8 @@ STEP_S = 0.004
 
 
 class Clock(selectors.DefaultSelector):
+    """A selector that advances virtual time instead of waiting, and records the longest gap between polls."""
+
     now = polled_at = longest_stall_s = 0.0
 
     def select(self, timeout=None):
@@ -48,27 +50,27 @@ async def read(share, clock, position=0, steps=3):
         await share.submit(position, clock.work)
 
 
-def crowd(share, clock, position=0):
+def many_readers(share, clock, position=0):
     return asyncio.gather(*[read(share, clock, position) for _ in range(500)])
 
 
 @on_virtual_time
-async def test_readers_that_catch_up_get_half_of_the_time_in_short_slices(shares, clock):
-    await crowd(shares.catch_up, clock)
+async def test_lagging_readers_get_half_of_the_event_loops_time_in_short_slices(shares, clock):
+    await many_readers(shares.catch_up, clock)
     assert clock.longest_stall_s <= CATCH_UP_SLICE_S + STEP_S
     assert clock.now == pytest.approx(2 * 1500 * STEP_S, rel=0.01)
 
 
 @on_virtual_time
-async def test_current_readers_get_all_idle_time_in_short_slices(shares, clock):
-    await crowd(shares.current, clock)
+async def test_up_to_date_readers_get_all_of_the_event_loops_idle_time_in_short_slices(shares, clock):
+    await many_readers(shares.current, clock)
     assert clock.longest_stall_s <= CURRENT_SLICE_S + STEP_S
     assert clock.now == pytest.approx(1500 * STEP_S)
 
 
 @on_virtual_time
 async def test_slightly_lagging_reader_overtakes_far_lagging_ones(shares, clock):
-    others = crowd(shares.catch_up, clock)
+    others = many_readers(shares.catch_up, clock)
     await asyncio.sleep(0)
     await read(shares.catch_up, clock, position=1)
     assert clock.now < 0.2
@@ -77,7 +79,7 @@ async def test_slightly_lagging_reader_overtakes_far_lagging_ones(shares, clock)
 
 @on_virtual_time
 async def test_far_lagging_reader_is_not_starved(shares, clock):
-    others = crowd(shares.catch_up, clock, position=1)
+    others = many_readers(shares.catch_up, clock, position=1)
     await asyncio.sleep(0)
     await read(shares.catch_up, clock, steps=1)
     served_at = clock.now
@@ -86,8 +88,8 @@ async def test_far_lagging_reader_is_not_starved(shares, clock):
 
 
 @on_virtual_time
-async def test_a_chunk_in_memory_is_finished_before_others_are_read(shares, clock):
-    others = crowd(shares.catch_up, clock)
+async def test_step_submitted_with_priority_overtakes_the_queued_steps_of_lagging_readers(shares, clock):
+    others = many_readers(shares.catch_up, clock)
     await asyncio.sleep(0)
     for _ in range(2):
         began = clock.now
@@ -96,7 +98,7 @@ async def test_a_chunk_in_memory_is_finished_before_others_are_read(shares, cloc
 
 
 @on_virtual_time
-async def test_a_step_that_fails_or_is_withdrawn_affects_no_other(shares, clock):
+async def test_readers_step_that_fails_or_is_cancelled_does_not_affect_later_steps(shares, clock):
     steps = [partial(clock.work, 0.1), pytest.fail, lambda: 1 / 0, lambda: "done"]
     _, withdrawn, failed, last = [shares.catch_up.submit(0, step) for step in steps]
     withdrawn.cancel()
@@ -105,7 +107,7 @@ async def test_a_step_that_fails_or_is_withdrawn_affects_no_other(shares, clock)
 
 
 @on_virtual_time
-async def test_sending_and_unqueued_work_are_charged_to_the_share(shares, clock):
+async def test_bytes_sent_and_work_outside_the_queue_count_against_the_readers_time_budget(shares, clock):
     share = shares.catch_up
     await share.submit(0, partial(share.charge_sending, int(0.1 / SEND_S_PER_BYTE)))
     share.charge(partial(clock.work, 0.05))
@@ -113,6 +115,6 @@ async def test_sending_and_unqueued_work_are_charged_to_the_share(shares, clock)
 
 
 @on_virtual_time
-async def test_charge_for_a_process_suspension_is_capped(shares, clock):
+async def test_step_during_which_the_process_was_suspended_delays_the_next_by_at_most_the_cap(shares, clock):
     await shares.catch_up.submit(0, partial(clock.work, 60))
     assert await shares.catch_up.submit(0, lambda: clock.now) == 60 + STEP_COST_S_MAX

@@ -53,7 +53,7 @@ async def test_scan_error_is_the_same_on_both_transports() -> None:
 
 @on_both
 @guest
-async def test_a_stream_that_fails_after_its_first_message_says_why() -> None:
+async def test_stream_that_fails_after_its_first_message_reports_status_and_reason() -> None:
     async with served() as here:
         await here.put(b"a")
         async with here.connection.tail(Revision(0), []) as tail:
@@ -85,7 +85,7 @@ async def test_closing_a_tail_cancels_it_on_the_node() -> None:
 
 
 @guest
-async def test_a_tail_ends_with_its_connection() -> None:
+async def test_tail_raises_unavailable_when_its_connection_is_lost_and_can_be_reopened() -> None:
     async with served() as here:
         async with here.connection.tail(Revision(0), []) as tail:
             await anext(tail)
@@ -103,8 +103,8 @@ async def test_node_buffers_only_one_message_for_a_stream_that_is_not_read() -> 
     async with served() as here:
         for _ in range(100):
             await here.put(b"k", bytes(100_000))
-        none = frames.settings({frames.INITIAL_WINDOW_SIZE: 100})
-        async with client_of(here, frames.PREFACE + none) as client:
+        small_window = frames.settings({frames.INITIAL_WINDOW_SIZE: 100})
+        async with client_of(here, frames.PREFACE + small_window) as client:
             request = pb.TailRequest(progress_ms=100).SerializeToString()
             block = headers_of(methods.TAIL.path, "h:1", ())
             await client.send(
@@ -118,7 +118,9 @@ async def test_node_buffers_only_one_message_for_a_stream_that_is_not_read() -> 
             await here.put(b"meanwhile")
             (unsent,) = connection._unsent.values()
             assert len(unsent.data) <= here.node.config.limits.tail_message_bytes_max + 100
-            assert connection.unread_bytes == 0, "what waits for a window is not what nobody reads"
+            assert connection.unread_bytes == 0, (
+                "stream data blocked by flow control is not counted as unread"
+            )
             # Each window update releases exactly that many more bytes, in order.
             last, opened, received = 0, 100, len(data)
             while last < 101:
@@ -170,8 +172,8 @@ async def test_over_the_total_stream_buffer_limit_the_largest_consumer_loses_a_s
 async def test_failed_stream_discards_data_blocked_by_flow_control() -> None:
     async with served() as here:
         await here.put(b"k", bytes(100_000))
-        none = frames.settings({frames.INITIAL_WINDOW_SIZE: 100})
-        async with client_of(here, frames.PREFACE + none) as client:
+        small_window = frames.settings({frames.INITIAL_WINDOW_SIZE: 100})
+        async with client_of(here, frames.PREFACE + small_window) as client:
             request = pb.TailRequest().SerializeToString()
             block = headers_of(methods.TAIL.path, "h:1", ())
             await client.send(
@@ -183,7 +185,9 @@ async def test_failed_stream_discards_data_blocked_by_flow_control() -> None:
             (call,) = dispatcher_of(here.server)._calls
             call.fail(14, "planted")
             trailers = client.headers((await client.frame())[3])
-            assert trailers == {"grpc-status": "14", "grpc-message": "planted"}, "and no second head"
+            assert trailers == {"grpc-status": "14", "grpc-message": "planted"}, (
+                "the response headers are not repeated"
+            )
             await client.send(frames.window_update(0, 1 << 20), frame(frames.PING, 0, 0, bytes(8)))
             assert (await client.frame())[0] == frames.PING
 
@@ -192,8 +196,8 @@ async def test_failed_stream_discards_data_blocked_by_flow_control() -> None:
 async def test_blocked_stream_counts_once_toward_the_stream_limit() -> None:
     async with served(edge=EdgeLimits(streams_per_connection_max=2)) as here:
         await here.put(b"k", bytes(100_000))
-        none = frames.settings({frames.INITIAL_WINDOW_SIZE: 100})
-        async with client_of(here, frames.PREFACE + none) as client:
+        small_window = frames.settings({frames.INITIAL_WINDOW_SIZE: 100})
+        async with client_of(here, frames.PREFACE + small_window) as client:
             request = pb.TailRequest().SerializeToString()
             body = frames.message_prefix(len(request)) + request
             block = headers_of(methods.TAIL.path, "h:1", ())
@@ -242,8 +246,8 @@ async def test_scan_cancelled_while_blocked_by_flow_control_leaks_nothing() -> N
             batch(*(Offer((Put(b"%04d" % number, bytes(300)),)) for number in range(3_000)))
         )
         for limit in (1, 2_500):
-            none = frames.settings({frames.INITIAL_WINDOW_SIZE: 100})
-            async with client_of(here, frames.PREFACE + none) as client:
+            small_window = frames.settings({frames.INITIAL_WINDOW_SIZE: 100})
+            async with client_of(here, frames.PREFACE + small_window) as client:
                 scan = pb.ScanRequest(limit_keys=limit, consistency=pb.CONSISTENCY_LOCAL)
                 request = scan.SerializeToString()
                 await client.send(
@@ -310,7 +314,7 @@ async def test_request_window_reopens_only_as_the_node_consumes_requests() -> No
             if kind == frames.PING:
                 break
             opened += int.from_bytes(payload, "big") if stream else 0
-        assert not opened, "what nobody has taken does not open it"
+        assert not opened, "unconsumed requests do not reopen the window"
         answered = 0
         while answered < 25:
             await node.submissions(answered + 1)

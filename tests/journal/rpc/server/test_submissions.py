@@ -76,7 +76,7 @@ def typed_put(key: bytes, value: bytes = b"v", **offer: Any) -> pb.Offer:
 
 
 @guest
-async def test_packed_batch_gets_verdicts_in_order() -> None:
+async def test_msgpack_batch_gets_its_verdicts_in_the_order_of_its_offers() -> None:
     async with served() as here:
         verdicts = await here.connection.submit(
             batch(A_PUT, Offer((Put(b"key", b"x"),), expect=((b"key", 9),)))
@@ -87,7 +87,7 @@ async def test_packed_batch_gets_verdicts_in_order() -> None:
 
 
 @guest
-async def test_typed_batch_gets_typed_verdicts() -> None:
+async def test_protobuf_batch_gets_protobuf_verdicts() -> None:
     async with served() as here:
         offers = [
             typed_put(b"a", label="first"),
@@ -105,7 +105,7 @@ async def test_typed_batch_gets_typed_verdicts() -> None:
 
 
 @guest
-async def test_receipts_carry_values_if_asked_for_also_in_the_stream() -> None:
+async def test_rejection_on_a_submit_stream_includes_the_keys_value_only_if_requested() -> None:
     async with served() as here:
         await here.put(b"key", b"present")
         lost = batch(Offer((Put(b"key", b"x"),), expect=((b"key", 9),)))
@@ -126,7 +126,7 @@ async def test_receipts_carry_values_if_asked_for_also_in_the_stream() -> None:
 
 
 @guest
-async def test_packed_batch_gets_packed_verdicts_once() -> None:
+async def test_submit_once_answers_a_msgpack_batch_with_msgpack_verdicts() -> None:
     async with served() as here:
         await here.put(b"key", b"present")
         packed = batch(A_PUT, Offer((Put(b"key", b"x"),), expect=((b"key", 9),)))
@@ -138,7 +138,7 @@ async def test_packed_batch_gets_packed_verdicts_once() -> None:
 
 
 @guest
-async def test_missing_base_defaults_to_the_nodes_revision() -> None:
+async def test_batch_without_a_base_revision_is_accepted_and_its_retry_deduplicated() -> None:
     """Otherwise a new client's offer ids would look like those of a client whose session was evicted."""
     async with served() as here:
         await here.put(b"x")
@@ -151,7 +151,7 @@ async def test_missing_base_defaults_to_the_nodes_revision() -> None:
 
 
 @guest
-async def test_replies_come_as_they_are_ready_not_in_order() -> None:
+async def test_later_batch_gets_its_verdicts_without_waiting_for_an_earlier_one() -> None:
     async with served_fake() as (node, here):
         completed: list[int] = []
 
@@ -187,7 +187,7 @@ async def test_batches_reach_the_node_in_the_order_of_the_calls() -> None:
 
 
 @guest
-async def test_replies_that_are_ready_together_travel_together() -> None:
+async def test_verdicts_that_are_ready_together_share_one_stream_message() -> None:
     async with served_fake() as (node, here):
         replies: list[int] = []
 
@@ -261,25 +261,25 @@ async def test_error_after_admission_marks_the_outcome_unknown() -> None:
 
         async def results(requests: int) -> list[pb.SubmitResult]:
             call = submit_stream(here)
-            found: list[pb.SubmitResult] = []
+            received: list[pb.SubmitResult] = []
             for number in range(requests):
                 await call.write(pb.SubmitRequest(id=number, packed=batch(A_PUT)))
-            while len(found) < requests:
-                found.extend((await call.read()).results)
+            while len(received) < requests:
+                received.extend((await call.read()).results)
             call.cancel()
-            return sorted(found, key=lambda result: result.id)
+            return sorted(received, key=lambda result: result.id)
 
-        found: list[pb.SubmitResult] = []
+        received: list[pb.SubmitResult] = []
 
         async def ask() -> None:
-            found.extend(await bridge.host().run(results, 2))
+            received.extend(await bridge.host().run(results, 2))
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(ask)
             await node.submissions(2)
             node.submitted[0][1](Unavailable("the leadership moved"))
             node.submitted[1][1](NotLeader(None, None))
-        assert [result.error.outcome_unknown for result in found] == [True, False]
+        assert [result.error.outcome_unknown for result in received] == [True, False]
 
 
 @guest
@@ -341,7 +341,7 @@ async def test_request_with_an_unset_oneof_is_refused() -> None:
 
 
 @guest
-async def test_an_oversized_message_harms_only_its_sender() -> None:
+async def test_oversized_batch_is_refused_and_the_next_one_is_served() -> None:
     async with served(limits=Limits(batch_bytes_max=1024 * 1024)) as here:
         with pytest.raises(OfferInvalid, match="bytes"):
             await here.connection.submit(bytes(1024 * 1024 + 100_000))  # over the node's own limit
@@ -370,7 +370,7 @@ async def test_a_client_of_another_cluster_is_refused_and_nothing_submitted() ->
 
 
 @guest
-async def test_a_bug_in_the_node_is_internal_to_the_client_and_logged() -> None:
+async def test_unexpected_exception_in_the_node_is_logged_and_reported_as_status_internal() -> None:
     async with served_fake() as (node, here):
 
         def broken(_data: bytes, _reply: object) -> None:
@@ -449,7 +449,7 @@ async def test_stream_is_closed_when_unsent_verdicts_exceed_the_total_limit() ->
 
 
 @guest
-async def test_more_streams_than_the_limit_are_refused() -> None:
+async def test_submit_stream_over_submit_streams_max_is_refused() -> None:
     async with (
         served_fake(edge=EdgeLimits(submit_streams_max=1)) as (node, here),
         streaming_client(here) as first,
@@ -481,7 +481,7 @@ async def test_cancelled_submit_does_not_affect_later_ones() -> None:
 
 
 @guest
-async def test_a_client_that_vanishes_leaves_nothing_behind() -> None:
+async def test_stream_of_a_disconnected_client_is_released_and_its_late_verdict_dropped() -> None:
     async with served_fake() as (node, here):
         connector = connector_of(Default.transport)
         connection = await connector.connect(here.endpoint)

@@ -80,7 +80,7 @@ async def test_tail_delivers_each_past_revision_once_and_then_follows() -> None:
 
 
 @guest
-async def test_a_filter_hides_changes_but_never_revisions() -> None:
+async def test_filtered_tail_omits_other_keys_but_leaves_no_gap_in_the_revisions() -> None:
     async with served() as here:
         await here.offer(Put(b"task/1", b"x"), Put(b"other", b"y"))
         await here.put(b"other")
@@ -216,7 +216,7 @@ async def test_tail_from_a_future_or_compacted_revision_fails() -> None:
 
 
 @guest
-async def test_bad_prefixes_are_refused_and_tails_counted() -> None:
+async def test_tail_is_refused_for_too_long_or_too_many_prefixes_or_over_tails_max() -> None:
     async with served(limits=Limits(tails_max=1)) as here:
         for prefixes in ([b"k" * 5000], [b"%d" % number for number in range(2000)]):
             with pytest.raises(InvalidRequest, match="prefixes"):
@@ -232,7 +232,7 @@ async def test_bad_prefixes_are_refused_and_tails_counted() -> None:
 
 
 @guest
-async def test_a_chunk_larger_than_a_message_is_sent_in_several() -> None:
+async def test_commits_that_exceed_the_message_size_are_sent_in_several_messages() -> None:
     async with served(limits=Limits(tail_message_bytes_max=1000)) as here:
         offers = [Offer((Put(b"k%d" % number, bytes(300)),)) for number in range(10)]
         await here.connection.submit(batch(*offers))
@@ -310,7 +310,7 @@ async def test_slow_reader_neither_blocks_other_tails_nor_buffers_without_bound(
 
 @pytest.mark.parametrize("size", [1, 1_000_000])
 @guest
-async def test_current_tails_share_one_encoding_of_a_chunk(size: int) -> None:
+async def test_new_commits_are_encoded_once_for_all_up_to_date_tails(size: int) -> None:
     encoded: list[object] = []
     encode = tails._encode
 
@@ -331,7 +331,7 @@ async def test_current_tails_share_one_encoding_of_a_chunk(size: int) -> None:
 
 
 @guest
-async def test_a_tail_that_is_served_later_reuses_a_large_chunk_unless_it_is_compacted(monkeypatch) -> None:
+async def test_later_tail_reuses_the_encoding_of_a_large_commit_unless_it_was_compacted(monkeypatch) -> None:
     monkeypatch.setattr(tails, "_encode", encode := Mock(wraps=tails._encode))
     async with served() as here:
         for last in (1, 2, 3):
@@ -368,7 +368,7 @@ async def test_tails_with_different_filters_or_formats_get_their_own_encodings()
 
 
 @guest
-async def test_plain_clients_get_typed_commits() -> None:
+async def test_plain_grpc_client_gets_commits_as_protobuf_messages() -> None:
     async with served() as here:
         await here.offer(Put(b"a", b"1"), Delete(b"none"), label="me")
         async with plain_tail(here, pb.TailRequest()) as read:
@@ -485,7 +485,9 @@ async def test_grpcio_tail_ends_with_unavailable_when_the_server_closes() -> Non
 
 @builtin_in_ci
 @guest
-async def test_quiet_tail_skips_non_matching_history_and_gets_only_matching_commits(monkeypatch) -> None:
+async def test_low_traffic_tail_skips_non_matching_history_and_gets_only_matching_commits(
+    monkeypatch,
+) -> None:
     monkeypatch.setattr("journal.rpc.server.tails.BEHIND_MIN", -1)
     async with served() as here:
         for key in (b"own/1", b"other", b"other"):
@@ -507,7 +509,7 @@ async def test_quiet_tail_skips_non_matching_history_and_gets_only_matching_comm
 
 @builtin_in_ci
 @guest
-async def test_a_quiet_tail_that_resumes_reads_only_its_own_commits_and_misses_none(monkeypatch) -> None:
+async def test_resumed_low_traffic_tail_reads_only_matching_commits_and_misses_none(monkeypatch) -> None:
     monkeypatch.setattr(tails, "BEHIND_MIN", -1)
     monkeypatch.setattr(tails, "BEHIND_READ_BYTES", 1)
     rng, prefixes = random.Random(1), [b"a", b"c"]
@@ -532,7 +534,7 @@ async def test_a_quiet_tail_that_resumes_reads_only_its_own_commits_and_misses_n
 @pytest.mark.parametrize("is_quiet", [False, True])
 @pytest.mark.parametrize("current_bytes_max", [-1, 10**6])
 @guest
-async def test_tails_read_no_more_than_a_slice_in_one_iteration_of_the_loop(
+async def test_tails_read_for_at_most_one_time_slice_per_event_loop_iteration(
     monkeypatch, is_quiet, current_bytes_max
 ) -> None:
     def read(*asked):
@@ -579,7 +581,7 @@ async def test_tail_queued_for_catch_up_sends_progress_and_delays_no_current_tai
 
 @builtin_in_ci
 @guest
-async def test_a_snapshot_is_read_within_the_share_for_catching_up(monkeypatch) -> None:
+async def test_tails_snapshot_is_read_within_the_time_budget_for_lagging_readers(monkeypatch) -> None:
     catch_up = HeldCatchUp(monkeypatch)
     async with served() as here, plain_tail(here, pb.TailRequest(snapshot=pb.SNAPSHOT_MODE_FIRST)) as read:
         await eventually(lambda: catch_up.waiting)
