@@ -219,10 +219,12 @@ class Http2Connection(Requests):
 
     async def _submit(self, data: bytes) -> pb.SubmitResult:
         request = pb.SubmitRequest(packed=data, forward=self.forwards)
-        if self._order_lock.locked() or not self._link.is_open:
+        if self._order_lock.locked() or not self._link.is_open or self._link.may_reorder:
             async with self._order_lock:  # keeps batches in call order, even while connecting
                 await self._link.open()
                 reply = self._link.begin(methods.SUBMIT_ONCE, request)
+                if self._link.may_reorder:  # so only one batch may be in flight
+                    return await self._link.submitted(reply)
         else:
             reply = self._link.begin(methods.SUBMIT_ONCE, request)
         return await self._link.submitted(reply)

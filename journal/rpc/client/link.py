@@ -52,6 +52,11 @@ class Link:
         opened = self._socket
         return opened is not None and not (opened.caller.is_full or opened.caller.is_spent)
 
+    @property
+    def may_reorder(self) -> bool:
+        """True if the node's server is grpcio's, which may start a call before earlier ones."""
+        return self._socket is not None and self._socket.caller.is_server_grpcio
+
     async def open(self) -> None:
         """Wait until a call can be started immediately. Raises ``NotSent`` or ``WrongCluster``."""
         while not self.is_open:

@@ -18,6 +18,7 @@ RECEIVE_WINDOW_BYTES = 64 * 1024 * 1024
 STREAM_WINDOW_BYTES = 4 * 1024 * 1024
 """The receive window of one call. With ``is_paced`` it reopens only as the caller consumes messages."""
 _TRANSFER_GAP_S_MAX, _TRANSFER_BYTES_PER_S_MIN = 1.0, 4000
+_GRPCIO_SETTING = 0xFE03  # GRPC_ALLOW_TRUE_BINARY_METADATA, which only grpcio's C core sends
 _DEFAULT_STREAMS_MAX = 100
 """Limit on concurrent calls until the node's SETTINGS give another."""
 _STREAM_MAX = 2**31 - 1  # the highest stream id
@@ -98,6 +99,8 @@ class Http2Client(Http2End):
         self._calls: dict[int, ClientCall] = {}
         self._unsent: dict[int, ClientCall] = {}
         self._is_leaving = False
+        self.is_server_grpcio = False
+        """True once the server's SETTINGS have shown that it is grpcio's."""
         self.freed: Callable[[], None] = lambda: None
         """Called when a call has ended, so that another one can start."""
 
@@ -242,6 +245,7 @@ class Http2Client(Http2End):
         self._closing(f"{why} ({code.name})")
 
     def _on_setting(self, setting: int, value: int) -> None:
+        self.is_server_grpcio |= setting == _GRPCIO_SETTING
         if setting == frames.MAX_CONCURRENT_STREAMS:
             self._streams_max = value
 

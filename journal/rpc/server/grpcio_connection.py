@@ -141,7 +141,10 @@ class GrpcioConnection:
             (call.finished or call.end)()
 
     def _serve_in_order(self) -> None:
-        """Serve ordered calls up to the first whose request is missing: reads complete in any order."""
+        """Serve ordered calls up to the first whose request is missing: reads complete in any order.
+
+        This is the order in which grpcio started the calls. Under load it can differ from the client's.
+        """
         while self._ordered:
             call, message = next(iter(self._ordered.items()))
             if message is None:

@@ -229,7 +229,9 @@ async def test_incomplete_request_fails_at_the_second_periodic_check_but_complet
 @guest
 async def test_submit_once_calls_reach_the_node_in_the_order_in_which_they_began(cancelled, expected):
     async with served_fake() as (node, here), client_of(here) as client:
-        await client.send(*(headers(stream, methods.SUBMIT_ONCE) for stream in (1, 3, 5)))
+        for count, stream in enumerate((1, 3, 5), 1):  # one at a time, or grpcio might reorder them
+            await client.send(headers(stream, methods.SUBMIT_ONCE))
+            await eventually(lambda count=count: dispatcher_of(here.server)._waiting == count)
         await client.send(body(5, submission(b"5")), body(3, submission(b"3")))
         await eventually(lambda: dispatcher_of(here.server)._held_bytes == 2 * submission(b"3").ByteSize())
         if cancelled:
@@ -243,14 +245,19 @@ async def test_submit_once_calls_reach_the_node_in_the_order_in_which_they_began
 
 
 @guest
-async def test_many_submit_once_calls_sent_together_reach_the_node_in_order():
-    batches = {stream: b"%d" % stream for stream in range(1, 400, 2)}
-    async with served_fake() as (node, here), client_of(here) as client:
-        await client.send(
-            *(call(stream, methods.SUBMIT_ONCE, submission(batches[stream])) for stream in batches)
-        )
-        await node.submissions(len(batches))
-        assert [data for data, _reply in node.submitted] == list(batches.values())
+async def test_builtin_client_has_one_batch_in_flight_because_grpcio_may_reorder_calls():
+    async with served_fake() as (node, here), aclosing(connector_of(BUILTIN)) as connector:
+        connection = await connector.connect(here.endpoint)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(connection.submit, b"first")
+            await node.submissions(1)
+            nursery.start_soon(connection.submit, b"second")
+            await connection.status()  # a round trip, in which the second batch could have been sent
+            await connection.status()
+            assert len(node.submitted) == 1
+            node.submitted[0][1]([1])
+            await node.submissions(2)
+            node.submitted[1][1]([2])
 
 
 # -- closing connections ------------------------------------------------------------------------
