@@ -16,7 +16,7 @@ from synod.local import LocalCluster
 def run_forking_program(cluster: LocalCluster, transport: str) -> None:
     # Use a host name: resolving it needs a trio worker thread, which a child does not inherit.
     endpoints = ",".join(cluster.endpoints).replace("127.0.0.1", "localhost")
-    command = [sys.executable, "-P", Path(__file__).with_name("forking.py"), endpoints, "fork/"]
+    command = [sys.executable, "-P", Path(__file__).with_name("forking.py"), endpoints, f"fork/{transport}/"]
     with cluster.as_operator():
         environment = {**os.environ, TRANSPORT_VARIABLE: transport}
         done = subprocess.run(command, capture_output=True, text=True, timeout=200, env=environment)
