@@ -17,8 +17,11 @@ KEEPALIVE_TIMEOUT_MS = 2_000
 """A peer or client whose host fails silently is detected within the keepalive time plus this timeout."""
 
 CONNECTION_IDLE_MS = 30_000
-"""grpcio's server closes a connection that has had no call for this long, since it cannot evict one to admit
-another. A client that still needs it reconnects at its next call."""
+"""grpcio's server closes a connection that has had no call for one to two such periods. A client that still
+needs it reconnects at its next call."""
+SLOW_PING_TIMEOUT_MS = 30_000
+"""The ping timeout of nodes. A ping queues behind large messages, which take long on a slow link. A dead host
+is still detected within the keepalive timeout, which grpcio also sets as the socket's TCP_USER_TIMEOUT."""
 
 _COMMON: Options = [
     ("grpc.enable_http_proxy", 0),  # ignore any http_proxy in the environment
@@ -29,6 +32,8 @@ _COMMON: Options = [
     ("grpc.http2.ping_timeout_ms", KEEPALIVE_TIMEOUT_MS),
     ("grpc.keepalive_permit_without_calls", 1),
     ("grpc.http2.max_pings_without_data", 0),
+    # Use a fixed window: the pings that would size it time out behind large messages on a slow link.
+    ("grpc.http2.bdp_probe", 0),
 ]
 
 
@@ -43,8 +48,6 @@ def channel_options() -> Options:
         ("grpc.max_reconnect_backoff_ms", 500),
         # Do not inherit another channel's backoff.
         ("grpc.use_local_subchannel_pool", 1),
-        # Use a fixed window: the pings that would size it time out behind large responses on a slow link.
-        ("grpc.http2.bdp_probe", 0),
         ("grpc.http2.lookahead_bytes", 4 * 1024 * 1024),
         ("grpc.max_receive_message_length", -1),  # the node bounds the size of its responses
         ("grpc.max_send_message_length", -1),
@@ -52,10 +55,17 @@ def channel_options() -> Options:
     ]
 
 
+def tolerate_slow_links(options: Options) -> Options:
+    """Return ``options`` with the ping timeout of nodes."""
+    return list((dict(options) | {"grpc.http2.ping_timeout_ms": SLOW_PING_TIMEOUT_MS}).items())
+
+
 def server_options(request_bytes_max: int, streams_max: int, sockets_max: int, calls_max: int) -> Options:
     """Return the options of a node's grpcio server. ``streams_max`` is per connection."""
     return [
-        *_COMMON,
+        *tolerate_slow_links(_COMMON),
+        ("grpc.http2.lookahead_bytes", 1024 * 1024),
+        ("grpc.http.overload_protection", 0),  # it would refuse some of a client's pipelined calls at random
         ("grpc.so_reuseport", 0),  # otherwise a second node on the same port would start, and share it
         ("grpc.max_receive_message_length", request_bytes_max),
         ("grpc.max_send_message_length", -1),

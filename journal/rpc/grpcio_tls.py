@@ -14,7 +14,7 @@ import grpc
 from grpc._cython import cygrpc  # type: ignore[attr-defined]
 
 from journal.connection import NotTrusted
-from journal.rpc.channels import channel_options
+from journal.rpc.channels import channel_options, tolerate_slow_links
 from journal.security.access import Access
 from journal.security.credentials import CredentialsUnusable, PemFiles, caller_by, host_name_of
 from journal.security.identity import Role
@@ -29,13 +29,14 @@ def client_files(access: Access | None) -> PemFiles | None:
         raise NotTrusted(str(error)) from None
 
 
-def open_channel(api: Any, target: str, files: PemFiles | None) -> Any:
+def open_channel(api: Any, target: str, files: PemFiles | None, *, to_peer: bool = False) -> Any:
     """Return a channel to a node. ``api`` is ``grpc`` for a blocking channel, or ``grpc.aio``."""
+    options = tolerate_slow_links(channel_options()) if to_peer else channel_options()
     if files is None:
-        return api.insecure_channel(target, options=channel_options())
+        return api.insecure_channel(target, options=options)
     credentials = grpc.ssl_channel_credentials(files.trusted, files.own, files.own)
     role_check = ("grpc.ssl_target_name_override", host_name_of(Role.NODE))
-    return api.secure_channel(target, credentials, options=[*channel_options(), role_check])
+    return api.secure_channel(target, credentials, options=[*options, role_check])
 
 
 def server_credentials(current_files: Callable[[], PemFiles]) -> grpc.ServerCredentials:

@@ -292,9 +292,10 @@ class _TailStream:
             await ended(self._task)
 
     async def _run(self, request: pb.TailRequest) -> None:
-        call = _stub(self._channel.unary_stream, methods.TAIL)(request, metadata=self._pin.metadata)
+        call = None
         failure: JournalError = Unavailable(f"{self._endpoint} ended the tail")
         try:
+            call = _stub(self._channel.unary_stream, methods.TAIL)(request, metadata=self._pin.metadata)
             async for message in call:
                 while len(self._messages) >= TAIL_MESSAGES_AHEAD_MAX:
                     self._has_space.clear()
@@ -307,7 +308,8 @@ class _TailStream:
         except (DecodeError, grpc.aio.UsageError, asyncio.InvalidStateError) as error:
             failure = Unavailable(f"{self._endpoint}: {error}")
         finally:
-            call.cancel()
+            if call is not None:
+                call.cancel()
             self._failure = failure
             to_trio(self._side, self._token, self._notify)
 

@@ -19,7 +19,7 @@ import trio
 from google.protobuf.message import DecodeError
 
 from journal.connection import NotSent
-from journal.errors import JournalError, Overloaded, Unavailable, WrongCluster
+from journal.errors import JournalError, Overloaded, PermissionDenied, Unavailable, WrongCluster
 from journal.model.witness import Pin
 from journal.rpc import methods
 from journal.rpc.bridge import AsyncioSide
@@ -163,11 +163,13 @@ class SubmitStream:
         self._unwritten.clear()
         for batch in failed:
             if isinstance(failure, WrongCluster):
-                batch.error = WrongCluster(text)
+                batch.error = type(failure)(text)
             elif batch.written:
                 batch.error = Unavailable(f"{text}; the outcome of the batch is unknown")
             elif isinstance(failure, Overloaded):
                 batch.error = Overloaded(failure.limit, failure.value, failure.retry_after_ms)
+            elif isinstance(failure, PermissionDenied):
+                batch.error = PermissionDenied(text)
             else:
                 batch.error = NotSent(text)
         self._answer(failed)

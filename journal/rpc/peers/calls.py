@@ -75,11 +75,20 @@ async def call_peer(
         with closing(await _dial(peer, endpoint, metadata, access)) as call:
             yield call
         return
+    # grpcio keeps a little memory for every channel, so a peer that stays down must not cost one per attempt.
+    try:
+        async with asyncio.timeout(DIAL_S):
+            probe, _ = await asyncio.get_running_loop().create_connection(
+                asyncio.Protocol, *host_port(endpoint)
+            )
+    except TimeoutError:
+        raise Unavailable(f"{endpoint} was not reached within {DIAL_S:g} s") from None
+    probe.close()
     # A new channel connects at once, whereas an old one would first wait out its backoff. The resolver
     # ignores the query, which makes the target unique for ``server_certificate``.
     target = f"dns:///{endpoint}?channel={next(_channel_numbers)}"
     files = grpcio_tls.client_files(access)
-    async with grpcio_tls.open_channel(grpc.aio, target, files) as channel:
+    async with grpcio_tls.open_channel(grpc.aio, target, files, to_peer=True) as channel:
         yield GrpcioPeerCall(channel, endpoint, metadata, peer, tls_target=target if files else "")
 
 

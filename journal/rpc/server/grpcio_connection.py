@@ -7,6 +7,7 @@ has a queue of operations, which grpcio's task for that call performs, and a tas
 from __future__ import annotations
 
 import asyncio
+import time
 from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Any, cast
@@ -20,11 +21,12 @@ from journal.rpc.http2.call import Call, CallConnection, RequestHead, Trailers
 from journal.rpc.http2.frames import message_prefix
 from journal.rpc.http2.server import LINGER_S
 from journal.rpc.server.dispatch import Dispatcher
+from journal.rpc.server.grpcio_sockets import Sockets
 from journal.security.policy import Caller
 
 _STATUS_CODES = {code.value[0]: code for code in grpc.StatusCode}
-_FORGET_AFTER_S = CONNECTION_IDLE_MS / 1_000 + 5
-"""After this long without a call, grpcio has closed the connection."""
+_FORGET_AFTER_S = 2.2 * CONNECTION_IDLE_MS / 1_000
+"""After this long without a call, grpcio has closed the connection: that takes it up to two idle periods."""
 
 
 class _GrpcioCall(Call):
@@ -62,23 +64,21 @@ class GrpcioConnection:
     def __init__(
         self,
         dispatcher: Dispatcher,
+        sockets: Sockets,
         caller: Caller,
         trusted_until: float,
-        *,
-        close_socket: Callable[[], None],
-        forget: Callable[[], None],
+        on_forgotten: Callable[[], None],
     ) -> None:
-        """``forget`` is called once no further call can arrive on this connection."""
         self.caller = caller
         self.trusted_until = trusted_until
         self.unread_bytes = self.stream_bytes = 0
         self._dispatcher = dispatcher
-        self._close_socket = close_socket
-        self._forget = forget
+        self._sockets = sockets
+        self._on_forgotten: Callable[[], None] | None = on_forgotten
         self._loop = asyncio.get_running_loop()
         self.done: asyncio.Future[None] = self._loop.create_future()
         self._calls: dict[_GrpcioCall, None] = {}  # those that are not over
-        self._serving = 0  # also counts calls whose responses are still being written
+        self._serving: set[_GrpcioCall] = set()  # also calls whose responses are still being written
         self._idle_timer: asyncio.TimerHandle | None = None
         self._ordered: dict[_GrpcioCall, bytes | None] = {}  # calls not yet served, with their requests
         self._closed_because = "" if dispatcher.opened(self) else "the node is stopping"
@@ -87,23 +87,36 @@ class GrpcioConnection:
     def calls_open(self) -> int:
         return len(self._calls)
 
+    @property
+    def is_closed(self) -> bool:
+        return bool(self._closed_because)
+
+    def forget(self) -> None:
+        """Unregister the connection. If its address makes another call, that counts as a new connection."""
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
+        self._dispatcher.closed(self)
+        if self._on_forgotten is not None:
+            self._on_forgotten()
+            self._on_forgotten = None
+
     # -- grpcio's side ----------------------------------------------------------------------------
 
     async def serve(self, context: Any, route: Any) -> None:
         """Serve one call until its response is written. grpcio cancels this if the client abandons it."""
+        if time.time() >= self.trusted_until:
+            self.leave(f"the certificate of {self.caller} has expired: reconnect with a new one")
+        if self._closed_because:
+            _set_status(context, Status.UNAVAILABLE, self._closed_because)
+            self._sockets.close_soon(self.caller.address)
+            return
         call = _GrpcioCall(self, context, route)
         self._calls[call] = None
-        self._serving += 1
+        self._serving.add(call)
         if self._idle_timer is not None:
             self._idle_timer.cancel()
         reader = None
         try:
-            if self._closed_because:
-                del self._calls[call]
-                call.is_over = True
-                _set_status(context, Status.UNAVAILABLE, self._closed_because)
-                self._close_socket()
-                return
             self._dispatcher.begun(call)
             if not call.is_over:
                 if route.is_ordered:
@@ -114,7 +127,7 @@ class GrpcioConnection:
             if reader is not None:
                 reader.cancel()
             self._drop(call)
-            self._serving -= 1
+            self._serving.remove(call)
             self._note_if_idle()
 
     async def _read(self, call: _GrpcioCall) -> None:
@@ -168,7 +181,8 @@ class GrpcioConnection:
             except (grpc.aio.BaseError, RuntimeError):
                 # The client has gone. On a return, grpcio would try to send a status, and log its failure.
                 raise asyncio.CancelledError from None
-            self._release(call, call.output.popleft())
+            if call.output:  # unless ``abort`` has dropped it
+                self._release(call, call.output.popleft())
             call.wake_handler()
 
     def _release(self, call: _GrpcioCall, item: object) -> None:
@@ -203,11 +217,8 @@ class GrpcioConnection:
             self.done.set_result(None)
         if self._idle_timer is not None:
             self._idle_timer.cancel()
-        self._idle_timer = self._loop.call_later(_FORGET_AFTER_S, self._expire)
-
-    def _expire(self) -> None:
-        self._dispatcher.closed(self)
-        self._forget()
+        if self._on_forgotten is not None:
+            self._idle_timer = self._loop.call_later(_FORGET_AFTER_S, self.forget)
 
     # -- the dispatcher's side: one call ----------------------------------------------------------
 
@@ -284,16 +295,24 @@ class GrpcioConnection:
         if not self._closed_because:
             self._closed_because = why
             self._dispatcher.closed(self)
-            self._close_socket()
+            self._sockets.close_soon(self.caller.address)
             self._note_if_idle()
 
     def leave(self, why: str) -> None:
         self.dismiss(Status.UNAVAILABLE, why)  # grpcio cannot send GOAWAY on one connection
 
-    evict = leave
+    def evict(self, why: str) -> None:
+        self.leave(why)
+        if not self._serving:
+            self.forget()  # most idle connections have long closed, and a new client may get the address
 
     def abort(self) -> None:
         self.leave("the client does not read its responses")
+        if self._serving:
+            self._sockets.close_now(self.caller.address)
+        for call in self._serving:
+            _set_status(call.context, Status.UNAVAILABLE, self._closed_because)
+            self._drop(call)
 
     def close(self) -> None:
         self.leave("the node is stopping")

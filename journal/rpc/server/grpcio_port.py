@@ -3,19 +3,15 @@
 One handler receives every call as bytes and passes it to the dispatcher, like the built-in server does. So
 routing, limits and permissions are the same on both.
 
-grpcio reports calls, not connections, and has no API to close a connection. Calls are therefore grouped by
-the client's address and certificate, and a connection is closed by shutting down its socket.
+grpcio reports calls, not connections, so calls are grouped by the client's address and certificate.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
-import socket
 from collections.abc import Mapping
-from contextlib import suppress
 from functools import partial
-from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
 
@@ -29,6 +25,7 @@ from journal.rpc.server.connections import sockets_max
 from journal.rpc.server.dispatch import Dispatcher
 from journal.rpc.server.edge import EdgeLimits
 from journal.rpc.server.grpcio_connection import GrpcioConnection
+from journal.rpc.server.grpcio_sockets import Sockets
 from journal.rpc.server.listener import Listener
 from journal.security.policy import Caller
 from journal.util.endpoints import endpoint_of
@@ -49,36 +46,29 @@ class GrpcioPort(grpc.GenericRpcHandler):
                 limits.direct_calls_max,
             ),
         )
-        self._port = 0
+        self._sockets: Sockets
         self._connections: dict[tuple[str, bytes], GrpcioConnection] = {}
-        self._to_close: set[str] = set()  # client addresses
-        self._close_all_but: set[str] | None = None  # client addresses; None closes nothing
-        self._closer: asyncio.Task[None] | None = None
-        self._stopping: asyncio.Task[None] | None = None
+        self._stopping: asyncio.Task[None]
 
     async def listen(self, host: str, port: int) -> int:
         address = endpoint_of(host or "::", port)
         try:
             if self._listener is None:
-                self._port = self._server.add_insecure_port(address)
+                port = self._server.add_insecure_port(address)
             else:
-                self._port = self._server.add_secure_port(
-                    address, server_credentials(self._listener.pem_files)
-                )
+                port = self._server.add_secure_port(address, server_credentials(self._listener.pem_files))
         except RuntimeError as error:
             raise OSError(str(error)) from None
+        self._sockets = Sockets(port, self._forget_closed)
         await self._server.start()
-        return self._port
+        return port
 
     async def stop_accepting(self) -> None:
         self._stopping = asyncio.create_task(self._server.stop(LINGER_S))
 
     async def aclose(self) -> None:
-        if self._closer is not None:
-            self._closer.cancel()
-        await asyncio.wait([task for task in (self._stopping, self._closer) if task is not None])
-
-    # -- calls ------------------------------------------------------------------------------------
+        await self._stopping
+        await self._sockets.aclose()
 
     def service(self, details: grpc.HandlerCallDetails) -> grpc.RpcMethodHandler[Any, Any]:
         """Return a call's handler. Every call counts as a bidirectional stream, which HTTP/2 makes it."""
@@ -95,55 +85,17 @@ class GrpcioPort(grpc.GenericRpcHandler):
             caller, trusted_until = (
                 read_certificate(pem, address) if pem else (Caller(None, address), math.inf)
             )
-            connection = self._connections[key] = GrpcioConnection(
-                self._dispatcher,
-                caller,
-                trusted_until,
-                close_socket=partial(self._close_socket, address),
-                forget=partial(self._connections.__delitem__, key),
-            )
+            self._sockets.keep(address)
+            forget = partial(self._connections.__delitem__, key)
+            connection = GrpcioConnection(self._dispatcher, self._sockets, caller, trusted_until, forget)
+            self._connections[key] = connection
         await connection.serve(context, self._dispatcher.route(path, metadata))
-
-    # -- closing sockets --------------------------------------------------------------------------
 
     def close_unregistered(self) -> None:
         # Chosen now: a connection must not escape by making its first call before the sockets are closed.
-        self._close_all_but = {address for address, _pem in self._connections}
-        self._start_closer()
+        self._sockets.close_all_but({address for address, _pem in self._connections})
 
-    def _close_socket(self, address: str) -> None:
-        self._to_close.add(address)
-        self._start_closer()
-
-    def _start_closer(self) -> None:
-        if self._closer is None and self._stopping is None:
-            self._closer = asyncio.create_task(self._close_in_batches())
-
-    async def _close_in_batches(self) -> None:
-        """Close the requested sockets, in batches, because finding one takes a pass over all open files."""
-        while self._to_close or self._close_all_but is not None:
-            spared, self._close_all_but = self._close_all_but, None
-            if spared is not None:
-                await asyncio.to_thread(_shut_down_sockets, self._port, spared, invert=True)
-            chosen, self._to_close = self._to_close, set()
-            if chosen:
-                await asyncio.sleep(LINGER_S)  # for clients to read the final statuses
-                await asyncio.to_thread(_shut_down_sockets, self._port, chosen)
-        self._closer = None
-
-
-def _shut_down_sockets(port: int, addresses: set[str], *, invert: bool = False) -> None:
-    """Shut down the connections to a local port from ``addresses``, or with ``invert`` from all others."""
-    with suppress(OSError):  # without /proc the sockets stay open, and their calls are refused
-        for file in Path("/proc/self/fd").iterdir():
-            with suppress(OSError):  # closed meanwhile, or not connected
-                # Other files must not be duplicated: closing a copy would release LevelDB's lock.
-                if not str(file.readlink()).startswith("socket:"):
-                    continue
-                # A copy cannot become another socket between the check and the shutdown.
-                with socket.fromfd(int(file.name), socket.AF_INET6, socket.SOCK_STREAM) as copy:
-                    local, remote = copy.getsockname(), copy.getpeername()
-                    if not isinstance(local, tuple) or local[1] != port:
-                        continue
-                    if (endpoint_of(remote[0].removeprefix("::ffff:"), remote[1]) in addresses) != invert:
-                        copy.shutdown(socket.SHUT_RDWR)
+    def _forget_closed(self, addresses: set[str]) -> None:
+        for (address, _pem), connection in list(self._connections.items()):
+            if address in addresses and connection.is_closed:
+                connection.forget()

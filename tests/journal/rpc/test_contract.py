@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
 from functools import partial
 from itertools import product
@@ -25,7 +25,7 @@ from journal.rpc import bridge, methods
 from journal.rpc.client.blocking import ask
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.peers import link
-from journal.rpc.server import dispatch, grpcio_port
+from journal.rpc.server import dispatch, grpcio_sockets
 from journal.rpc.server.edge import EdgeLimits
 from journal.rpc.server.guard import Guard
 from journal.security.access import Access
@@ -46,7 +46,7 @@ with_and_without_tls = pytest.mark.parametrize("is_tls", [False, True], ids=["pl
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch):
-    monkeypatch.setattr(grpcio_port, "LINGER_S", 0.05)
+    monkeypatch.setattr(grpcio_sockets, "LINGER_S", 0.05)
     monkeypatch.setattr(link, "_REFUSED_RETRY_S", 0.02)
 
 
@@ -234,6 +234,8 @@ async def test_revocation_ends_a_tail_and_refuses_calls_until_the_certificate_is
                 while True:
                     await anext(messages)
         assert "revoked" in str(await answer_after_reconnecting(connection))
+        with pytest.raises(PermissionDenied, match="revoked"):
+            await connection.submit(put(b"a"))
         async with connected(client, here.endpoint, issue("agent", "a1")) as renewed:
             assert (await renewed.status()).cluster == CLUSTER
 
@@ -252,6 +254,25 @@ async def test_client_presents_its_renewed_certificate_before_the_old_one_expire
         issue("agent", "a2")
         while not any(c.trusted_until > old.trusted_until for c in dispatcher._connections):
             assert (await answer_after_reconnecting(connection)).cluster == CLUSTER
+
+
+@guest
+async def test_tail_that_opens_while_the_certificate_is_renewed_delivers_or_fails(client, server, issue):
+    async def read_tail():
+        with suppress(Unavailable):
+            async with connection.tail(0, []) as messages:
+                await anext(messages)
+
+    async def renew():
+        issue("agent", "a1")
+        await connection.status()
+
+    async with node_and_client(client, server, issue) as (_here, connection):
+        await connection.status()
+        for _ in range(10):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(read_tail)
+                nursery.start_soon(renew)
 
 
 async def run_periodic_check(dispatcher):

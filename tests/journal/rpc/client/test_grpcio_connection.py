@@ -17,6 +17,7 @@ from journal.errors import InvalidRequest, Unavailable, WrongCluster
 from journal.offers import Offer, Put
 from journal.rpc import bridge, channels
 from journal.rpc.client.connection import GrpcConnector, _TailStream
+from journal.rpc.client.connector import new_connector
 from journal.types import Revision
 from journal.util.transports import GRPCIO, TRANSPORTS
 from tests.journal.rpc.harness import batch, guest, on_both, served, served_fake, silence
@@ -109,6 +110,7 @@ def quick_keepalive(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(
         channels, "_COMMON", [(name, 200 if name in timers else value) for name, value in channels._COMMON]
     )
+    patch.setattr(channels, "SLOW_PING_TIMEOUT_MS", 200)
 
 
 @pytest.mark.parametrize("server", TRANSPORTS)
@@ -327,3 +329,9 @@ def test_clients_in_one_process_share_the_asyncio_thread() -> None:
         finally:
             stop.set()
             thread.join()
+
+
+@pytest.mark.parametrize(("may_fork", "expected"), [(False, "GrpcConnector"), (True, "Http2Connector")])
+def test_connector_follows_the_environment_unless_it_may_fork(monkeypatch, may_fork, expected):
+    monkeypatch.setenv("SYNOD_TRANSPORT", " GRPCIO\r\n")
+    assert type(new_connector(may_fork=may_fork)).__name__ == expected

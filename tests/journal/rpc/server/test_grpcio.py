@@ -16,7 +16,7 @@ import trio
 
 from journal.errors import Unavailable
 from journal.offers import Offer, Put
-from journal.rpc import bridge, channels, methods
+from journal.rpc import bridge, channels, grpcio_tls, methods
 from journal.rpc.channels import CONNECTION_IDLE_MS
 from journal.rpc.etcd.api import METHODS as ETCD_METHODS
 from journal.rpc.http2 import frames
@@ -24,7 +24,7 @@ from journal.rpc.http2.client import headers_of
 from journal.rpc.http2.frames import DATA, END_HEADERS, END_STREAM, HEADERS, PING, Code, frame
 from journal.rpc.pb import etcd_pb2
 from journal.rpc.pb import journal_pb2 as pb
-from journal.rpc.server import grpcio_connection, grpcio_port
+from journal.rpc.server import grpcio_connection, grpcio_port, grpcio_sockets
 from journal.rpc.server.edge import EdgeLimits
 from journal.rpc.server.grpcio_port import GrpcioPort
 from journal.rpc.server.server import check_transport
@@ -55,7 +55,9 @@ def _grpcio_without_timeouts(monkeypatch):
     monkeypatch.setattr(channels, "_COMMON", timers)
     monkeypatch.setattr(channels, "CONNECTION_IDLE_MS", hour_ms)
     monkeypatch.setattr(Default, "transport", GRPCIO)
+    monkeypatch.setattr(channels, "SLOW_PING_TIMEOUT_MS", hour_ms)
     monkeypatch.setattr(grpcio_port, "LINGER_S", 0.05)
+    monkeypatch.setattr(grpcio_sockets, "LINGER_S", 0.05)
     monkeypatch.setattr(grpcio_connection, "LINGER_S", 0.05)
 
 
@@ -282,8 +284,7 @@ async def test_connection_is_forgotten_after_the_idle_time_unless_it_has_a_call(
 
 @guest
 async def test_grpcio_closes_an_idle_connection_before_the_server_forgets_it(monkeypatch):
-    jitter = 1.1  # grpcio varies the idle time by a tenth
-    assert CONNECTION_IDLE_MS * jitter < grpcio_connection._FORGET_AFTER_S * 1_000
+    assert 2 * CONNECTION_IDLE_MS < grpcio_connection._FORGET_AFTER_S * 1_000
     monkeypatch.setattr(channels, "CONNECTION_IDLE_MS", 100)
     async with served_fake() as (_node, here), client_of(here) as client:
         await until_closed(client)
@@ -302,8 +303,41 @@ async def test_at_the_connection_limit_a_new_client_evicts_an_idle_connection():
 
 
 @guest
+async def test_new_client_at_the_address_of_an_evicted_connection_is_served():
+    limits = EdgeLimits(direct_connections_max=1)
+    async with served_fake(edge=limits) as (_node, here), client_of(here) as gone, client_of(here) as other:
+        await fetch_status(gone)
+        (evicted,) = connections_of(here.server)
+        await eventually(lambda: not evicted._serving)
+        evicted.evict("full")
+        assert (await fetch_status(gone, 3))["grpc-status"] == "0"  # grpcio shows no difference to a new one
+        await eventually(lambda: port_of(here.server)._sockets._closer is None)
+        assert (await fetch_status(gone, 5))["grpc-status"] == "0"
+        assert (await fetch_status(other))["grpc-status"] == "0"
+
+
+@guest
+async def test_client_that_exceeds_the_limit_of_unread_replies_is_disconnected_without_a_delay(monkeypatch):
+    monkeypatch.setattr(grpcio_sockets.Sockets, "close_soon", Mock())
+    async with served(edge=EdgeLimits(direct_unread_bytes_max=150_000)) as here:
+        await store_large_value(here)
+        for _ in range(2):  # the second socket probably has the cached descriptor of the first
+            async with client_of(here, SMALL_WINDOW) as client:
+                await client.send(call(1, methods.GET, GET_KEY), call(3, methods.GET, GET_KEY))
+                await until_closed(client)
+
+
+@guest
+async def test_call_on_an_open_connection_is_refused_once_its_certificate_has_expired():
+    async with served_fake() as (_node, here), client_of(here) as client:
+        await fetch_status(client)
+        connections_of(here.server)[0].trusted_until = 0
+        assert "has expired" in (await fetch_status(client, 3))["grpc-message"]
+
+
+@guest
 async def test_call_on_a_connection_that_is_about_to_be_closed_is_refused_with_the_reason(monkeypatch):
-    monkeypatch.setattr(grpcio_port, "_shut_down_sockets", Mock())
+    monkeypatch.setattr(grpcio_sockets.Sockets, "close_soon", Mock())
     async with served_fake() as (_node, here), client_of(here) as client:
         await fetch_status(client)
         here.server.disconnect(lambda _caller: True, Unavailable("dismissed"))
@@ -340,9 +374,9 @@ def test_shutting_down_a_ports_sockets_touches_neither_other_ports_nor_files(tmp
         server.accept()[0] as accepted,
         closed_port() as other_port,
     ):
-        grpcio_port._shut_down_sockets(other_port, set(), invert=True)
+        grpcio_sockets.Sockets(other_port, Mock())._shut_down_all(lambda _address: True)
         accepted.sendall(b"x")
-        grpcio_port._shut_down_sockets(server.getsockname()[1], set(), invert=True)
+        grpcio_sockets.Sockets(server.getsockname()[1], Mock())._shut_down_all(lambda _address: True)
         assert [client.recv(1), client.recv(1)] == [b"x", b""]
         assert lock_file.fileno() not in [call.args[0] for call in duplicate.call_args_list]
 
@@ -399,6 +433,25 @@ async def test_new_connections_get_the_servers_renewed_certificate(tmp_path):
             async with tls_client_of(here, agent) as client:
                 presented = ssl.DER_cert_to_PEM_cert(client.stream.getpeercert(binary_form=True))
             assert presented in (tmp_path / "node" / "identity.pem").read_text()
+
+
+@guest
+async def test_peer_that_stays_down_costs_no_channels(monkeypatch):
+    monkeypatch.setattr(grpcio_tls, "open_channel", opened := Mock(wraps=grpcio_tls.open_channel))
+    with closed_port() as port:
+        async with peer(1) as node:
+            node.transport.set_peers({2: f"127.0.0.1:{port}"})
+            await eventually(lambda: node.log.named("peer.lost"))
+    assert not opened.called
+
+
+def test_nodes_wait_for_a_ping_behind_a_large_message_on_a_slow_link(monkeypatch):
+    monkeypatch.undo()
+    api = Mock()
+    grpcio_tls.open_channel(api, "h:1", None, to_peer=True)
+    for options in (api.insecure_channel.call_args.kwargs["options"], channels.server_options(1, 1, 1, 1)):
+        assert dict(options)["grpc.http2.bdp_probe"] == 0
+        assert channels.CLIENT_MESSAGE_BYTES_MAX / dict(options)["grpc.http2.ping_timeout_ms"] < 150  # kB/s
 
 
 # -- what a node on grpcio serves ---------------------------------------------------------------
