@@ -150,7 +150,7 @@ _RENAMED_NAMES = {
     ),
     "journal.rpc.etcd.backend": "ROOM_S=BUFFER_WAIT_S",
     "journal.rpc.etcd.events": "Wanted=WatchSpec",
-    "journal.rpc.http2.call": "Head=RequestHead Carrier=CallConnection Acceptor=CallDispatcher",
+    "journal.rpc.call": "Head=RequestHead Carrier=CallConnection Acceptor=CallDispatcher",
     "journal.rpc.http2.client": "Outgoing=ClientCall Caller=Http2Client",
     "journal.rpc.http2.compression": "NotUnpacked=DecompressionError Unpacker=Decompressor",
     "journal.rpc.http2.end": "End=Http2End",
@@ -240,6 +240,7 @@ NEW_PATHS = {
 } | {
     "synod.admin.volume_rows": "cluster.status.volume_rows",
     "journal.rpc.client.failures": "journal.rpc.errors",
+    "journal.rpc.http2.call": "journal.rpc.call",
 }
 """The present path of each moved module, by its released path."""
 NEW_PATHS |= {

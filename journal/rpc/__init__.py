@@ -6,6 +6,7 @@ It has two *transports*, which speak the same gRPC: grpcio, and the built-in HTT
 * ``server``: a node's services. ``peers``: the streams between nodes. ``client``: connections to a node.
 * ``etcd``: etcd's v3 API. ``http2``: the built-in HTTP/2, which is independent of nodes and offers.
 * ``driver``: runs a node's main loop on asyncio. ``bridge``: runs trio and asyncio in one process.
+* ``call``: the interface between either server and the handlers.
 * ``methods``: the table of RPCs. ``errors``, ``codec``: errors and other types as protobuf (``pb``).
 * ``channels``, ``grpcio_tls``, ``core_settings``: grpcio's options, mutual TLS and start-up environment.
 """

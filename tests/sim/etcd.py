@@ -18,9 +18,9 @@ import trio
 from journal.errors import JournalError
 from journal.node import Node
 from journal.offers import Delete, Offer, Put
+from journal.rpc.call import CallFailed
 from journal.rpc.etcd import kv as kv_service
 from journal.rpc.etcd import offers
-from journal.rpc.http2.call import CallFailed
 from journal.rpc.pb import etcd_pb2 as pb
 from synod.history.client import ETCD_LABEL_KEY, offer_json, text
 from synod.history.etcd import INDETERMINATE_ERROR, PREFIX

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from journal.errors import Overloaded
 from journal.intake.admission import RETRY_AFTER_MS
+from journal.rpc.call import CallFailed
 from journal.rpc.errors import Status
 from journal.rpc.etcd.backend import Backend
 from journal.rpc.etcd.errors import Error
@@ -15,7 +16,6 @@ from journal.rpc.etcd.kv import Kv
 from journal.rpc.etcd.leases import Leases
 from journal.rpc.etcd.members import Members
 from journal.rpc.etcd.watch import Watches
-from journal.rpc.http2.call import CallFailed
 from journal.rpc.methods import Method
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.rpc.server.dialect import MethodHandler

@@ -5,8 +5,8 @@ from __future__ import annotations
 from enum import Enum
 
 from journal import errors
+from journal.rpc.call import CallFailed
 from journal.rpc.errors import Status
-from journal.rpc.http2.call import CallFailed
 
 
 class Error(Enum):

@@ -22,12 +22,12 @@ from google.protobuf.message import Message
 
 from journal.http import Reply, Request, json_reply, text
 from journal.rpc import bridge, methods
+from journal.rpc.call import CallFailed
 from journal.rpc.errors import Status
 from journal.rpc.etcd.api import METHODS, Api, refusal
 from journal.rpc.etcd.checks import REQUEST_BYTES_MAX
 from journal.rpc.etcd.errors import Error, invalid
 from journal.rpc.etcd.members import CLUSTER_VERSION, VERSION
-from journal.rpc.http2.call import CallFailed
 from journal.rpc.server.edge import Edge
 from journal.security.policy import Caller
 

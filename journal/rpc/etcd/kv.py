@@ -7,6 +7,7 @@ from typing import Any
 from journal.errors import JournalError
 from journal.offers import Offer, Put, Reason
 from journal.rpc import methods
+from journal.rpc.call import CallFailed
 from journal.rpc.etcd import keys
 from journal.rpc.etcd.backend import Backend
 from journal.rpc.etcd.checks import Operation, check, operations
@@ -14,7 +15,6 @@ from journal.rpc.etcd.errors import Error, over_limit
 from journal.rpc.etcd.plan import LABEL, Action, Plan
 from journal.rpc.etcd.results import Results
 from journal.rpc.etcd.view import RESPONSE_BYTES_MAX, View, fill
-from journal.rpc.http2.call import CallFailed
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.security.policy import Caller
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Final
 
 from journal.rpc import methods
+from journal.rpc.call import CallFailed
 from journal.rpc.errors import Status
 from journal.rpc.etcd.backend import Backend
-from journal.rpc.http2.call import CallFailed
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.security.policy import Caller
 from journal.status import is_stalled

@@ -16,10 +16,10 @@ from typing import Any, Final, NamedTuple
 from journal.commits import Commit
 from journal.errors import RevisionCompacted
 from journal.node.fold.watches import Watch
+from journal.rpc.call import CallFailed
 from journal.rpc.etcd.backend import LARGE_BYTES, Backend
 from journal.rpc.etcd.errors import Error
 from journal.rpc.etcd.events import WatchSpec, responses
-from journal.rpc.http2.call import CallFailed
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.rpc.server.edge import BidiStream
 from journal.rpc.server.shares import Share

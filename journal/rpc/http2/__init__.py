@@ -8,6 +8,6 @@ docs/concepts/performance.md.
 * ``client``: the client side. No I/O. ``on_asyncio`` runs it on a socket for peers, ``on_trio`` for clients.
 * ``tls``: TLS on memory buffers. No I/O. ``tls_transport`` wraps it as an asyncio transport.
 * ``deferral``: how a busy node defers a TLS handshake. No I/O.
-* ``server``: the server side, with flow control. ``call`` and ``streams``: one call, and its streams as
+* ``server``: the server side, with flow control. ``streams``: the streams of a call, as
   a handler sees them. ``compression``: decompression of messages. ``rpc.server.dispatch`` picks the handler.
 """

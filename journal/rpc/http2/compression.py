@@ -11,7 +11,7 @@ import zlib
 from collections import deque
 from collections.abc import Callable
 
-from journal.rpc.http2.call import Call
+from journal.rpc.call import Call
 from journal.rpc.http2.frames import MESSAGE_PREFIX_BYTES
 
 PLAIN = "identity"

@@ -13,9 +13,9 @@ import ssl
 from collections.abc import Callable, Iterable
 from typing import Any, cast
 
+from journal.rpc.call import Call, CallDispatcher, RequestHead, Trailers
 from journal.rpc.channels import enable_keepalive
 from journal.rpc.http2 import frames
-from journal.rpc.http2.call import Call, CallDispatcher, RequestHead, Trailers
 from journal.rpc.http2.end import HEADERS_BYTES_MAX, Http2End
 from journal.rpc.http2.frames import MESSAGE_PREFIX_BYTES, Code, Header, Http2Error
 from journal.security.credentials import caller_of

@@ -9,7 +9,7 @@ from typing import Any
 
 import grpc.aio
 
-from journal.rpc.http2.call import Call
+from journal.rpc.call import Call
 from journal.rpc.http2.compression import Decompressor
 from journal.rpc.http2.frames import MESSAGE_PREFIX_BYTES
 from journal.security.policy import Caller

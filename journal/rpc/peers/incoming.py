@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from google.protobuf.message import DecodeError
 
 from journal.errors import ProtocolViolation
-from journal.rpc.http2.call import Call
+from journal.rpc.call import Call
 from journal.rpc.pb import paxos_pb2 as px
 from journal.types import NodeId
 

@@ -12,7 +12,7 @@ import asyncio
 from functools import partial
 from typing import Protocol, cast
 
-from journal.rpc.http2.call import Call, Trailers
+from journal.rpc.call import Call, Trailers
 from journal.security.identity import Role
 from journal.security.policy import Caller
 from journal.util.open_files import ConnectionPool, allowed

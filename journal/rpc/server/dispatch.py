@@ -18,8 +18,8 @@ from grpc_health.v1 import health_pb2  # type: ignore[import-untyped]
 
 from journal.errors import JournalError, Overloaded, PermissionDenied, WrongCluster
 from journal.rpc import methods
+from journal.rpc.call import Call, CallFailed
 from journal.rpc.errors import status_of, trailers
-from journal.rpc.http2.call import Call, CallFailed
 from journal.rpc.http2.compression import ENCODINGS, PLAIN, Decompressor
 from journal.rpc.http2.server import LINGER_S
 from journal.rpc.http2.streams import Http2BidiStream, ResponseWriter

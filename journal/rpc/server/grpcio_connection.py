@@ -15,9 +15,9 @@ from typing import Any, cast
 import grpc
 import grpc.aio
 
+from journal.rpc.call import Call, CallConnection, RequestHead, Trailers
 from journal.rpc.channels import CONNECTION_IDLE_MS
 from journal.rpc.errors import Status
-from journal.rpc.http2.call import Call, CallConnection, RequestHead, Trailers
 from journal.rpc.http2.frames import message_prefix
 from journal.rpc.http2.server import LINGER_S
 from journal.rpc.server.dispatch import Dispatcher

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from journal.rpc import methods
-from journal.rpc.http2.call import Call
+from journal.rpc.call import Call
 from journal.rpc.peers.transport import GrpcTransport
 from journal.rpc.server.edge import Edge
 

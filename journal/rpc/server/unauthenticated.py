@@ -9,7 +9,7 @@ from __future__ import annotations
 import time
 from typing import NamedTuple, cast
 
-from journal.rpc.http2.call import Call
+from journal.rpc.call import Call
 from journal.rpc.server.connections import ServedConnection
 from journal.util.open_files import allowed
 

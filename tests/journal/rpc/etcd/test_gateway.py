@@ -11,9 +11,9 @@ from random import Random
 import httpx
 import pytest
 
+from journal.rpc.call import CallFailed
 from journal.rpc.etcd import gateway
 from journal.rpc.etcd.api import METHODS
-from journal.rpc.http2.call import CallFailed
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.util.endpoints import host_port
 from tests.journal.rpc.etcd.harness import on_a_node

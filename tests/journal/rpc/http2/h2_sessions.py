@@ -22,8 +22,8 @@ from h2.errors import ErrorCodes
 from h2.settings import SettingCodes
 from hyperframe import frame as hyperframe
 
+from journal.rpc.call import Call
 from journal.rpc.http2 import frames
-from journal.rpc.http2.call import Call
 from journal.rpc.http2.client import ClientCall, Failure, Http2Client, headers_of
 from journal.rpc.http2.end import HEADERS_BYTES_MAX, Http2End
 from journal.rpc.http2.server import Connection

@@ -13,9 +13,9 @@ import trio
 import trio.testing
 
 from journal.rpc import methods
+from journal.rpc.call import Call
 from journal.rpc.http2 import frames
 from journal.rpc.http2 import server as connection_module
-from journal.rpc.http2.call import Call
 from journal.rpc.http2.client import headers_of
 from journal.rpc.http2.frames import DATA, HEADERS, RST_STREAM, Code, frame
 from journal.rpc.http2.on_asyncio import UNWRITTEN_BYTES

@@ -1,6 +1,6 @@
-"""The server-side state of one gRPC call, and the interfaces around it.
+"""The server-side state of one gRPC call, and the interface between a transport and the dispatcher.
 
-A connection (``CallConnection``) parses the request and writes the response's frames. The dispatcher
+A transport's connection (``CallConnection``) delivers requests and writes responses. The dispatcher
 (``CallDispatcher``) chooses the handler.
 """
 
