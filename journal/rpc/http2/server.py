@@ -48,7 +48,7 @@ class _Unsent:
 
 
 class Connection(Http2End, asyncio.Protocol):
-    """The server side of one HTTP/2 connection; implements ``CallConnection``. Not thread-safe."""
+    """The server side of one HTTP/2 connection; implements ``CallConnection`` and ``ServedConnection``."""
 
     receive_window_bytes = RECEIVE_WINDOW_BYTES
 
@@ -66,32 +66,24 @@ class Connection(Http2End, asyncio.Protocol):
         self._unsent_replies = 0  # entries of _unsent that are the last message of a finished call
         self._unsent_bytes = 0  # their total size
         self.stream_bytes = 0
-        """Buffered stream bytes: responses blocked by flow control, and requests not yet consumed."""
         self._refused: set[int] = set()  # streams answered before their request body, which may still come
         self._unfinished: set[int] = set()  # streams with incomplete requests at the last ``end_unfinished``
         self._is_paused = False
         self._last_served: int | None = None  # the stream id in the GOAWAY that ``leave`` sent
         self._timer: asyncio.TimerHandle | None = None
         self.caller = NOBODY
-        """The client's address and identity."""
         self.trusted_until = math.inf
-        """Expiry of the client's certificate, as Unix time."""
         self.done: asyncio.Future[None] = loop.create_future()
-        """Done when the connection has ended."""
 
     @property
     def unread_bytes(self) -> int:
-        """Response bytes that the client has not read. Stream messages blocked by flow control are counted
-        in ``stream_bytes`` instead."""
         return self._unsent_bytes + (self._transport.get_write_buffer_size() if self._transport else 0)
 
     @property
     def unflushed_bytes(self) -> int:
-        """Bytes written in this loop iteration, which are not yet in ``unread_bytes``."""
         return sum(map(len, self._out))
 
     def end_unfinished(self) -> None:
-        """Fail the calls whose single request message has been incomplete since this method last ran."""
         unfinished = {
             call.stream
             for call in self._calls.values()
@@ -111,7 +103,6 @@ class Connection(Http2End, asyncio.Protocol):
             self.abort()
 
     def largest_stream(self) -> Call:
-        """Return the streaming call that buffers the most bytes, of requests and responses together."""
         waiting = {call: call.held for call in self._calls.values() if call.is_paced}
         for unsent in self._unsent.values():
             if not unsent.is_last:
