@@ -181,7 +181,7 @@ class Reason(StrEnum):
     SET = "SET"
     """A ``SetAdd`` found its member already in the list, or a ``SetRemove`` did not find it."""
     ABSENT = "ABSENT"
-    """The key of an adjust or set mutation does not exist."""
+    """A mutation that changes fields within a key's value (``adjust``, ``set``) found no such key."""
     TYPE = "TYPE"
     """The value or field of an adjust or set mutation has the wrong type."""
     LEASE = "LEASE"

@@ -15,7 +15,7 @@ Three guarantees, and where to read them:
   Accepted messages that depend on them, to ``disk.writer``, which releases the messages after the fsync.
 * **Reads are linearizable** by the read-index protocol, which uses no clock: ``Node.read_barrier``.
 * **A lease cannot expire early.** Its TTL restarts at every election, and a renewal is acknowledged only
-  after a quorum has confirmed the leader: ``lease.clock``.
+  after a quorum has confirmed the leader. ``lease.clock`` has the rules, and what they assume of clocks.
 """
 
 from journal.node.config import NodeConfig

@@ -8,8 +8,8 @@ early expiry:
   holders are still reconnecting (``GracePeriod``).
 * A renewal's TTL runs from its response, which is sent only after a quorum has confirmed the leadership since
   the request arrived (a read-index round, no disk write). So a deposed leader cannot acknowledge a TTL that
-  its successor does not honour.
-* Time during which this process was paused or its loop was stuck is not counted, because the renewals of that
+  its successor does not honour. That round also waits for inherited entries, such as a predecessor's expiry.
+* A pause of this process or its loop that exceeds ``STALL_S`` is not counted, because the renewals of that
   time sit unread in the sockets. A slow disk delays neither this clock nor renewals, which wait for no write.
   Nor does a long fold, unless it may revoke the lease; and no lease expires while its renewal is pending.
 
@@ -85,23 +85,23 @@ class LeaseClock:
     def is_expiring(self, lease: int) -> bool:
         return lease in self._expiring
 
-    def renew(self, lease: int, term: LeaseRecord, since: float) -> None:
-        """Give ``lease`` a full TTL from ``since``, never less than it had. ``term`` is its grant record."""
+    def renew(self, lease: int, grant: LeaseRecord, since: float) -> None:
+        """Give ``lease`` a full TTL from ``since``, never less than it had."""
         if lease in self._expiring:
             return
-        self._grace.note_renewal(lease, term.ttl_ms / 1000, since - self._paused_s)
-        deadline = since - self._paused_s + term.ttl_ms / 1000
+        self._grace.note_renewal(lease, grant.ttl_ms / 1000, since - self._paused_s)
+        deadline = since - self._paused_s + grant.ttl_ms / 1000
         tracked = self._deadlines.get(lease)
-        if tracked is None or tracked[0] is not term or tracked[1] < deadline:
-            self._deadlines[lease] = term, deadline
+        if tracked is None or tracked[0] is not grant or tracked[1] < deadline:
+            self._deadlines[lease] = grant, deadline
         self._overdue.pop(lease, None)
 
-    def left_ms(self, lease: int, term: LeaseRecord, now: float) -> int:
-        """Return the remaining TTL of ``lease``; all of it if not yet scanned. ``term``: its grant record."""
+    def left_ms(self, lease: int, grant: LeaseRecord, now: float) -> int:
+        """Return the remaining TTL of ``lease``; all of it if not yet scanned."""
         tracked = self._deadlines.get(lease)
-        if tracked is None or tracked[0] is not term:
-            return term.ttl_ms
-        deadline = max(tracked[1], self._grace.ends_at(term.ttl_ms / 1000))
+        if tracked is None or tracked[0] is not grant:
+            return grant.ttl_ms
+        deadline = max(tracked[1], self._grace.ends_at(grant.ttl_ms / 1000))
         return max(0, round((deadline - (now - self._paused_s)) * 1000))
 
     def settled(self, lease: int) -> None:

@@ -153,7 +153,7 @@ class LeaseKeeper:
     def _spared(self) -> Container[int]:
         """Return the leases that must not expire now, because a renewal or revocation is in progress.
 
-        An expiry names only a lease id, in every release. Queued behind a revocation, it could end a later
+        An expiry names only a lease id, not its grant. Queued behind a revocation, it could end a later
         grant of that id. Offers that arrive after the expiry are folded after it, so they are safe.
         """
         return ChainMap(self._renewing, self._admission.revoking)

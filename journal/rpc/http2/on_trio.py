@@ -76,7 +76,7 @@ class TrioConnection:
             opened.caller.begin()
         else:
             opened._write(tunnel.unsent)
-        trio.lowlevel.spawn_system_task(opened._run, advanced, name="synod direct port")
+        trio.lowlevel.spawn_system_task(opened._run, advanced, name="synod connection")
         try:
             await opened._open_or_failed.wait()
         except BaseException:
@@ -180,7 +180,7 @@ class TrioConnection:
             if sent == len(data):
                 return
             data = data[sent:]
-            trio.lowlevel.spawn_system_task(self._write_buffered, name="synod direct port, writing")
+            trio.lowlevel.spawn_system_task(self._write_buffered, name="synod connection, writing")
         self._unwritten += data
 
     async def _write_buffered(self) -> None:

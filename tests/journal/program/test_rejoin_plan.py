@@ -67,7 +67,7 @@ def test_rejoin_continues_with_the_same_id_after_a_crash_at_any_step() -> None:
     assert next_step(Plan.read(asdict(started)), reported(whole[-1])) is None
 
 
-def test_node_that_loses_its_saved_rejoin_plan_too_takes_another_fresh_id() -> None:
+def test_node_that_loses_its_directory_again_while_rejoining_takes_a_new_member_id() -> None:
     """It may have made promises under the previous id."""
     current = membership(1, 2, 3)
     for expected in (4, 5, 6):
