@@ -171,7 +171,7 @@ def replaced(offers: Sequence[Sequence[Any]], space: Space, bytes_max: int) -> i
 
 
 def _count_range(space: Space, start: bytes, end: bytes, footprint: Footprint, limits: Limits) -> Steps[None]:
-    """Add a range delete's keys and bytes to the offer's cost, up to where the fold would reject the offer."""
+    """Add a range delete's keys and bytes to the offer's cost, stopping where the fold would reject it."""
     live = scanned = 0
     position: bytes | None = start
     while (

@@ -14,6 +14,7 @@ from cluster.ops import InstanceNotFound, near
 from journal.client import Journal
 from journal.security.identity import Role, identity
 from journal.security.tokens import JoinToken
+from journal.util.transports import GRPCIO
 from synod.admin.enrolment import program_command
 from synod.admin.identities import Revoked, create_token, instance_of
 from synod.admin.identities import revoke as revoke_identity
@@ -74,7 +75,9 @@ def create(
         raise misuse("--cluster-name is for agents")
 
     async def make(journal: Journal) -> tuple[JoinToken, list[str]]:
-        options = [*await _options(journal, role, name, cluster_name), *await join_words(journal)]
+        options = await _options(journal, role, name, cluster_name)
+        if on_grpcio := await join_words(journal):
+            options += [*on_grpcio, "--transport", GRPCIO] if role in PROGRAMS else on_grpcio
         return await create_token(journal, Role(role), name, hosts, minutes * 60), options
 
     made, options = with_journal(target, make)

@@ -80,6 +80,8 @@ def test_printed_commands_form_a_secure_cluster_on_grpcio(synod, tmp_path, monke
 
         anonymous = synod("get", "key", f"--endpoints={first}", "--timeout=0.3")
         assert "without a trusted certificate (--identity)" in anonymous.err
+        agent = synod("token", "create", "agent", *operator).out
+        assert "--join-endpoints 127.0.0.1:" in agent and "--transport grpcio" in agent
         token = synod("token", "create", "reader", "--name=r", *operator)
         with pytest.raises(Unavailable, match="--direct-listen address with --join-endpoints"):
             join(tmp_path / "r", parse_token(token.out.strip()), [first], timeout_s=0)
