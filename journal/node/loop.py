@@ -359,7 +359,7 @@ class NodeLoop:
                 self.send(effects.send_now)
             if effects.must_persist:
                 # Sync before send: queue the promise and accepted values, then the messages that need them.
-                # The writer passes those to ``on_durable`` only after the fsync.
+                # The writer passes those to ``is_durable`` only after the fsync.
                 self._writer.log(self._log.writes_for(effects))
             if effects.send_durable or effects.send_entries:
                 self._writer.when_durable(effects.send_durable, effects.send_entries)
@@ -430,7 +430,7 @@ class NodeLoop:
         self.tails.flushed(slot)
         self._folding.stored(slot)
 
-    def on_durable(self, envelopes: Sequence[Envelope]) -> None:
+    def is_durable(self, envelopes: Sequence[Envelope]) -> None:
         outside = []
         for envelope in envelopes:
             if envelope.to == self.config.node:

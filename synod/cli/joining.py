@@ -33,6 +33,7 @@ certificate_hours_option = option(
 join_endpoints_option = option(
     "--join-endpoints",
     type=parse_endpoints,
+    is_list=True,
     metavar="HOST:PORT,…",
     callback=lambda context, _option, endpoints: context.meta.update(join_endpoints=endpoints),
     expose_value=False,

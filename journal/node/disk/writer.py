@@ -45,7 +45,7 @@ class Host(Protocol):
     def flushed(self, slot: Slot) -> None:
         """Record that the fold results of all slots up to ``slot`` are in storage."""
 
-    def on_durable(self, envelopes: Sequence[Envelope]) -> None:
+    def is_durable(self, envelopes: Sequence[Envelope]) -> None:
         """Send these messages: the records that they depend on are now synced."""
 
     def answer_learners(self, requests: list[SendEntries]) -> None: ...
@@ -248,7 +248,7 @@ class Writer:
         for call in batch.written:
             call()
         if batch.after:
-            self._host.on_durable(batch.after)
+            self._host.is_durable(batch.after)
         self._host.answer_learners(batch.learners)
 
 

@@ -12,7 +12,9 @@ from synod.local import LocalCluster
 
 
 @pytest.mark.slow
-def test_a_client_runs_with_no_thread_for_grpc(processes: LocalCluster) -> None:
+def test_a_client_runs_with_no_thread_for_grpc(processes: LocalCluster, monkeypatch) -> None:
+    monkeypatch.setenv("SYNOD_TRANSPORT", "grpcio")
+
     async def main(key: bytes) -> tuple[bytes, set[str]]:
         async with connect(processes.endpoints, cluster=processes.cluster_id) as journal:
             await journal.put(key, b"here")
