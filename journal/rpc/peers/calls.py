@@ -45,6 +45,8 @@ class StreamEnd(NamedTuple):
     """True if one node rejected the other, so an immediate retry is pointless."""
     said: JournalError | None = None
     """The error with which the peer rejected this node, if any."""
+    is_hung_up: bool = False
+    """True if the port accepted a grpcio channel, but no handshake completed. Retries then back off."""
 
 
 class PeerCall(Protocol):
@@ -71,19 +73,16 @@ async def call_peer(
 
     Raises ``NotTrusted`` if either node distrusts the other, ``Unavailable`` or ``OSError``.
     """
-    if transport != GRPCIO:
-        with closing(await _dial(peer, endpoint, metadata, access)) as call:
-            yield call
-        return
-    # grpcio keeps a little memory for every channel, so a peer that stays down must not cost one per attempt.
+    dialing = _probe(endpoint) if transport == GRPCIO else _dial(peer, endpoint, metadata, access)
     try:
         async with asyncio.timeout(DIAL_S):
-            probe, _ = await asyncio.get_running_loop().create_connection(
-                asyncio.Protocol, *host_port(endpoint)
-            )
+            call = await dialing
     except TimeoutError:
         raise Unavailable(f"{endpoint} was not reached within {DIAL_S:g} s") from None
-    probe.close()
+    if call is not None:
+        with closing(call):
+            yield call
+        return
     # A new channel connects at once, whereas an old one would first wait out its backoff. The resolver
     # ignores the query, which makes the target unique for ``server_certificate``.
     target = f"dns:///{endpoint}?channel={next(_channel_numbers)}"
@@ -127,7 +126,7 @@ class GrpcioPeerCall:
         if isinstance(error, NotTrusted):
             return StreamEnd(str(error), True, error)
         if isinstance(error, NotSent):
-            return StreamEnd(str(error))
+            return StreamEnd(str(error), is_hung_up=True)
         is_refused = status.value[0] in _REFUSALS
         return StreamEnd(details or "the stream ended", is_refused, error if is_refused else None)
 
@@ -165,19 +164,19 @@ class BuiltinPeerCall:
         self._stream.close()
 
 
+async def _probe(endpoint: str) -> None:
+    """Raise ``OSError`` if nothing listens. This saves a channel, for each of which grpcio keeps memory."""
+    (await asyncio.get_running_loop().create_connection(asyncio.Protocol, *host_port(endpoint)))[0].close()
+
+
 async def _dial(peer: NodeId, endpoint: str, metadata: Metadata, access: Access | None) -> BuiltinPeerCall:
     """Connect with the built-in HTTP/2: over TLS, or in plaintext if either node lacks TLS and may do so."""
-    try:
-        async with asyncio.timeout(DIAL_S):
-            if access is not None:
-                try:
-                    return await _dial_tls(peer, endpoint, metadata, access)
-                except PlaintextServer as no_tls:
-                    no_tls.check_allowed(access, endpoint)
-            dialed = await AsyncioConnection.to(*host_port(endpoint))
-            return BuiltinPeerCall(dialed, NOBODY, endpoint, metadata)
-    except TimeoutError:
-        raise Unavailable(f"{endpoint} was not reached within {DIAL_S:g} s") from None
+    if access is not None:
+        try:
+            return await _dial_tls(peer, endpoint, metadata, access)
+        except PlaintextServer as no_tls:
+            no_tls.check_allowed(access, endpoint)
+    return BuiltinPeerCall(await AsyncioConnection.to(*host_port(endpoint)), NOBODY, endpoint, metadata)
 
 
 async def _dial_tls(peer: NodeId, endpoint: str, metadata: Metadata, access: Access) -> BuiltinPeerCall:

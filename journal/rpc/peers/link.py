@@ -227,13 +227,15 @@ class Link:
         await asyncio.wait([self._task])
 
     async def _run(self) -> None:
+        delay_s = _RETRY_S
         for attempt in count():
             self.endpoint = self._addresses[attempt % len(self._addresses)]
             end = await self._attempt()
             self._lost(end.is_refused, end.why)
             if end.said is not None:
                 self._owner.refused(self._peer, end.said)
-            await asyncio.sleep(_REFUSED_RETRY_S if end.is_refused else _RETRY_S)
+            delay_s = min(2 * delay_s, _REFUSED_RETRY_S) if end.is_hung_up else _RETRY_S
+            await asyncio.sleep(_REFUSED_RETRY_S if end.is_refused else delay_s)
 
     async def _attempt(self) -> StreamEnd:
         """Open a stream and write to it until it ends; return the reason."""

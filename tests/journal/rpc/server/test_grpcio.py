@@ -9,6 +9,7 @@ import asyncio
 import socket
 import ssl
 from contextlib import aclosing, asynccontextmanager, suppress
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
@@ -24,6 +25,7 @@ from journal.rpc.http2.client import headers_of
 from journal.rpc.http2.frames import DATA, END_HEADERS, END_STREAM, HEADERS, PING, Code, frame
 from journal.rpc.pb import etcd_pb2
 from journal.rpc.pb import journal_pb2 as pb
+from journal.rpc.peers import link
 from journal.rpc.server import grpcio_connection, grpcio_port, grpcio_sockets
 from journal.rpc.server.edge import EdgeLimits
 from journal.rpc.server.grpcio_port import GrpcioPort
@@ -39,7 +41,7 @@ from tests.journal.rpc.secure import made
 from tests.support.journal.dispatcher import connections_of, dispatcher_of, is_idle
 from tests.support.journal.http2_client import BEGIN, Client, client_of, message
 from tests.support.journal.peers import peer
-from tests.support.journal.tcp import closed_port
+from tests.support.journal.tcp import closed_port, tcp_server
 from tests.support.waiting import eventually
 
 SMALL_WINDOW = frames.PREFACE + frames.settings({frames.INITIAL_WINDOW_SIZE: 100})
@@ -443,6 +445,22 @@ async def test_peer_that_stays_down_costs_no_channels(monkeypatch):
             node.transport.set_peers({2: f"127.0.0.1:{port}"})
             await eventually(lambda: node.log.named("peer.lost"))
     assert not opened.called
+
+
+@guest
+async def test_redials_back_off_while_a_peers_port_accepts_and_hangs_up(monkeypatch):
+    async def hang_up(stream):
+        await stream.aclose()
+
+    async def record(delay_s):
+        delays.append(delay_s)
+
+    delays = []
+    monkeypatch.setattr(link, "asyncio", SimpleNamespace(**{**vars(asyncio), "sleep": record}))
+    async with tcp_server(hang_up) as endpoint, peer(1) as node:
+        node.transport.set_peers({2: endpoint})
+        await eventually(lambda: len(delays) >= 7)
+    assert delays[:7] == [0.2, 0.4, 0.8, 1.6, 3.0, 3.0, 3.0]
 
 
 def test_nodes_wait_for_a_ping_behind_a_large_message_on_a_slow_link(monkeypatch):
