@@ -149,6 +149,7 @@ def test_malformed_peer_message_closes_the_stream_as_a_protocol_violation(garbag
         async with connected_pair() as (one, two):
             stream = one.transport._links[NodeId(2)]._stream
             assert stream is not None
+            await eventually(lambda: stream.is_ready)  # a ping may be in flight
             stream.send(garbage)
             await eventually(lambda: two.server.edge.counters.requests_refused["ProtocolViolation"] == 1)
             await eventually(lambda: one.log.named("peer.lost") or one.log.named("peer.refused"))
