@@ -69,6 +69,8 @@ class AsyncioSide:
         Cancelling the trio side cancels the asyncio task and waits for it to finish, so no task
         leaks. Raises ``Unavailable`` if the asyncio task is cancelled or the loop is closed.
         """
+        # A loop in another thread could run the coroutine before the cancellation reaches it.
+        await trio.lowlevel.checkpoint_if_cancelled()
         token = trio.lowlevel.current_trio_token()
         finished = trio.Event()
         task: asyncio.Task[T] | None = None

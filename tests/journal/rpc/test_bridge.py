@@ -343,8 +343,9 @@ def test_cancelled_call_returns_only_after_its_asyncio_task_has_ended(arrangemen
 def test_call_cancelled_before_it_began_never_runs(arrangement: Arrangement) -> None:
     ran = []
 
-    async def work() -> None:
-        ran.append(True)
+    def work():
+        ran.append(True)  # not in the coroutine, where a cancellation that follows could still prevent it
+        return asyncio.sleep(0)
 
     async def main(side: AsyncioSide) -> None:
         with trio.CancelScope() as scope:
