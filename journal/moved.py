@@ -206,10 +206,6 @@ _RENAMED_NAMES = {
     "journal.space.range_set": "Looked=RangeSet",
     "journal.space.reached": "Reached=RangeIndex",
     "journal.space.recent": "KEYS_TOGETHER=LOOKUPS_PER_STEP",
-    "journal.space.scan": (
-        "SEALED_WORDS=PREFIX_WORDS NOTHING=ABSENT_PAYLOAD SEALED_BYTES=OVERHEAD_BYTES"
-        " ROWS_TOGETHER_MAX=BATCH_ROWS_MAX"
-    ),
     "journal.space.slot_index": "Stretch=SlotIndex stretch_of=read_slot_index",
     "journal.space.slots": "HASHED_TOGETHER_BYTES=HASH_STEP_BYTES Folded=SpaceState",
     "journal.space.unstored": (

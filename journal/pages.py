@@ -11,11 +11,10 @@ from __future__ import annotations
 import sys
 from array import array
 from collections.abc import Iterator, Sequence
-from functools import partial
-from itertools import accumulate
+from itertools import accumulate, repeat
 from operator import add
 from struct import pack, unpack_from
-from typing import Any, Final, overload
+from typing import Final, overload
 
 import msgpack
 
@@ -24,9 +23,6 @@ from journal.versions import Record
 
 NUMBERS_BYTES: Final = 32
 """Bytes per record: creation and modification revision, version and lease, each 8 bytes, big-endian."""
-
-_record: Any = partial(tuple.__new__, Record)
-"""``Record._make`` without its own Python frame."""
 
 
 class Page(Sequence[tuple[bytes, Record]]):
@@ -37,14 +33,16 @@ class Page(Sequence[tuple[bytes, Record]]):
     def __init__(
         self,
         keys: list[bytes] | None = None,
-        numbers: bytes | array[int] = b"",
+        numbers: bytes | bytearray | array[int] = b"",
         values: list[bytes] | None = None,
+        size: int | None = None,
     ) -> None:
-        """``numbers``: each key's revisions, version and lease (``NUMBERS_BYTES``). Lists are not copied."""
+        """``numbers``: each key's revisions, version and lease (``NUMBERS_BYTES``). Lists are not copied.
+        ``size``: the total bytes of keys and values, if the caller knows it."""
         self._keys = [] if keys is None else keys
         self._numbers = bytearray(numbers)
         self._values = [] if values is None else values
-        self._size: int | None = None
+        self._size = size
 
     # -- as a sequence ------------------------------------------------------------
 
@@ -54,7 +52,8 @@ class Page(Sequence[tuple[bytes, Record]]):
     def __iter__(self) -> Iterator[tuple[bytes, Record]]:
         numbers = big_endian(array("Q", self._numbers))
         create, mod, version, lease = (numbers[column::4] for column in range(4))
-        records = map(_record, zip(create, mod, version, lease, self._values, strict=True))
+        fields = zip(create, mod, version, lease, self._values, strict=True)
+        records = map(tuple.__new__, repeat(Record), fields)  # ``Record._make`` without its Python frame
         return zip(self._keys, records, strict=True)
 
     @overload

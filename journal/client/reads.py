@@ -37,13 +37,15 @@ PAGE_KEYS_MAX = 10_000
 PAGE_BYTES_MIN, PAGE_BYTES_MAX = 32 * 1024, 2**30
 PAGE_GROWTH_MAX = 8
 PAGE_S = 1.0
+PAGE_SIZE_VALID_S = 10.0
+"""A scan begins with the page size that the client's earlier scans reached, if they did this recently."""
 
 
 class PageSize:
     """Adaptive page size for scans: as many bytes as the link carries well within one attempt's timeout."""
 
-    def __init__(self) -> None:
-        self.bytes = PAGE_BYTES_MIN
+    def __init__(self, first_bytes: int = PAGE_BYTES_MIN) -> None:
+        self.bytes = first_bytes
         self._fastest_s = math.inf
 
     def adapt(self, received_bytes: int, took_s: float, timeout_s: float) -> None:
@@ -61,6 +63,7 @@ class Reads:
     def __init__(self, router: Router) -> None:
         self._router = router
         self._get_batcher = GetBatcher(self.get_many)
+        self._page_bytes, self._page_bytes_until = PAGE_BYTES_MIN, -math.inf
 
     async def get(
         self, key: bytes, at: int | None, consistency: Consistency, timeout_s: float | None
@@ -112,12 +115,22 @@ class Reads:
             began, limit_bytes = trio.current_time(), 0
             if size is not None:
                 limit_bytes, size.bytes = size.bytes, PAGE_BYTES_MIN  # a retry uses a small page
-            reply = await connection.scan(
-                start, end, at=revision, consistency=required, limit_keys=limit_keys, limit_bytes=limit_bytes
-            )
+            try:
+                reply = await connection.scan(
+                    start,
+                    end,
+                    at=revision,
+                    consistency=required,
+                    limit_keys=limit_keys,
+                    limit_bytes=limit_bytes,
+                )
+            except BaseException:
+                self._page_bytes = PAGE_BYTES_MIN  # and so does the next scan
+                raise
             if size is not None and reply.next_key is not None:
                 attempt_s = self._router.fleet.response_timeout_s(self._router.config.attempt_timeout_s)
                 size.adapt(reply.items.size(), trio.current_time() - began, attempt_s)
+                self._page_bytes, self._page_bytes_until = size.bytes, began + PAGE_SIZE_VALID_S
             return reply
 
         async def call(connection: Connection) -> ScanReply:
@@ -139,6 +152,10 @@ class Reads:
         if is_linearizable:
             self._router.counters.answered()
         return reply
+
+    def first_page_size(self) -> PageSize:
+        """Return the page size for a new scan: small, unless the link's speed was measured recently."""
+        return PageSize(self._page_bytes if trio.current_time() < self._page_bytes_until else PAGE_BYTES_MIN)
 
     def pages(
         self,
@@ -240,7 +257,7 @@ class Pages:
         self._consistency = consistency
         self._left = sys.maxsize if limit is None else limit
         self._timeout_s = timeout_s
-        self._size = PageSize()
+        self._size: PageSize | None = None
 
     def __aiter__(self) -> Pages:
         return self
@@ -250,6 +267,7 @@ class Pages:
         if position is None:
             raise StopAsyncIteration
         limit_keys = min(self._left, PAGE_KEYS_MAX)
+        self._size = self._size or self._reads.first_page_size()
         page = await self._reads.page(
             position, self._end, self._at, self._consistency, limit_keys, self._timeout_s, self._size
         )

@@ -577,10 +577,19 @@ class Space:
         return list(page), following
 
     def page(
-        self, start: bytes, end: bytes, at: int | None, limit_keys: int, limit_bytes: int
+        self,
+        start: bytes,
+        end: bytes,
+        at: int | None,
+        limit_keys: int,
+        limit_bytes: int,
+        *,
+        keys_only: bool = False,
     ) -> tuple[Page, bytes | None]:
         """Like ``scan``, but return a ``Page``, which holds keys, metadata and values in separate arrays."""
-        return read_page(self.versions, start, end, self._readable(at), limit_keys, limit_bytes)
+        return read_page(
+            self.versions, start, end, self._readable(at), limit_keys, limit_bytes, keys_only=keys_only
+        )
 
     def _readable(self, at: int | None) -> int:
         if at is None:

@@ -1,5 +1,6 @@
-# How ``plain.py`` is compiled: the types of its variables, and the two functions that have a form in C as well.
+# How ``plain.py`` is compiled: the types of its variables, and the functions that have a form in C as well.
 cimport cython
+from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_Resize
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from libc.string cimport memcpy
 
@@ -8,6 +9,11 @@ cdef extern from *:
     static void put_number(char *at, unsigned long long number) {
         for (int byte = 7; byte >= 0; byte--, number >>= 8) at[byte] = (char) number;
     }
+    static unsigned long long get_number(const char *at, int size) {
+        unsigned long long number = 0;
+        for (int byte = 0; byte < size; byte++) number = number << 8 | (unsigned char) at[byte];
+        return number;
+    }
     static int bits(unsigned long long number) {
         int count = 0;
         for (; number; number &= number - 1) count++;
@@ -15,6 +21,7 @@ cdef extern from *:
     }
     """
     void put_number(char *at, unsigned long long number)
+    unsigned long long get_number(const char *at, int size)
     int bits(unsigned long long number)
 
 
@@ -64,6 +71,38 @@ cdef inline bytes head_of(tuple record):
     return PyBytes_FromStringAndSize(PyBytes_AS_STRING(record[PAYLOAD]), 32 + 8 * bits(record[ORDINAL]))
 
 
+cdef inline Py_ssize_t value_size(bytes stored_key, bytes raw, object crc32) except? -2:
+    """As ``journal.space.record.value_size``."""
+    cdef Py_ssize_t key_length = len(stored_key), length = len(raw)
+    if length < 44:
+        return -1
+    cdef char *at = PyBytes_AS_STRING(raw)
+    cdef unsigned long long ordinal = get_number(at + 36, 8)
+    cdef bytes covered = PyBytes_FromStringAndSize(NULL, key_length + length - 4)
+    memcpy(PyBytes_AS_STRING(covered), PyBytes_AS_STRING(stored_key), key_length)
+    memcpy(PyBytes_AS_STRING(covered) + key_length, at + 4, length - 4)
+    if not ordinal or <unsigned long long> crc32(covered) != get_number(at, 4):
+        return -1
+    return length - 36 - 8 * bits(ordinal)
+
+
+cdef inline unsigned long long field_of(bytes raw, int field) noexcept:
+    """As ``journal.space.record.field_of``."""
+    return get_number(PyBytes_AS_STRING(raw) + 4 + 8 * field, 8)
+
+
+cdef inline int append_row(
+    bytes stored_key, bytes raw, Py_ssize_t size, list keys, bytearray numbers, list values
+) except -1:
+    """As ``journal.space.record.append_row``."""
+    cdef Py_ssize_t used = len(numbers)
+    keys.append(PyBytes_FromStringAndSize(PyBytes_AS_STRING(stored_key) + 1, len(stored_key) - 1))
+    PyByteArray_Resize(numbers, used + 32)
+    memcpy(PyByteArray_AS_STRING(numbers) + used, PyBytes_AS_STRING(raw) + 4, 32)
+    values.append(PyBytes_FromStringAndSize(PyBytes_AS_STRING(raw) + len(raw) - size, size))
+    return 0
+
+
 @cython.locals(count=Py_ssize_t)
 cpdef Py_ssize_t check(
     tuple offers, Py_ssize_t index, object low, object end, long long value_max, bint is_rising
@@ -92,4 +131,12 @@ cpdef Py_ssize_t accept(
 )
 cpdef tuple end(
     list superseded, Py_ssize_t index, long long before, dict changed, object page, dict unstored
+)
+
+@cython.locals(
+    stored_key=bytes, raw=bytes, size=Py_ssize_t, rows=Py_ssize_t, page_bytes=Py_ssize_t, stored_bytes=Py_ssize_t
+)
+cpdef tuple scan(
+    object records, unsigned long long at, Py_ssize_t keys_max, Py_ssize_t rows_max, long long bytes_max,
+    bint keys_only, list keys, bytearray numbers, list values, dict newer
 )

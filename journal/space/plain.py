@@ -1,4 +1,4 @@
-"""The fast path: hot loops that validate, propose and apply plain offers. PURE.
+"""The fast path: hot loops that validate, propose and apply plain offers, and that scan records. PURE.
 
 An offer is *plain* if it is a single put without a lease, and its only precondition, if any, is that the keys
 it read are unmodified. Nearly all offers are plain, and a node decides tens of thousands per second. Each
@@ -6,15 +6,17 @@ loop runs while the offers are plain and pass its checks. It leaves the first ot
 implements the full rules and reports the reason for a rejection.
 
 If a C compiler is available, ``make setup`` compiles this same source with the types in ``plain.pxd``, so the
-rules have one implementation. Only the names imported from ``record`` have a second one, in C.
+rules have one implementation. Only the names imported from ``record`` when interpreted have a second, in C.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from journal.limits import KEY_BYTES_MAX, LABEL_BYTES_MAX
+from journal.space.record import decode
+from journal.storage.checksum import crc32
 
 try:
     import cython
@@ -22,7 +24,18 @@ except ImportError:
     from journal.space import interpreted as cython
 
 if not cython.compiled:
-    from journal.space.record import BOUND_TO, CREATED, MODIFIED, PAYLOAD, VERSION, head_of, succeed
+    from journal.space.record import (
+        BOUND_TO,
+        CREATED,
+        MODIFIED,
+        PAYLOAD,
+        VERSION,
+        append_row,
+        field_of,
+        head_of,
+        succeed,
+        value_size,
+    )
 
 if TYPE_CHECKING:
     from journal.space.older import Page
@@ -188,3 +201,44 @@ def end(
         size += len(record[PAYLOAD])
         index += 1
     return index, size
+
+
+def scan(
+    records: Iterator[tuple[bytes, bytes]],
+    at: int,
+    keys_max: int,
+    rows_max: int,
+    bytes_max: int,
+    keys_only: bool,
+    keys: list[bytes],
+    numbers: bytearray,
+    values: list[bytes],
+    newer: dict[bytes, Stored],
+) -> tuple[bytes | None, int, int, int]:
+    """Append stored records to the columns of a page, skipping tombstones. Raises ``RecordDamaged``.
+
+    Records that were written after revision ``at`` go to ``newer`` instead. The loop ends after ``keys_max``
+    of both kinds, after ``rows_max`` records of any kind, or once their keys and values pass ``bytes_max``.
+    Returns (the next key or None, the records read, the bytes appended, the bytes read).
+    """
+    rows = page_bytes = stored_bytes = 0
+    for stored_key, raw in records:
+        size = value_size(stored_key, raw, crc32)
+        if size < 0:
+            decode(stored_key, raw)
+            raise AssertionError("a damaged record was decoded")
+        # The next record is verified too, because the scan continues from its key.
+        if keys_max <= 0 or rows >= rows_max or stored_bytes > bytes_max:
+            return stored_key[1:], rows, page_bytes, stored_bytes
+        rows += 1
+        stored_bytes += len(stored_key) - 1 + size
+        if field_of(raw, MODIFIED) > at:
+            newer[stored_key[1:]] = decode(stored_key, raw)
+            keys_max -= 1
+        elif field_of(raw, VERSION):
+            if keys_only:
+                size = 0
+            append_row(stored_key, raw, size, keys, numbers, values)
+            page_bytes += len(stored_key) - 1 + size
+            keys_max -= 1
+    return None, rows, page_bytes, stored_bytes

@@ -5,11 +5,12 @@ The *trail* lists revisions of the key's earlier versions, as skip-list pointers
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from struct import Struct, unpack_from
 from typing import Final
 
 from journal.errors import RecordDamaged
-from journal.storage.records import NUMBER, verify_checksum
+from journal.storage.records import CHECKSUM, CHECKSUM_BYTES, NUMBER, verify_checksum
 
 Stored = tuple[int, int, int, int, bytes, int]
 """A key's version in memory, indexed by the constants below. A tuple, as the fold makes one per mutation."""
@@ -76,3 +77,31 @@ def unpack_trail(payload: bytes, count: int) -> tuple[int, ...]:
 def parse(payload: bytes) -> Stored:
     create, modified, version, lease, ordinal = HEAD.unpack_from(payload)
     return create, modified, version, lease, payload, ordinal
+
+
+# -- for ``plain.scan``, on records as storage has them; ``plain.pxd`` has copies in C ------------------
+
+
+def value_size(stored_key: bytes, raw: bytes, crc32: Callable[[bytes], int]) -> int:
+    """Return the size of a stored record's value, or a negative number if ``decode`` would raise."""
+    if len(raw) < CHECKSUM_BYTES + HEAD_BYTES:
+        return -1
+    ordinal: int = HEAD.unpack_from(raw, CHECKSUM_BYTES)[4]
+    if not ordinal or crc32(stored_key + raw[CHECKSUM_BYTES:]) != CHECKSUM.unpack_from(raw)[0]:
+        return -1
+    return len(raw) - (CHECKSUM_BYTES + HEAD_BYTES - 8 + 8 * ordinal.bit_count())
+
+
+def field_of(raw: bytes, field: int) -> int:
+    """Return a field, from ``CREATED`` to ``BOUND_TO``, of a record that ``value_size`` has verified."""
+    number: int = NUMBER.unpack_from(raw, CHECKSUM_BYTES + 8 * field)[0]
+    return number
+
+
+def append_row(
+    stored_key: bytes, raw: bytes, size: int, keys: list[bytes], numbers: bytearray, values: list[bytes]
+) -> None:
+    """Append a verified record to the columns of a page, with its last ``size`` bytes as the value."""
+    keys.append(stored_key[1:])
+    numbers += raw[CHECKSUM_BYTES : CHECKSUM_BYTES + 32]
+    values.append(raw[len(raw) - size :])

@@ -253,6 +253,10 @@ class Versions:
             return record
         return parse(record[PAYLOAD] + self._older.value(key, record[MODIFIED]))
 
+    def head_at(self, key: bytes, record: Stored, revision: int) -> Stored:
+        """Like ``at``, but the result may lack its value, so no log entry is read."""
+        return self._walk_back(key, record, revision)[0]
+
     def changes_after(self, key: bytes, revision: int) -> tuple[int, int]:
         """Return how often ``key`` changed after ``revision``, and when first. Reads no log entry."""
         current = self.current(key)

@@ -49,7 +49,7 @@ from journal.types import NodeId, Revision, Slot
 
 _FEW_KEYS = 16
 """A Get with at most this many keys does not queue behind scans."""
-_SCAN_STEP_KEYS = 1_000
+_SCAN_STEP_KEYS = 2_000
 """A large page is read in steps of this many keys, so that the node's loop can run in between."""
 _TURNS_BETWEEN_PARTS = 5
 """Loop iterations to yield between two parts of a scan: as many as an offer needs to pass through a node. An

@@ -9,6 +9,7 @@ import trio
 
 from journal.client import LINEARIZABLE, LOCAL, ClientConfig, at_least, connect
 from journal.client import reads as reads_module
+from journal.client.reads import PAGE_SIZE_VALID_S
 from journal.connection import Level, NotSent
 from journal.errors import InvalidRequest, RevisionCompacted, RevisionInFuture, Unavailable
 from journal.limits import Limits
@@ -164,6 +165,34 @@ async def test_page_size_adapts_to_the_link_speed(
             await journal.put(b"k%03d" % number, bytes(10_000))
         assert len((await journal.scan(b"k", b"l")).items) == 200
     assert len(asked) <= asks_max and len(asked) - len(answered) == timeouts
+
+
+async def test_scan_begins_with_the_page_size_of_a_recent_scan_unless_a_page_failed(
+    autojump_clock: object, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    scan, limits, stalls = FakeConnection.scan, [], []
+
+    async def recorded(*arguments: Any, **options: Any) -> Any:
+        limits.append(options["limit_bytes"])
+        await trio.sleep(stalls.pop() if stalls else 0)
+        return await scan(*arguments, **options)
+
+    async def pages() -> int:
+        limits.clear()
+        assert len((await journal.scan(b"k", b"l")).items) == 100
+        return len(limits)
+
+    monkeypatch.setattr(FakeConnection, "scan", recorded)
+    async with client(FakeCluster()) as journal:
+        for number in range(100):
+            await journal.put(b"k%02d" % number, bytes(5_000))
+        assert [await pages(), await pages()] == [3, 1]
+        await trio.sleep(PAGE_SIZE_VALID_S)
+        assert [await pages(), await pages()] == [3, 1]
+        stalls.append(60)
+        with trio.move_on_after(0.1):
+            await pages()
+        assert await pages() == 3
 
 
 async def test_pages_of_a_scan_may_come_from_several_nodes(autojump_clock: object) -> None:

@@ -13,7 +13,7 @@ from journal.errors import ProtocolViolation, RecordDamaged
 from journal.offers import Delete, Offer, Put
 from journal.pages import Page
 from journal.space.record import ABSENT, succeed
-from journal.space.scan import BATCH_ROWS_MAX, read_page
+from journal.space.scan import read_page
 from journal.space.versions import SlotChanges, Versions
 from journal.space.work import run_to_completion
 from journal.storage.memory import MemoryStorage
@@ -145,8 +145,9 @@ def test_paginated_scan_equals_individual_gets(
     at = data.draw(st.integers(0, space.revision))
     start, end = data.draw(st.sampled_from([b"", *KEYS])), data.draw(st.sampled_from([b"", *KEYS]))
     limit_keys, limit_bytes = data.draw(st.integers(1, 7)), data.draw(st.integers(1, 700))
+    keys_only = data.draw(st.booleans())
     expected = [
-        (key, key_record)
+        (key, key_record._replace(value=b"") if keys_only else key_record)
         for key in KEYS
         if start <= key and (not end or key < end)
         if (key_record := space.get(key, at)) is not None
@@ -155,9 +156,10 @@ def test_paginated_scan_equals_individual_gets(
     position: bytes | None = start
     while position is not None:
         before = position
-        rows_page, position = space.page(position, end, at, limit_keys, limit_bytes)
+        rows_page, position = space.page(position, end, at, limit_keys, limit_bytes, keys_only=keys_only)
         assert position is None or position > before
         assert len(rows_page) <= limit_keys
+        assert rows_page.size() == sum(len(key + there.value) for key, there in rows_page)
         assert rows_page.size() <= limit_bytes or len(rows_page) == 1
         rows += rows_page
     assert rows == expected
@@ -229,8 +231,9 @@ def read_from(world: World) -> list[bytes]:
     return read
 
 
-def test_scan_of_large_values_reads_only_one_record_beyond_the_byte_limit() -> None:
-    """A scan may request a thousand keys whose values are half a megabyte each."""
+def test_scan_of_large_values_reads_only_two_records_beyond_the_byte_limit() -> None:
+    """A scan may request a thousand keys whose values are half a megabyte each. One record does not fit,
+    and the other is where reading would continue."""
     world = World()
     for number in range(50):
         world.offer(Offer((Put(b"k%02d" % number, bytes(10_000)),)))
@@ -238,11 +241,10 @@ def test_scan_of_large_values_reads_only_one_record_beyond_the_byte_limit() -> N
     read = read_from(world)
     page, following = world.space.page(b"", b"", None, 1000, 25_000)
     assert (len(page), following) == (2, b"k02")
-    assert len(read) == 3
+    assert len(read) == 4
 
 
 def test_read_ahead_is_bounded_when_large_records_follow_small_ones() -> None:
-    """Records are read in batches, sized on the assumption that they are as small as the preceding ones."""
     world = World()
     world.offer(*(Offer((Put(b"k%03d" % number, b""),)) for number in range(200)))
     world.offer(*(Offer((Put(b"m%03d" % number, bytes(10_000)),)) for number in range(150)))
@@ -250,7 +252,26 @@ def test_read_ahead_is_bounded_when_large_records_follow_small_ones() -> None:
     read = read_from(world)
     page, following = world.space.page(b"", b"", None, 1000, 50_000)
     assert (len(page), following) == (204, b"m004")
-    assert 205 <= len(read) <= 204 + BATCH_ROWS_MAX
+    assert len(read) == 206
+
+
+def test_keys_only_scan_is_bounded_by_the_stored_values_that_it_passes() -> None:
+    world = World()
+    world.offer(*(Offer((Put(b"k%02d" % number, bytes(10_000)),)) for number in range(50)))
+    world.flush()
+    page, following = world.space.page(b"", b"", None, 1000, 25_000, keys_only=True)
+    assert (page.size(), following) == (9, b"k03")
+
+
+def test_keys_only_scan_of_the_past_reads_no_value_from_the_log(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = World(log_reach_bytes=1 << 20)
+    for value in (b"old", b"new"):
+        world.offer(Offer((Put(b"k", value),)))
+    world.flush()
+    monkeypatch.setattr("journal.space.older.read_value", None)
+    assert world.space.page(b"", b"", 1, 10, 1000, keys_only=True) == ([(b"k", (1, 1, 1, 0, b""))], None)
+    with pytest.raises(TypeError):
+        world.space.page(b"", b"", 1, 10, 1000)
 
 
 def test_scan_detects_every_bit_flip_and_truncation() -> None:

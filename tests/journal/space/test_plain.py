@@ -136,8 +136,11 @@ def test_record_too_short_for_its_pointers_to_earlier_versions_is_reported_as_da
     """The compiled code copies these pointers without a bounds check."""
     key = CURRENT + b"a"
     for ordinal in (0, 3, 2**64 - 1):
+        raw = with_checksum(key, HEAD.pack(1, 5, 3, 0, ordinal))
         with pytest.raises(RecordDamaged, match="too short"):
-            decode(key, with_checksum(key, HEAD.pack(1, 5, 3, 0, ordinal)))
+            decode(key, raw)
+        with pytest.raises(RecordDamaged, match="too short"):
+            plain.scan(iter([(key, raw)]), 5, 1, 1, 1, False, [], bytearray(), [], {})
 
 
 @pytest.mark.slow
@@ -179,4 +182,33 @@ def test_fast_path_records_superseded_versions_identically_compiled_and_interpre
         reached = form.end(superseded, 0, before, changed, page, unstored)
         assert len(page.keys) == reached[0] and set(unstored) == set(page.keys)
         results.append((reached, unstored, page))
+    assert results[0] == results[1]
+
+
+@pytest.mark.system
+@examples(60, 500)
+@given(
+    st.lists(st.builds(history, st.integers(1, 70), deleted=st.booleans(), lease=st.integers(0, 2**63 - 1))),
+    st.tuples(st.integers(99, 100), st.integers(1, 9), st.integers(1, 9), st.integers(0, 30), st.booleans()),
+    st.none() | st.tuples(st.integers(0, 100), st.booleans()),
+)
+def test_records_are_scanned_identically_compiled_and_interpreted(
+    interpreted: ModuleType,
+    histories: list[Stored],
+    options: tuple[Any, ...],
+    damage: tuple[int, bool] | None,
+) -> None:
+    """The first record may be truncated, with or without a checksum that matches."""
+    keys = [CURRENT + b"%02d" % number for number in range(len(histories))]
+    records = [(key, with_checksum(key, record[4])) for key, record in zip(keys, histories, strict=True)]
+    if damage and records:
+        (key, raw), (size, has_checksum) = records[0], damage
+        records[0] = key, with_checksum(key, raw[4:size]) if has_checksum else raw[:size]
+    results = []
+    for form in (plain, interpreted):
+        columns: tuple[Any, ...] = [], bytearray(), [], {}
+        try:
+            results.append((form.scan(iter(records), *options, *columns), columns))
+        except RecordDamaged as error:
+            results.append((str(error), columns))
     assert results[0] == results[1]
