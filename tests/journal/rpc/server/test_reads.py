@@ -143,7 +143,7 @@ async def test_parts_of_a_scan_concatenate_to_the_whole_page() -> None:
         request = pb.ScanRequest(range=pb.Range(start=b"0100"), limit_keys=2300)
         whole = await here.call(methods.SCAN, request)
         parts = await here.call_stream(methods.SCAN_IN_PARTS, request)
-        assert [len(part.records) for part in parts] == [1000, 1000, 300]
+        assert [len(part.records) for part in parts] == [2000, 300]
         assert {part.revision for part in parts} == {whole.revision}
         assert typed_items(parts) == typed_items([whole])
         starts = [part.records[0].key for part in parts]
