@@ -3,6 +3,7 @@
 * ``__main__``: the command line; ``rows``: what is measured, a function a row; ``results``: medians, goals.
 * ``machine``: what the machine itself needs for a synced append and a gRPC echo.
 * ``etcd``: three etcd nodes; ``h2load`` drives them, and what of ours any gRPC client may call.
+* ``tls``: certificates and channels for ``--tls require``.
 * ``loads``: what our own clients do; ``failover``: writers while the leader is killed.
 * ``tails``: how soon commits are with thousands of readers; ``streams`` and ``h2`` are those readers.
 * ``growth``, ``restart``: what a long history costs; ``fill`` makes it.

@@ -289,6 +289,7 @@ async def _compare(
     beside = Result(
         "api", f"{what}, p99 at {LARGE}", "ms", None, more_is_better=False, peer_name=f"ms moto at {size}"
     )
+    beside.tls = "ours" if bench.identity else "no"
     targets = [(client(target), target.tasks) for target in (small, large, other) if target]
     for _ in range(bench.rounds):
         run = partial(in_turns, operation, targets, bench.seconds)

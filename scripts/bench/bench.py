@@ -17,7 +17,7 @@ from journal.rpc.client.connector import new_connector
 from scripts.bench import etcd, h2load
 from scripts.bench.etcd import Etcd
 from scripts.bench.loads import KEYS, Client, Level, Wire, leader_connection, measure
-from scripts.bench.tunnel import tunnel
+from scripts.bench.nodes import check_nodes
 from synod.local import LocalCluster
 
 BULK_MESSAGE_OFFERS = 100
@@ -42,6 +42,11 @@ class Bench:
     """moto's server, where it is not on the PATH."""
     keys: bytes = KEYS
 
+    @property
+    def identity(self) -> Path | None:
+        """The client certificate for our cluster; None: plaintext."""
+        return None if self.cluster.tls == "off" else self.cluster.identity()
+
     @asynccontextmanager
     async def another(
         self, name: str, tls: str, node_args: Sequence[str] = (), transport: str = ""
@@ -53,6 +58,7 @@ class Bench:
             await trio.to_thread.run_sync(cluster.start)
             await trio.to_thread.run_sync(cluster.wait_ready)
             yield replace(self, cluster=cluster)
+            await trio.to_thread.run_sync(check_nodes, cluster)
         finally:
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(cluster.stop)
@@ -71,8 +77,9 @@ class Bench:
         return leader
 
     async def our_load(self, endpoint: str, method: str, message: bytes, inflight: int) -> h2load.Load:
-        async with tunnel(endpoint, self.cluster.access) as plain:
-            return await h2load.run(plain, method, message, inflight=inflight, seconds=self.seconds)
+        return await h2load.run(
+            endpoint, self.identity, method, message, inflight=inflight, seconds=self.seconds
+        )
 
     async def etcd_load(
         self, method: str, message: bytes, inflight: int, *, at_leader: bool = True
@@ -80,7 +87,9 @@ class Bench:
         assert self.etcd is not None
         leader = await trio.to_thread.run_sync(self.etcd.leader)
         endpoint = self.etcd.endpoints[leader if at_leader else leader - 1]
-        return await h2load.run(endpoint, method, message, inflight=inflight, seconds=self.seconds)
+        return await h2load.run(
+            endpoint, self.etcd.identity, method, message, inflight=inflight, seconds=self.seconds
+        )
 
     async def etcd_puts(self, inflight: int, *, at_leader: bool = True) -> h2load.Load:
         return await self.etcd_load(etcd.PUT, etcd.put(GET_KEY, self.value), inflight, at_leader=at_leader)

@@ -12,8 +12,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-import grpc
-
+from journal.security.credentials import OWN, TRUSTED
+from scripts.bench import tls
 from synod.local.state import free_ports
 
 
@@ -50,8 +50,8 @@ TXN = "/etcdserverpb.KV/Txn"
 WATCH = "/etcdserverpb.Watch/Watch"
 
 
-def call(endpoint: str, method: str, request: bytes, timeout_s: float = 10.0) -> bytes:
-    with grpc.insecure_channel(endpoint) as channel:
+def call(endpoint: str, identity: Path | None, method: str, request: bytes, timeout_s: float = 10.0) -> bytes:
+    with tls.channel(endpoint, identity) as channel:
         unary: Any = channel.unary_unary(method)
         return bytes(unary(request, timeout=timeout_s, wait_for_ready=True))
 
@@ -67,8 +67,10 @@ def _field(number: int, data: bytes) -> bytes:
 class Etcd:
     """Three nodes in ``folder``. Start it, use ``leader()``, stop it."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, *, has_tls: bool = False) -> None:
         self._folder = folder
+        self.identity = tls.self_signed(folder / "identity") if has_tls else None
+        """The certificate of its nodes and its clients; both must present it. None: plaintext."""
         ports = free_ports(6)
         self._clients = [f"127.0.0.1:{port}" for port in ports[:3]]
         self._peers = [f"127.0.0.1:{port}" for port in ports[3:]]
@@ -89,8 +91,9 @@ class Etcd:
         self.wait_ready()
 
     def start_node(self, number: int) -> None:
-        cluster = ",".join(f"n{n}=http://{peer}" for n, peer in enumerate(self._peers))
-        client, peer = f"http://{self._clients[number]}", f"http://{self._peers[number]}"
+        scheme = "https" if self.identity else "http"
+        cluster = ",".join(f"n{n}={scheme}://{peer}" for n, peer in enumerate(self._peers))
+        client, peer = f"{scheme}://{self._clients[number]}", f"{scheme}://{self._peers[number]}"
         with (self._folder / f"{number}.log").open("ab") as log:
             self._processes[number] = subprocess.Popen(
                 [
@@ -104,10 +107,25 @@ class Etcd:
                     f"--initial-cluster={cluster}",
                     "--initial-cluster-state=new",
                     "--log-level=error",
+                    *self._tls_options(""),
+                    *self._tls_options("peer-"),
                 ],
                 stdout=log,
                 stderr=log,
             )
+
+    def _tls_options(self, side: str) -> list[str]:
+        if self.identity is None:
+            return []
+        files = {"cert-file": OWN, "key-file": OWN, "trusted-ca-file": TRUSTED}
+        options = [f"--{side}{option}={self.identity / name}" for option, name in files.items()]
+        return [*options, f"--{side}client-cert-auth"]
+
+    def check(self) -> None:
+        """Raise ``RuntimeError`` if a node has exited."""
+        for number, process in self._processes.items():
+            if process.poll() is not None:
+                raise RuntimeError(f"etcd's node {number} exited with code {process.returncode}")
 
     def wait_ready(self, timeout_s: float = 30.0) -> None:
         deadline = time.monotonic() + timeout_s
@@ -129,7 +147,7 @@ class Etcd:
 
     def wait_readable(self, number: int, timeout_s: float) -> None:
         """Wait until a linearizable read that is sent to node ``number`` is answered."""
-        call(self._clients[number], RANGE, range_of(b"bench"), timeout_s)
+        call(self._clients[number], self.identity, RANGE, range_of(b"bench"), timeout_s)
 
     def kill(self, number: int) -> None:
         process = self._processes.pop(number)
@@ -138,15 +156,19 @@ class Etcd:
 
     def stop(self) -> None:
         for process in self._processes.values():
-            process.terminate()
+            process.kill()  # its data is not used again, and a node without a quorum may ignore SIGTERM
         for process in self._processes.values():
             process.wait()
         self._processes.clear()
 
     def _statuses(self) -> list[dict[str, Any]]:
         asked = ",".join(self._clients[number] for number in sorted(self._processes))
+        options = [f"--endpoints={asked}", "--command-timeout=2s"]
+        if self.identity:
+            own = self.identity / OWN
+            options += [f"--cacert={self.identity / TRUSTED}", f"--cert={own}", f"--key={own}"]
         done = subprocess.run(
-            ["etcdctl", f"--endpoints={asked}", "--command-timeout=2s", "endpoint", "status", "-w", "json"],
+            ["etcdctl", *options, "endpoint", "status", "-w", "json"],
             env={**os.environ, "ETCDCTL_API": "3"},
             capture_output=True,
             check=False,

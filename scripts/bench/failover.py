@@ -16,7 +16,7 @@ import trio
 
 from journal.client import ClientConfig, connect
 from journal.errors import JournalError
-from scripts.bench import etcd
+from scripts.bench import etcd, tls
 from scripts.bench.etcd import Etcd
 from synod.local import LocalCluster
 
@@ -70,7 +70,7 @@ async def of_etcd(cluster: Etcd, value: bytes) -> float:
 
 async def _write_to_etcd(cluster: Etcd, leader: int, value: bytes) -> float:
     acknowledged: list[float] = []
-    channels = [grpc.aio.insecure_channel(endpoint) for endpoint in cluster.endpoints]
+    channels = [tls.aio_channel(endpoint, cluster.identity) for endpoint in cluster.endpoints]
     puts: list[Any] = [channel.unary_unary(etcd.PUT) for channel in channels]
 
     async def write(writer: int) -> None:
@@ -93,20 +93,3 @@ async def _write_to_etcd(cluster: Etcd, leader: int, value: bytes) -> float:
     for channel in channels:
         await channel.close()
     return longest_gap(acknowledged)
-
-
-async def fill_etcd(endpoints: Sequence[str], count: int) -> None:
-    """Put ``scan/000000`` and so on, of 64 bytes each."""
-    await trio.to_thread.run_sync(lambda: asyncio.run(_fill(endpoints[0], count)))
-
-
-async def _fill(endpoint: str, count: int) -> None:
-    async with grpc.aio.insecure_channel(endpoint) as channel:
-        put: Any = channel.unary_unary(etcd.PUT)
-        keys = iter(range(count))
-
-        async def worker() -> None:
-            for number in keys:
-                await put(etcd.put(b"scan/%06d" % number, bytes(64)))
-
-        await asyncio.gather(*(worker() for _ in range(64)))

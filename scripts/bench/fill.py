@@ -4,18 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable, Iterator
-from itertools import count
+from collections.abc import Callable, Iterable, Iterator
+from itertools import count, islice
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-import grpc
-import grpc.aio
 import trio
 
 from journal.connection import LINEARIZABLE, Connection
 from journal.offers import Offer, Put, pack_batch, pack_offer
 from journal.rpc.client.connector import new_connector
-from scripts.bench import etcd
+from scripts.bench import etcd, tls
 from scripts.bench.loads import leader_connection, new_client
 
 if TYPE_CHECKING:
@@ -105,16 +104,21 @@ async def fill(bench: Bench, revisions: int, keys: int) -> None:
 async def fill_etcd(bench: Bench, revisions: int, keys: int) -> None:
     """Give etcd as many versions of as many keys, in transactions of many puts."""
     assert bench.etcd is not None
-    endpoint, value = bench.etcd.endpoints[await trio.to_thread.run_sync(bench.etcd.leader)], bench.value
+    endpoint = bench.etcd.endpoints[await trio.to_thread.run_sync(bench.etcd.leader)]
+    await put_all(endpoint, bench.etcd.identity, islice(in_turn(keys), revisions), bench.value)
+
+
+async def put_all(endpoint: str, identity: Path | None, keys: Iterable[bytes], value: bytes) -> None:
+    """Put ``value`` to each of ``keys`` through etcd's API, in transactions of many puts."""
+    left = iter(keys)
 
     async def write() -> None:
-        found, left = in_turn(keys), iter(range(-(-revisions // MESSAGE_OFFERS)))
-        async with grpc.aio.insecure_channel(endpoint) as channel:
+        async with tls.aio_channel(endpoint, identity) as channel:
             call: Any = channel.unary_unary(etcd.TXN)
 
             async def work() -> None:
-                for _ in left:
-                    await call(etcd.txn([etcd.put(next(found), value) for _ in range(MESSAGE_OFFERS)]))
+                while puts := [etcd.put(key, value) for key in islice(left, MESSAGE_OFFERS)]:
+                    await call(etcd.txn(puts))
 
             await asyncio.gather(*(work() for _ in range(ETCD_WORKERS)))
 

@@ -16,6 +16,7 @@ import grpc
 import grpc.aio
 import trio
 
+from scripts.bench import tls
 from scripts.bench.results import percentiles
 
 APPEND_BYTES = 4096
@@ -65,11 +66,13 @@ def _python_loop_s(rounds: int) -> float:
 
 
 @asynccontextmanager
-async def echo_server() -> AsyncIterator[str]:
-    """A bare grpc.aio server of bytes, in a process of its own; yields its endpoint."""
-    process = await trio.lowlevel.open_process(
-        [sys.executable, "-m", "scripts.bench.machine"], stdin=subprocess.PIPE, stdout=subprocess.PIPE
-    )
+async def echo_server(identity: Path | None = None) -> AsyncIterator[str]:
+    """A bare grpc.aio server of bytes, in a process of its own; yields its endpoint.
+
+    With an ``identity``, it presents that certificate and requires it of its clients.
+    """
+    command = [sys.executable, "-m", "scripts.bench.machine", *([str(identity)] if identity else [])]
+    process = await trio.lowlevel.open_process(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
     assert process.stdout is not None
     try:
         yield f"127.0.0.1:{int(await process.stdout.receive_some(32))}"
@@ -97,7 +100,7 @@ async def _stream_echo(endpoint: str, trips: int) -> float:
     return sorted(taken)[trips // 2]
 
 
-async def _serve() -> None:
+async def _serve(identity: Path | None) -> None:
     async def unary(message: bytes, _context: Any) -> bytes:
         return message
 
@@ -111,11 +114,14 @@ async def _serve() -> None:
         "Stream": grpc.stream_stream_rpc_method_handler(stream),
     }
     server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler("Echo", methods),))
-    port = server.add_insecure_port("127.0.0.1:0")
+    if identity is None:
+        port = server.add_insecure_port("127.0.0.1:0")
+    else:
+        port = server.add_secure_port("127.0.0.1:0", tls.server_credentials(identity))
     await server.start()
     print(port, flush=True)
     await server.wait_for_termination()
 
 
 if __name__ == "__main__":
-    asyncio.run(_serve())
+    asyncio.run(_serve(Path(sys.argv[1]) if sys.argv[1:] else None))

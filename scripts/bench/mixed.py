@@ -12,7 +12,7 @@ import sys
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -69,7 +69,7 @@ async def mixed(bench: Bench) -> list[Result]:
         cpu.peer.append(sum(used_us["placement"].values()))
         for source, rate in cell.tasks_per_s.items():
             parts[source].ours.append(rate)
-    return [total, cpu, *parts.values()]
+    return [replace(result, tls="no") for result in (total, cpu, *parts.values())]
 
 
 @asynccontextmanager

@@ -29,10 +29,12 @@ async def settled(cluster: LocalCluster) -> None:
 def check_nodes(cluster: LocalCluster) -> str:
     """Return the chain that all nodes agree on, once all have folded the same.
 
-    Raises ``RuntimeError`` if they differ.
+    Raises ``RuntimeError`` if they differ, or one is not running.
     """
     deadline = time.monotonic() + 20
     while True:
+        if dead := [f"node-{node}" for node in cluster.nodes if cluster.pid(node) is None]:
+            raise RuntimeError(f"not running after the run: {', '.join(dead)}")
         said = [view.said for view in cluster.status() if view.said is not None]
         if len(said) == len(cluster.nodes) and len({status.applied for status in said}) == 1:
             chains = {status.chain for status in said}

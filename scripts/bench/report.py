@@ -5,15 +5,29 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from rich.markup import escape
 from rich.table import Table
 
-from scripts.bench.results import Result
+from scripts.bench.results import Failure, Result
+
+LOADS = {
+    "client": "journal.client",
+    "sync": "journal.sync",
+    "wire": "packed batches on one connection",
+    "h2load": "unary gRPC from C, which does not decode responses",
+    "grpcio": "gRPC's Python client",
+    "raw streams": "readers that do not decode values, and a grpcio writer",
+}
 
 
-def table(results: Sequence[Result], machine: dict[str, Any]) -> Table:
-    found = Table(title="medians of alternating rounds on this machine, three synced nodes each")
-    found.add_column("row")
-    found.add_column("what")
+def table(results: Sequence[Result], failures: Sequence[Failure], machine: dict[str, Any]) -> Table:
+    found = Table(
+        title="medians of alternating rounds on this machine, three synced nodes each",
+        caption="load: of both sides, or Synod's / the peer's. "
+        + "; ".join(f"{name}: {meaning}" for name, meaning in LOADS.items()),
+    )
+    for name in ("row", "what", "load", "TLS"):
+        found.add_column(name)
     for name in ("Synod", "beside", "ratio", "goal"):
         found.add_column(name, justify="right")
     found.add_column("")
@@ -23,26 +37,34 @@ def table(results: Sequence[Result], machine: dict[str, Any]) -> Table:
         found.add_row(
             result.row,
             result.what,
+            result.load,
+            result.tls,
             f"{_number(ours)} {result.unit}",
             f"{_number(peer)} ({result.peer_name})" if peer is not None else "",
             f"{result.ratio:.2f}" if result.ratio is not None else "",
             f"{sign} {result.goal:g}" if result.goal is not None else "",
             {True: "reached", False: "[bold]missed[/bold]", None: ""}[result.reached],
         )
+    for failure in failures:
+        found.add_row(failure.row, escape(failure.reason), *[""] * 6, "[bold]failed[/bold]")
     found.add_section()
-    disk, echo = machine["synced_append"], machine["echo"]
-    found.add_row(
-        "machine", f"append and sync {disk['bytes']} B", f"{disk['latency_ms']['p50']:.2f} ms", *[""] * 4
-    )
-    found.add_row("machine", "bare gRPC stream echo, lone", f"{echo['stream_us'] / 1000:.2f} ms", *[""] * 4)
-    found.add_row(
-        "machine", "bare gRPC unary echo, 256 in flight", f"{echo['unary_per_s']:,.0f} calls/s", *[""] * 4
-    )
-    loop = f"{machine['python_loop_ms']:.0f} ms"
-    found.add_row("machine", f"Python {machine['python']}, 10^6 rounds of a bare loop", loop, *[""] * 4)
-    form = "compiled" if machine["is_compiled"] else "not compiled: offers cost more"
-    found.add_row("machine", "journal/space/plain.py", form, *[""] * 4)
+    for what, figure in _machine_rows(machine) if machine else ():
+        found.add_row("machine", what, "", "", figure)
     return found
+
+
+def _machine_rows(machine: dict[str, Any]) -> list[tuple[str, str]]:
+    disk, echo = machine["synced_append"], machine["echo"]
+    return [
+        (f"append and sync {disk['bytes']} B", f"{disk['latency_ms']['p50']:.2f} ms"),
+        ("bare gRPC stream echo, lone", f"{echo['stream_us'] / 1000:.2f} ms"),
+        ("bare gRPC unary echo, 256 in flight", f"{echo['unary_per_s']:,.0f} calls/s"),
+        (f"Python {machine['python']}, 10^6 rounds of a bare loop", f"{machine['python_loop_ms']:.0f} ms"),
+        (
+            "journal/space/plain.py",
+            "compiled" if machine["is_compiled"] else "not compiled: offers cost more",
+        ),
+    ]
 
 
 def _number(value: float | None) -> str:

@@ -34,7 +34,7 @@ async def restart(bench: Bench) -> list[Result]:
     revisions = REVISIONS if bench.full else REVISIONS_SHORT
     what = f"a node with {revisions:,} revisions is started until it serves"
     bound = Result("restart", what, "s", 1.0, more_is_better=False, peer_name="bound")
-    beside = Result("restart", what, "s", None, more_is_better=False)
+    beside = Result("restart", what, "s", None, more_is_better=False, load="client / grpcio")
     with bench.console.status(f"restart: {revisions:,} revisions are committed"):
         await fill(bench, revisions, KEYS)
         if bench.etcd is not None:

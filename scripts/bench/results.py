@@ -5,7 +5,7 @@ from __future__ import annotations
 import statistics
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Literal
 
 
 @dataclass(slots=True)
@@ -22,6 +22,10 @@ class Result:
     ours: list[float] = field(default_factory=list)
     peer: list[float] = field(default_factory=list)
     details: dict[str, Any] = field(default_factory=dict)
+    load: str = ""
+    """What drives both sides, or each, as in ``client / h2load``: see ``report.LOADS``."""
+    tls: Literal["both", "ours", "no"] | None = None
+    """Which sides used TLS. None: as ``--tls`` says, which is filled in when the case has ended."""
 
     @property
     def our_median(self) -> float | None:
@@ -48,6 +52,8 @@ class Result:
             "row": self.row,
             "what": self.what,
             "unit": self.unit,
+            "load": self.load,
+            "tls": self.tls,
             "ours": [round(value, 3) for value in self.ours],
             self.peer_name: [round(value, 3) for value in self.peer],
             "ratio": None if self.ratio is None else round(self.ratio, 3),
@@ -56,6 +62,21 @@ class Result:
             "reached": self.reached,
             **({"details": self.details} if self.details else {}),
         }
+
+
+@dataclass(frozen=True, slots=True)
+class Failure:
+    """A case that could not be measured."""
+
+    row: str
+    reason: str
+
+
+def reason_of(error: BaseException) -> str:
+    """Return an error's type and message; for a nursery's group of errors, those of the first."""
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    return f"{type(error).__name__}: {error}".removesuffix(": ")
 
 
 def percentiles(values: Sequence[float]) -> dict[str, float]:

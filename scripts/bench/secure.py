@@ -19,8 +19,8 @@ NAME = "bench"
 
 async def secure(bench: Bench) -> list[Result]:
     """Two new clusters, in turns."""
-    lone = Result("secure", "TLS and roles: one offer at a time, p50", "ms", 1.15, False, "plain")
-    bulk = Result("secure", "TLS and roles: offers in bulk", "offers/s", 0.9, True, "plain")
+    lone = Result("secure", "TLS and roles: one offer at a time, p50", "ms", 1.15, False, "plain", tls="ours")
+    bulk = Result("secure", "TLS and roles: offers in bulk", "offers/s", 0.9, True, "plain", tls="ours")
     bench = replace(bench, keys=KEYS)
     async with bench.another("plain", "off") as plain, bench.another("secure", "require") as closed:
         provide(closed.cluster.identity(NAME), identity(closed.cluster.cluster_id, Role.SCHEDULER, NAME))

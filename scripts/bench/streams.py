@@ -18,18 +18,15 @@ import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from dataclasses import asdict, dataclass, field
+from pathlib import Path
 from typing import Any
 
-import grpc
-import grpc.aio
 import trio
 
 from journal.offers import Offer, Put, pack_batch, pack_offer
 from journal.rpc.methods import SUBMIT_ONCE, TAIL
 from journal.rpc.pb import journal_pb2 as pb
-from journal.security.access import find_access
-from journal.security.credentials import OWN, TRUSTED, Credentials
-from scripts.bench import etcd, h2
+from scripts.bench import etcd, h2, tls
 from scripts.bench.loads import new_client
 
 OPENING_MAX = 500
@@ -71,6 +68,7 @@ class Readers:
     prefix: str = ""
     """Of tail n: this, its number and a slash. Empty: no filter."""
     after: int = 0
+    identity: Path | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +85,7 @@ class Writer:
     """Each offer goes to a key under one of these, in turn; none: to keys of its own."""
     base: int = 0
     """The journal's revision when it began."""
+    identity: Path | None = None
 
 
 # -- the process ------------------------------------------------------------------------------
@@ -178,25 +177,11 @@ def _request(readers: Readers, number: int) -> bytes:
     return request.SerializeToString()
 
 
-def _credentials(kind: str) -> Credentials | None:
-    """Return the identity that the environment names, if any. etcd is always plain."""
-    access = find_access() if kind == "synod" else None
-    return access.credentials if access else None
-
-
-def _channel(writer: Writer) -> grpc.aio.Channel:
-    credentials = _credentials(writer.kind)
-    if credentials is None:
-        return grpc.aio.insecure_channel(writer.endpoint)
-    own, trusted = ((credentials.folder / name).read_bytes() for name in (OWN, TRUSTED))
-    return grpc.aio.secure_channel(writer.endpoint, grpc.ssl_channel_credentials(trusted, own, own))
-
-
 async def _read(readers: Readers) -> None:
     """Read until told to stop; a line for each state reached, and then what was heard."""
-    heard, credentials = Heard(), _credentials(readers.kind)
+    heard, context = Heard(), tls.context(readers.identity)
     connections = [
-        await h2.open_connection(endpoint, credentials.client_context() if credentials else None)
+        await h2.open_connection(endpoint, context)
         for _ in range(readers.connections)
         for endpoint in readers.endpoints
     ]
@@ -238,7 +223,7 @@ async def _write(writer: Writer) -> None:
     value = os.urandom(writer.value_bytes)
     acknowledged: list[tuple[int, int]] = []
     sent = behind = 0
-    async with _channel(writer) as channel, asyncio.TaskGroup() as group:
+    async with tls.aio_channel(writer.endpoint, writer.identity) as channel, asyncio.TaskGroup() as group:
         call: Any = channel.unary_unary(etcd.TXN if writer.kind == "etcd" else SUBMIT_ONCE.path)
         client = new_client()
 
@@ -297,6 +282,7 @@ def _say(what: dict[str, Any]) -> None:
 
 def main() -> None:
     kind, spec = sys.argv[1], json.loads(sys.argv[2])
+    spec["identity"] = spec["identity"] and Path(spec["identity"])
     asyncio.run(_read(Readers(**spec)) if kind == "Readers" else _write(Writer(**spec)))
 
 
@@ -336,7 +322,8 @@ class Child:
 @asynccontextmanager
 async def child(spec: Readers | Writer) -> AsyncIterator[Child]:
     """Start a process that does what ``spec`` says; it is gone in the end."""
-    command = [sys.executable, "-m", "scripts.bench.streams", type(spec).__name__, json.dumps(asdict(spec))]
+    fields = json.dumps(asdict(spec), default=str)
+    command = [sys.executable, "-m", "scripts.bench.streams", type(spec).__name__, fields]
     process = await trio.lowlevel.open_process(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
     try:
         yield Child(process)

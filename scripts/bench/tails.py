@@ -55,14 +55,18 @@ async def tail(bench: Bench) -> list[Result]:
 
 async def followed(bench: Bench) -> list[Result]:
     what = f"{TAILS} tails on followers, {OFFERS_PER_S:,} offers/s"
+    load = "raw streams"
     bound = Result(
         "tail", f"{what}: commit to delivery, p99", "ms", 1.0, more_is_better=False, peer_name="bound"
     )
     beside = {
-        (span, p): Result("tail", f"{what}: {span} to delivery, {p}", "ms", None, more_is_better=False)
+        (span, p): Result(
+            "tail", f"{what}: {span} to delivery, {p}", "ms", None, more_is_better=False, load=load
+        )
         for span, p in (("commit", "p99"), ("offer", "p99"), ("offer", "p50"))
     }
     beside["commit", "p99"].goal = 1.0
+    beside["offer", "p50"].goal = 1.5
     if bench.etcd is not None:  # not counted, of either side: the rows before have killed and started nodes
         await _etcd_round(bench)
     await _our_round(bench)
@@ -88,7 +92,7 @@ async def _our_round(bench: Bench) -> dict[str, Any]:
     followers = [bench.cluster.direct_endpoint(node) for node in nodes if node != leader]
     base = await _revision(bench)
     return await _deliveries(
-        Readers("synod", followers, TAILS, TAILS // 2, after=base),
+        Readers("synod", followers, TAILS, TAILS // 2, after=base, identity=bench.identity),
         _writer(bench, "synod", bench.cluster.direct_endpoint(leader), base),
         bench.processes(leader),
     )
@@ -100,15 +104,16 @@ async def _etcd_round(bench: Bench) -> dict[str, Any]:
     endpoints = bench.etcd.endpoints
     followers = [endpoint for number, endpoint in enumerate(endpoints) if number != leader]
     return await _deliveries(
-        Readers("etcd", followers, TAILS, TAILS // 2),
+        Readers("etcd", followers, TAILS, TAILS // 2, identity=bench.etcd.identity),
         _writer(bench, "etcd", endpoints[leader], 0),
         bench.etcd.pids,
     )
 
 
 def _writer(bench: Bench, kind: str, endpoint: str, base: int) -> Writer:
+    identity = bench.etcd.identity if kind == "etcd" and bench.etcd else bench.identity
     return Writer(
-        kind, endpoint, OFFERS_PER_S, MESSAGE_OFFERS, bench.seconds, value_bytes=len(bench.value), base=base
+        kind, endpoint, OFFERS_PER_S, MESSAGE_OFFERS, bench.seconds, len(bench.value), [], base, identity
     )
 
 
@@ -161,7 +166,7 @@ async def filtered(bench: Bench) -> list[Result]:
         base = await _revision(bench)
         endpoints = [bench.cluster.direct_endpoint(number)]
         readers = Readers(
-            "synod", endpoints, FILTERED_TAILS, FILTERED_CONNECTIONS, prefix=WATCHED, after=base
+            "synod", endpoints, FILTERED_TAILS, FILTERED_CONNECTIONS, WATCHED, base, bench.identity
         )
         async with child(readers) as reading:
             await _all_open(reading)
@@ -192,7 +197,7 @@ async def _bulk_and_few(bench: Bench, base: int) -> tuple[Level, dict[str, Any]]
 
     leader = await bench.leader_endpoint()
     some = [f"{WATCHED}{number * 37 % FILTERED_TAILS}/" for number in range(FILTERED_PER_S)]
-    writer = Writer("synod", leader, FILTERED_PER_S, 1, bench.seconds, 64, prefixes=some, base=base)
+    writer = Writer("synod", leader, FILTERED_PER_S, 1, bench.seconds, 64, some, base, bench.identity)
     async with child(writer) as writing:
         level = await bench.wire_level(BULK_INFLIGHT, BULK_MESSAGE_OFFERS)
         return level, await writing.hears()
