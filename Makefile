@@ -196,7 +196,7 @@ scaling-real: $(STAMP) ## Scale a real service behind HAProxy from 1 task to 6 a
 
 ##@ Benchmark
 
-bench: $(STAMP) ## Measure beside etcd in the same run; CASE=lone measures one row
+bench: $(STAMP) ## Measure beside etcd in the same run; CASE=lone measures one case, CASE=aged a journal with a past
 	@$(BIN)/python -m scripts.bench $(CASE) $(TRANSPORT:%=--transport %) $(ARGS)
 
 bench-swarm: $(STAMP) ## Measure a service's scaling, update and repair beside Docker Swarm (as root)

@@ -7,6 +7,7 @@
 * ``loads``: what our own clients do; ``failover``: writers while the leader is killed.
 * ``tails``: how soon commits are with thousands of readers; ``streams`` and ``h2`` are those readers.
 * ``growth``, ``restart``: what a long history costs; ``fill`` makes it.
+* ``aged``: a journal with a past, beside a new one and beside etcd.
 * ``placement``: four processes of ``scheduler`` on simulated instances.
 * ``mixed``: services, jobs, a Mesos framework and the SDK on such instances; ``tenants`` is their load.
 * ``bench``: what every row is given; ``catch_up``: ``make catch-up``.

@@ -25,12 +25,12 @@ from journal.collector import calm_the_collector
 from journal.space import plain
 from journal.util.transports import BUILTIN, TRANSPORTS
 from scripts.bench import etcd, h2load, report
-from scripts.bench.bench import Bench
+from scripts.bench.bench import DELETIONS, DELETIONS_FULL, Bench, Row
 from scripts.bench.etcd import Etcd
 from scripts.bench.machine import UNARY, echo_server, python_loop_ms, stream_echo_us, synced_appends
 from scripts.bench.nodes import check_nodes
 from scripts.bench.results import Failure, Result, percentiles, reason_of
-from scripts.bench.rows import ROWS, Row, chosen
+from scripts.bench.rows import ROWS, chosen
 from synod.local import LocalCluster
 
 CURVE = (1, 8, 32, 64, 256, 512, 1_024)
@@ -65,6 +65,11 @@ def parser() -> argparse.ArgumentParser:
     found.add_argument("--no-etcd", action="store_true", help="measure ours alone")
     found.add_argument(
         "--full", action="store_true", help="at full size, and what takes long: minutes, where it is seconds"
+    )
+    found.add_argument(
+        "--deletions",
+        type=int,
+        help=f"size of the past in the case aged (default: {DELETIONS:,}; with --full, {DELETIONS_FULL:,})",
     )
     found.add_argument("--curves", action="store_true", help="draw throughput against latency as well")
     found.add_argument("--json", action="store_true", help="print the JSON instead of the table")
@@ -111,6 +116,13 @@ class Outcome:
     results: list[Result] = field(default_factory=list)
     failures: list[Failure] = field(default_factory=list)
 
+    def add(self, results: Sequence[Result]) -> None:
+        for result in results:
+            if result.failure:
+                self.failures.append(Failure(result.row, f"{result.what}: {result.failure}"))
+            else:
+                self.results.append(result)
+
     def as_json(self) -> dict[str, Any]:
         return {
             "machine": self.machine,
@@ -133,10 +145,20 @@ def clusters(options: argparse.Namespace, folder: Path, console: Console) -> Ite
             if peer is not None:
                 stack.callback(peer.stop)
                 peer.start()
+        deletions = options.deletions or (DELETIONS_FULL if options.full else DELETIONS)
         value = os.urandom(options.value_bytes)
         stack.enter_context(cluster.as_operator())
         yield Bench(
-            cluster, peer, folder, options.seconds, options.rounds, value, console, options.full, options.moto
+            cluster,
+            peer,
+            folder,
+            options.seconds,
+            options.rounds,
+            value,
+            console,
+            options.full,
+            options.moto,
+            deletions=deletions,
         )
 
 
@@ -172,7 +194,7 @@ def measure(options: argparse.Namespace, console: Console, outcome: Outcome) -> 
             try:
                 with clusters(options, Path(folder), console) as bench:
                     while cases:
-                        outcome.results += measure_case(bench, *cases[0])
+                        outcome.add(measure_case(bench, *cases[0]))
                         del cases[0]
             except Exception as error:
                 name = cases.pop(0)[0] if cases else "shutdown"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -18,11 +18,15 @@ from scripts.bench import etcd, h2load
 from scripts.bench.etcd import Etcd
 from scripts.bench.loads import KEYS, Client, Level, Wire, leader_connection, measure
 from scripts.bench.nodes import check_nodes
+from scripts.bench.results import Result
 from synod.local import LocalCluster
 
 BULK_MESSAGE_OFFERS = 100
 BULK_INFLIGHT = 6_400
 GET_KEY = b"bench/get"
+SCAN_KEYS = 10_000
+SCAN_VALUE_BYTES = 64
+DELETIONS, DELETIONS_FULL = 200_000, 1_000_000
 
 
 @dataclass(slots=True)
@@ -41,6 +45,8 @@ class Bench:
     moto: Path | None = None
     """moto's server, where it is not on the PATH."""
     keys: bytes = KEYS
+    deletions: int = DELETIONS
+    """The size of the past, in the cases ``aged`` and ``aged-etcd``."""
 
     @property
     def identity(self) -> Path | None:
@@ -124,3 +130,7 @@ class Bench:
             await connection.aclose()
             await connector.aclose()
         return level
+
+
+Row = Callable[[Bench], Awaitable[list[Result]]]
+"""A case: it measures, and returns its rows of the table."""

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from random import Random
 
@@ -56,6 +56,11 @@ class Level:
     def cpu_us(self) -> dict[str, float]:
         """Return the processor time that one offer costs each process, in microseconds."""
         return {name: used / self.rate * 1e6 if self.rate else 0.0 for name, used in self.cpu.items()}
+
+
+def cpu_s(pids: Iterable[int]) -> float:
+    """Return these processes' CPU time so far, from their CPU clocks: /proc counts in steps of 10 ms."""
+    return sum(time.clock_gettime(~pid << 3 | 2) for pid in pids)  # Linux's clock_getcpuclockid(pid)
 
 
 class Cores:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Collection
 
 import trio
 
-from scripts.bench.loads import Cores
+from scripts.bench.loads import cpu_s
 from synod.local import LocalCluster
 
 IDLE_CORES = 0.1
@@ -18,11 +19,16 @@ SETTLE_S_MAX = 60.0
 async def settled(cluster: LocalCluster) -> None:
     """Wait until the nodes are idle, or have not been for long: LevelDB merges what was written for some
     seconds more."""
+    await idle(cluster.running().values())
+
+
+async def idle(pids: Collection[int]) -> None:
+    """Like ``settled``, for any processes."""
     with trio.move_on_after(SETTLE_S_MAX):
         while True:
-            cores = Cores(cluster.running())
+            before = cpu_s(pids)
             await trio.sleep(LOOK_INTERVAL_S)
-            if sum(cores.used().values()) < IDLE_CORES:
+            if cpu_s(pids) - before < IDLE_CORES * LOOK_INTERVAL_S:
                 return
 
 

@@ -42,14 +42,15 @@ async def restart(bench: Bench) -> list[Result]:
     for _ in range(bench.rounds):
         if bench.etcd is not None:
             beside.peer.append(await _of_etcd(bench))
-        ours = await _of_synod(bench)
+        ours = await start_s(bench)
         bound.ours.append(ours)
         beside.ours.append(ours)
         bound.peer.append(START_S_MAX)
     return [bound, beside] if bench.etcd is not None else [bound]
 
 
-async def _of_synod(bench: Bench) -> float:
+async def start_s(bench: Bench) -> float:
+    """Kill a follower of ours, and return the time from its start until it serves."""
     leader = await trio.to_thread.run_sync(bench.cluster.leader)
     node = next(node for node in bench.cluster.nodes if node != leader)
     await trio.to_thread.run_sync(check_nodes, bench.cluster)

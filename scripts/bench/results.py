@@ -26,6 +26,8 @@ class Result:
     """What drives both sides, or each, as in ``client / h2load``: see ``report.LOADS``."""
     tls: Literal["both", "ours", "no"] | None = None
     """Which sides used TLS. None: as ``--tls`` says, which is filled in when the case has ended."""
+    failure: str = ""
+    """Why this row could not be measured, although the others of its case were."""
 
     @property
     def our_median(self) -> float | None:
@@ -66,7 +68,7 @@ class Result:
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """A case that could not be measured."""
+    """A case, or a row of one, that could not be measured."""
 
     row: str
     reason: str

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -17,8 +17,18 @@ from journal.offers import Offer, Put
 from journal.rpc.methods import GET, SUBMIT_ONCE
 from journal.rpc.pb import journal_pb2 as pb
 from scripts.bench import etcd, failover, fill, h2load, tls
+from scripts.bench.aged.beside_etcd import aged_etcd
+from scripts.bench.aged.beside_new import aged
 from scripts.bench.api import api
-from scripts.bench.bench import BULK_INFLIGHT, BULK_MESSAGE_OFFERS, GET_KEY, Bench
+from scripts.bench.bench import (
+    BULK_INFLIGHT,
+    BULK_MESSAGE_OFFERS,
+    GET_KEY,
+    SCAN_KEYS,
+    SCAN_VALUE_BYTES,
+    Bench,
+    Row,
+)
 from scripts.bench.growth import growth
 from scripts.bench.loads import WARM_UP_S, Level, measure
 from scripts.bench.machine import UNARY, echo_server
@@ -27,15 +37,10 @@ from scripts.bench.placement import placement
 from scripts.bench.restart import restart
 from scripts.bench.results import Result, percentiles
 from scripts.bench.secure import secure
-from scripts.bench.tails import tail
+from scripts.bench.tails import followed, tail
 from scripts.bench.transports import transports
 
 ETCD_CONCURRENCIES = (64, 256, 512, 1_024)
-SCAN_KEYS = 10_000
-SCAN_VALUE_BYTES = 64
-
-
-Row = Callable[[Bench], Awaitable[list[Result]]]
 
 
 async def bulk(bench: Bench) -> list[Result]:
@@ -304,12 +309,16 @@ ROWS: dict[str, Row] = {
     "placement": placement,
     "mixed": mixed,
     "api": api,
+    "aged": partial(aged, (read, etcd_api, lone, unary, concurrent, followed, bulk)),
+    "aged-etcd": aged_etcd,
 }
 
 
 def chosen(names: Sequence[str]) -> list[tuple[str, Row]]:
-    """Return the rows of these names (none: all). Raises ``ValueError``."""
+    """Return the rows of these names (none: all); ``aged`` includes ``aged-etcd``. Raises ``ValueError``."""
     unknown = [name for name in names if name not in ROWS]
     if unknown:
         raise ValueError(f"no row {', '.join(unknown)}; there are {', '.join(ROWS)}")
-    return [(name, row) for name, row in ROWS.items() if not names or name in names]
+    return [
+        (name, row) for name, row in ROWS.items() if not names or {name, name.partition("-")[0]} & {*names}
+    ]

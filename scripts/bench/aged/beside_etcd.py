@@ -1,0 +1,172 @@
+"""The case ``aged-etcd``: what a past costs etcd's clients, in the CPU time of all three servers.
+
+Both sides are new clusters, and get the same requests from the same client.
+"""
+
+from __future__ import annotations
+
+import queue
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import ExitStack
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import grpc
+import trio
+
+from journal.rpc.pb import etcd_pb2 as pb
+from scripts.bench import etcd, fill, tls
+from scripts.bench.aged.operations import FIRST_IN_LINE
+from scripts.bench.bench import Bench
+from scripts.bench.etcd import Etcd
+from scripts.bench.loads import cpu_s
+from scripts.bench.nodes import idle
+from scripts.bench.results import Result
+
+COST_MAX = 3.0
+KEYS_MAX = 50_000
+"""Of the list, of the changes that the watches have missed, and of the lock's past holders."""
+VALUE_BYTES = 1_000
+PAGE_KEYS = 500
+WATCHES = 200
+LINE_KEYS = 5_000
+"""Waiters that one DeleteRange removes."""
+LINE_READS = 200
+TIMEOUT_S = 300.0
+
+
+@dataclass(slots=True)
+class Member:
+    """A follower of one side, and the processes of its cluster."""
+
+    endpoint: str
+    identity: Path | None
+    channel: grpc.Channel
+    pids: Collection[int]
+    start: int = 0
+    """The revision from which watches resume."""
+
+    def call(self, method: str, request: Any) -> bytes:
+        unary: Any = self.channel.unary_unary(method)
+        return bytes(unary(request.SerializeToString(), timeout=TIMEOUT_S))
+
+    def range(self, request: pb.RangeRequest) -> pb.RangeResponse:
+        return pb.RangeResponse.FromString(self.call(etcd.RANGE, request))
+
+    def revision(self) -> int:
+        return self.range(pb.RangeRequest(key=b"absent")).header.revision
+
+    async def put_all(self, keys: Iterable[bytes], value: bytes) -> None:
+        await fill.put_all(self.endpoint, self.identity, keys, value)
+
+
+async def aged_etcd(bench: Bench) -> list[Result]:
+    keys = min(KEYS_MAX, bench.deletions // 4)
+    async with bench.another("aged-synod", bench.cluster.tls) as ours:
+        with ExitStack() as stack:
+
+            def member(endpoint: str, identity: Path | None, pids: dict[str, int]) -> Member:
+                return Member(
+                    endpoint, identity, stack.enter_context(tls.channel(endpoint, identity)), pids.values()
+                )
+
+            members = [member(await ours.follower_endpoint(), ours.identity, ours.cluster.running())]
+            if bench.etcd is not None:
+                peer = Etcd(bench.folder / "aged-etcd", has_tls=bench.identity is not None)
+                stack.callback(peer.stop)
+                await trio.to_thread.run_sync(peer.start)
+                leader = await trio.to_thread.run_sync(peer.leader)
+                members.append(member(peer.endpoints[leader - 1], peer.identity, peer.pids))
+            return await _measure(bench, members, keys)
+
+
+async def _measure(bench: Bench, members: list[Member], keys: int) -> list[Result]:
+    """``members``: ours, then etcd's if it is measured."""
+
+    async def row(what: str, load: Callable[[Member], None], times: int = 1) -> Result:
+        result = Result("aged-etcd", what, "ms CPU", COST_MAX, more_is_better=False, load="grpcio")
+        for member, rounds in list(zip(members, (result.ours, result.peer), strict=False)) * bench.rounds:
+            await idle(member.pids)
+            before = cpu_s(member.pids)
+            for _ in range(times):
+                await trio.to_thread.run_sync(load, member)
+            rounds.append((cpu_s(member.pids) - before) * 1000 / times)
+        return result
+
+    for member in members:
+        await member.put_all([b"start"], b"")
+        member.start = await trio.to_thread.run_sync(member.revision)
+        await member.put_all((b"list/%06d" % number for number in range(keys)), bytes(VALUE_BYTES))
+        await member.put_all(map(_watched, range(WATCHES)), b"new")
+    resume = f"{WATCHES} watches of quiet keys resume after {keys:,} changes"
+    results = [
+        await row(f"{resume}, on one stream", partial(_resume, streams=1)),
+        await row(f"{resume}, on a stream each", partial(_resume, streams=WATCHES)),
+        await row(f"a list of {keys:,} keys of 1 kB, in pages of {PAGE_KEYS}", partial(_list, keys=keys)),
+    ]
+    for member in members:
+        await _use_lock(member, keys)
+    return [
+        *results,
+        await row(f"the first key in a lock's line, after {keys:,} holders", _first, LINE_READS),
+    ]
+
+
+def _watched(number: int) -> bytes:
+    return b"config/%d" % number
+
+
+def _resume(member: Member, streams: int) -> None:
+    """Resume all watches, and wait until each has had its one event."""
+    watch: Any = member.channel.stream_stream(
+        etcd.WATCH, pb.WatchRequest.SerializeToString, pb.WatchResponse.FromString
+    )
+    with ExitStack() as stack:
+        waiting: list[tuple[Iterator[pb.WatchResponse], set[bytes]]] = []
+        for stream in range(streams):
+            keys = set(map(_watched, range(stream, WATCHES, streams)))
+            requests = queue.SimpleQueue[pb.WatchRequest | None]()
+            for key in sorted(keys):
+                create = pb.WatchCreateRequest(key=key, start_revision=member.start)
+                requests.put(pb.WatchRequest(create_request=create))
+            responses = watch(iter(requests.get, None), timeout=TIMEOUT_S)
+            stack.callback(requests.put, None)
+            stack.callback(responses.cancel)
+            waiting.append((responses, keys))
+        for responses, keys in waiting:
+            while keys:
+                response = next(responses, None)
+                if response is None or response.canceled:
+                    raise RuntimeError(f"a watch at {member.endpoint} ended before its event: {response}")
+                keys.difference_update(event.kv.key for event in response.events)
+
+
+def _list(member: Member, keys: int) -> None:
+    """Read all pages at the revision of the first, as kube-apiserver does."""
+    request, count = pb.RangeRequest(key=b"list/", range_end=b"list0", limit=PAGE_KEYS), 0
+    while True:
+        page = member.range(request)
+        count += len(page.kvs)
+        if not page.more:
+            break
+        request.key, request.revision = page.kvs[-1].key + b"\0", request.revision or page.header.revision
+    if count != keys:
+        raise RuntimeError(f"expected {keys} keys from {member.endpoint}, got {count}")
+
+
+async def _use_lock(member: Member, holders: int) -> None:
+    """Have so many keys pass through the lock's line, leave one in it, and call Compact."""
+    line = pb.DeleteRangeRequest(key=b"lock/", range_end=b"lock0")
+    for first in range(0, holders, LINE_KEYS):
+        await member.put_all((b"lock/%x" % n for n in range(first, min(holders, first + LINE_KEYS))), b"")
+        await trio.to_thread.run_sync(member.call, "/etcdserverpb.KV/DeleteRange", line)
+    await member.put_all([b"lock/mine"], b"")
+    compact = pb.CompactionRequest(revision=await trio.to_thread.run_sync(member.revision))
+    await trio.to_thread.run_sync(member.call, "/etcdserverpb.KV/Compact", compact)
+
+
+def _first(member: Member) -> None:
+    if (keys := [record.key for record in member.range(FIRST_IN_LINE).kvs]) != [b"lock/mine"]:
+        raise RuntimeError(f"expected the lock's holder from {member.endpoint}, got {keys}")
