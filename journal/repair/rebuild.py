@@ -95,10 +95,10 @@ async def rebuild(storage: Storage, limits: Limits) -> tuple[Slot, Slot]:
     if maintenance := maintenance_writes(storage):  # version 1.0.0 wrote the mark without them
         await storage.write(maintenance, sync=False)
     for family in SPACE_FAMILIES:
-        while keys := [
-            key for key, _value in islice(storage.iterate(family, family_end(family)), RECORDS_PER_BATCH)
-        ]:
+        start, stop = family, family_end(family)
+        while keys := [key for key, _value in islice(storage.iterate(start, stop), RECORDS_PER_BATCH)]:
             await storage.write([(key, None) for key in keys], sync=False)
+            start = keys[-1] + b"\0"  # or LevelDB would step over the markers of all earlier batches
     space = Space.load(
         storage, cache_records_max=limits.space_cache_records_max, log_reach_bytes=limits.log_reach_bytes
     )

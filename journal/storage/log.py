@@ -223,6 +223,8 @@ class LogStore:
                 if not records:
                     raise
                 break
+            if expected == last:
+                break  # after the newest slot, LevelDB would step over the deletion markers of ``BINDING``
             expected = Slot(expected + 1)
         return records
 
