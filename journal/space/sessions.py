@@ -33,7 +33,7 @@ Records are deleted as the session's floor passes them; the newest is kept.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Sequence
 from struct import Struct
 from typing import Any
@@ -125,7 +125,8 @@ class Sessions:
 
     def __init__(self, forgotten_floor: int = 0) -> None:
         self.forgotten_floor = forgotten_floor
-        self._sessions: dict[bytes, Session] = {}
+        # Not a dict, which finds its first item by stepping over all that were removed before it.
+        self._sessions: OrderedDict[bytes, Session] = OrderedDict()
         self._bytes = 0
 
     def __len__(self) -> int:

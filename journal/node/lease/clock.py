@@ -25,6 +25,7 @@ in batches.
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Collection, Container, Iterable, Iterator, Mapping
 from itertools import chain, islice
 from typing import Protocol
@@ -56,7 +57,7 @@ class LeaseClock:
         self._deadlines: dict[int, tuple[LeaseRecord, float]] = {}
         """Grant and deadline by lease id; an id may be granted again. Deadlines exclude process pauses:
         compare them with ``now`` minus ``_paused_s``."""
-        self._overdue: dict[int, LeaseRecord] = {}
+        self._overdue: OrderedDict[int, LeaseRecord] = OrderedDict()
         """Leases that are past their deadline and have not been renewed since, in order of detection."""
         self._expiring: set[int] = set()
         self._unscanned: Iterator[int] = iter(())
