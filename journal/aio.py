@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, Unpack, overload
 from journal.client import Journal, Lease, SnapshotPage, Transaction
 from journal.client.facade import Awaiting, Facade, ReplicaFacade, TailFacade
 from journal.client.journal import DEFAULT, Timeout
-from journal.client.portal import Block, Portal, Settings
+from journal.client.portal import Block, Inbox, Portal, Settings
 from journal.client.tails import E
 from journal.connection import LINEARIZABLE, Consistency, ScanReply, TailMessage
 
@@ -48,10 +48,21 @@ def _in_this_loop(function: Callable[..., object]) -> Callable[..., None]:
     return post
 
 
+def _resolve(future: asyncio.Future[None]) -> None:
+    if not future.cancelled():
+        future.set_result(None)
+
+
 class _AsyncioPortal(Portal):
+    _latest_loop: tuple[asyncio.AbstractEventLoop, Inbox] | None = None
+    """The event loop of the last call, and the inbox through which its tasks are woken."""
+
     def signal(self) -> tuple[Callable[[], object], Callable[[], Awaitable[object]]]:
-        event = asyncio.Event()
-        return _in_this_loop(event.set), event.wait
+        loop, latest = asyncio.get_running_loop(), self._latest_loop
+        if latest is None or latest[0] is not loop:
+            latest = self._latest_loop = loop, Inbox(loop.call_soon_threadsafe)
+        woken = loop.create_future()
+        return partial(latest[1].post, partial(_resolve, woken)), lambda: woken
 
     def caller(self) -> object:
         return asyncio.current_task()

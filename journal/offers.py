@@ -395,8 +395,7 @@ def pack_offer(sequence: int, offer: Offer) -> bytes:
 
 def pack_batch(client: bytes, acked: int, base: int, packed_offers: Sequence[bytes]) -> bytes:
     """Join serialized offers into a batch. With a client id, their sequence numbers must increase."""
-    pack = msgpack.packb
-    head: bytes = b"\x94" + pack(client) + pack(acked) + pack(base)
+    head: bytes = b"\x94" + _pack(client) + _pack(acked) + _pack(base)
     return head + b"\xdd" + len(packed_offers).to_bytes(4, "big") + b"".join(packed_offers)
 
 

@@ -1,12 +1,16 @@
-"""Background tasks whose lifetime is a ``with`` block in the application."""
+"""Background tasks of a client, whose lifetime is a ``with`` block in the application, or one call."""
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Awaitable, Callable
+from typing import Generic, TypeVar
 
 import trio
 
-from journal.errors import Unavailable
+from journal.errors import JournalError, Unavailable
+
+T = TypeVar("T")
 
 
 class Background:
@@ -31,3 +35,33 @@ class Background:
                 await function(*arguments)
 
         self._nursery.start_soon(run)
+
+
+class OrderedCalls(Generic[T]):
+    """Runs each call in a task of its own, and passes its result to a callback. The calls start in order."""
+
+    def __init__(self, nursery: trio.Nursery) -> None:
+        self._nursery = nursery
+        self.unstarted: deque[
+            tuple[Callable[[], Awaitable[T]], Callable[[T | JournalError], None], trio.CancelScope]
+        ] = deque()
+
+    def start(
+        self, call: Callable[[], Awaitable[T]], done: Callable[[T | JournalError], None]
+    ) -> Callable[[], None]:
+        """Start ``call`` soon; return a function that cancels it, after which ``done`` is not called."""
+        scope = trio.CancelScope()
+        self.unstarted.append((call, done, scope))
+        self._nursery.start_soon(self._run_oldest)  # not this call: trio starts new tasks in any order
+        return scope.cancel
+
+    async def _run_oldest(self) -> None:
+        call, done, scope = self.unstarted.popleft()
+        with scope:
+            result: T | JournalError
+            try:
+                result = await call()
+            except JournalError as error:
+                result = error
+            if not scope.cancel_called:
+                done(result)

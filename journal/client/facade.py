@@ -86,16 +86,30 @@ def _remote(function: Callable[Concatenate[Journal, P], Coroutine[Any, Any, T]])
     return blocking_or_async(method)
 
 
+def _offering(
+    function: Callable[Concatenate[Journal, P], Coroutine[Any, Any, T]],
+    implementation: Callable[..., Coroutine[Any, Any, T]] | None = None,
+) -> Method[P, T]:
+    """Like ``_remote``, for a method that only calls ``offer``. It runs here, on the portal's ``offer``."""
+    run: Callable[..., Coroutine[Any, Any, T]] = implementation or function
+
+    @wraps(function)
+    async def method(self: Facade, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return await run(self._portal, *args, **kwargs)
+
+    return blocking_or_async(method)
+
+
 class Facade:
     """Base class of ``SyncJournal`` and ``AsyncJournal``."""
 
     def __init__(self, journal: Journal, portal: Portal) -> None:
         self._portal = portal  # ``journal`` is not stored: a fork replaces it
 
-    offer = _remote(Journal.offer)
+    offer = _offering(Journal.offer, Portal.offer)
     offer_many = _remote(Journal.offer_many)
-    put = _remote(Journal.put)
-    delete = _remote(Journal.delete)
+    put = _offering(Journal.put)
+    delete = _offering(Journal.delete)
     outcome = _remote(Journal.outcome)
     get = _remote(Journal.get)
     get_many = _remote(Journal.get_many)
@@ -146,7 +160,7 @@ class Facade:
         self, function: Callable[[Transaction], Awaitable[T]], label: str, timeout_s: Timeout
     ) -> Coroutine[Any, Any, T]:
         portal, journal = self._portal, self._portal.thread.journal
-        offer, sleep = partial(portal.call, Journal.offer), partial(portal.run, portal.thread, trio.sleep)
+        offer, sleep = portal.offer, partial(portal.run, portal.thread, trio.sleep)
         reads = cast("Reads", _RemoteReads(portal))
         return transact(journal._router, reads, offer, function, label, journal._timeout(timeout_s), sleep)
 

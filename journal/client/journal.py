@@ -6,7 +6,7 @@
         revision = await journal.put(b"greeting", b"hello")
         record = await journal.get(b"greeting")
 
-It runs under a plain ``trio.run``. All of its background tasks (submit workers, tails, lease
+It runs under a plain ``trio.run``. All of its background tasks (retries of offers, tails, lease
 keep-alives, replicas) live in the one nursery that ``connect`` opens and closes. It connects
 lazily, on the first request, so it can be opened before the journal is up.
 """
@@ -76,6 +76,16 @@ Timeout = float | _Default | None
 """A timeout in seconds. None: no limit. Omitted: the client's ``timeout_s``."""
 
 
+def revision_of(result: Verdict | JournalError) -> Revision:
+    """Return the revision at which an offer was committed. Raises its rejection or error."""
+    if isinstance(result, int):
+        return Revision(result)
+    if isinstance(result, JournalError):
+        raise result
+    assert isinstance(result, Rejected), result  # ``Expired`` never leaves the submitter
+    raise OfferRejected(result)
+
+
 class Journal:
     """A client. Create one with ``connect``; any number of tasks may use it at once.
 
@@ -110,11 +120,7 @@ class Journal:
         will be; ``OfferInvalid`` if it is malformed. If the caller is cancelled, the offer
         may still be committed.
         """
-        verdict = await self._submitter.offer(offer, self._timeout(timeout_s))
-        if isinstance(verdict, int):
-            return Revision(verdict)
-        assert isinstance(verdict, Rejected), verdict  # ``Expired`` never leaves the submitter
-        raise OfferRejected(verdict)
+        return revision_of(await self._submitter.offer(offer, self._timeout(timeout_s)))
 
     async def offer_many(self, offers: Sequence[Offer], *, timeout_s: Timeout = DEFAULT) -> list[Verdict]:
         """Submit independent offers in batches; return each one's verdict (an int is its commit revision).

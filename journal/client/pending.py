@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
-import trio
-
+from journal.client.router import LeaderAttempt
 from journal.errors import JournalError
 from journal.types import Revision
 
 
 class Waiter:
-    """A task that waits for its offers' verdicts. It is woken once at most ``wake_at`` are outstanding."""
+    """A caller that waits for its offers' verdicts. It is woken once at most ``wake_at`` are outstanding."""
 
-    __slots__ = ("left", "offers", "task", "wake_at")
+    __slots__ = ("left", "offers", "wake", "wake_at")
 
-    def __init__(self) -> None:
-        self.task: trio.lowlevel.Task | None = None
+    def __init__(self, wake: Callable[[], object] | None = None) -> None:
+        self.wake = wake  # None: the caller is not waiting
         self.left = 0
         self.wake_at = 0
         self.offers: list[Pending] = []
@@ -56,7 +56,6 @@ class Message:
         "overloads",
         "renewals",
         "sent",
-        "taken_bytes",
         "timeouts",
         "tries",
     )
@@ -68,7 +67,6 @@ class Message:
         self.expired_base: Revision | None = None  # the base for which the verdict was ``Expired``
         self.in_flight = False  # an attempt is in progress
         self.may_be_applied = False  # an attempt got no response, and may have been applied
-        self.taken_bytes = 0  # the size of its offers, which counts against the send window
         self.tries = 0
         self.timeouts = 0
         self.overloads = 0
@@ -83,3 +81,29 @@ class Message:
         for pending in offers:
             pending.message = other
         return other
+
+
+class Flight:
+    """The offers that left the queue together, until each has its result. They are one message unless that
+    is split, and have at most one attempt in progress."""
+
+    __slots__ = (
+        "attempt",
+        "cancel",
+        "load_bytes",
+        "message",
+        "offer_bytes",
+        "sent_at",
+        "taken_bytes",
+        "todo",
+    )
+
+    def __init__(self) -> None:
+        self.message = Message([])  # of the latest attempt
+        self.attempt: LeaderAttempt
+        self.todo: list[Message] = []  # the messages to send after that attempt, from the end
+        self.cancel: Callable[[], None] | None = None  # set while the attempt waits for its response
+        self.sent_at = 0.0
+        self.load_bytes = 0  # the client's bytes in flight at ``sent_at``
+        self.offer_bytes = 0  # the size of the first offer that was sent
+        self.taken_bytes = 0  # the size of its offers, which counts against the send window

@@ -4,6 +4,10 @@ The caller's side is written once, as coroutines that wait only in ``Portal.sign
 suspends the task. For ``journal.sync`` it blocks the thread, so those coroutines never suspend, and run to
 completion in one step.
 
+**Cost.** A call is one hand-over to the client's thread and one back, and concurrent calls share them
+(``Inbox``). It runs there as a task, except for an offer: the hand-over sends that, and its response wakes
+the caller.
+
 **Forks.** A child inherits its parent's objects, but not the thread. It never uses them, because it shares
 their sockets with the parent. A portal starts a new client at its first call in the child, and exiting a
 block that the parent entered does nothing. During a fork, client threads pause between two tasks, so that
@@ -17,6 +21,7 @@ import os
 import threading
 import weakref
 from abc import ABC, abstractmethod
+from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from contextvars import ContextVar, copy_context
@@ -27,10 +32,12 @@ import outcome
 import trio
 
 from journal.client.errors import LeaseLost
-from journal.client.journal import Journal, connect
+from journal.client.journal import DEFAULT, Journal, Timeout, connect, revision_of
 from journal.client.leases import CANCELLING_LEASES, Lease
+from journal.client.pending import Waiter
 from journal.connection import Connector, NotSent
-from journal.errors import InvalidRequest
+from journal.errors import InvalidRequest, JournalError
+from journal.offers import Offer, Verdict
 from journal.util.endpoints import parse_endpoints
 
 if TYPE_CHECKING:
@@ -39,6 +46,7 @@ if TYPE_CHECKING:
 
     from journal.client.config import ClientConfig
     from journal.security.credentials import Credentials
+    from journal.types import Revision
 
 T = TypeVar("T")
 
@@ -66,6 +74,52 @@ def _closed() -> NotSent:
 # -- the thread -----------------------------------------------------------------------
 
 
+class Inbox:
+    """Functions that other threads post to an event loop, which runs them in order. The loop is woken once
+    for all that it has not begun to run. There is no lock, since finalizers post and Ctrl-C interrupts.
+
+    It holds at most two functions for each call in progress."""
+
+    def __init__(
+        self, schedule: Callable[[Callable[[], None]], object], after: Callable[[], None] = lambda: None
+    ) -> None:
+        """``schedule`` is the loop's thread-safe way to run a function, and raises ``RuntimeError`` once the
+        loop has ended. ``after`` runs after each batch of functions."""
+        self._schedule = schedule
+        self._after = after
+        self._functions: deque[Callable[[], object]] = deque()
+        self._drains = 0
+        self._scheduled_at = -1
+        """``_drains`` when a drain was last scheduled. While they are equal, it has yet to begin."""
+
+    def post(self, function: Callable[[], object]) -> bool:
+        """Have the loop run ``function``; return False if the loop has ended."""
+        self._functions.append(function)
+        drains = self._drains
+        if self._scheduled_at != drains:
+            try:
+                self._schedule(self._drain)
+            except RuntimeError:
+                with suppress(ValueError):  # the loop ran it before it ended
+                    self._functions.remove(function)
+                    return False
+            else:
+                self._scheduled_at = drains
+        return True
+
+    def _drain(self) -> None:
+        self._drains += 1
+        functions = self._functions
+        try:
+            for _ in range(len(functions)):  # later ones have scheduled a drain of their own
+                if functions:
+                    functions.popleft()()
+        except BaseException:  # such as Ctrl-C, after which a program may resume its loop
+            self.post(lambda: None)
+            raise
+        self._after()
+
+
 class ClientThread:
     """The thread that runs one trio client in one process, until ``stop``."""
 
@@ -83,7 +137,7 @@ class ClientThread:
         self.nursery: trio.Nursery
         self.blocks: set[Block[Any]] = set()
         self.is_stopped = False
-        self._token: trio.lowlevel.TrioToken
+        self._inbox: Inbox
         self._error: BaseException | None = None
         self._stop = trio.Event()
         self._started = threading.Event()
@@ -112,11 +166,7 @@ class ClientThread:
     def soon(self, function: Callable[[], object]) -> bool:
         """Schedule ``function`` in the client's thread; return whether it will run. It must not block,
         because finalizers call it, too."""
-        if not self.is_inherited:
-            with suppress(trio.RunFinishedError):
-                self._token.run_sync_soon(function)
-                return True
-        return False
+        return not self.is_inherited and self._inbox.post(function)
 
     def stop(self) -> None:
         self.is_stopped = True
@@ -142,7 +192,8 @@ class ClientThread:
     async def _main(self, opening: connect, seen: int) -> None:
         async with opening as self.journal, trio.open_nursery() as self.nursery:
             self.journal._router.saw(seen)
-            self._token = trio.lowlevel.current_trio_token()
+            token = trio.lowlevel.current_trio_token()
+            self._inbox = Inbox(token.run_sync_soon, after=self.journal._submitter.flush)
             _running[self] = None
             self._started.set()
             try:
@@ -256,48 +307,94 @@ class Portal(ABC):
     ) -> T:
         """Run ``function`` in the client's thread; cancel it if the caller is cancelled or interrupted.
         Raises ``LeaseLost`` inside a ``with`` block, such as a lock's, that a lost lease would cancel."""
-        thread.check_usable()
-        around = [block for block in _entered.get() if block.thread is thread and block.encloses_caller(self)]
-        return await self.unguarded(thread, partial(function, *args, **kwargs), around)
+        return await self.unguarded(thread, partial(function, *args, **kwargs), self._around(thread))
 
     async def unguarded(
         self, thread: ClientThread, function: Callable[[], Awaitable[T]], around: Sequence[Block[Any]] = ()
     ) -> T:
+        return await self._hand_over(thread, _TaskCall(function, around))
+
+    async def offer(self, offer: Offer, *, timeout_s: Timeout = DEFAULT) -> Revision:
+        """Like ``call(Journal.offer, ...)``, but without a task in the client's thread."""
+        thread = self.thread
+        call = _OfferCall(thread.journal, offer, timeout_s, self._around(thread))
+        return revision_of(await self._hand_over(thread, call))
+
+    def _around(self, thread: ClientThread) -> list[Block[Any]]:
+        thread.check_usable()
+        return [block for block in _entered.get() if block.thread is thread and block.encloses_caller(self)]
+
+    async def _hand_over(self, thread: ClientThread, call: _Call[T]) -> T:
         if thread.is_current:
             raise RuntimeError(
                 "a condition or listener runs in the client's thread, and cannot call the client"
             )
-        wake, woken = self.signal()
-        call = _Call(function, wake, around)
+        call.wake, woken = self.signal()
         try:
             if not thread.soon(call.start):
                 raise _closed()
             await woken()
         except BaseException:
-            thread.soon(call.scope.cancel)
+            thread.soon(call.cancel)
             raise
         return call.result.unwrap()
 
 
-class _Call(Generic[T]):
-    """A call from another thread, which runs as a task in the client's thread and then wakes its caller."""
+class _Call(ABC, Generic[T]):
+    """A call from another thread, which runs in the client's thread and then wakes its caller."""
 
-    def __init__(
-        self, function: Callable[[], Awaitable[T]], wake: Callable[[], object], around: Sequence[Block[Any]]
-    ) -> None:
-        self.scope = trio.CancelScope()
+    def __init__(self, around: Sequence[Block[Any]]) -> None:
         self.result: outcome.Outcome[T]
-        self._function = function
-        self._wake = wake
+        self.wake: Callable[[], object]
         self._around = around
-        self._context = copy_context()
 
     def start(self) -> None:
+        if self._around and (loss := self._loss()) is not None:
+            self._end(outcome.Error(loss))
+            return
+        for block in self._around:
+            block.calls.add(self)
+        self._begin()
+
+    @abstractmethod
+    def _begin(self) -> None: ...
+
+    @abstractmethod
+    def cancel(self) -> None:
+        """Interrupt the call, unless it has ended."""
+
+    def _loss(self) -> LeaseLost | None:
+        leases = (lease for block in self._around for lease in block.leases)
+        return next((lease.loss() for lease in leases if lease.scope.cancel_called), None)
+
+    def _interruption(self) -> Exception:
+        return self._loss() or NotSent("the call was interrupted")
+
+    def _end(self, result: outcome.Outcome[T]) -> None:
+        for block in self._around:
+            block.calls.discard(self)
+        self.result = result
+        self.wake()
+
+
+class _TaskCall(_Call[T]):
+    """A call of a coroutine function, which runs as a task."""
+
+    def __init__(self, function: Callable[[], Awaitable[T]], around: Sequence[Block[Any]]) -> None:
+        super().__init__(around)
+        self._function = function
+        self._scope = trio.CancelScope()
+        self._context = copy_context()
+
+    def _begin(self) -> None:
         # A system task outlives the client, so an offer in flight at ``close`` can raise ``OfferUnknown``.
         try:
             trio.lowlevel.spawn_system_task(self._run, context=self._context)
         except RuntimeError:  # trio is ending
             self._end(outcome.Error(_closed()))
+
+    def cancel(self) -> None:
+        self._scope.cancel()
 
     async def _run(self) -> None:
         result = await outcome.acapture(self._guarded)
@@ -305,24 +402,38 @@ class _Call(Generic[T]):
         self._end(outcome.Error(_closed()) if is_cancelled else result)
 
     async def _guarded(self) -> T:
-        for block in self._around:
-            block.calls.add(self.scope)
+        if not self._around or self._loss() is None:  # a lease may have been lost since ``start``
+            with self._scope:
+                return await self._function()
+        raise self._interruption()
+
+
+class _OfferCall(_Call[Verdict | JournalError]):
+    """A call of ``Journal.offer``. It queues the offer, which the thread's inbox then flushes."""
+
+    def __init__(
+        self, journal: Journal, offer: Offer, timeout_s: Timeout, around: Sequence[Block[Any]]
+    ) -> None:
+        super().__init__(around)
+        self._journal = journal
+        self._offer = offer
+        self._timeout_s = timeout_s
+        self._waiter = Waiter()
+
+    def _begin(self) -> None:
+        submitter = self._journal._submitter
         try:
-            if self._loss() is None:
-                with self.scope:
-                    return await self._function()
-            raise self._loss() or NotSent("the call was interrupted")
-        finally:
-            for block in self._around:
-                block.calls.discard(self.scope)
+            deadline = submitter.deadline(self._journal._timeout(self._timeout_s))
+            pending = submitter.enqueue(self._offer, self._waiter, deadline)
+        except Exception as error:
+            self._end(outcome.Error(error))
+        else:
+            self._waiter.wake = lambda: self._end(outcome.Value(pending.result))
 
-    def _loss(self) -> LeaseLost | None:
-        leases = (lease for block in self._around for lease in block.leases)
-        return next((lease.loss() for lease in leases if lease.scope.cancel_called), None)
-
-    def _end(self, result: outcome.Outcome[T]) -> None:
-        self.result = result
-        self._wake()
+    def cancel(self) -> None:
+        if self._waiter.wake is not None:
+            self._journal._submitter.cancel(self._waiter)
+            self._end(outcome.Error(self._interruption()))
 
 
 _entered: ContextVar[tuple[Block[Any], ...]] = ContextVar("journal.client.portal", default=())
@@ -339,8 +450,8 @@ class Block(Generic[T]):
     def __init__(self, portal: Portal, manager: Callable[[Journal], AbstractAsyncContextManager[T]]) -> None:
         self.thread = portal.thread
         self.leases: list[Lease] = []
-        self.calls: set[trio.CancelScope] = set()
-        """The cancel scopes of the block's calls in progress."""
+        self.calls: set[_Call[Any]] = set()
+        """The block's calls in progress."""
         self.body_wait_scope = trio.CancelScope(shield=True)
         self._portal = portal
         self._manager = manager
@@ -449,7 +560,7 @@ class Block(Generic[T]):
                 self._on_loss()
                 # If the client is stopping, the calls end by themselves and report their own outcome.
                 if not self.thread.is_stopped:
-                    for call in self.calls:
+                    for call in list(self.calls):
                         call.cancel()
                 with self.body_wait_scope:
                     await self._leave.wait()

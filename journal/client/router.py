@@ -30,7 +30,7 @@ import random
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 import trio
 
@@ -85,6 +85,18 @@ class AttemptTimeout(Unavailable):
     def __init__(self, message: str, timeout_s: float = 0.0) -> None:
         super().__init__(message)
         self.timeout_s = timeout_s
+
+
+class LeaderAttempt(NamedTuple):
+    """One attempt of a call at the presumed leader. Its outcome must be reported to the router."""
+
+    endpoint: str
+    epoch: int
+    began: float
+    timeout_s: float
+
+    def timeout_error(self) -> AttemptTimeout:
+        return AttemptTimeout(f"{self.endpoint} did not answer within {self.timeout_s:g} s", self.timeout_s)
 
 
 REDIAL_S = 1.0
@@ -401,45 +413,74 @@ class Router:
         needs no backoff of its own unless it is urgent.
         """
         if not is_urgent:
-            if self._is_throttled:
-                await self.pause(0)
-            await self._await_leader_or_probe()
-        endpoint, epoch, began = self._leader, self._epoch, trio.current_time()
+            await self.await_turn_at_leader()
+        attempt = self.begin_attempt(timeout_s)
         try:
             with trio.move_on_after(timeout_s):
-                result = await call(await self.connection(endpoint, is_urgent=True))
-                self.note_response(endpoint)
-                self._confirm(epoch)
+                result = await call(await self.connection(attempt.endpoint, is_urgent=True))
+                self.attempt_succeeded(attempt)
                 return result
-            raise AttemptTimeout(f"{endpoint} did not answer within {timeout_s:g} s", timeout_s)
-        except NotLeader as error:
-            self.note_response(endpoint)
-            if not self._begin_forwarding(epoch, endpoint, error):
-                self._try_next_leader(epoch, error, error.endpoint)
-            raise
-        except Deferred as error:
-            self._defer_probe(epoch, error)
-            raise
-        except Unavailable as error:
-            self._failing_since.setdefault(endpoint, began)
-            self._try_next_leader(epoch, error, None)
-            self.check_replaced()
-            raise
-        except (StorageError, ProtocolViolation) as error:
-            self._try_next_leader(epoch, error, None)
-            raise Unavailable(f"{endpoint}: {error}") from error
-        except WrongCluster as error:
-            self._failing_since.setdefault(endpoint, began)
-            self._try_next_leader(epoch, error, None)
-            self.note_wrong_cluster(endpoint, error)
-            raise Unavailable(str(error)) from error
-        except JournalError:
-            self.note_response(endpoint)
-            self._confirm(epoch)  # an error, but one that only the leader returns
-            raise
+            raise attempt.timeout_error()
+        except JournalError as error:
+            if (reported := self.attempt_failed(attempt, error)) is error:
+                raise
+            raise reported from error
         finally:
-            if not is_urgent and self._probing and epoch == self._epoch and not self._confirmed:
-                self._end_probe(wake_all=False)  # cancelled: the next waiter probes
+            if not is_urgent:
+                self.attempt_dropped(attempt)
+
+    # The steps of ``at_leader``. The submitter takes them one by one, since no task waits for its responses.
+
+    async def await_turn_at_leader(self) -> None:
+        """Wait until an attempt may begin: the leader is known, or this caller is next to probe for it."""
+        if self._is_throttled:
+            await self.pause(0)
+        await self._await_leader_or_probe()
+
+    def ready_leader(self) -> Connection | None:
+        """Return the connection to the leader if an attempt may begin there without waiting."""
+        return self._connections.get(self._leader) if self._confirmed and not self._is_throttled else None
+
+    def begin_attempt(self, timeout_s: float) -> LeaderAttempt:
+        return LeaderAttempt(self._leader, self._epoch, trio.current_time(), timeout_s)
+
+    def attempt_succeeded(self, attempt: LeaderAttempt) -> None:
+        self.note_response(attempt.endpoint)
+        self._confirm(attempt.epoch)
+
+    def attempt_failed(self, attempt: LeaderAttempt, error: JournalError) -> JournalError:
+        """Update the routing after ``error``; return the error that the attempt's caller should see."""
+        endpoint, epoch, began, _timeout_s = attempt
+        try:
+            match error:
+                case NotLeader():
+                    self.note_response(endpoint)
+                    if not self._begin_forwarding(epoch, endpoint, error):
+                        self._try_next_leader(epoch, error, error.endpoint)
+                case Deferred():
+                    self._defer_probe(epoch, error)
+                case Unavailable():
+                    self._failing_since.setdefault(endpoint, began)
+                    self._try_next_leader(epoch, error, None)
+                    self.check_replaced()
+                case StorageError() | ProtocolViolation():
+                    self._try_next_leader(epoch, error, None)
+                    return Unavailable(f"{endpoint}: {error}")
+                case WrongCluster():
+                    self._failing_since.setdefault(endpoint, began)
+                    self._try_next_leader(epoch, error, None)
+                    self.note_wrong_cluster(endpoint, error)
+                    return Unavailable(str(error))
+                case _:
+                    self.attempt_succeeded(attempt)  # an error, but one that only the leader returns
+        except WrongCluster as replaced:
+            return replaced
+        return error
+
+    def attempt_dropped(self, attempt: LeaderAttempt) -> None:
+        """Let the next waiter probe, if ``attempt`` was the probe and has ended without an outcome."""
+        if self._probing and attempt.epoch == self._epoch and not self._confirmed:
+            self._end_probe(wake_all=False)
 
     def learn_leader(self, endpoint: str | None) -> None:
         """Adopt the leader that a node reports. Otherwise a client that rarely writes would try a dead leader

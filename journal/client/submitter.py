@@ -2,7 +2,7 @@
 
 The path of an offer::
 
-    offer() -> queue -> message (batch) -> at_leader -> verdicts -> offer() returns
+    offer() -> queue -> message (batch) -> attempt -> verdicts -> offer() returns
                  ^             |    ^  |
                  |             |    +--+ not the leader, overloaded, timeout: resend the same message
                  +- FIFO       +-> split, if the node rejects the message as a whole
@@ -25,10 +25,11 @@ was applied first, and the response is its verdict, or the withdrawal uses up th
 copy of the original can be applied. Then ``acked`` can advance past it, and ``outcome`` can report
 the result.
 
-**Cost.** An offer needs no task or event of its own: the caller's task sleeps, and the worker that
-receives the verdict reschedules it. Each of a fixed number of workers sends one message at a time, so
-offers that arrive while all are busy form the next message (natural batching). All deadlines share
-one timer.
+**Cost.** Each switch between tasks costs a round of trio's scheduler, so neither an offer nor a message in
+flight has a task. A response's callback delivers the verdicts and wakes their callers, and a task runs only
+while a message waits to be sent: for a backoff, the leader or a connection. Offers and attempts share one
+timer. The offers of one round form one message, and so do those that arrive while ``messages_inflight_max``
+are in flight (natural batching).
 """
 
 from __future__ import annotations
@@ -38,13 +39,14 @@ import math
 import re
 from collections import OrderedDict, deque
 from collections.abc import Callable, Sequence
-from typing import Any
+from functools import partial
 
 import trio
 
+from journal.client.background import OrderedCalls
 from journal.client.errors import OfferId, OffersUnresolved, OfferUnknown
-from journal.client.pending import Message, Pending, Waiter
-from journal.client.router import AttemptTimeout, Router
+from journal.client.pending import Flight, Message, Pending, Waiter
+from journal.client.router import AttemptTimeout, LeaderAttempt, Router
 from journal.client.send_window import SendWindow
 from journal.connection import LINEARIZABLE, LOCAL, Connection, NotSent, at_least
 from journal.errors import (
@@ -98,10 +100,12 @@ longer commit. It adjusts a key that it has just deleted, so the fold rejects it
 id. The leader cannot reject it before proposing, since it contradicts nothing in the stored state."""
 
 _OFFER_PATH = re.compile(r"offers\[(\d+)\]\.?(.*)", re.DOTALL)
+_NOT_APPLIED = (NotLeader, NotSent, Overloaded, OfferInvalid, PermissionDenied, SpaceFull, WrongCluster)
+"""The errors after which ``Connection.submit`` guarantees that the attempt had no effect."""
 
 
-class _NothingToSend(Exception):
-    """A sender task found no offers to send: other tasks took the queued ones, or their callers gave up."""
+async def _raise(error: Exception) -> None:
+    raise error
 
 
 class Submitter:
@@ -119,8 +123,14 @@ class Submitter:
         self._queue_dead = 0  # abandoned offers that are still in the queue
         self._window: deque[Pending] = deque()  # in sequence order; its head is never done
         self._send_window = SendWindow()
-        self._idle = trio.lowlevel.ParkingLot()
-        self._waking = False
+        self._flights: dict[Flight, None] = {}  # an ordered set
+        self._unfilled: Flight | None = None  # the one that waits to take its offers from the queue
+        self._sender = trio.lowlevel.ParkingLot()
+        self._is_flush_due = False
+        self._sole_caller: trio.lowlevel.Task | None = None  # of the last offer, if that was the only one
+        self._now = trio.lowlevel.current_clock().current_time
+        self._nursery: trio.Nursery
+        self._submits: OrderedCalls[list[Verdict]]
         self._has_base = False
         self._closed: JournalError | None = NotSent("the client is not running yet")
         self._sweep: trio.CancelScope | None = None
@@ -136,28 +146,34 @@ class Submitter:
         """The sequence number below which every offer has its verdict, or was dropped without being sent."""
         return self._window[0].sequence if self._window else self._next
 
-    async def offer(self, offer: Offer, timeout_s: float | None) -> Verdict:
-        """Submit one offer and return its verdict. Raises as ``Journal.offer``, except for a rejection."""
-        waiter = Waiter()
-        pending = self._enqueue(offer, waiter, self._deadline(timeout_s))
-        await self._wait(waiter, 0)
-        result = pending.result
-        if isinstance(result, BaseException):
-            raise result
-        return result  # type: ignore[no-any-return]
+    async def offer(self, offer: Offer, timeout_s: float | None) -> Verdict | JournalError:
+        """Submit one offer; return its verdict, or the reason why it has none. Raises as ``enqueue``."""
+        task, is_alone = trio.lowlevel.current_task(), not self._window
+        waiter = Waiter(partial(trio.lowlevel.reschedule, task))
+        pending = self.enqueue(offer, waiter, self.deadline(timeout_s))
+        # Other tasks may add offers in this round, so the message is normally sent in the next. That gains
+        # nothing while one task makes all offers. But the next round is also what stops a cancelled offer.
+        is_sole_caller = is_alone and task is self._sole_caller
+        self._sole_caller = task if is_alone else None
+        if is_sole_caller and self._now() < min(pending.deadline, trio.current_effective_deadline()):
+            self.flush()
+        elif not self._is_flush_due:
+            self._flush_soon()
+        await trio.lowlevel.wait_task_rescheduled(partial(self._abort_wait, waiter))
+        return pending.result  # type: ignore[no-any-return]
 
     async def offer_many(self, offers: Sequence[Offer], timeout_s: float | None) -> list[Verdict]:
         """Submit independent offers and return their verdicts. Raises ``OffersUnresolved``."""
         await trio.lowlevel.checkpoint_if_cancelled()
         waiter = Waiter()
-        deadline = self._deadline(timeout_s)
+        deadline = self.deadline(timeout_s)
         entries: list[Pending] = []
         for offer in offers:
             if waiter.left >= MANY_OUTSTANDING_MAX:
                 await self._wait(waiter, MANY_OUTSTANDING_MAX // 2)
                 waiter.offers = [pending for pending in waiter.offers if not pending.done]
             try:
-                entries.append(self._enqueue(offer, waiter, deadline))
+                entries.append(self.enqueue(offer, waiter, deadline))
             except JournalError as error:  # this offer cannot be encoded: fail it, but not the others
                 refused = Pending(0, b"", waiter, deadline)
                 refused.done, refused.result = True, error
@@ -178,10 +194,11 @@ class Submitter:
                 raise self._closed
         return self._settled[sequence]
 
-    def _deadline(self, timeout_s: float | None) -> float:
-        return math.inf if timeout_s is None else trio.current_time() + timeout_s
+    def deadline(self, timeout_s: float | None) -> float:
+        return math.inf if timeout_s is None else self._now() + timeout_s
 
-    def _enqueue(self, offer: Offer, waiter: Waiter, deadline: float) -> Pending:
+    def enqueue(self, offer: Offer, waiter: Waiter, deadline: float) -> Pending:
+        """Queue an offer for the next ``flush``. Raises ``NotSent`` or ``OfferInvalid``."""
         if self._closed is not None:
             raise self._closed
         packed = pack_offer(self._next, offer)
@@ -195,26 +212,27 @@ class Submitter:
         self._queue.append(pending)
         self._window.append(pending)
         if deadline < self._sweep_at:
-            self._sweep_at = deadline
-            if self._sweep is not None:
-                self._sweep.deadline = deadline
-        self._wake_worker()
+            self._sweep_by(deadline)
         return pending
+
+    def cancel(self, waiter: Waiter) -> None:
+        """Abandon the offers of a caller that no longer waits for them."""
+        waiter.wake = None
+        for pending in waiter.offers:
+            if not pending.done and pending.waiter is not None:
+                self._abandon(pending)
+        self._advance()
 
     async def _wait(self, waiter: Waiter, wake_at: int) -> None:
         """Sleep until at most ``wake_at`` of the waiter's offers are without a result."""
         waiter.wake_at = wake_at
-        waiter.task = trio.lowlevel.current_task()
+        waiter.wake = partial(trio.lowlevel.reschedule, trio.lowlevel.current_task())
+        self._flush_soon()
+        await trio.lowlevel.wait_task_rescheduled(partial(self._abort_wait, waiter))
 
-        def abort(_raise_cancel: object) -> trio.lowlevel.Abort:
-            waiter.task = None
-            for pending in waiter.offers:
-                if not pending.done and pending.waiter is not None:
-                    self._abandon(pending)
-            self._advance()
-            return trio.lowlevel.Abort.SUCCEEDED
-
-        await trio.lowlevel.wait_task_rescheduled(abort)
+    def _abort_wait(self, waiter: Waiter, _raise_cancel: object) -> trio.lowlevel.Abort:
+        self.cancel(waiter)
+        return trio.lowlevel.Abort.SUCCEEDED
 
     # -- results ----------------------------------------------------------------------
 
@@ -230,17 +248,17 @@ class Submitter:
 
     def _count_down(self, waiter: Waiter) -> None:
         waiter.left -= 1
-        if waiter.left == waiter.wake_at and waiter.task is not None:
-            trio.lowlevel.reschedule(waiter.task)
-            waiter.task = None
+        if waiter.left == waiter.wake_at and waiter.wake is not None:
+            wake, waiter.wake = waiter.wake, None
+            wake()
 
     def _advance(self) -> None:
-        """Advance ``acked`` past finished offers, and wake a sender, since later offers may now be sent."""
+        """Advance ``acked`` past finished offers, and wake the sender, since later offers may now be sent."""
         window = self._window
         while window and window[0].done:
             window.popleft()
         if self._queue:
-            self._wake_worker()
+            self._flush_soon()
 
     def _abandon(self, pending: Pending) -> bool:
         """Detach an offer from its caller, which has given up. Return whether it may still be committed."""
@@ -277,8 +295,14 @@ class Submitter:
 
     # -- deadlines ----------------------------------------------------------------------
 
+    def _sweep_by(self, deadline: float) -> None:
+        """Bring the next sweep forward. It is never postponed, so steady traffic rarely touches the timer."""
+        self._sweep_at = deadline
+        if self._sweep is not None:
+            self._sweep.deadline = deadline
+
     async def _sweeper(self) -> None:
-        """Fail each offer whose deadline has passed, until cancelled. One timer serves all offers."""
+        """Fail each offer and each attempt whose deadline has passed, until cancelled."""
         while True:
             with trio.CancelScope(deadline=self._sweep_at) as self._sweep:
                 await trio.sleep_forever()
@@ -291,6 +315,15 @@ class Submitter:
                     self._give_up(pending)
                 elif pending.deadline < earliest:
                     earliest = pending.deadline
+            for flight in list(self._flights):
+                if flight.cancel is None:
+                    continue
+                deadline = flight.attempt.began + flight.attempt.timeout_s
+                if deadline <= now:
+                    flight.cancel()
+                    self._on_response(flight, flight.attempt.timeout_error())
+                else:
+                    earliest = min(earliest, deadline)
             self._sweep_at = max(earliest, now + SWEEP_INTERVAL_S)
             self._advance()
 
@@ -316,17 +349,25 @@ class Submitter:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Send messages until cancelled; then fail every caller that is still waiting."""
         self._closed = None
-        try:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._sweeper)
-                for _ in range(self._config.messages_inflight_max):
-                    nursery.start_soon(self._worker)
+        async with trio.open_nursery() as self._nursery:
+            try:
+                self._submits = OrderedCalls(self._nursery)
+                self._nursery.start_soon(self._sweeper)
                 task_status.started()
-        finally:
-            self._close()
+                while True:
+                    await self._sender.park()
+                    self.flush()
+                    self._is_flush_due = False
+            finally:
+                self._close()  # inside the nursery, since a response may start a task until then
 
     def _close(self) -> None:
         self._closed = NotSent("this client is closed")
+        for flight in self._flights:
+            if flight.cancel is not None:
+                flight.cancel()
+                flight.cancel = None
+                self._router.attempt_dropped(flight.attempt)
         for pending in self._window:
             waiter = pending.waiter
             if pending.done or waiter is None:
@@ -343,17 +384,28 @@ class Submitter:
         self._window.clear()
         self._queue.clear()
 
-    def _wake_worker(self) -> None:
-        if not self._waking and self._idle:
-            self._waking = True
-            self._idle.unpark()
+    def _flush_soon(self) -> None:
+        """Have the sender task flush in the scheduler's next round."""
+        if not self._is_flush_due:
+            self._is_flush_due = True
+            self._sender.unpark()
 
-    async def _worker(self) -> None:
-        while True:
-            while not self._has_next():
-                await self._idle.park()
-                self._waking = False
-            await self._submit_message()
+    @trio.lowlevel.enable_ki_protection  # it may run in the application's task
+    def flush(self) -> None:
+        """Start as many messages as the queue and the limits allow. A message is filled when it is first
+        sent, so messages leave in queue order, and offers pile up while the leader is unknown."""
+        flights_max = self._config.messages_inflight_max
+        while (
+            self._queue and self._unfilled is None and len(self._flights) < flights_max and self._has_next()
+        ):
+            flight = self._unfilled = Flight()
+            self._flights[flight] = None
+            connection = self._router.ready_leader()
+            if connection is None or not self._knows_base:
+                self._nursery.start_soon(self._send_when_ready, flight)
+            else:
+                self._begin_attempt(flight)
+                self._send(flight, connection)
 
     def _has_next(self) -> bool:
         """Return whether a queued offer may be sent now, within the limits on bytes and ids in flight."""
@@ -365,9 +417,9 @@ class Submitter:
             return False
         return queue[0].sequence < self.acked + FOLD_SESSION_WINDOW_OFFERS_MAX
 
-    def _take(self, message: Message) -> None:
-        """Move offers from the queue into ``message``, in order, up to the limits on a message's size."""
-        queue, config = self._queue, self._config
+    def _take(self, flight: Flight) -> None:
+        """Move offers from the queue into a flight's message, in order, up to the limits on its size."""
+        queue, config, message = self._queue, self._config, flight.message
         offers = message.offers
         size = 0
         sequence_end = self.acked + FOLD_SESSION_WINDOW_OFFERS_MAX
@@ -386,119 +438,178 @@ class Submitter:
                 break
             pending.message, size = message, grown
             offers.append(queue.popleft())
-        message.taken_bytes += size
+        flight.taken_bytes += size
         self._send_window.unanswered_bytes += size
+        self._unfilled = None
         if queue:
-            self._wake_worker()
+            self._flush_soon()
 
-    async def _submit_message(self) -> None:
-        """Submit one message, retrying until each of its offers has a result or was dropped. It is filled
-        when first sent, so messages leave in queue order, and offers pile up while the leader is unknown."""
-        whole = Message([])
-        todo = [whole]
-        while todo:
-            message = todo.pop()
-            if message.tries and all(pending.done for pending in message.offers):
-                continue
-            if message.tries:
-                self._counters.resubmissions += 1
-            message.tries += 1
-            usual_s = self._router.fleet.response_timeout_s(self._config.attempt_timeout_s)
-            timeout_s = max(self._send_window.timeout_s(usual_s), usual_s * 2 ** min(message.timeouts, 2))
-            if message.tries > TRIES_UNPACED_MAX:
-                # The router paces the search for a leader; this paces a leader that fails quickly.
-                await trio.sleep(self._config.backoff_max_s * self._router.rng.uniform(0.5, 1.0))
-            try:
-                verdicts = await self._router.at_leader(self._sending(message), timeout_s)
-            except _NothingToSend:
-                pass
-            except OfferInvalid as error:
-                todo.extend(self._handle_invalid(message, error))
-            except WrongCluster as error:
-                if not message.offers:  # the read of the base already failed
-                    self._take(message)
+    # -- attempts -----------------------------------------------------------------------
+
+    async def _retry(self, flight: Flight, error: JournalError) -> None:
+        """Handle a failed attempt, and make the next. Both happen in one step of a task, so that a redirected
+        message remains the one that probes for the leader, and no later message overtakes it."""
+        await self._handle_failure(flight, error)
+        if self._next_message(flight):
+            await self._send_when_ready(flight)
+
+    async def _send_when_ready(self, flight: Flight) -> None:
+        """Send a flight's message once the leader, a connection to it and the message's base are known."""
+        if flight.message.tries >= TRIES_UNPACED_MAX:
+            # The router paces the search for a leader; this paces a leader that fails quickly.
+            await trio.sleep(self._config.backoff_max_s * self._router.rng.uniform(0.5, 1.0))
+        await self._router.await_turn_at_leader()
+        attempt = self._begin_attempt(flight)
+        try:
+            with trio.move_on_after(attempt.timeout_s):
+                connection = await self._router.connection(attempt.endpoint, is_urgent=True)
+                await self._learn_base(connection, flight.message)
+                self._send(flight, connection)
+                return
+            raise attempt.timeout_error()
+        except JournalError as error:
+            self._nursery.start_soon(self._retry, flight, error)
+        except trio.Cancelled:
+            self._router.attempt_dropped(attempt)
+            raise
+
+    def _begin_attempt(self, flight: Flight) -> LeaderAttempt:
+        message = flight.message
+        if message.tries:
+            self._counters.resubmissions += 1
+        message.tries += 1
+        usual_s = self._router.fleet.response_timeout_s(self._config.attempt_timeout_s)
+        timeout_s = max(self._send_window.timeout_s(usual_s), usual_s * 2 ** min(message.timeouts, 2))
+        flight.attempt = self._router.begin_attempt(timeout_s)
+        return flight.attempt
+
+    def _send(self, flight: Flight, connection: Connection) -> None:
+        """Send a flight's message, encoded anew for each attempt. ``_on_response`` gets the outcome."""
+        message, attempt = flight.message, flight.attempt
+        if message.base is None:
+            message.base = self._router.seen
+        if flight is self._unfilled:
+            self._take(flight)
+        message.sent = [pending for pending in message.offers if not pending.done]
+        if not message.sent or self._closed is not None:  # its callers have given up
+            self._router.attempt_dropped(attempt)
+            self._continue(flight)
+            return
+        packed = [
+            pending.packed if pending.waiter is not None else self._withdrawal(pending)
+            for pending in message.sent
+        ]
+        data = pack_batch(self.client, self.acked, message.base, packed)
+        self._counters.messages += 1
+        self._counters.offers += len(packed)
+        message.in_flight = True
+        flight.sent_at, flight.load_bytes = self._now(), self._send_window.unanswered_bytes
+        flight.offer_bytes = len(packed[0])
+        flight.cancel = self._begin_submit(connection, data, partial(self._on_response, flight))
+        if attempt.began + attempt.timeout_s < self._sweep_at:
+            self._sweep_by(attempt.began + attempt.timeout_s)
+
+    def _begin_submit(
+        self, connection: Connection, data: bytes, done: Callable[[list[Verdict] | JournalError], None]
+    ) -> Callable[[], None]:
+        """Submit a batch after all earlier ones: in a task, unless the connection can do without one."""
+        # As in ``Http2Connection``. Ask the class, so as not to bypass a proxy that intercepts ``submit``.
+        begin = getattr(type(connection), "begin_submit", None)
+        cancel = None if begin is None or self._submits.unstarted else begin(connection, data, done)
+        return cancel or self._submits.start(partial(connection.submit, data), done)
+
+    def _on_response(self, flight: Flight, result: list[Verdict] | JournalError) -> None:
+        """End an attempt whose message was sent. This may run in a connection's reader."""
+        try:
+            self._end_attempt(flight, result)
+        except Exception as bug:  # it must stop the client: the reader would only log it, and lose the offers
+            self._nursery.start_soon(_raise, bug)
+
+    def _end_attempt(self, flight: Flight, result: list[Verdict] | JournalError) -> None:
+        message, attempt = flight.message, flight.attempt
+        flight.cancel, message.in_flight = None, False
+        if not isinstance(result, JournalError) and len(result) != len(message.sent):
+            count = len(message.sent)
+            result = Unavailable(f"{attempt.endpoint} answered {count} offers with {len(result)} verdicts")
+        if isinstance(result, JournalError):
+            message.may_be_applied |= not isinstance(result, _NOT_APPLIED)
+            self._nursery.start_soon(self._retry, flight, result)
+            return
+        if not message.may_be_applied:  # else the response may be an earlier attempt's work
+            latency_s = self._now() - flight.sent_at
+            self._send_window.note_response(latency_s, flight.load_bytes, flight.offer_bytes)
+        self._router.attempt_succeeded(attempt)
+        flight.todo += self._handle_verdicts(message, result)
+        self._continue(flight)
+
+    async def _handle_failure(self, flight: Flight, error: JournalError) -> None:
+        """Fail the offers of a failed attempt, or put them in ``flight.todo``, perhaps in parts."""
+        message, todo = flight.message, flight.todo
+        match error := self._router.attempt_failed(flight.attempt, error):
+            case OfferInvalid():
+                todo += self._handle_invalid(message, error)
+            case WrongCluster():
+                if flight is self._unfilled:  # the read of the base already failed
+                    self._take(flight)
                 self._refuse_all(message, error)
-            except SpaceFull as error:
+            case SpaceFull():
                 # Deletes are still accepted: bisect to find the offers that are refused.
                 if len(message.sent) == 1:
                     self._refuse_all(message, error)
                 else:
-                    todo.extend(self._bisect(message))
-            except PermissionDenied as error:
-                if not message.offers:
-                    self._take(message)
+                    todo += self._bisect(message)
+            case PermissionDenied():
+                if flight is self._unfilled:
+                    self._take(flight)
                 if len(message.sent) > 1:  # bisect, so that permitted offers in the batch still succeed
-                    todo.extend(self._bisect(message))
+                    todo += self._bisect(message)
                 else:
                     self._refuse_all(message, error)
-            except Overloaded as error:
+            case Overloaded():
                 message.error = error
                 self._counters.overloads += 1
-                todo.extend(await self._handle_overload(message, error))
-            except Unavailable as error:
+                todo += await self._handle_overload(message, error)
+            case Unavailable():
                 if isinstance(error, AttemptTimeout):
                     message.timeouts += 1
                     self._send_window.note_timeout()
                 if not (isinstance(error, NotLeader) and error.leader and message.timeouts):
                     message.error = error  # a mere redirect would hide the timeout
                 todo.append(message)
-            except JournalError as error:  # a correct node never returns this for a submit
+            case _:  # a correct node never returns this for a submit
                 log.warning("submit failed: %s", error)
                 self._refuse_all(message, error)
-                if not message.offers:  # it failed before anything was taken from the queue
+                if flight is self._unfilled:
                     await trio.sleep(self._config.backoff_max_s)
-            else:
-                todo.extend(self._handle_verdicts(message, verdicts))
-        self._send_window.unanswered_bytes -= whole.taken_bytes
 
-    def _sending(self, message: Message) -> Callable[[Connection], Any]:
-        """Return a call that makes one attempt to send ``message``. It is encoded anew for each attempt."""
+    def _continue(self, flight: Flight) -> None:
+        if self._next_message(flight):
+            self._nursery.start_soon(self._send_when_ready, flight)
 
-        async def send(connection: Connection) -> list[Verdict]:
-            await self._learn_base(connection, message)
-            if not message.offers:
-                self._take(message)
-            message.sent = [pending for pending in message.offers if not pending.done]
-            if not message.sent:
-                raise _NothingToSend
-            packed = [
-                pending.packed if pending.waiter is not None else self._withdrawal(pending)
-                for pending in message.sent
-            ]
-            assert message.base is not None
-            data = pack_batch(self.client, self.acked, message.base, packed)
-            self._counters.messages += 1
-            self._counters.offers += len(packed)
-            message.in_flight = True
-            sent_at, load_bytes = trio.current_time(), self._send_window.unanswered_bytes
-            try:
-                verdicts = await connection.submit(data)
-                if len(verdicts) != len(packed):
-                    raise Unavailable(
-                        f"{connection.endpoint} answered {len(packed)} offers with {len(verdicts)} verdicts"
-                    )
-                if not message.may_be_applied:  # else the response may be an earlier attempt's work
-                    self._send_window.note_response(trio.current_time() - sent_at, load_bytes, len(packed[0]))
-                return verdicts
-            except (NotLeader, NotSent, Overloaded, OfferInvalid, PermissionDenied, SpaceFull, WrongCluster):
-                raise  # ``Connection`` guarantees that this attempt had no effect
-            except BaseException:
-                message.may_be_applied = True
-                raise
-            finally:
-                message.in_flight = False
-
-        return send
+    def _next_message(self, flight: Flight) -> bool:
+        """Go on to a flight's next message that has an offer without a result. If none has, end it."""
+        while flight.todo and self._closed is None:
+            flight.message = flight.todo.pop()
+            if not all(pending.done for pending in flight.message.offers):
+                return True
+        del self._flights[flight]
+        if self._unfilled is flight:
+            self._unfilled = None
+        self._send_window.unanswered_bytes -= flight.taken_bytes
+        self._advance()
+        return False
 
     def _withdrawal(self, pending: Pending) -> bytes:
         return pack_offer(pending.sequence, WITHDRAWN)
 
+    @property
+    def _knows_base(self) -> bool:
+        return self._has_base or self._router.seen > 0
+
     async def _learn_base(self, connection: Connection, message: Message) -> None:
-        """Set a new batch's ``base`` to a revision from before its first attempt. If the journal evicts this
-        client's deduplication state, ``base`` tells it whether the offers may have been applied already."""
-        if message.base is not None:
-            return
-        if message.renewals or (self._router.seen == 0 and not self._has_base):
+        """Read a revision for a new batch's ``base``, unless the client has seen one. If the journal evicts
+        this client's deduplication state, ``base`` tells it whether the offers may have been applied."""
+        if message.base is None and (message.renewals or not self._knows_base):
             consistency = LINEARIZABLE if message.renewals else LOCAL
             reply = await connection.get([], at=None, consistency=consistency)
             if message.expired_base is not None and reply.revision <= message.expired_base:
@@ -511,7 +622,6 @@ class Submitter:
                     raise Unavailable(why) from error
             self._router.saw(reply.revision)
             self._has_base = True  # the journal may well be empty, and seen stay at 0
-        message.base = self._router.seen
 
     # -- responses ----------------------------------------------------------------------
 

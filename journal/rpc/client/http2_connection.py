@@ -15,14 +15,15 @@ import trio
 from google.protobuf.message import DecodeError, Message
 
 from journal.connection import Deferred, NotAdmitted, NotSent, TailMessage
-from journal.errors import Unavailable
+from journal.errors import JournalError, Unavailable
 from journal.fleet import HANDSHAKE_S
 from journal.model.witness import Pin
+from journal.offers import Verdict
 from journal.pages import Page
 from journal.rpc import methods
 from journal.rpc.client.dial import Dial
-from journal.rpc.client.link import Link
-from journal.rpc.client.requests import Requests
+from journal.rpc.client.link import Link, Reply
+from journal.rpc.client.requests import BATCH_BYTES_MAX, Requests, verdicts_of
 from journal.rpc.client.streamed import decoded
 from journal.rpc.errors import explain_hang_up
 from journal.rpc.http2.deferral import Deferrals
@@ -217,9 +218,23 @@ class Http2Connection(Requests):
     def handshake_age_s(self) -> float:
         return self._link.handshake_age_s()
 
+    @property
+    def _must_wait_to_submit(self) -> bool:
+        return self._order_lock.locked() or not self._link.is_open or self._link.may_reorder
+
+    def begin_submit(
+        self, data: bytes, done: Callable[[list[Verdict] | JournalError], None]
+    ) -> Callable[[], None] | None:
+        """Like ``submit``, but without a task: the connection's reader passes ``done`` the verdicts or the
+        error. Return a function that cancels the call, or None if the caller must use ``submit``."""
+        if self._must_wait_to_submit or len(data) > BATCH_BYTES_MAX:
+            return None
+        request = pb.SubmitRequest(packed=data, forward=self.forwards)
+        return self._link.begin(methods.SUBMIT_ONCE, request, partial(_report_verdicts, done)).cancel
+
     async def _submit(self, data: bytes) -> pb.SubmitResult:
         request = pb.SubmitRequest(packed=data, forward=self.forwards)
-        if self._order_lock.locked() or not self._link.is_open or self._link.may_reorder:
+        if self._must_wait_to_submit:
             async with self._order_lock:  # keeps batches in call order, even while connecting
                 await self._link.open()
                 reply = self._link.begin(methods.SUBMIT_ONCE, request)
@@ -252,3 +267,12 @@ class Http2Connection(Requests):
 
     async def _status(self) -> pb.NodeStatus:
         return await self._link.status()
+
+
+def _report_verdicts(done: Callable[[list[Verdict] | JournalError], None], reply: Reply) -> None:
+    try:
+        verdicts = verdicts_of(decoded(methods.SUBMIT_ONCE, reply.result()))
+    except JournalError as error:
+        done(error)
+    else:
+        done(verdicts)

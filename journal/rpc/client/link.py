@@ -112,12 +112,19 @@ class Link:
             self._socket.close()
             self._socket = None
 
-    def begin(self, method: Method, request: Message) -> Reply:
-        """Start a unary call synchronously. Raises ``NotSent`` unless ``is_open``."""
-        return self._begin(self._socket, method, request)
+    def begin(self, method: Method, request: Message, on_end: Callable[[Reply], None] | None = None) -> Reply:
+        """Start a unary call synchronously. Raises ``NotSent`` unless ``is_open``. ``on_end`` runs in the
+        connection's reader when the call has ended, unless it was cancelled."""
+        return self._begin(self._socket, method, request, on_end)
 
-    def _begin(self, opened: TrioConnection | None, method: Method, request: Message) -> Reply:
-        reply = Reply(self._error_of)
+    def _begin(
+        self,
+        opened: TrioConnection | None,
+        method: Method,
+        request: Message,
+        on_end: Callable[[Reply], None] | None = None,
+    ) -> Reply:
+        reply = Reply(self._error_of, on_end)
         reply.cancel = self._start_call(opened, method, request, reply.received, reply.over)[1]
         return reply
 
@@ -184,9 +191,12 @@ class Link:
 class Reply:
     """The pending response of a unary call."""
 
-    __slots__ = ("_data", "_ended", "_error_of", "_failure", "cancel")
+    __slots__ = ("_data", "_ended", "_error_of", "_failure", "_on_end", "cancel")
 
-    def __init__(self, error_of: Callable[[Failure], JournalError]) -> None:
+    def __init__(
+        self, error_of: Callable[[Failure], JournalError], on_end: Callable[[Reply], None] | None = None
+    ) -> None:
+        self._on_end = on_end
         self._error_of = error_of
         self._ended = trio.Event()
         self._data: bytes | None = None
@@ -200,6 +210,10 @@ class Reply:
         except trio.Cancelled:
             self.cancel()
             raise
+        return self.result()
+
+    def result(self) -> bytes:
+        """Return the response message of a call that has ended. Raises ``JournalError``."""
         if self._failure is not None:
             raise self._error_of(self._failure)
         if self._data is None:
@@ -212,7 +226,10 @@ class Reply:
     def over(self, failure: Failure | None) -> None:
         self._failure = failure
         self.cancel = lambda: None  # break the reference cycle, which would keep the data until the next GC
-        self._ended.set()
+        if self._on_end is None:
+            self._ended.set()
+        else:
+            self._on_end(self)
 
 
 class Replies:

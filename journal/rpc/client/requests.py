@@ -33,11 +33,19 @@ from journal.types import NodeId, Revision, Slot
 if TYPE_CHECKING:
     from journal.snapshots.serve import SnapshotPart
 
+BATCH_BYTES_MAX = CLIENT_MESSAGE_BYTES_MAX - 1024
 _LEVELS = {
     Level.LINEARIZABLE: pb.CONSISTENCY_LINEARIZABLE,
     Level.AT_LEAST: pb.CONSISTENCY_AT_LEAST,
     Level.LOCAL: pb.CONSISTENCY_LOCAL,
 }
+
+
+def verdicts_of(result: pb.SubmitResult) -> list[Verdict]:
+    """Return the verdicts of a batch. Raises the error with which the node refused it."""
+    if result.HasField("error"):
+        raise unpack_error(result.error)
+    return unpack_verdicts(result.packed)
 
 
 class Requests(ABC):
@@ -76,12 +84,9 @@ class Requests(ABC):
     # -- offers ---------------------------------------------------------------------------
 
     async def submit(self, data: bytes) -> list[Verdict]:
-        if len(data) > CLIENT_MESSAGE_BYTES_MAX - 1024:
+        if len(data) > BATCH_BYTES_MAX:
             raise OfferInvalid("batch", f"{len(data)} bytes is more than one message may carry")
-        result = await self._submit(data)
-        if result.HasField("error"):
-            raise unpack_error(result.error)
-        return unpack_verdicts(result.packed)
+        return verdicts_of(await self._submit(data))
 
     # -- reads ----------------------------------------------------------------------------
 

@@ -17,7 +17,9 @@ from journal.rpc.http2.client import Http2Client, transfer_s
 if TYPE_CHECKING:
     from journal.rpc.http2.tls import ClientTlsSession
 
-_READ_BYTES, _TLS_READ_BYTES = 256 * 1024, 64 * 1024
+_READ_BYTES, _BULK_READ_BYTES = 64 * 1024, 256 * 1024
+"""Python allocates the full size for each read, and glibc may serve the larger one by three system calls and
+two page faults. So that one is used only while plaintext arrives in bulk."""
 
 _log = logging.getLogger("journal.client")
 
@@ -117,16 +119,18 @@ class TrioConnection:
         """Read until the connection ends. Must not raise: an error in a trio system task ends the program."""
         tunnel = self._tls
         mid_frame_since: float | None = None
+        read_bytes, is_opening = _READ_BYTES, True
         try:
             while not self.is_closed:
                 await trio.lowlevel.wait_readable(self._socket)
                 try:
-                    data = self._socket.recv(_READ_BYTES if tunnel is None else _TLS_READ_BYTES)
+                    data = self._socket.recv(read_bytes)
                 except BlockingIOError:  # spurious wake-up
                     continue
                 if not data:
                     break
-                if not self.caller.has_settings:
+                read_bytes = _BULK_READ_BYTES if tunnel is None and len(data) >= _READ_BYTES else _READ_BYTES
+                if is_opening:
                     advanced()
                 if mid_frame_since is not None:
                     self.waited_for_link(transfer_s(trio.current_time() - mid_frame_since, len(data)))
@@ -135,7 +139,8 @@ class TrioConnection:
                 self.caller.data_received(data)
                 # Empty ``data`` means that only part of a TLS record has arrived.
                 mid_frame_since = trio.current_time() if self.caller.is_mid_frame or not data else None
-                if self.caller.has_settings:
+                if is_opening and self.caller.has_settings:
+                    is_opening = False
                     self._open_or_failed.set()
         except (OSError, trio.ClosedResourceError) as error:
             self._why = self._why or str(error)

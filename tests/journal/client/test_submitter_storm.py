@@ -114,14 +114,14 @@ async def test_stress_test_produces_every_kind_of_outcome_and_a_withdrawal(autoj
 
 def plant_new_ids(monkeypatch: pytest.MonkeyPatch) -> None:
     """Resubmit under a new client id."""
-    original = submitter_module.Submitter._sending
+    original = submitter_module.Submitter._send
 
-    def sending(self: Any, message: Any) -> Any:
-        if message.tries > 1:
+    def send(self: Any, flight: Any, connection: Any) -> None:
+        if flight.message.tries > 1:
             self.client = random.randbytes(16)
-        return original(self, message)
+        original(self, flight, connection)
 
-    monkeypatch.setattr(submitter_module.Submitter, "_sending", sending)
+    monkeypatch.setattr(submitter_module.Submitter, "_send", send)
 
 
 def plant_eager_acked(monkeypatch: pytest.MonkeyPatch) -> None:
