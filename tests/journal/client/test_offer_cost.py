@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections import Counter
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 
 import pytest
@@ -111,18 +111,28 @@ async def test_offer_from_another_thread_is_one_hand_over_and_no_task(way):
         assert (inbox._drains - drains, steps.counts) == (3, {})
 
 
+@contextmanager
+def busy(thread):
+    """Keep a client's thread from running what is posted to it inside the block."""
+    is_busy, may_go = threading.Event(), threading.Event()
+    thread.soon(lambda: (is_busy.set(), may_go.wait()))
+    is_busy.wait()
+    try:
+        yield
+    finally:
+        may_go.set()
+
+
 @in_ways("aio")
 async def test_concurrent_offers_under_asyncio_share_one_hand_over_and_one_message(way):
-    cluster, is_busy, may_go = TasklessCluster(), threading.Event(), threading.Event()
+    cluster = TasklessCluster()
     async with aio.connect(cluster.endpoints, connector=cluster, config=PATIENT) as journal:
         await journal.put(b"first", b"")
         thread = journal._portal.thread
-        thread.soon(lambda: (is_busy.set(), may_go.wait()))
-        is_busy.wait()
-        drains = thread._inbox._drains
-        puts = asyncio.gather(*(journal.put(b"a", b"") for _ in range(64)))
-        await asyncio.sleep(0)
-        may_go.set()
+        with busy(thread):
+            drains = thread._inbox._drains
+            puts = asyncio.gather(*(journal.put(b"a", b"") for _ in range(64)))
+            await asyncio.sleep(0)
         assert await puts == list(range(2, 66))
         assert (thread._inbox._drains - drains, cluster.message_sizes()) == (1, [1, 64])
 
@@ -155,6 +165,19 @@ async def test_sole_callers_offer_is_not_sent_if_its_scope_has_ended(autojump_cl
             await journal.put(b"late", b"")
         await trio.sleep(5)
         assert cluster.message_sizes() == [1]
+
+
+@in_ways("aio")
+async def test_offer_cancelled_during_its_hand_over_is_not_sent(way):
+    cluster = TasklessCluster()
+    async with aio.connect(cluster.endpoints, connector=cluster, config=PATIENT) as journal:
+        await journal.put(b"first", b"")
+        with busy(journal._portal.thread):
+            put = asyncio.create_task(journal.put(b"late", b""))
+            await asyncio.sleep(0)
+            put.cancel()
+            await asyncio.wait([put])
+        assert await journal.put(b"a", b"") == 2
 
 
 async def test_attempt_without_a_task_is_cancelled_at_its_timeout_and_at_close(autojump_clock):
