@@ -153,8 +153,9 @@ class Reads:
             self._router.counters.answered()
         return reply
 
-    def first_page_size(self) -> PageSize:
-        """Return the page size for a new scan: small, unless the link's speed was measured recently."""
+    async def first_page_size(self) -> PageSize:
+        """Return the page size for a new scan: small, unless the link's speed was measured recently.
+        A coroutine, because ``journal.sync`` and ``journal.aio`` must run it in the client's thread."""
         return PageSize(self._page_bytes if trio.current_time() < self._page_bytes_until else PAGE_BYTES_MIN)
 
     def pages(
@@ -267,7 +268,7 @@ class Pages:
         if position is None:
             raise StopAsyncIteration
         limit_keys = min(self._left, PAGE_KEYS_MAX)
-        self._size = self._size or self._reads.first_page_size()
+        self._size = self._size or await self._reads.first_page_size()
         page = await self._reads.page(
             position, self._end, self._at, self._consistency, limit_keys, self._timeout_s, self._size
         )
